@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from zlb.calls.commands.execution import CommandFailed, CommandSettings
+from zlb.calls.commands.execution import CommandFailed
 from zlb.calls.commands.items import STDIN, ItemFormat, ItemList, read_items
 from zlb.calls.commands.plan import CommandLine, CommandPlan
 from zlb.calls.commands.references import PathFinder, list_script_variables, list_scripts
 from zlb.calls.commands.running import CommandRun, RunOptions
+from zlb.calls.commands.settings import CommandSettings
 from zlb.calls.worker.snapshots import read_only_types
 from zlb.core.text_input import InputError
 
@@ -42,7 +43,7 @@ def run_here(command, *item, **options):
     """Run one command without a grid, and return its output."""
     plan = CommandPlan(CommandLine(command, len(item), **options))
     function = pickle.loads(pickle.dumps(plan.make_function(CommandSettings())))
-    return function(plan.make_arguments(item, 1))[0].decode()
+    return function(plan.make_call(item, 1).to_row())[0].decode()
 
 
 @pytest.mark.parametrize(
@@ -190,7 +191,7 @@ def test_one_warning_names_a_file_that_the_command_needs_but_is_not_sent(command
         Path(name).touch()
     plan = CommandPlan(CommandLine(command, sends=["{}", "sent"], returns=["{}.out"]))
     for number in 1, 2:
-        plan.make_arguments(("a",), number)
+        plan.make_call(("a",), number)
     assert [message.split("'")[1] for message in caplog.messages] == ([unsent] if unsent else [])
 
 
@@ -250,7 +251,7 @@ def test_blank_items_cause_one_warning(caplog):
 
 def test_a_row_that_lacks_a_column_fails_without_running():
     plan = CommandPlan(CommandLine("rm -r out/{2}", width=None))
-    assert "needs 2 columns" in plan.make_arguments(("a",), 1)[1]
+    assert "needs 2 columns" in plan.make_call(("a",), 1).problem
 
 
 def test_items_of_a_slow_pipe_are_yielded_as_they_arrive(monkeypatch):
@@ -292,6 +293,7 @@ def test_linked_lists_of_unequal_lengths_cause_a_warning(second, links_all, pair
 def test_running_a_command_leaves_its_function_unchanged_as_workers_assume(command):
     plan = CommandPlan(CommandLine(command, 1))
     function = pickle.loads(pickle.dumps(plan.make_function(CommandSettings())))
+    function(plan.make_call(("first",), 1).to_row())  # which finds the programs
     before = pickle.dumps(vars(function))
-    assert function(plan.make_arguments(("a",), 1))[0] == b"a\n"
+    assert function(plan.make_call(("a",), 2).to_row())[0] == b"a\n"
     assert type(function) in read_only_types and pickle.dumps(vars(function)) == before

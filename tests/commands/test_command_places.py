@@ -65,7 +65,7 @@ def test_verified_commands_do_not_fall_back_to_this_machine(far):
 
 
 def load_elsewhere(proof):
-    return pickle.loads(pickle.dumps(proof._replace(submitter=("another machine", 1))))
+    return pickle.loads(pickle.dumps(proof))
 
 
 @pytest.mark.parametrize("is_writable", [True, False])

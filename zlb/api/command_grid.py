@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import pickle
 from collections.abc import Generator, Iterator
 from concurrent.futures import CancelledError
@@ -19,6 +20,7 @@ from zlb.calls.client.call_queue import Runner
 from zlb.calls.commands.endings import read_command_ending
 from zlb.calls.commands.halting import HaltingCalls, make_map
 from zlb.calls.commands.placeholders import Item
+from zlb.calls.commands.plan import SHELL_PART
 from zlb.calls.commands.running import CommandRows, CommandRun
 from zlb.calls.map.journal import ItemNote, Journal
 from zlb.calls.map.map_calls import MapCalls
@@ -26,7 +28,7 @@ from zlb.calls.map.result_iterator import CallOutcome, list_outcomes
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.packing.spool import Spool
-from zlb.calls.runners.local_runner import LocalRunner
+from zlb.calls.runners.local_runner import LocalRunner, fits_here
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import clip, count, escape_controls
 from zlb.jobs.recorder import describe_new_job
@@ -89,6 +91,11 @@ class CommandGrid(Grid):
 
     def list_outcomes(self, shows_progress: bool) -> Generator[tuple[Item, CallOutcome]]:
         """Run the commands, and yield each item as it ends. Raise `ZlbError`."""
+        needs_peers = self._needs_peers()
+        if needs_peers and self._run.options.checkpoint and self._options.wait is None:
+            self._options = self._options._replace(
+                wait=math.inf
+            )  # as for any checkpoint, but also for a first peer
         self._calls.count_slots()  # starts the runner, on which the function depends
         if self._options.verify is not None:
             try:
@@ -96,7 +103,9 @@ class CommandGrid(Grid):
             except ValueError as error:
                 raise ZlbError(str(error), ExitCode.USAGE) from None
         if self._placement is not None:
-            self._rows = CommandRows(self._run, partial(self._placement.require_directory, self._calls))
+            require_directory = partial(self._placement.require_directory, self._calls, needs_peers)
+            self._rows = CommandRows(self._run, require_directory)
+        self._choose_shell()
         options: Any = self._run.options
         results = self.map(
             self._rows.make_function(),
@@ -122,6 +131,9 @@ class CommandGrid(Grid):
 
         options = self._run.options
         with Submission(self._find_target(), keeper, "commands", self._name) as submission:
+            if self._needs_peers():
+                submission.require_peers()
+            self._choose_shell()
             self._rows = CommandRows(
                 self._run, None if submission.is_local_only else submission.require_directory
             )
@@ -149,6 +161,7 @@ class CommandGrid(Grid):
 
         options = self._run.options
         assert options.checkpoint is not None
+        self._choose_shell()
         code = self._describe_code()
         checkpoint = MapCheckpoint(options.checkpoint, options.if_changed, code, is_read_only=True)
         if job := find_uncollected(self._given_target.state_dir, options.checkpoint):
@@ -161,6 +174,30 @@ class CommandGrid(Grid):
                     yield number + 1, item
         finally:
             checkpoint.discard()
+
+    def _needs_peers(self) -> bool:
+        """Return whether there is a grid, and this machine lacks the labels, GPUs, cores or memory of a command."""
+        target = self._find_target()
+        return bool(target.endpoints or target.engine) and not fits_here(
+            self._options.resources, target.slots
+        )
+
+    def _choose_shell(self) -> None:
+        """Finish a checkpoint of release 0.3.0 in sh, in which it was begun. bash's `echo` prints differently."""
+        plan, path = self._run.plan, self._run.options.checkpoint
+        if path is None or plan.shell or plan.command.words or not path.exists():
+            return
+        from zlb.calls.map.checkpoint.code_versions import CurrentCode
+        from zlb.calls.map.checkpoint.store import ResultStore
+
+        with closing(ResultStore(path, is_read_only=True)) as store:
+            versions = [version for version in store.versions if version.is_from_format_1]
+        if not versions:
+            return
+        code = CurrentCode(self._describe_code().parts | {SHELL_PART: "sh"}, None, path)
+        if any(map(code.continues, versions)):
+            log.warning("commands run in sh instead of bash, because zlb 0.3.0 has begun %s", path)
+            plan.shell = "sh"
 
     # -- what differs from a grid of functions
 

@@ -3,7 +3,8 @@
 items, placeholders, template    the command line and its input
 shell_syntax                     its quotes and words
 references, transfers, plan      what a command needs: paths, variables, files
-running, placement, halting      the map, and where and how long it runs
+running, halting                 the map, and how long it runs
+directory_choice, placement      where it runs
 execution, variables, capture    the worker process
 settings, old_peers              what travels to it, also in the form of release 0.3.0
 shared_directory                 both sides of the proof that a directory is shared

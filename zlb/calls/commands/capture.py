@@ -51,7 +51,7 @@ class _Stream:
         self.start = bytearray()
         """All of the output, until there is a file."""
         self.file: IO[bytes] | None = None
-        self._size = 0
+        self.size = 0
         self._unfinished = b""
         self._tail = self._sent_tail = b""
 
@@ -60,14 +60,14 @@ class _Stream:
         if self._tail == self._sent_tail:
             return 0
         self._sent_tail = self._tail
-        mark = "…".encode() if self._size > TAIL_BYTES else b""
+        mark = "…".encode() if self.size > TAIL_BYTES else b""
         send(self._number, mark + self._tail)
         return len(self._tail)
 
     def add(self, data: bytes) -> None:
-        self._size += len(data)
+        self.size += len(data)
         self._tail = (self._tail + data[-TAIL_BYTES:])[-TAIL_BYTES:]
-        if 0 < self._bytes_max < self._size:
+        if 0 < self._bytes_max < self.size:
             raise OutputTooLarge(
                 f"killed for printing more than {self._bytes_max:,} bytes: raise --max-output"
             )
@@ -76,7 +76,7 @@ class _Stream:
             self._print(lines + end)
             if len(self._unfinished) > MEMORY_BYTES:
                 self._print_unfinished()
-        if self._is_kept and (self._size <= MEMORY_BYTES or not self._bytes_max):
+        if self._is_kept and (self.size <= MEMORY_BYTES or not self._bytes_max):
             self.start += data
         elif self._is_kept:
             self._store(data)
@@ -129,6 +129,11 @@ class OutputCapture:
     def _read_for(self, timeout_s: float | None) -> None:
         for index, data in self._pipes.read(timeout_s):
             self._streams[index].add(data)
+
+    @property
+    def has_printed(self) -> bool:
+        """Whether anything was written to stdout, even if that is not kept."""
+        return self._streams[0].size > 0
 
     def finish(self) -> tuple[Output, Output]:
         return self._streams[0].finish(), self._streams[1].finish()

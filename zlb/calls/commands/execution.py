@@ -8,25 +8,26 @@ meaning, or a pickle that they cannot load, which sends the call to another peer
 from __future__ import annotations
 
 import glob
-import locale
 import os
 import re
-import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from subprocess import DEVNULL, PIPE
 from typing import Any, NamedTuple
 
 from zlb.calls.commands.capture import Output, OutputCapture, OutputTooLarge, StreamRules
+from zlb.calls.commands.old_peers import translate
+from zlb.calls.commands.settings import DISCARDED, CommandSettings
+from zlb.calls.commands.variables import adopt_environment, choose_additions, report_differences
 from zlb.calls.worker import call_files
 from zlb.calls.worker.command_errors import CommandFailed, CommandNotFound
-from zlb.calls.worker.results import notices
+from zlb.calls.worker.host_variables import is_at_home
+from zlb.calls.worker.results import notices, report_discarded
 from zlb.calls.worker.snapshots import read_only_types
-from zlb.drivers.system.gpus import list_assigned_variables
 
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 """The exit codes of a shell."""
@@ -36,49 +37,19 @@ BASH = "sh" if sys.platform == "win32" else "bash"
 """On Windows, sh is Git's bash, while the name bash would start WSL."""
 OPTIONLESS_BUILT_INS = frozenset(("echo", "true", "false"))
 """Their files on the path do the same as bash, unless they get an option."""
-IMPLIED_VARIABLES = ("TZ", "LC_ALL", "LC_COLLATE")
-"""They change what `date` or `sort` prints, so every command counts as naming them."""
-DISCARDED = "use --return to fetch files, --workdir . to run here, or --workdir ... to discard them"
-
-_IN_EMPTY_DIRECTORY = (
-    'd=$(mktemp -d) && cd "$d" || exit; {run}; code=$?; cd /; rmdir "$d" 2>&- && exit $code; rm -rf "$d"; '
-    f"echo 'zlb: its files were discarded: {DISCARDED}' >&2; exit $((code ? code : 1))"
+FAILED_WITHOUT_FILES = (
+    "a command has failed in an empty directory: "
+    "if it needs your files, pass --workdir . or name them in --send"
 )
 
 
 class CommandCode(NamedTuple):
-    """See `CommandTemplate` for the first two. With `words`, the shell can be skipped."""
+    """What a worker runs. See `CommandTemplate` for the first two fields. With `words`, the shell can be skipped."""
 
     script: str
     words: Sequence[Sequence[str]]
     redirections: Sequence[tuple[str, bool]] = ()
     """The files that the shell opens for writing, and whether it appends. Value n is written as NUL, n, NUL."""
-
-
-class CommandSettings(NamedTuple):
-    """What all commands of a run have in common. The defaults are the rules of release 0.3.0."""
-
-    shell: str = "sh"
-    """Empty for bash."""
-    named_variables: tuple[tuple[str, str | None], ...] = ()
-    """The submitter's values, which a peer gets if it has none. A warning says if it has another."""
-    machine_variables: tuple[tuple[str, str], ...] = ()
-    """The same, but peers of 0.3.0 take them too, and only `IMPLIED_VARIABLES` cause the warning."""
-    forced_variables: tuple[tuple[str, str], ...] = ()
-    is_isolated: bool = False
-    """Whether commands without files start in an empty directory."""
-    keeps_files: bool = False
-    """Whether a command fails if all files that it has written are discarded."""
-    output_bytes_max: int = 0
-    """For each stream. With 0 there is no limit, and all of it is returned as bytes."""
-    is_timed: bool = False
-    is_live: bool = False
-    """Whether lines are printed as they come."""
-    returns_output: bool = True
-    umask: int = -1
-    """With -1 it is the worker's."""
-    language: str = ""
-    """The submitter's LANG."""
 
 
 class ItemSettings(NamedTuple):
@@ -93,116 +64,214 @@ class ItemSettings(NamedTuple):
 NO_ITEM_SETTINGS = ItemSettings()
 
 
-class ShellCommand:
-    """A call returns the command's stdout and stderr, and with `is_timed` the seconds that it took.
+class CommandCall(NamedTuple):
+    """One item, as the argument of `ShellCommand`.
 
-    `program` must be installed where it runs. Calls must not change this object: workers do not check it.
+    It travels as a row, which all releases since 0.3.0 understand: a plain tuple without its empty parts.
+    """
+
+    values: Sequence[str]
+    problem: str = ""
+    """Why it fails without running."""
+    returns: Any = ()
+    """The patterns of its outputs. In the submitter they are `OutputPatterns`."""
+    files: Sequence[object] = ()
+    settings: ItemSettings = NO_ITEM_SETTINGS
+    environment: Any = None
+    """The submitter's variables, which are `Shared` there. Only an item with a directory has them. It has no files,
+    so they take that place in the row, where older peers ignore them."""
+
+    def to_row(self) -> tuple[Any, ...]:
+        row: list[object] = [self.values, self.problem]
+        if self.environment is not None:
+            row += (), self.environment
+        elif self.returns != ():
+            row += self.returns, *self.files
+        if self.settings != NO_ITEM_SETTINGS:
+            row.append(self.settings)
+        return tuple(row)
+
+    @classmethod
+    def from_row(cls, row: Sequence[Any]) -> CommandCall:
+        settings = NO_ITEM_SETTINGS
+        if type(row[-1]) is ItemSettings:
+            *row, settings = row
+        if len(row) == 2:
+            return cls(row[0], row[1], settings=settings)
+        values, problem, returns, *files = row
+        if settings.directory:
+            return cls(values, problem, settings=settings, environment=files[0])
+        return cls(values, problem, returns, files, settings)
+
+
+class _Launch(NamedTuple):
+    """What starting a command takes on this machine."""
+
+    shell: str = "sh"
+    executable: str = ""
+    """The file of the first word, if that is fixed."""
+    additions: Mapping[str, str] = {}
+    environment: Mapping[str, str] | None = None
+    """Replaces the worker's variables. Otherwise `additions` are set on top of those."""
+
+
+class _Ending(NamedTuple):
+    """How a process has ended."""
+
+    failure: str
+    exit_code: int | None
+    output: tuple[Output, Output]
+    has_printed: bool = False
+
+
+class ShellCommand:
+    """The function of `zlb run`. A call returns stdout and stderr, and with `is_timed` the seconds that it took.
+
+    `program` must be installed where it runs. Calls change only its cache, so workers need not check this object.
     """
 
     def __init__(self, text: str, script: str, words: Sequence[Sequence[str]], program: str) -> None:
-        self.__qualname__, self._program = text, program
+        self.__qualname__ = text
+        self._program = program
         self._code = CommandCode(script, words)
         self._settings: CommandSettings | None = None
-        self._variables: tuple[tuple[str, str], ...] = ()
-        self._shell = "sh"
-        self._executable = ""
-        """The file of the first word, if that is fixed."""
+        self._submitter_path = ""
+        """The submitter's PATH, if some items may bring its environment."""
+        self._launches: dict[bool, _Launch] = {}
+        """By whether an item does."""
 
     @classmethod
-    def create(cls, text: str, code: CommandCode, program: str, settings: CommandSettings) -> ShellCommand:
+    def create(
+        cls, text: str, code: CommandCode, program: str, settings: CommandSettings, submitter_path: str
+    ) -> ShellCommand:
         command = cls(text, code.script, code.words, program)
-        command._code, command._settings = code, settings
+        command._code = code
+        command._settings = settings
+        command._submitter_path = submitter_path
         return command
 
     def __reduce__(self) -> tuple[object, ...]:
         text, code, settings = self.__qualname__, self._code, self._settings
         if settings is None:
-            return _load, (text, code.script, code.words, self._program)
-        state = {"code": tuple(code), "settings": settings._asdict()}
-        if words := _translate_for_old_peers(code, settings):
-            return _load, (text, "", words, self._program), state
-        return _load_new, (text, self._program), state
+            return load_command, (text, code.script, code.words, self._program)
+        state = {"code": tuple(code), "settings": settings._asdict(), "path": self._submitter_path}
+        appends = any(appends for _, appends in code.redirections)
+        if words := translate(code.script, appends, settings):
+            return load_command, (text, "", words, self._program), state
+        return load_new_command, (text, self._program), state
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        """Prepare to run on this machine. Raise `CommandNotFound`."""
-        code = self._code = CommandCode(*state["code"])
-        settings = self._settings = CommandSettings(**state["settings"])
-        variables = _choose_variables(settings)
-        self._variables = tuple(variables.items())
-        path = variables.get("PATH")
-        if self._program:
-            _find_program(self._program, path)
-        shell = settings.shell or BASH
-        self._shell = shutil.which(shell, path=path) or shell if code.words else _find_program(shell, path)
-        if code.words and len(code.words[0]) == 1:
-            name = code.words[0][0]
-            self._executable = name if os.path.dirname(name) else shutil.which(name, path=path) or ""
+        """Raise `CommandNotFound` if no item could run here. They then go to other peers, and lose no attempt."""
+        self._code = CommandCode(*state["code"])
+        self._settings = CommandSettings(**state["settings"])
+        self._submitter_path = state.get("path", "")
+        path = os.get_exec_path(os.environ | choose_additions(self._settings))
+        if self._submitter_path:
+            path.append(self._submitter_path)
+        self._find_programs(os.pathsep.join(path))
 
-    def __call__(self, arguments: Sequence[Any]) -> tuple[Any, ...]:
-        if type(arguments[-1]) is ItemSettings:
-            return self._run(arguments[-1], *arguments[:-1])
-        return self._run(NO_ITEM_SETTINGS, *arguments)
-
-    def _run(
-        self,
-        item: ItemSettings,
-        values: Sequence[str],
-        problem: str = "",
-        returns: Sequence[str] = (),
-        *files: object,
-    ) -> tuple[Any, ...]:
-        """An item with a `problem` fails without running. `files` are in the working directory by now."""
+    def __call__(self, row: Sequence[Any]) -> tuple[Any, ...]:
+        """The item's files are in the working directory by now."""
         notices.are_for_commands = True
-        if problem:
-            raise CommandFailed(problem, None, b"", b"")
-        settings, code = self._settings or _OLD_RULES, item.code or self._code
-        empty = _empty_directory.open() if settings.is_isolated and not item.directory else ""
-        for target, appends in code.redirections if returns else ():
-            call_files.note_opened(re.sub(r"\0(\d+)\0", lambda found: values[int(found[1])], target), appends)
+        call = CommandCall.from_row(row)
+        if call.problem:
+            raise CommandFailed(call.problem, None, b"", b"")
+        settings = self._settings or _OLD_RULES
+        code = call.settings.code or self._code
+        launch = self._find_launch(call.environment)
+        if call.returns:
+            _note_redirections(code, call.values)
+        is_isolated = settings.is_isolated and not call.settings.directory
+        directory = _empty_directory.open() if is_isolated else call.settings.directory
         began = time.perf_counter()
         try:
-            process = self._start(code, values, item.directory or empty)
-            why, exit_code, *output = _wait(process, settings, item.tag)
+            process = self._start(launch, code, call.values, directory)
+            ending = _wait(process, settings, call.settings.tag)
         finally:
-            discarded = _empty_directory.clear() if empty else []
-        ending = (*output, time.perf_counter() - began) if settings.is_timed else tuple(output)
-        if why := why or _check_files(returns, discarded, settings.keeps_files):
-            raise CommandFailed(why, exit_code, *ending)
-        return ending
+            discarded = _empty_directory.clear() if is_isolated else []
+        result: tuple[object, ...] = ending.output
+        if settings.is_timed:
+            result += (time.perf_counter() - began,)
+        if (
+            ending.exit_code and is_isolated and settings.keeps_files
+        ):  # the user has not asked for that directory
+            notices.add(FAILED_WITHOUT_FILES)
+        failure = ending.failure or _check_returns(call.returns)
+        if settings.keeps_files and not (failure or call.returns):
+            failure = _check_discarded(discarded or call_files.list_discarded(), ending.has_printed)
+        if failure:
+            raise CommandFailed(failure, ending.exit_code, *result)
+        return result
 
-    def _start(self, code: CommandCode, values: Sequence[str], directory: str) -> subprocess.Popen[bytes]:
+    def _find_launch(self, submitted: Mapping[str, str] | None) -> _Launch:
+        """Raise `CommandNotFound`."""
+        has_environment = submitted is not None
+        if has_environment not in self._launches:
+            self._launches[has_environment] = self._prepare_launch(submitted)
+        return self._launches[has_environment]
+
+    def _prepare_launch(self, submitted: Mapping[str, str] | None) -> _Launch:
+        settings = self._settings
+        if settings is None:
+            return _Launch()
+        if submitted is None or is_at_home():
+            additions = choose_additions(settings)
+            report_differences(settings, os.environ)
+            return _Launch(*self._find_programs(additions.get("PATH")), additions)
+        environment = adopt_environment(settings, submitted)
+        report_differences(settings, environment)
+        path = os.get_exec_path(environment)
+        if self._program and not shutil.which(self._program, path=os.pathsep.join(path)):
+            notices.add(
+                f"{self._program} is not on your PATH there, so that machine's own PATH follows yours"
+            )
+            environment["PATH"] = os.pathsep.join(path + os.get_exec_path())
+        return _Launch(*self._find_programs(environment.get("PATH")), environment=environment)
+
+    def _find_programs(self, path: str | None) -> tuple[str, str]:
+        """Return `_Launch.shell` and `_Launch.executable`. Raise `CommandNotFound`."""
+        assert self._settings is not None
+        if self._program:
+            _find_program(self._program, path)
+        words = self._code.words
+        shell = self._settings.shell or BASH
+        if not words:
+            return _find_program(shell, path), ""
+        shell = shutil.which(shell, path=path) or shell
+        name, *after_values = words[0]
+        if after_values:
+            return shell, ""
+        if os.path.dirname(name):
+            return shell, name
+        return shell, shutil.which(name, path=path) or ""
+
+    def _start(
+        self, launch: _Launch, code: CommandCode, values: Sequence[str], directory: str
+    ) -> subprocess.Popen[bytes]:
         """A plain command runs without a shell, which would double the cost of a short one."""
         options: dict[str, Any] = {"stdin": DEVNULL, "stdout": PIPE, "stderr": PIPE, "cwd": directory or None}
         if self._settings is not None:
-            self._set_variables(directory)
+            options["env"] = _apply_variables(launch, directory or os.getcwd())
             options["umask"] = self._settings.umask
         try:
-            if arguments := self._list_arguments(code, values):
+            if arguments := self._list_arguments(launch, code, values):
                 try:
-                    return subprocess.Popen(arguments, executable=self._executable or None, **options)
+                    return subprocess.Popen(arguments, executable=launch.executable or None, **options)
                 except OSError:  # a shell would run a script without `#!`, or say what is wrong
-                    if shutil.which(self._shell) is None:
+                    if shutil.which(launch.shell) is None:
                         raise
-            name = os.path.basename(self._shell)
+            name = os.path.basename(launch.shell)
             # Under sshd, bash would read ~/.bashrc even for a script.
             shell = [name, "--norc"] if name == "bash" else [name]
             return subprocess.Popen(
-                [*shell, "-c", code.script, name, *values], executable=self._shell, **options
+                [*shell, "-c", code.script, name, *values], executable=launch.shell, **options
             )
         except FileNotFoundError as error:
             raise CommandNotFound(f"{error.filename}: command not found", NOT_FOUND, b"", b"") from None
         except OSError as error:
             raise CommandFailed(f"cannot start it: {error.strerror}", NOT_EXECUTABLE, b"", b"") from None
 
-    def _set_variables(self, directory: str) -> None:
-        """Change what children inherit, as that is cheaper than passing it. `os.environ` keeps the machine's own."""
-        for name, value in self._variables:
-            os.putenv(name, value)
-        directory = directory or os.getcwd()
-        given = os.environ.get("PWD", directory)
-        os.putenv("PWD", given if given == directory or _is_same_file(given, directory) else directory)
-
-    def _list_arguments(self, code: CommandCode, values: Sequence[str]) -> list[str]:
+    def _list_arguments(self, launch: _Launch, code: CommandCode, values: Sequence[str]) -> list[str]:
         """Return none if the command needs the shell."""
         left = iter(values)
         arguments = [first + "".join([next(left) + piece for piece in rest]) for first, *rest in code.words]
@@ -210,14 +279,33 @@ class ShellCommand:
             return []
         if sys.platform == "win32" and (shutil.which(arguments[0]) or "").lower().endswith((".bat", ".cmd")):
             raise OSError(0, "batch files are not supported, because cmd would execute the item as code")
-        if self._settings is None or not os.path.isabs(self._shell):  # without bash, this is all there is
+        if self._settings is None or not os.path.isabs(launch.shell):  # without bash, this is all there is
             return arguments
         has_option = arguments[0] in OPTIONLESS_BUILT_INS and any(word[:1] == "-" for word in arguments)
-        return [] if has_option or not self._executable else arguments
+        return [] if has_option or not launch.executable else arguments
 
 
 read_only_types.add(ShellCommand)
 _OLD_RULES = CommandSettings()
+
+
+def _note_redirections(code: CommandCode, values: Sequence[str]) -> None:
+    for target, appends in code.redirections:
+        path = re.sub(r"\0(\d+)\0", lambda found: values[int(found[1])], target)
+        call_files.note_opened(path, appends)
+
+
+def _apply_variables(launch: _Launch, directory: str) -> dict[str, str] | None:
+    """Return `env` for `Popen`. Additions change what children inherit instead, which is cheaper than passing it."""
+    given = (launch.environment or os.environ).get("PWD", directory)
+    if given != directory and _is_same_file(given, directory):
+        directory = given
+    if launch.environment is not None:
+        return {**launch.environment, "PWD": directory}
+    for name, value in launch.additions.items():
+        os.putenv(name, value)  # `os.environ` keeps the machine's own
+    os.putenv("PWD", directory)
+    return None
 
 
 def _is_same_file(first: str, second: str) -> bool:
@@ -227,10 +315,7 @@ def _is_same_file(first: str, second: str) -> bool:
         return False
 
 
-def _wait(
-    process: subprocess.Popen[bytes], settings: CommandSettings, tag: bytes
-) -> tuple[str, int | None, Output, Output]:
-    """Return why the command has failed, if it has, its exit code, stdout and stderr."""
+def _wait(process: subprocess.Popen[bytes], settings: CommandSettings, tag: bytes) -> _Ending:
     rules = StreamRules(settings.output_bytes_max, tag if settings.is_live else None, settings.returns_output)
     with OutputCapture(process, rules) as capture:
         try:
@@ -240,26 +325,36 @@ def _wait(
         except KeyboardInterrupt:  # after a timeout, the output so far may tell the user why it hung
             process.kill()
             capture.read(DRAIN_S)
-            return "interrupted", None, *capture.finish()
+            return _Ending("interrupted", None, capture.finish())
         except OutputTooLarge as error:
-            return str(error), None, *capture.cut()
+            return _Ending(str(error), None, capture.cut())
         if code < 0:
-            return f"killed by signal {-code} ({signal.strsignal(-code)})", 128 - code, *capture.finish()
-        return f"exit code {code}" if code else "", code, *capture.finish()
+            return _Ending(
+                f"killed by signal {-code} ({signal.strsignal(-code)})", 128 - code, capture.finish()
+            )
+        return _Ending(f"exit code {code}" if code else "", code, capture.finish(), capture.has_printed)
 
 
-def _check_files(returns: Sequence[str], discarded: Sequence[str], keeps_files: bool) -> str:
+def _check_returns(returns: Sequence[str]) -> str:
     """Return why a command with exit code 0 has not succeeded."""
     for pattern in returns:
         if not any(glob.iglob(pattern, recursive=True, include_hidden=True)):
             return f"exit code 0, but it did not write {pattern}"
-    if keeps_files and not returns and (lost := discarded or call_files.list_discarded()):
-        return f"exit code 0, but the files that it wrote, such as {min(lost)}, were discarded: {DISCARDED}"
     return ""
 
 
+def _check_discarded(names: Sequence[str], has_printed: bool) -> str:
+    """Return why a command without `--return` has not succeeded. Beside a printed answer, files may be scratch."""
+    if not names:
+        return ""
+    if has_printed:
+        report_discarded(min(names))
+        return ""
+    return f"exit code 0, but the files that it wrote, such as {min(names)}, were discarded: {DISCARDED}"
+
+
 class _EmptyDirectory:
-    """One for all commands of a worker: making one for each would slow down short commands."""
+    """The directory of commands without files. Making one for each would slow down short commands."""
 
     def __init__(self) -> None:
         self._path = ""
@@ -284,77 +379,28 @@ class _EmptyDirectory:
 _empty_directory = _EmptyDirectory()
 
 
-def _choose_variables(settings: CommandSettings) -> dict[str, str]:
-    """Return the variables to set on this machine."""
-    assigned = list_assigned_variables()
-    implied = [pair for pair in settings.machine_variables if pair[0] in IMPLIED_VARIABLES]
-    for name, value in (*settings.named_variables, *implied):
-        if os.environ.get(name, value) != value and name not in assigned:
-            shown = name.removeprefix("BASH_FUNC_").removesuffix("%%")
-            remedy = f"pass --env {shown}{'=' if value is None else ''} to use yours"
-            notices.add(f"{shown} has another value there, which commands use: {remedy}", f"variable {name}")
-    offered = *settings.named_variables, *settings.machine_variables
-    lacking = {
-        name: value for name, value in offered if value is not None and name not in (*os.environ, *assigned)
-    }
-    return _choose_language(settings.language) | lacking | dict(settings.forced_variables)
-
-
-def _choose_language(name: str) -> dict[str, str]:
-    """Use the submitter's locale if it is installed. Otherwise this machine's is better than a fallback to ASCII."""
-    if name in ("", os.environ.get("LANG")):
-        return {}
-    if sys.platform != "win32":  # whose commands have other locales than Python
-        former = locale.setlocale(locale.LC_COLLATE)
-        try:
-            locale.setlocale(locale.LC_COLLATE, name)
-        except locale.Error:
-            remedy = "install it, or pass --env LANG=C.UTF-8"
-            notices.add(f"the locale {name} is missing there, so sort and others may differ: {remedy}")
-            return {}
-        locale.setlocale(locale.LC_COLLATE, former)
-    return {"LANG": name}
-
-
-def _translate_for_old_peers(code: CommandCode, settings: CommandSettings) -> list[list[str]]:
-    """Return `words` with which a peer of 0.3.0 does the same; none if it cannot."""
-    sends_variables = settings.forced_variables or any(
-        value is not None for _, value in settings.named_variables
-    )
-    # A command that is not isolated may append to a file that is returned.
-    appends = not settings.is_isolated and any(appends for _, appends in code.redirections)
-    if sends_variables or settings.is_live or appends:
-        return []
-    shell = shlex.quote(settings.shell or "bash")
-    defaults = "".join(
-        f'[ "${{{name}+set}}" ] || export {name}={shlex.quote(value)}; '
-        for name, value in settings.machine_variables
-    )
-    if settings.umask >= 0:
-        defaults += f"umask {settings.umask:03o}; "
-    script = f'{defaults}{shell} -c {shlex.quote(code.script)} {shell} "$@"'
-    if settings.is_isolated:
-        check = (
-            _IN_EMPTY_DIRECTORY if settings.keeps_files else _IN_EMPTY_DIRECTORY.replace("rmdir", "rm -rf")
-        )
-        script = check.replace("{run}", script)
-    count = len(re.findall(r"zlb_\d+=", code.script.partition(";")[0]))
-    return [["sh"], ["-c"], [script], ["sh"], *[["", ""]] * count]
-
-
 def _find_program(name: str, path: str | None = None) -> str:
     if (found := shutil.which(name, path=path)) is None:
         raise CommandNotFound(f"{name}: command not found", NOT_FOUND, b"", b"")
     return os.path.abspath(found)
 
 
-def _load(text: str, script: str, words: Sequence[Sequence[str]], program: str) -> ShellCommand:
-    """Calls whose function does not load go to other peers, and lose no attempt."""
-    for needed in filter(None, (program, "" if words else "sh")):
-        _find_program(needed)
+def load_command(text: str, script: str, words: Sequence[Sequence[str]], program: str) -> ShellCommand:
+    """Unpickle a command. Only release 0.3.0 sends a `script` here. Otherwise `__setstate__` follows."""
+    if script and program:
+        _find_program(program)
+    if not words:
+        _find_program("sh")
     return ShellCommand(text, script, words, program)
 
 
-def _load_new(text: str, program: str) -> ShellCommand:
-    """Release 0.3.0 lacks this name. The rest follows in `__setstate__`."""
+def load_new_command(text: str, program: str) -> ShellCommand:
+    """Unpickle a command that release 0.3.0 cannot run. The rest follows in `__setstate__`."""
     return ShellCommand(text, "", (), program)
+
+
+PICKLED_NAMES = {"_load": load_command, "_load_new": load_new_command}
+"""Other releases, stored jobs and checkpoints know these functions by these names, which are therefore a format."""
+for pickled_name, loader in PICKLED_NAMES.items():
+    loader.__name__ = loader.__qualname__ = pickled_name
+    globals()[pickled_name] = loader

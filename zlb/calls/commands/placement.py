@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.client.call_queue import CallQueue, Runner
+from zlb.calls.commands.directory_choice import DirectoryAccess, describe_access
 from zlb.calls.commands.shared_directory import DirectoryProof, DirectoryToken, check_proof
 from zlb.calls.packing.call_batch import Batch, BatchEnd, NextBatch, Returned
 from zlb.calls.packing.pickled_calls import pack_calls, pack_function
@@ -35,12 +36,13 @@ FIRST_PROOF_S = 15.0
 """How long to wait for a peer that shares the directory, if some are busy or paused and do not answer."""
 OTHER_PROOFS_S = 3.0
 """How long to wait for the others then. They still get commands if they turn out to share it."""
-REMEDY = "To use all machines, name the files in --send and --return, or a shared directory in --workdir"
 
 log = logging.getLogger("zlb")
 
 
 class _OnePeer(Eligibility):
+    """The peer to which a probe goes."""
+
     node = ""
 
     def admits(self, session: PeerSession) -> bool:
@@ -107,23 +109,33 @@ class DirectoryRunner(Runner):
     def fill_slots(self) -> None:
         self._active.fill_slots()
 
-    def require_directory(self, queue: CallQueue, directory: str, reason: str) -> DirectoryProof | None:
-        """Return the proof for calls that need `directory`; None if all further ones run on this machine."""
+    def require_directory(
+        self, queue: CallQueue, needs_peers: bool, directory: str, reason: str
+    ) -> DirectoryAccess:
+        """See `RequireDirectory`. With `needs_peers`, this machine lacks what the calls ask for, such as a label."""
         self._reason = reason
         self._token = DirectoryToken(directory)
-        if self.is_engine:  # an engine's workers cannot be asked one by one
-            return self._token.proof
+        proof = self._token.proof
+        if needs_peers:  # those that have it may join later
+            self._start_local = None
+            return DirectoryAccess(proof)
+        if self.is_engine:  # its workers cannot be asked one by one
+            return DirectoryAccess(proof)
         self.remote.discover()
         peers = self.remote.list_peers()
-        answers = self._ask(queue, peers, self._token.proof)
-        if not any(answers):
-            self._token.remove()
-            self._move_here(f"no peer has shown that it shares {directory}, which leaves out {_count(peers)}")
-            return None
-        if left_out := answers.count(False):
-            text = "commands run only on peers that share %s, because %s. That leaves out %d of %s. %s"
-            log.warning(text, directory, reason, left_out, _count(peers), REMEDY)
-        return self._token.proof
+        answers = self._ask(queue, peers, proof)
+        if answers and all(answers):
+            return DirectoryAccess(proof)
+        if any(answers):
+            return DirectoryAccess(proof, f"that leaves out {answers.count(False)} of {_count(peers)}")
+        self._token.remove()
+        why = f"no peer has shown that it shares {directory}, which leaves out {_count(peers)}"
+        if self._start_local is None:
+            raise ZlbError(
+                f"{reason}, but {why}. With --verify, name the files in --send and --return", ExitCode.USAGE
+            )
+        self._move_here(self._start_local)
+        return DirectoryAccess(None, why)
 
     def _ask(self, queue: CallQueue, peers: list[str], proof: DirectoryProof) -> list[bool]:
         """Return, for each peer that has answered in time, whether it shares the directory."""
@@ -156,14 +168,10 @@ class DirectoryRunner(Runner):
             self.remote.stop(probe)
         return in_time
 
-    def _move_here(self, why: str) -> None:
-        if self._start_local is None:
-            text = f"{self._reason}, but {why}. With --verify, name the files in --send and --return"
-            raise ZlbError(text, ExitCode.USAGE)
+    def _move_here(self, start_local: Callable[[NextBatch], Runner]) -> None:
         with self._feeding:
             if self._local is None:
-                log.warning("commands run on this machine, because %s, and %s. %s", self._reason, why, REMEDY)
-                self._local = self._start_local(self._take_local)
+                self._local = start_local(self._take_local)
                 self.is_remote = False
                 self.grid_name = ""
         self._local.kick()
@@ -175,15 +183,23 @@ class DirectoryRunner(Runner):
             batch = None if self._local else self._feed(ahead_ns)
             if batch is not None:
                 self._remote_batches.add(batch)
-                vars(batch)["end"] = partial(self._on_remote_end, batch)
+                batch.on_end = partial(self._on_remote_end, batch.on_end)
             return batch
 
-    def _on_remote_end(self, batch: Batch, end: BatchEnd) -> None:
-        del vars(batch)["end"]
-        if self._token and self._start_local and isinstance(end, Returned) and end.load_failed:
-            batch.where, batch.started, batch.data = "", False, None
+    def _on_remote_end(self, on_end: Callable[[Batch, BatchEnd], None], batch: Batch, end: BatchEnd) -> None:
+        batch.on_end = on_end
+        start_local = self._start_local  # another thread may be closing this runner
+        if self._token and start_local and isinstance(end, Returned) and end.load_failed:
+            batch.where = ""
+            batch.started = False
+            batch.data = None
             self._returned.append(batch)
-            self._move_here("no peer that has the files and the program is left")
+            if self._local is None:
+                access = DirectoryAccess(None, "no peer that has the files and the program is left")
+                log.warning(
+                    "further commands %s", describe_access(access, self._token.proof.path, self._reason)
+                )
+            self._move_here(start_local)
         else:
             batch.end(end)
         self._remote_batches.discard(batch)

@@ -12,13 +12,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from zlb.calls.commands.display import RunDisplay
-from zlb.calls.commands.execution import (
-    IMPLIED_VARIABLES,
-    OPTIONLESS_BUILT_INS,
-    CommandCode,
-    CommandSettings,
-    ShellCommand,
-)
+from zlb.calls.commands.execution import OPTIONLESS_BUILT_INS, CommandCall, CommandCode, ShellCommand
 from zlb.calls.commands.placeholders import Item, PlaceholderSyntax, check_groups
 from zlb.calls.commands.references import (
     MACHINE_VARIABLE,
@@ -30,6 +24,7 @@ from zlb.calls.commands.references import (
     list_variables,
     name_function,
 )
+from zlb.calls.commands.settings import IMPLIED_VARIABLES, CommandSettings
 from zlb.calls.commands.template import BASH_WORDS, CommandTemplate
 from zlb.calls.commands.transfers import Transfers, is_moved, place_values
 from zlb.calls.input_files import OutputPatterns
@@ -39,6 +34,8 @@ from zlb.drivers.system.private_files import read_umask
 
 TEMPORARY = "..."
 """As in GNU parallel, the `--workdir` that stands for a temporary directory on each machine."""
+SHELL_PART = "--shell"
+"""The name of the shell in `list_code`."""
 _BUILT_IN_FILES = frozenset(("kill", "printf", "pwd", "test"))
 """bash's own differ from the files of these names."""
 _UNKNOWN_COLUMN = re.compile(r"'[^']*'|(?<!\$)(\{[^\W\d][\w -]*[/.]*\})")
@@ -72,10 +69,12 @@ class _Variant(NamedTuple):
 
 
 class CommandPlan:
-    """Raises `ValueError` for all that is wrong whatever the item."""
+    """An analysed command line. Raises `ValueError` for all that is wrong whatever the item."""
 
     def __init__(self, line: CommandLine) -> None:
         self.line = line
+        self.shell = line.shell
+        """Empty for bash. The owner sets it if a checkpoint calls for another."""
         self.transfers = Transfers(line.sends, line.returns, line.syntax)
         self.directory = _choose_directory(line.workdir, self.transfers.is_used)
         self._forced = _read_forced_variables(line.env)
@@ -105,6 +104,11 @@ class CommandPlan:
                 placed = self.transfers.place_text(value)
                 if placed != value:
                     self._forced[name] = placed
+
+    @property
+    def may_use_directory(self) -> bool:
+        """Commands with files of their own, or in a temporary directory, never run in `directory`."""
+        return not self.transfers.is_used and self.line.workdir != TEMPORARY
 
     @property
     def functions(self) -> str:
@@ -173,7 +177,9 @@ class CommandPlan:
         """Return what printing its commands takes, without the options of a run."""
         return RunDisplay(self.line.text, self.line.syntax, bool(self._width), self.transfers.is_used)
 
-    def make_function(self, settings: CommandSettings, shares_variables: bool = True) -> ShellCommand:
+    def make_function(
+        self, settings: CommandSettings, shares_variables: bool = True, is_remote: bool = False
+    ) -> ShellCommand:
         """Add the shell and the variables to `settings`. Without `shares_variables`, only those of --env travel."""
         named, of_machine = self._divide_variables()
         if not shares_variables:
@@ -183,17 +189,25 @@ class CommandPlan:
                 )
             named, of_machine = [], []
         settings = settings._replace(
-            shell=self.line.shell,
+            shell=self.shell,
             umask=self._umask,
             language=os.environ.get("LANG", "") if shares_variables and "LANG" not in self._forced else "",
             named_variables=tuple(named),
             machine_variables=tuple(of_machine),
             forced_variables=tuple(self._forced.items()),
         )
+        code = self._variants[self._width].code
+        program = self._find_needed_program() if is_remote or code.words else ""
+        path = os.environ.get("PATH", "") if shares_variables and self.may_use_directory else ""
+        return ShellCommand.create(self.command.text, code, program, settings, path)
+
+    def _find_needed_program(self) -> str:
+        """Return the program without which a peer passes its items on. In all else the shell decides."""
         program = self.command.program
-        if self._is_shell_word(program) or program in OPTIONLESS_BUILT_INS or self._is_sent(program):
-            program = ""
-        return ShellCommand.create(self.command.text, self._variants[self._width].code, program, settings)
+        is_built_in = self._is_shell_word(program) or program in OPTIONLESS_BUILT_INS
+        if is_built_in or self._is_sent(program) or self.command.has_fallback:
+            return ""
+        return program
 
     def _divide_variables(self) -> tuple[list[tuple[str, str | None]], list[tuple[str, str]]]:
         """Return the `named_variables` and the `machine_variables` of `CommandSettings`."""
@@ -212,17 +226,18 @@ class CommandPlan:
     def _is_sent(self, program: str) -> bool:
         return self.transfers.place_text(program) != program
 
-    def make_arguments(self, item: Item, number: int) -> tuple[Any, ...]:
-        """Return the argument for `ShellCommand`. Checkpoints of release 0.3.0 know the item by it."""
+    def make_call(self, item: Item, number: int) -> CommandCall:
         template = self.find_template(item)
         values = template.read(item, number)
         if "\0" in "".join(item):
-            return values, "the item has a zero byte: use -0 for input from find -print0"
+            return CommandCall(values, "the item has a zero byte: use -0 for input from find -print0")
         if len(item) < self._needed_width and not self.line.is_grouped:
-            return values, f"the command needs {self._needed_width} columns, but the item has {len(item)}"
+            return CommandCall(
+                values, f"the command needs {self._needed_width} columns, but the item has {len(item)}"
+            )
         problem = template.find_problem(values)
         if not self.transfers.is_used:
-            return values, problem
+            return CommandCall(values, problem)
         try:
             files, patterns = self.transfers.list_files(item, number)
             inputs = [*self.common_inputs, *self.list_own_inputs(item, number)]
@@ -231,12 +246,10 @@ class CommandPlan:
             if moved := list(filter(is_moved, names)):
                 values = place_values(template, values, moved)
         except ValueError as error:
-            return values, str(error)
-        return (
-            (values, problem, OutputPatterns(tuple(patterns)), *files)
-            if files or patterns
-            else (values, problem)
-        )
+            return CommandCall(values, str(error))
+        if not (files or patterns):
+            return CommandCall(values, problem)
+        return CommandCall(values, problem, OutputPatterns(tuple(patterns)), files)
 
     def list_code(self) -> tuple[ShellCommand, dict[str, object]]:
         """Return what a checkpoint compares: the function as release 0.3.0 made it, and the other parts by name."""
@@ -248,25 +261,25 @@ class CommandPlan:
         parts: dict[str, object] = {
             "the placeholders": list(map(tuple, command.fields)),
             "--return": self.transfers.returns,
-            "--shell": self.line.shell,
+            SHELL_PART: self.shell,
             "--workdir": self.line.workdir.replace(TEMPORARY, ""),
             "the variables": _hide(sorted((named | self._forced).items())),
         }
         parts |= {f"the script {word}": digest for word, digest in self._scripts.items()}
         return ShellCommand(command.text, command.script, command.words, command.program), parts
 
-    def list_keys(
-        self, item: Item, number: int, arguments: Sequence[Any], reuses: bool
-    ) -> list[tuple[Any, ...]]:
+    def list_keys(self, item: Item, number: int, call: CommandCall, reuses: bool) -> list[tuple[Any, ...]]:
         """Return the key under which a checkpoint stores an item's result, and others under which it may have one.
 
         The first is the item rather than the values of the placeholders, so that a corrected command finds it too.
         """
-        files = arguments[3:]
         texts = self.line.text, *self.transfers.returns
         is_numbered = any("{#}" in text for text in texts)
         numbers = [number, None] if is_numbered else [None, number]
-        return [*(("item", item, known, *files) for known in numbers[: 1 + reuses]), (arguments,)]
+        keys: list[tuple[Any, ...]] = [("item", item, known, *call.files) for known in numbers[: 1 + reuses]]
+        released_call = CommandCall(call.values, call.problem, call.returns, call.files)
+        keys.append((released_call.to_row(),))  # that of release 0.3.0
+        return keys
 
 
 def _hide(value: object) -> bytes:

@@ -1,7 +1,7 @@
 """What a command line refers to on this machine: paths, scripts and variables.
 
 The line is only split into words, so this is a guess, and it fails both ways. More patterns would not end that: these
-stay as they are because released commands depend on them. Instead `running.py` announces what it has concluded.
+stay as they are because released commands depend on them. `directory_choice.py` announces the conclusion.
 """
 
 from __future__ import annotations

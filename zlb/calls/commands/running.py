@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
+from collections.abc import Iterable, Iterator, Sequence, Sized
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
+from zlb.calls.commands.directory_choice import DirectoryChoice, RequireDirectory
 from zlb.calls.commands.display import RunDisplay
-from zlb.calls.commands.execution import NO_ITEM_SETTINGS, CommandSettings, ItemSettings, ShellCommand
+from zlb.calls.commands.execution import NO_ITEM_SETTINGS, CommandCall, ItemSettings, ShellCommand
 from zlb.calls.commands.halting import HaltRule
 from zlb.calls.commands.placeholders import Item
 from zlb.calls.commands.plan import TEMPORARY, CommandPlan
-from zlb.calls.commands.references import PathFinder
-from zlb.calls.commands.shared_directory import DirectoryProof
+from zlb.calls.commands.settings import CommandSettings
 from zlb.calls.map.input_reader import BlockingInput
 from zlb.core.limits import COMMAND_OUTPUT_BYTES_MAX
-
-RequireDirectory = Callable[[str, str], DirectoryProof | None]
-"""Takes a directory and why commands need it: see `DirectoryRunner.require_directory`."""
 
 
 class RunOptions(NamedTuple):
@@ -80,34 +77,33 @@ def make_tag(item: Item) -> bytes:
 
 
 class CommandRows:
-    """Makes the function and the rows of a run. `require_directory` is None if all of it stays on this machine."""
+    """The function and the rows of a run. `require_directory` is None if all of it stays on this machine."""
 
     def __init__(self, run: CommandRun, require_directory: RequireDirectory | None) -> None:
         self._plan, self._items, self._options = run
-        self._require_directory = require_directory
+        self._is_remote = require_directory is not None
+        self._directories = DirectoryChoice(
+            run.plan, require_directory, run.options.volunteers, run.options.cores
+        )
         self.pending: dict[int, Item] = {}
         """The items that were read, by the number of their call. The consumer removes them."""
         self.problem_count = 0
         self.first_problem = ""
         """Of the items that cannot run at all, such as those whose input is missing."""
-        self._finders: dict[int, PathFinder] = {}
-        """By the width of the item."""
-        self._needs_directory = False
-        """Once an item does, all later ones run there too: earlier commands may be about to create their files."""
-        self._proof: DirectoryProof | None = None
 
     def make_function(self) -> ShellCommand:
         plan, options = self._plan, self._options
-        is_temporary, is_remote = plan.line.workdir == TEMPORARY, self._require_directory is not None
+        is_temporary = plan.line.workdir == TEMPORARY
         settings = CommandSettings(
-            is_isolated=(is_remote or is_temporary) and not plan.transfers.is_used,
+            is_isolated=(self._is_remote or is_temporary) and not plan.transfers.is_used,
             keeps_files=not is_temporary,
             output_bytes_max=options.output_bytes_max,
             is_timed=options.verify is None,  # two machines would never agree on it
             is_live=options.is_live,
             returns_output=not options.is_live or options.checkpoint is not None,
         )
-        return plan.make_function(settings, shares_variables=not (options.volunteers and is_remote))
+        shares_variables = not (options.volunteers and self._is_remote)
+        return plan.make_function(settings, shares_variables, self._is_remote)
 
     def open(self) -> Iterable[tuple[Any, ...]]:
         if isinstance(self._items, Sized):
@@ -116,9 +112,9 @@ class CommandRows:
 
     def list_keys(self, number: int, row: Sequence[Any]) -> list[tuple[Any, ...]]:
         """For the checkpoint."""
-        arguments = row[0][:-1] if type(row[0][-1]) is ItemSettings else row[0]
+        call = CommandCall.from_row(row[0])
         return self._plan.list_keys(
-            self.pending[number], number + 1, arguments, self._options.if_changed == "reuse"
+            self.pending[number], number + 1, call, self._options.if_changed == "reuse"
         )
 
     def list_own_inputs(self, number: int) -> list[str]:
@@ -129,46 +125,32 @@ class CommandRows:
         return self._locate(self._plan.common_inputs)
 
     def _locate(self, words: Sequence[str]) -> list[str]:
-        """Commands with files of their own, or in a temporary directory, do not read those that are here."""
-        workdir = self._plan.line.workdir
-        if self._plan.transfers.is_used or workdir == TEMPORARY:
+        if not self._plan.may_use_directory:
             return []
-        return [os.path.join(workdir, word) for word in words]
+        return [os.path.join(self._plan.line.workdir, word) for word in words]
 
     def _list_rows(self) -> Iterator[tuple[Any, ...]]:
-        plan, has_tags = self._plan, self._options.is_live and self._options.tags_lines
-        is_placed = not plan.transfers.is_used and plan.line.workdir != TEMPORARY
         for index, item in enumerate(self._items):
             self.pending[index] = item
-            arguments = plan.make_arguments(item, index + 1)
-            will_run = not arguments[1]
-            if not will_run:
-                self.problem_count += 1
-                self.first_problem = self.first_problem or arguments[1]
-            directory: Any = self._choose_directory(item, arguments[0]) if is_placed and will_run else ""
-            own = ItemSettings(directory, plan.find_own_code(item), make_tag(item) if has_tags else b"")
-            yield arguments if own == NO_ITEM_SETTINGS else (*arguments, own)
+            yield self._make_call(item, index + 1).to_row()
 
-    def _choose_directory(self, item: Item, values: Sequence[str]) -> DirectoryProof | str:
-        """Return what the worker unpickles as `ItemSettings.directory`."""
-        plan = self._plan
-        if self._require_directory is None:
-            return plan.directory if plan.line.workdir else ""
-        if self._needs_directory and self._proof is None:
-            return plan.directory
-        if len(item) not in self._finders:
-            self._finders[len(item)] = PathFinder(plan.find_template(item), plan.directory, plan.functions)
-        paths = self._finders[len(item)].find(item, values)
-        if not self._needs_directory:
-            if not (paths or plan.line.workdir):
-                return ""
-            self._needs_directory = True
-            reason = "they have a --workdir" if plan.line.workdir else f"they name the path {paths[0]!r}"
-            self._proof = self._require_directory(plan.directory, reason)
-        return self._proof.add_paths(paths) if self._proof else plan.directory
+    def _make_call(self, item: Item, number: int) -> CommandCall:
+        call = self._plan.make_call(item, number)
+        if call.problem:
+            self.problem_count += 1
+            self.first_problem = self.first_problem or call.problem
+            return call
+        directory: Any = self._directories.choose(item, call.values)
+        has_tag = self._options.is_live and self._options.tags_lines
+        settings = ItemSettings(directory, self._plan.find_own_code(item), make_tag(item) if has_tag else b"")
+        if settings == NO_ITEM_SETTINGS:
+            return call
+        return call._replace(settings=settings, environment=self._directories.environment)
 
 
 class _Counted:
+    """Rows whose number is known before they are made."""
+
     def __init__(self, rows: Iterator[tuple[Any, ...]], size: int) -> None:
         self._rows, self._size = rows, size
 

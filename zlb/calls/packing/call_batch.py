@@ -132,13 +132,16 @@ class Batch:
         needs: str = "",
     ) -> None:
         self.program, self.function, self.arguments = program, function, arguments
-        self._on_end, self.memory, self.timeout_ns = on_end, memory, timeout_ns
+        self.on_end = on_end
+        """A runner that stands before another may put its own in place meanwhile."""
+        self.memory = memory
+        self.timeout_ns = timeout_ns
         self.cost_ns = cost_ns
         """The expected run time. If 0, it neither waits behind another batch nor has others behind it."""
         self.retries_left, self.needs = retries_left, needs or program.needs
 
     def end(self, how: BatchEnd) -> None:
-        self._on_end(self, how)
+        self.on_end(self, how)
 
     @property
     def resources(self) -> Needs:

@@ -5,20 +5,10 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from zlb.calls.worker.host_variables import AT_HOME_VARIABLE
+from zlb.calls.worker.host_variables import AT_HOME_VARIABLE, THREAD_VARIABLES
 from zlb.core.limits import JOB_DEPTH_MAX
 from zlb.drivers.system.cores import count_cores
 
-THREAD_VARIABLES = (
-    "OMP_NUM_THREADS",
-    "OPENBLAS_NUM_THREADS",
-    "MKL_NUM_THREADS",
-    "BLIS_NUM_THREADS",
-    "VECLIB_MAXIMUM_THREADS",
-    "NUMEXPR_NUM_THREADS",
-    "NUMBA_NUM_THREADS",
-)
-"""Variables that numerical libraries read: n children with n threads each would only be in each other's way."""
 CORES_VARIABLE = "ZLB_CORES"
 """The number of cores that a call may use, for grids that are created within calls."""
 DEPTH_VARIABLE = "ZLB_CALL_DEPTH"

@@ -113,6 +113,11 @@ class SpareRunner:
             return None
 
 
+def fits_here(needs: Needs, slots: int) -> bool:
+    """Return whether a `LocalRunner` with these slots could ever run such a call."""
+    return not WorkerGroup(capacity=Capacity(slots, memory_here())).explain_misfit(needs)
+
+
 def _report_wait(reason: str) -> None:
     if reason:
         logging.getLogger("zlb").warning("calls are waiting for this machine: %s", reason)

@@ -7,6 +7,16 @@ import os
 from zlb.drivers.system.gpus import GPU_VARIABLES, ORDER_VARIABLE
 
 AT_HOME_VARIABLE = "ZLB_CALL_AT_HOME"
+THREAD_VARIABLES = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "BLIS_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
+)
+"""Variables that numerical libraries read: n children with n threads each would only be in each other's way."""
 _IDENTITY = frozenset(
     (
         *("HOST", "HOSTNAME", "USER", "LOGNAME", "TMPDIR", "TMP", "TEMP"),

@@ -37,6 +37,11 @@ class KeeperChoice(NamedTuple):
     answered: frozenset[str] | None = None
     """The machines that were found. None if none was asked."""
 
+    @property
+    def has_own_and_other_peers(self) -> bool:
+        machines = self.answered or frozenset()
+        return self.submitter in machines and len(machines) > 1
+
 
 class _Offers:
     """What the peers have answered."""

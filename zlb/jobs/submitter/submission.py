@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from zlb.calls.commands.directory_choice import TO_RUN_ANYWHERE, DirectoryAccess
 from zlb.calls.commands.display import RunDisplay
 from zlb.calls.commands.shared_directory import (
     DirectoryNotShared,
-    DirectoryProof,
     DirectoryToken,
     check_proof,
 )
@@ -75,6 +75,7 @@ class Submission:
         self.folder = JobFolder.locate(target.state_dir, self._summary.job)
         self.is_local_only = not self.keeper.has_peers
         """Whether the calls run on this machine's cores."""
+        self._needs_peers = False
         self._token = ""
         node, offer = self.keeper.node, self.keeper.offer
         if node and offer:
@@ -104,23 +105,31 @@ class Submission:
                 with suppress(Exception):  # the keeper also deletes unfinished jobs, after a day
                     self._link.submit(keeper_disk.discard_job).result(timeout=5)
 
-    def require_directory(self, directory: str, reason: str) -> DirectoryProof | None:
-        """See `running.RequireDirectory`. The token stays in the directory until the job is collected or forgotten."""
-        remedy = "Name the files in --send and --return"
-        if self.keeper.node is None:
-            log.warning(
-                "commands run on this machine only, because %s. %s to use all machines", reason, remedy
-            )
+    def require_directory(self, directory: str, reason: str) -> DirectoryAccess:
+        """See `RequireDirectory`. The token stays in the directory until the job is collected or forgotten.
+
+        A job cannot move to this machine later, so some peer must be sure to run it: that of its keeper.
+        """
+        is_kept_here = self.keeper.node is None
+        if is_kept_here and not (self._needs_peers or self.keeper.has_own_and_other_peers):
             self.is_local_only = True
-            return None
+            return DirectoryAccess(None, "it keeps the job")
         token = DirectoryToken(directory, outlives_us=True)
         self._token = token.path
+        if is_kept_here or self._needs_peers:
+            return DirectoryAccess(token.proof)
         try:
             self._link.calls.submit(check_proof, *token.proof).result()
         except DirectoryNotShared:
             text = f"commands need {directory}, because {reason}, but the keeper {self.keeper.host} lacks it"
-            raise ZlbError(f"{text}. {remedy}, or keep the job here with --local", ExitCode.USAGE) from None
-        return token.proof
+            remedy = "Keep the job here with --local. " + TO_RUN_ANYWHERE
+            raise ZlbError(f"{text}. {remedy}", ExitCode.USAGE) from None
+        return DirectoryAccess(token.proof)
+
+    def require_peers(self) -> None:
+        """Note that this machine lacks what the items ask for, so that they wait for peers even if none answers."""
+        self._needs_peers = True
+        self.is_local_only = not self._target.endpoints
 
     def submit(self, detached: DetachedMap) -> None:
         """Store the job. `follow_start` must follow. Raise `ZlbError`, and whatever the input or pickling it raises."""

@@ -112,6 +112,11 @@ class CodeVersion:
         version.forms = [KeyForm(*form) for form in version.forms]
         return version
 
+    @property
+    def is_from_format_1(self) -> bool:
+        """Whether release 0.3.0 has begun it."""
+        return any(WALKS[form.walk] is LegacyWalk for form in self.forms)
+
     def note_shared(self, names: Iterable[str]) -> bool:
         """Add to `shared_outputs`. Return whether any name is new."""
         added = set(names).difference(self.shared_outputs)
@@ -177,6 +182,10 @@ class CurrentCode:
             parts = self._list_parts(self._walk_code(kind, move))
             changes.append({name for name in parts.keys() & known.keys() if parts[name] != known[name]})
         return sorted(set.intersection(*changes), key=lambda name: (name != FUNCTION, name))
+
+    def continues(self, version: CodeVersion) -> bool:
+        """Return whether this is the code of a stored version."""
+        return set(self._list_changes(version)) <= {ORDER, CONTENTS}
 
     def _select_unreached(self, version: CodeVersion, changes: Sequence[str]) -> list[str]:
         """Return the changed modules for which `WatchedInputs` warns, so that they need not be refused.

@@ -1,0 +1,124 @@
+"""Decides which commands run in the submitter's directory, and tells the user. Attached and detached runs share it."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from zlb.calls.commands.placeholders import Item
+from zlb.calls.commands.plan import CommandPlan
+from zlb.calls.commands.references import PathFinder
+from zlb.calls.commands.shared_directory import DirectoryProof
+from zlb.calls.shared import Shared
+from zlb.calls.worker.host_variables import THREAD_VARIABLES, belongs_to_host
+
+ANYWHERE = (
+    "commands run on any machine, in an empty directory, because they name no path that exists here. "
+    "Pass --workdir . to run them in this directory, or --workdir ... to confirm the choice"
+)
+TO_RUN_ANYWHERE = "To use any machine, name the files in --send and --return, or pass --workdir ..."
+
+log = logging.getLogger("zlb")
+
+
+class DirectoryAccess(NamedTuple):
+    """The machines that run the commands which need a directory."""
+
+    proof: DirectoryProof | None
+    """None if only this machine does."""
+    limitation: str = ""
+    """Which machines are left out, if that is known of any."""
+
+
+RequireDirectory = Callable[[str, str], DirectoryAccess]
+"""Takes a directory and why commands need it. Raises `ZlbError` if they cannot run."""
+
+
+class DirectoryChoice:
+    """The working directory of each item. `require_directory` is None if the run uses no grid.
+
+    Once an item needs the submitter's directory, all later ones get it too, because earlier commands may be about to
+    create their files.
+    """
+
+    def __init__(
+        self,
+        plan: CommandPlan,
+        require_directory: RequireDirectory | None,
+        has_volunteers: bool,
+        cores: int | None,
+    ) -> None:
+        self.environment: Shared[dict[str, str]] | None = None
+        """What travels with each item from now on."""
+        self._plan = plan
+        self._require_directory = require_directory
+        self._has_volunteers = has_volunteers
+        self._assigned = THREAD_VARIABLES if cores else ()
+        self._access: DirectoryAccess | None = None
+        self._has_isolated_items = False
+        self._finders: dict[int, PathFinder] = {}
+        """By the width of the item."""
+
+    def choose(self, item: Item, values: Sequence[str]) -> DirectoryProof | str:
+        """Return what the worker unpickles as `ItemSettings.directory`."""
+        plan = self._plan
+        if not plan.may_use_directory:
+            return ""
+        if self._require_directory is None:
+            return plan.directory if plan.line.workdir else ""
+        if self._access is None:
+            reason = self._explain_need(item, values)
+            if not reason:
+                self._note_isolated()
+                return ""
+            self._access = self._require_directory(plan.directory, reason)
+            self._enter_directory(self._access, reason)
+        if self._access.proof is None:
+            return plan.directory
+        return self._access.proof.add_paths(self._find_paths(item, values))
+
+    def _explain_need(self, item: Item, values: Sequence[str]) -> str:
+        if self._plan.line.workdir:
+            return "they have a --workdir"
+        paths = self._find_paths(item, values)
+        if not paths:
+            return ""
+        return f"they name the path {paths[0]!r}"
+
+    def _find_paths(self, item: Item, values: Sequence[str]) -> list[str]:
+        plan = self._plan
+        if len(item) not in self._finders:
+            self._finders[len(item)] = PathFinder(
+                plan.find_template(item),
+                plan.directory,
+                plan.functions,
+                takes_any_ancestor=self._access is not None,
+            )
+        return self._finders[len(item)].find(item, values)
+
+    def _note_isolated(self) -> None:
+        if not self._has_isolated_items:
+            self._has_isolated_items = True
+            log.warning(ANYWHERE)
+
+    def _enter_directory(self, access: DirectoryAccess, reason: str) -> None:
+        self._finders.clear()
+        if access.limitation or not self._plan.line.workdir:
+            subject = "further commands" if self._has_isolated_items else "commands"
+            log.warning("%s %s", subject, describe_access(access, self._plan.directory, reason))
+        if access.proof and self._has_volunteers:
+            log.warning(
+                "with --volunteers, other machines do not get your environment: name variables in --env"
+            )
+        elif access.proof:
+            names = [name for name in os.environ if not (belongs_to_host(name) or name in self._assigned)]
+            self.environment = Shared({name: os.environ[name] for name in names})
+
+
+def describe_access(access: DirectoryAccess, directory: str, reason: str) -> str:
+    """Return a sentence about commands, without its subject."""
+    where = f"machines that share {directory}" if access.proof else "this machine"
+    limitation = access.limitation and f" ({access.limitation})"
+    return f"run on {where}, because {reason}{limitation}. {TO_RUN_ANYWHERE}"

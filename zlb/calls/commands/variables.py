@@ -1,0 +1,67 @@
+"""Chooses the environment of a command, in its worker.
+
+On the submitter's machine the worker has the submitter's environment already. On another one, a command in the
+submitter's directory is given that environment, and any other command only the variables that it names.
+"""
+
+from __future__ import annotations
+
+import locale
+import os
+import sys
+from collections.abc import Mapping
+
+from zlb.calls.commands.settings import IMPLIED_VARIABLES, CommandSettings
+from zlb.calls.worker.host_variables import THREAD_VARIABLES, belongs_to_host
+from zlb.calls.worker.results import notices
+from zlb.drivers.system.gpus import list_assigned_variables
+
+
+def choose_additions(settings: CommandSettings) -> dict[str, str]:
+    """Return the variables to set on top of this machine's."""
+    present = {*os.environ, *list_assigned_variables()}
+    lacking = {name: value for name, value in settings.list_offered().items() if name not in present}
+    return _choose_language(settings.language) | lacking | dict(settings.forced_variables)
+
+
+def adopt_environment(settings: CommandSettings, submitted: Mapping[str, str]) -> dict[str, str]:
+    """Return the submitter's whole environment, with the variables that belong to this host.
+
+    A variable that the command names and the submitter lacks can only mean this machine's.
+    """
+    here = os.environ | choose_additions(settings)
+    defaults = {*THREAD_VARIABLES, *dict(settings.named_variables)}
+    variables = {name: value for name, value in here.items() if belongs_to_host(name) or name in defaults}
+    variables |= submitted
+    if "LANG" in submitted and "LANG" in here:  # it is the submitter's if that is installed
+        variables["LANG"] = here["LANG"]
+    if "HOME" in here and not os.access(submitted.get("HOME", ""), os.W_OK):
+        variables["HOME"] = here["HOME"]
+    return variables | dict(settings.forced_variables)
+
+
+def report_differences(settings: CommandSettings, used: Mapping[str, str]) -> None:
+    """Warn of each variable that a command names, and that has another value than on the submitter."""
+    assigned = list_assigned_variables()
+    implied = [pair for pair in settings.machine_variables if pair[0] in IMPLIED_VARIABLES]
+    for name, value in (*settings.named_variables, *implied):
+        if used.get(name, value) != value and name not in assigned:
+            shown = name.removeprefix("BASH_FUNC_").removesuffix("%%")
+            remedy = f"pass --env {shown}{'=' if value is None else ''} to use yours"
+            notices.add(f"{shown} has another value there, which commands use: {remedy}", f"variable {name}")
+
+
+def _choose_language(name: str) -> dict[str, str]:
+    """Use the submitter's locale if it is installed. Otherwise this machine's is better than a fallback to ASCII."""
+    if name in ("", os.environ.get("LANG")):
+        return {}
+    if sys.platform != "win32":  # whose commands have other locales than Python
+        former = locale.setlocale(locale.LC_COLLATE)
+        try:
+            locale.setlocale(locale.LC_COLLATE, name)
+        except locale.Error:
+            remedy = "install it, or pass --env LANG=C.UTF-8"
+            notices.add(f"the locale {name} is missing there, so sort and others may differ: {remedy}")
+            return {}
+        locale.setlocale(locale.LC_COLLATE, former)
+    return {"LANG": name}
