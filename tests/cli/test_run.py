@@ -109,7 +109,7 @@ def test_files_are_sent_and_returned_and_a_peer_without_the_program_passes_its_i
     options = "peer", "--listen", "tcp://127.0.0.1:*", "--nice", "0", "--slots", "1"
     with monkeypatch.context() as patch:
         patch.setenv("PATH", "/nowhere")
-        request.addfinalizer((bare := RunningNode(*options)).end)
+        request.addfinalizer((bare := RunningNode(*options, "--state-dir", "another")).end)
     words = "--json", "--peer", bare.endpoint, "--send", "{}", "--return", "{}.xz", "xz", ":::"
     assert "xz: command not found, on " in run(*words, names[0], code=6)[1]
     request.addfinalizer((able := RunningNode(*options, "--peer", bare.endpoint)).end)

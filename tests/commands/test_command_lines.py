@@ -149,6 +149,11 @@ def test_another_shell_can_be_chosen_if_it_takes_items_like_sh():
         ("tool 2>/dev/null >&2 </proc/version", "x", None),
         ("/bin/echo $HOME / '*' $((2 * 3 > 1))", "x", None),
         ("case {} in *) awk '$1 > 2';; esac", "x", None),
+        ("cat /tmp/not-here/{} > /tmp/not-here", "x", None),
+        ("cat /etc/passwd", "x", "/etc/passwd"),
+        ("tool {} # it's not in.txt", "x", None),
+        ("false || ls", "x", "."),
+        ("sh <<END\nls {}\nEND", "x", "."),
         ("curl", "https://example.org/tmp/a", None),
     ],
 )
@@ -161,6 +166,15 @@ def test_the_paths_that_a_command_names_are_found(command, item, path, monkeypat
     plan = CommandPlan(CommandLine(command))
     found = PathFinder(plan.command, os.getcwd(), plan.functions).find((item,), plan.command.read((item,), 1))
     assert set(found) == ({path} if path else set())
+
+
+def test_a_missing_absolute_path_counts_below_the_directory_and_for_its_proof(directory):
+    link = directory.with_name("link")
+    link.symlink_to(directory)
+    command = CommandPlan(CommandLine(f"tool {link}/new {directory.parent}/new")).command
+    assert PathFinder(command, str(directory)).find(("x",), ["x"]) == [str(link)]
+    finder = PathFinder(command, str(directory), takes_any_ancestor=True)
+    assert finder.find(("x",), ["x"]) == [str(link), str(directory.parent)]
 
 
 def test_scripts_are_told_from_data_and_outputs(monkeypatch):

@@ -137,7 +137,7 @@ def test_a_peer_keeps_its_own_variable_with_one_warning_unless_it_is_forced(far,
     ended = zlb_run(*far.option, "--quiet", "echo $OWN_VALUE; basename $HOME # {}", ":::", "a", "b")
     assert [line[:3] for line in ended.out.split()] == ["far"] * 4
     assert ended.err.count("has another value") == ended.err.count("--env OWN_VALUE") == 1
-    forced = "--env", "OWN_VALUE", "--env", "NEW=a,b"
+    forced = "--workdir", "...", "--env", "OWN_VALUE", "--env", "NEW=a,b"
     assert zlb_run(*far.option, "--quiet", *forced, "echo $OWN_VALUE $NEW", ":::", "x")[1:] == (
         "mine a,b x\n",
         "",
@@ -256,3 +256,108 @@ def test_deleted_inputs_and_empty_directories_are_reported(far, monkeypatch):
     ended = zlb_run(*words, "mv {}/old {}/new; mkdir {}/made", ":::", "data")
     assert ended.code == 0 and sorted(os.listdir("data")) == ["empty", "full", "new", "old"]
     assert "such as data/old, leaves yours" in ended.err and "such as data/made, are not" in ended.err
+
+
+def read_environment(*options):
+    ended = zlb_run(*options, "env -0; : {}", ":::", "a")
+    assert ended.code == 0, ended.err
+    return dict(entry.split("=", 1) for entry in ended.out.split("\0")[:-1])
+
+
+def test_only_a_command_in_the_submitters_directory_gets_its_environment(far, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # which that peer shares
+    mine = {
+        "SECRET": "mine",
+        "PATH": f"/mine:{os.environ['PATH']}",
+        "HOME": str(tmp_path),
+        "OMP_NUM_THREADS": "7",
+    }
+    of_host = {
+        "HOSTNAME": "laptop",
+        "SLURM_JOB_ID": "1",
+        "CUDA_VISIBLE_DEVICES": "5",
+        "TMPDIR": str(tmp_path),
+    }
+    for name, value in (mine | of_host).items():
+        monkeypatch.setenv(name, value)
+    found = read_environment(*far.option, "--workdir", ".")
+    assert mine.items() <= found.items()
+    assert not of_host.items() & found.items()
+    assert "OWN_VALUE" not in found and "far" in found["TMPDIR"]
+    assert "SECRET" not in read_environment(*far.option)
+    assert "SECRET" not in read_environment(*far.option, "--workdir", ".", "--volunteers")
+
+    monkeypatch.setenv("HOME", "/missing")
+    found = read_environment(*far.option, "--workdir", ".", "--cores", "1", "--env", "SECRET=given")
+    assert (found["SECRET"], found["OMP_NUM_THREADS"], found["HOME"]) == ("given", "1", found["TMPDIR"])
+
+
+def test_programs_are_found_on_the_submitters_path_and_then_on_the_peers(near, directory, monkeypatch):
+    Path("mine").write_text("#!/bin/sh\necho mine")
+    Path("mine").chmod(0o755)
+    monkeypatch.setenv("PATH", str(directory))
+    (item,) = zlb_run(*near.option, "--json", "--workdir", ".", "mine", ":::", "a").items
+    assert (item["stdout"], item["peer"]) == ("mine\n", near.node)
+    ended = zlb_run(*near.option, "--workdir", ".", "basename", ":::", "a")
+    assert ended.out == "a\n" and "basename is not on your PATH there" in ended.err
+
+
+@pytest.mark.parametrize(
+    ("words", "announcement"),
+    [
+        (["echo"], "run on any machine, in an empty directory"),
+        (["echo data"], "run on machines that share"),
+        (["--workdir", ".", "echo"], ""),
+        (["--workdir", "...", "echo data"], ""),
+        (["--send", "data", "echo data"], ""),
+    ],
+)
+def test_one_line_announces_a_directory_that_zlb_has_chosen(near, words, announcement):
+    Path("data").touch()
+    lines = zlb_run(*near.option, "--quiet", *words, ":::", "a", "b").err.splitlines()
+    assert [announcement in line and "--workdir" in line for line in lines] == [True] * bool(announcement)
+
+
+def test_a_failure_in_an_empty_directory_repeats_the_remedy(far, monkeypatch):
+    monkeypatch.setattr("zlb.calls.packing.pickled_calls._warned", set())
+    remedy = "if it needs your files, pass --workdir ."
+    assert remedy not in zlb_run(*far.option, "--workdir", "...", "false", ":::", "a").err
+    assert remedy in zlb_run(*far.option, "false", ":::", "a").err
+
+
+@pytest.mark.parametrize("options", [(), ("--line-buffer",), ("--send", "data")])
+def test_a_scratch_file_beside_a_printed_answer_is_a_warning(far, monkeypatch, options):
+    monkeypatch.setattr("zlb.calls.packing.pickled_calls._warned", set())
+    Path("data").touch()
+    ended = zlb_run(*far.option, *options, "touch scratch; echo {}", ":::", "a")
+    assert (ended.code, ended.out) == (0, "a\n") and "such as scratch, are discarded" in ended.err
+
+
+def test_the_shell_decides_about_a_program_that_has_a_fallback(far):
+    assert zlb_run(*far.option, "no-such-tool {} || echo other", ":::", "a")[:2] == (0, "other\n")
+    assert zlb_run(*far.option, "no-such-tool {} '||' | wc -l", ":::", "a")[:2] == (6, "")
+    assert zlb_run("--local", "no-such-tool {}; echo $?", ":::", "a")[:2] == (0, "127\n")
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_a_run_that_needs_its_directory_waits_for_a_peer_with_its_label(start_peer, is_detached):
+    first = start_peer("--slots", "1")
+    zlb = sys.executable, "-m", "zlb"
+    options = (
+        "--peer",
+        first.endpoint,
+        "--label",
+        "late",
+        "--checkpoint",
+        "run.db",
+        *["--detach"] * is_detached,
+    )
+    command = [*zlb, "run", *options, "echo {} > out", ":::", "a"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as run:
+        assert "machines that share" in run.stderr.readline()
+        start_peer("--slots", "1", "--label", "late", "--peer", first.endpoint)
+        errors = run.stderr.read()
+    assert run.returncode == 0, errors
+    if is_detached:
+        subprocess.run([*zlb, "wait", "run.db"], check=True)
+    assert Path("out").read_text() == "a\n"

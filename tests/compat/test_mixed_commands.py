@@ -59,3 +59,16 @@ def test_an_old_peer_gives_the_same_result_or_none(old_and_new):
     new.run(*run, "--send", "{}", "--return", "{}.out", "cat {} &> {}.out", ":::", "in")
     assert Path("in.out").read_text() == "input"
     assert "needs zlb 0.4.0" in new.run(*run, "--env", "K=1", "echo $K", ":::", "a", code=6).err
+    new.environment["PROJECT"] = "it's mine"
+    answer = new.run(*run, "touch scratch; echo $PROJECT {}", ":::", "a")
+    assert answer.out == "it's mine a\n" and "its files were discarded" in answer.err
+    assert "exit code 3" in new.run(*run, "echo; exit {}", ":::", "3", code=6).err
+
+
+def test_an_old_checkpoint_finishes_in_sh_unless_its_command_has_changed(old_and_new):
+    old, new = old_and_new
+    run = "run", "-k", "--checkpoint", "run.db"
+    old.run(*run, "echo $0", ":::", "a")
+    assert new.run(*run, "echo $0", ":::", "a", "b").out == "sh a\nsh b\n"
+    assert new.run(*run, "echo $0", ":::", "b", "c").out == "sh b\nsh c\n"
+    assert new.run(*run, "--if-changed", "restart", "echo $0 new", ":::", "a").out == "bash new a\n"
