@@ -19,6 +19,8 @@ from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults
 from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.world import World
+from zlb.sim.scenarios.cheaters import CheatingCpu
+from zlb.sim.studies.cheats import LIES
 from zlb.wire import codec
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Hello
@@ -52,10 +54,10 @@ class Scenario:
             cpu = partial(Cpu, len(browsers) if name == "web" else 1, RATE, {b"": HITS})
             world.add(name, partial(boot, name), cpu, PEERS.get(name), crashes=False, returns=False)
 
-    def finish(self):
+    def finish(self, accused=()):
         self.world.run(70 * SECOND)
         assert sorted(event.n for event in self.events if isinstance(event, HitFound)) == HITS.hits
-        assert not any(isinstance(event, WorkerAccused) for event in self.events)
+        assert {event.node for event in self.events if isinstance(event, WorkerAccused)} == set(accused)
         (self.ended,) = (event for event in self.events if isinstance(event, JobEnded))
         return {worker.node: worker.credit for worker in self.ended.workers}
 
@@ -68,6 +70,13 @@ def test_browsers_outlast_message_faults_and_their_forwarding_peer(seed):
     scenario.world.crash(scenario.world.machines[f"p{seed % 2}"])
     credit = scenario.finish()
     assert all(credit[browser] > 6 * RATE for browser in BROWSERS)  # 4 s of it can precede the crash
+
+
+@pytest.mark.parametrize(("verify", "lie"), [(Method.SHARES, "skips half"), (Method.SPOT, "invents hits")])
+def test_a_cheating_browser_is_banned_and_not_the_peer_that_forwards_for_it(verify, lie):
+    scenario = Scenario(browsers=BROWSERS[:1], verify=verify)
+    scenario.world.machines["web"].make_cpu = partial(CheatingCpu, 1, RATE, {b"": HITS}, LIES[lie], 0, "web")
+    assert scenario.finish(accused=BROWSERS[:1])["browser-a"] == 0
 
 
 def test_a_closed_tab_loses_at_most_a_second():

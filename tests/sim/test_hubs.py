@@ -1,52 +1,46 @@
-"""A cheat among volunteers behind NAT, which reach the coordinator only through a hub."""
+"""A cheat among volunteers behind NAT, which reach the coordinator only through hubs."""
 
 import pytest
-from msgspec.structs import replace
 
+from tests.support.hub_grids import HubGrid
 from zlb.core.config import Method
-from zlb.core.events import HitFound
-from zlb.core.limits import SECOND
 from zlb.protocols.membership.permissions import LocalRole
-from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
+from zlb.sim.scenarios.cheaters import SimulatedCheat
 from zlb.sim.studies.cheats import LIES
 
 pytestmark = pytest.mark.slow
 
 
-def simulate(method, lie, look=lambda room: None):
-    """Return the scenario, its status and whether each hit was found once. p0 is the hub, and p2 cheats."""
-    fleet = Fleet(4, rate=10_000, sigma=0.3, verify=method, topology=Topology.INVITATION)
-    size = fleet.estimate_tests(10 / 3600)
-    hits, found = list(range(7, size, size // 300)), []
-    copies = 2 if method is Method.QUORUM else 1
-
-    def configure(config):
-        return replace(config, coordinator=replace(config.coordinator, copies=copies))
-
-    room = Volunteers(fleet, size, hits, cheats={2: LIES[lie]}, configure=configure)
-    room.watch = lambda _, event: found.append(event.n) if isinstance(event, HitFound) else None
-    status = room.run(100 * SECOND, look).status
-    return room, status, sorted(found) == hits
+@pytest.mark.parametrize("layout", ["one hub", "nested hubs"])
+@pytest.mark.parametrize(
+    ("method", "cheat"),
+    [
+        (Method.NONE, SimulatedCheat(cell=100, forges_hits=1.0)),
+        (Method.SHARES, LIES["skips half"]),
+        (Method.SPOT, LIES["skips half"]),
+        (Method.QUORUM, LIES["withholds hits"]),
+    ],
+)
+def test_the_cheat_is_banned_by_name_and_the_search_completes(layout, method, cheat):
+    grid = HubGrid(layout, method, {3: cheat})
+    assert grid.finish() == (["p3"], "complete", True)
+    assert grid.list_notices("has banned us"), "its hub has stopped serving it"
 
 
 @pytest.mark.parametrize(
-    ("method", "lie"),
-    [
-        (Method.NONE, "invents hits"),
-        (Method.SHARES, "skips half"),
-        (Method.SPOT, "skips half"),
-        (Method.QUORUM, "withholds hits"),
-    ],
+    ("layout", "method"),
+    [("one hub", Method.SHARES), ("two hubs", Method.QUORUM), ("nested hubs", Method.SPOT)],
 )
-def test_the_cheat_is_banned_by_name_and_the_search_completes(method, lie):
-    room, status, is_exact = simulate(method, lie)
-    assert (room.accused, status, is_exact) == (["p2"], "complete", True)
-    assert room.count_hashed("p2") < room.count_hashed("p1") / 2, "the hub has stopped serving it"
+def test_a_stalled_volunteer_neither_hangs_the_search_nor_gets_its_hub_banned(layout, method):
+    stalls = SimulatedCheat(stalls_at=0)
+    grid = HubGrid(layout, method, {2: stalls, 3: stalls})
+    assert grid.finish() == ([], "complete", True)
+    assert not grid.list_notices("p0 is banned") + grid.list_notices("p1 is banned")
 
 
 def test_an_untrusted_hub_answers_for_all_that_it_passes_on():
-    def distrust(room):
-        room.submitter.neighbours.role_of = lambda _: LocalRole.OTHER_ACCOUNT
+    def distrust(grid):
+        grid.submitter.neighbours.role_of = lambda _: LocalRole.OTHER_ACCOUNT
 
-    room, status, _ = simulate(Method.SHARES, "skips half", distrust)
-    assert (room.accused, status) == (["p0"], "failed")
+    grid = HubGrid("one hub", Method.SHARES, {3: LIES["skips half"]})
+    assert grid.finish(distrust) == (["p0"], "failed", False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TypeVar
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.subleases import (
     EVERY_8TH,
@@ -32,6 +33,8 @@ from zlb.wire.messages import (
     JobClosed,
     LeaseGrant,
     LeaseReport,
+    SubworkerBan,
+    SubworkerInterval,
     TaskCancel,
     TaskReport,
     TaskRequest,
@@ -404,3 +407,62 @@ def test_what_an_earlier_process_of_ours_passed_on_is_not_taken_for_what_we_pass
     it.tell(LeaseReport(old.lease, True, (WireInterval(7000, 50),), (), 0, ""), sequence=7)
     assert spans(it.up()) == [(0, 7000, 7050)], "it goes up as searched for somebody who is gone"
     assert not any("is banned" in text for text in it.notices)
+
+
+# -- forged names
+
+
+@pytest.mark.parametrize(("is_trusted", "author", "banned"), [(False, "k", []), (True, "l", ["l"])])
+def test_only_a_trusted_hub_can_name_or_accuse_another_peer(is_trusted, author, banned) -> None:
+    it = bench()
+    it.core.subleasing.is_trusted_hub = lambda _: is_trusted
+    (grant,) = it.ask().leases
+    blamed = replace(part(grant, 1010), subworkers=(SubworkerInterval(grant.start, grant.count, L),))
+    it.do(it.core.on_subworker(it.now, K, TaskReport("j", 1, 999, (blamed,), 0, (SubworkerBan(L, "lied"),))))
+    report = it.up()
+    assert [interval.node for one in report.parts for interval in one.subworkers] == [author]
+    assert [ban.node for ban in report.bans] == banned
+
+
+# -- subworkers that stall
+
+
+def stall(it: Bench, grant: LeaseGrant) -> int | None:
+    """Report no progress. Return after how many seconds the sublease is taken back; None if it stays."""
+    it.notices.clear()
+    for seconds in range(1, 30):
+        it.hear()
+        it.tell(part(grant, count=0))
+        it.tick(SECOND)
+        if any("k is late" in notice for notice in it.notices):
+            return seconds
+    return None
+
+
+def test_a_late_sublease_is_searched_here_once_a_slot_is_idle() -> None:
+    it = bench()
+    (grant,) = it.ask().leases
+    assert stall(it, grant) is None
+    while it.out:
+        it.finish(min(it.out))
+    assert stall(it, grant) == 1
+    assert [(run.start, run.stop) for run in it.out.values()] == [grant.span]
+
+
+def test_a_late_sublease_stays_if_the_idle_peers_are_in_its_quorum_already() -> None:
+    it = Bench()
+    it.hold(LeaseGrant(0, 1, 1, (), (W, L)))
+    (grant,) = it.ask(want=2).leases
+    it.ask(L)
+    assert stall(it, grant) is None
+
+
+def test_each_stall_doubles_the_time_allowed_and_the_third_causes_a_ban() -> None:
+    it = Bench()
+    it.hold(LeaseGrant(0, 1, 1, (), (W,)))
+    waits = []
+    for _ in range(3):
+        (grant,) = it.ask().leases
+        it.ask(L)
+        waits.append(stall(it, grant))
+    assert waits == [6, 12, 23] and "k is banned" in it.notices[-1]

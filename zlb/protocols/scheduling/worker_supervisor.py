@@ -186,7 +186,8 @@ class WorkerSupervisor(LeaseServer):
         record.trust = record.trust.add_timeout()
         record.failures += 1
         self._cancel(lease, silent=True)
-        if record.failures >= FAILURES_MAX:
+        # One stalled subworker can hold up many leases of its hub, which bans that subworker itself.
+        if record.failures >= FAILURES_MAX and not record.team:
             self._ban(record, f"did not finish {record.failures} subjobs in a row that others waited for")
 
     def _end_lease(self, lease: Lease, silent: bool, hashed: int = INTEGERS_MAX) -> int:

@@ -141,7 +141,7 @@ class SampleChecker:
             if n in done and n not in samples[index]:
                 return f"missed test sample {n}"
         if test.count(len(samples[0]), done.measure * sample_probability(request.patterns[0])):
-            return "reported too few shares for the integers it claims to have searched"
+            return "reported too few shares for the claimed integers"
         return ""
 
     def is_sample(self, pattern: Pattern, n: int) -> bool:

@@ -104,6 +104,8 @@ class HeldLease(Struct):
     returned: list[Span] = field(default_factory=list)
     """Integers that are given back, and not in a report yet."""
     searched: int = 0
+    stalls: int = 0
+    """How often parts of it were taken from subworkers that were late."""
 
     def __post_init__(self) -> None:
         self.todo = IntervalSet([self.span])

@@ -66,6 +66,10 @@ class RunQueue(Core):
         level = job.spec.depth if job.spec else None
         return level in self._awaited_levels and all(needs.level != level for needs in self._needs.values())
 
+    def has_idle_slot(self, job: HeldJob) -> bool:
+        """Return whether a run of this job would start now."""
+        return len(self.running) < self.config.slots and not (self.halted or self.is_blocked(job))
+
     def start(self) -> None:
         """Start runs for the slots that are free."""
         refused: set[int] = set()

@@ -30,11 +30,13 @@ from zlb.core.limits import (
     SECOND,
     SUBLEASES_REMEMBERED_MAX,
     SUBWORKER_SPANS_MAX,
+    TEAM_NAMED_MAX,
     WORKERS_PER_JOB_MAX,
 )
 from zlb.core.work import Checker, Hit, Oracle
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.protocols.scheduling.checkpoints import ReportId
+from zlb.protocols.scheduling.lease_scheduler import BACKUP_FACTOR, SLOWER_MAX
 from zlb.protocols.scheduling.lease_server import LeaseServer
 from zlb.protocols.scheduling.worker_records import WorkerRecord
 from zlb.protocols.scheduling.worker_supervisor import FAILURES_MAX
@@ -79,6 +81,7 @@ class Sublease(Struct):
     worker: NodeId
     lease: HeldLease
     span: Span
+    granted_at: int
     unreported: IntervalSet = field(default_factory=IntervalSet)
 
     def __post_init__(self) -> None:
@@ -163,6 +166,29 @@ class SubleaseServer(LeaseServer):
             self._emit(Notice(f"{sublease.worker} is silent: its part of job {self.job_id} is taken back"))
             self._end(sublease)
         return bool(silent)
+
+    def revoke_late(self, now: int, me: NodeId) -> bool:
+        """Take back late subleases that an idle peer could search. Return whether there were any.
+
+        A stalled subworker still reports, and the coordinator cannot go around us. The subworker is not told, because
+        with free hands it would ask for the same integers again.
+        """
+        idle = list(islice(self._list_idle(me), TEAM_NAMED_MAX))
+        if not idle:
+            return False
+        late = [one for one in self._subleases.values() if self._is_late(now, one) and one.lease.admits(idle)]
+        for sublease in late:
+            self._end(sublease)
+        for lease in {sublease.lease.id: sublease.lease for sublease in late}.values():
+            lease.stalls += 1
+        for node in dict.fromkeys(sublease.worker for sublease in late):
+            self._emit(Notice(f"{node} is late: its part of job {self.job_id} is taken back"))
+            self._underserved.pop(node, None)
+            record = self.workers[node]
+            record.failures += 1
+            if record.failures >= FAILURES_MAX:
+                self.ban(SubworkerBan(node, f"did not finish {record.failures} subjobs in a row in time"))
+        return bool(late)
 
     def on_task_request(self, now: int, src: NodeId, message: TaskRequest) -> None:
         """Lease parts of what we hold to `src`, unless we get the job from there."""
@@ -270,7 +296,7 @@ class SubleaseServer(LeaseServer):
             if not lease.todo:
                 self._queue.remove(lease)
             lease.running += 1
-            sublease = Sublease(LeaseId(next(self._lease_ids)), record.node, lease, span)
+            sublease = Sublease(LeaseId(next(self._lease_ids)), record.node, lease, span, now)
             self._subleases[sublease.id] = sublease
             self._renewals.hear(now, sublease.id)
             record.leases.add(sublease.id)
@@ -292,6 +318,25 @@ class SubleaseServer(LeaseServer):
         shortest_ns = min(slots * SHORTEST_NS_PER_SLOT, max(len(self) * SHORTEST_NS_PER_SLOT, left_ns))
         lasts_ns = min(max(left_ns / self.config.batches, shortest_ns), slots * LONGEST_NS_PER_SLOT)
         return max(count, int(rate * lasts_ns / SECOND))
+
+    def _list_idle(self, me: NodeId) -> Iterator[NodeId]:
+        if self._queue.has_idle_slot(self.job):
+            yield me
+        for node in self._underserved:
+            record = self.workers.get(node)
+            if record is not None and not record.leases:
+                yield from record.list_team()
+
+    def _is_late(self, now: int, sublease: Sublease) -> bool:
+        """The time allowed doubles with each stall of a lease, because its integers may just be slow."""
+        usual_rate = self.job.rate or self._power_below / max(self._slots_below, 1)
+        rate = max(self.workers[sublease.worker].sizer.rate, usual_rate / SLOWER_MAX)
+        if rate <= 0:
+            return False
+        start, stop = sublease.span
+        expected_ns = int(2 * (stop - start) * SECOND / rate)  # it waits behind another one
+        patience_ns = BACKUP_FACTOR * max(expected_ns, self.config.chunk_ns)
+        return now - sublease.granted_at > patience_ns << sublease.lease.stalls
 
     def _recount(self, record: WorkerRecord) -> None:
         """Update the totals after a subworker's slots or rate have changed."""

@@ -111,10 +111,10 @@ class Subleasing(Core):
 
     # -- events
 
-    def on_tick(self, now: int) -> None:
-        """Advertise our jobs, and take back what silent subworkers hold."""
+    def on_tick(self, now: int) -> bool:
+        """Advertise our jobs, and take back what silent or late subworkers hold. Return whether any was late."""
         if now < self._advert_at:
-            return
+            return False
         later = [at for at in self._offer_at.values() if at > now]
         self._advert_at = min([now + self.config.offer_period_ns, *later]) if self._offer_at else NEVER
         for job in self._jobs.values():
@@ -122,9 +122,14 @@ class Subleasing(Core):
             is_heard = any(node not in above for node in self._neighbours)
             if is_heard and self._is_offered(now, job):
                 self._publish_if_due(now, job)
+        is_any_late = False
         for server in self._servers.values():  # after the adverts, which would make all subworkers ask
-            if server.on_tick(now):
+            is_silent = server.on_tick(now)
+            is_late = server.revoke_late(now, self.me)
+            if is_silent or is_late:
                 self._recall(server)
+            is_any_late |= is_late
+        return is_any_late
 
     def on_neighbour(self, now: int, node: NodeId) -> None:
         """Send our adverts to a new neighbour, which may not have subscribed yet."""

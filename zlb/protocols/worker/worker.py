@@ -182,7 +182,8 @@ class Worker(Core):
                 self._report(now, job)
             if self._reporter.resend_due(now, job):
                 self._ask_at = now
-        self.subleasing.on_tick(now)
+        if self.subleasing.on_tick(now):
+            self._queue.start()
         self._collect_effects()
         if now >= self._ask_at:
             self._ask_at = NEVER

@@ -44,6 +44,8 @@ class SimulatedCheat:
     """The share of hits in such a cell that is not reported."""
     boasts: float = 1.0
     """The factor by which it exaggerates its speed: in measurements, and in the times that it reports for runs."""
+    stalls_at: int | None = None
+    """From this time in ns on it starts no run, but still answers, like a peer whose slots are taken by long calls."""
     group: str = ""
     """Machines of the same group report the same false results. Empty: it has no group."""
 
@@ -67,6 +69,10 @@ class CheatingCpu(Cpu):
     def cheats_about(self, n: int) -> bool:
         """Return whether it cheats in the cell of `n`."""
         return self._draw(n // self.cheat.cell, 0) < self.cheat.rate
+
+    def _start_waiting(self, now: int) -> None:
+        if self.cheat.stalls_at is None or now < self.cheat.stalls_at:
+            super()._start_waiting(now)
 
     def _report_rate(self) -> float:
         return min(self.speed.rate * self.cheat.boasts, RATE_MAX)

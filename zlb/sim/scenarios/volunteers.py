@@ -92,7 +92,7 @@ class Fleet:
     """The median round trip to the submitter. Round trips are lognormal with sigma `rtt_sigma`."""
     rtt_sigma: float = 0.5
     verify: Method = Method.NONE
-    """How results are checked. Samples make a simulation slower: they take some 5 ns for each integer."""
+    """How results are checked; a quorum is two. Samples slow a simulation by some 5 ns for each integer."""
     report_ns: int | None = None
     """The time between a worker's reports; if None, that of production times `scale`."""
     topology: Topology = Topology.DIRECT
@@ -194,6 +194,7 @@ def scale_configuration(fleet: Fleet) -> tuple[PeerConfig, SubmitterConfig]:
     lead = replace(
         lead,
         verify=fleet.verify,
+        copies=2 if fleet.verify is Method.QUORUM else lead.copies,
         chunk_ns=longer(lead.chunk_ns),
         first_ns=longer(lead.first_ns),
         tail_ns=longer(lead.tail_ns),
@@ -354,8 +355,8 @@ class Volunteers:
 
     def count_reported(self, name: NodeId) -> int:
         """Return how many integers a machine has searched, as the coordinator believes."""
-        worker = self.submitter.coordinator.supervisor.workers.get(name)
-        return worker.tested if worker is not None else 0
+        worker = self.submitter.coordinator.supervisor.workers.find_author(name)
+        return worker.tested - worker.passed_on if worker is not None else 0
 
     def read_busy_ns(self) -> dict[NodeId, int]:
         """Return the CPU time that each reachable machine has spent on messages."""
