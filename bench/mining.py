@@ -30,11 +30,13 @@ from bitcoind import MISSING, PROGRAM, Bitcoind
 from grids import measure_search
 from rivals import free_ports
 
+from zlb.core.ids import Endpoint
 from zlb.drivers.process_setup import prepare_process
 from zlb.drivers.runtime import count_cores
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.bitcoin import header_params
 from zlb.kernels.hashes.search import HashSearch
+from zlb.membership.open_ports import find_listening
 from zlb.mining.rig import STATUS_S
 from zlb.mining.store import read_reports
 
@@ -114,6 +116,11 @@ def start_peers(count: int, folder: Path) -> Iterator[tuple[list[str], Any]]:
             process.start()
             cleanup.callback(process.join)
             cleanup.callback(process.terminate)
+            # `zlb mine` gives up after a few seconds, and a busy machine takes longer to start a peer.
+            while not find_listening([Endpoint(f"tcp://{endpoint}")], 1):
+                process.join(0.1)
+                if process.exitcode is not None:
+                    raise click.ClickException(f"a peer has exited with code {process.exitcode}")
         yield [f"--peer={endpoint}" for endpoint in endpoints], starts
 
 
