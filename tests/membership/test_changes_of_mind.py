@@ -13,12 +13,14 @@ from zlb.cli.commands import service
 from zlb.cli.main import zlb
 from zlb.cli.output import invitations
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.state_dir import State
 from zlb.membership import connections, grid_owner, member_list
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import find_grid, leave_grid
 from zlb.membership.grid_owner import create_grid
 from zlb.membership.peer_settings import read_settings
 from zlb.membership.renewal import renew
+from zlb.peer import member_peer
 from zlb.protocols.membership.certificate_authority import Member, MembersRecord
 from zlb.protocols.membership.permissions import GridRole
 from zlb.wire.capabilities import CURRENT, Software
@@ -97,6 +99,17 @@ def test_saving_options_says_that_a_running_peer_keeps_its_own(machines, caplog)
 
 
 # -- leaving and creating again
+
+
+def test_leaving_warns_of_a_peer_that_does_not_stop(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(member_peer, "STOP_S", member_peer.STOP_POLL_S)
+    with State(tmp_path) as second:
+        with State(tmp_path) as first:
+            first.claim_identity()
+            second.claim_identity()
+        member_peer.wait_for_peers_to_stop(tmp_path)
+    member_peer.wait_for_peers_to_stop(tmp_path)
+    assert ["still running" in message for message in caplog.messages] == [True]
 
 
 def test_revocations_outlive_leave_and_create(offline):

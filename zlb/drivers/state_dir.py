@@ -65,6 +65,16 @@ def default_state_dir() -> Path:
     return state_directory()
 
 
+def has_running_peer(state_dir: Path) -> bool:
+    """Return whether a process holds one of the identities. Raise `OSError` if their files cannot be opened."""
+    for path in state_dir.glob("identity-*"):
+        claimed = claim_file(path)
+        if claimed is None:
+            return True
+        claimed.close()
+    return False
+
+
 class State:
     """The state directory at `path`, which is created at the first write. Methods never raise `OSError`.
 

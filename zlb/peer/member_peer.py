@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import logging
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from pathlib import Path
 
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
+from zlb.drivers.state_dir import has_running_peer
 from zlb.membership.addresses import list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.grid_membership import GridMembership
@@ -27,6 +30,8 @@ log = logging.getLogger(__name__)
 
 REREAD_S = 3.0
 """How often a running peer looks for new addresses in the grid file, such as those of a new invitation."""
+STOP_S, STOP_POLL_S = 15.0, 0.1
+"""How long `wait_for_peers_to_stop` waits, and how often it looks."""
 
 
 def apply_settings(options: PeerOptions) -> PeerOptions:
@@ -51,6 +56,22 @@ def apply_settings(options: PeerOptions) -> PeerOptions:
     if record.last_options != named:
         options.grid.change(lambda record: setattr(record, "last_options", named))
     return replace(options, advertise=options.advertise or Endpoint(record.advertise) or None)
+
+
+def wait_for_peers_to_stop(state_dir: Path) -> None:
+    """Wait until the peers have noticed that the machine has left its grid. Warn if one may still run.
+
+    If it joined again before that, they would never notice, and would go on trusting whom they had trusted.
+    """
+    try:
+        for _ in range(int(STOP_S / STOP_POLL_S)):
+            if not has_running_peer(state_dir):
+                return
+            time.sleep(STOP_POLL_S)
+    except OSError as error:
+        log.warning("%s: check that this machine's peers have stopped", error)
+        return
+    log.warning("a peer of this machine is still running with its former options: end it yourself")
 
 
 @contextmanager
