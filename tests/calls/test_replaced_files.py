@@ -10,7 +10,7 @@ import pytest
 import zlb
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.calls.pool import replaced_files
-from zlb.calls.worker import start
+from zlb.calls.worker import own_files, start
 from zlb.membership.signing_key import own_key
 from zlb.wire.call_messages import RunOpen
 
@@ -19,7 +19,7 @@ from zlb.wire.call_messages import RunOpen
 def test_a_peer_whose_files_were_replaced_refuses_new_runs(tmp_path, monkeypatch, caplog, changed):
     shutil.copytree(Path(start.__file__).parent, tmp_path / "worker")
     shutil.copy(zlb.version.__file__, tmp_path)
-    monkeypatch.setattr(start, "__file__", str(tmp_path / "worker/start.py"))
+    monkeypatch.setattr(own_files, "__file__", str(tmp_path / "worker/own_files.py"))
     monkeypatch.setattr(zlb.version, "__file__", str(tmp_path / "version.py"))
     replaced_files._warn.cache_clear()
     key, owners = own_key(tmp_path), FunctionOwners([tmp_path])
@@ -43,3 +43,20 @@ def test_a_worker_refuses_a_parent_of_another_release(arguments):
     command = [sys.executable, "-P", start.__file__, *arguments]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert ended.returncode == 1 and "restart" in ended.stderr and "Traceback" not in ended.stderr
+
+
+UPGRADE_BETWEEN_CALLS = """
+import pathlib, zlb
+with zlb.Grid(max_workers=1) as grid:
+    grid.submit(abs, -1).result()
+    pathlib.Path("zlb/calls/worker/memory_limit.py").write_text("limit_calls = None")
+    print(repr(grid.submit(exec, "from zlb.calls.worker.memory_limit import limit_calls; limit_calls()").exception()))
+"""
+
+
+@pytest.mark.slow
+def test_a_running_worker_loads_no_replaced_module(tmp_path):
+    shutil.copytree(Path(zlb.__file__).parent, tmp_path / "zlb")
+    command = [sys.executable, "-c", UPGRADE_BETWEEN_CALLS]
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    assert ended.stdout.startswith("JobFailed") and replaced_files.REPLACED in ended.stdout, ended.stderr

@@ -12,8 +12,7 @@ import zlib
 from functools import cache
 from pathlib import Path
 
-from zlb import version
-from zlb.calls.worker import start
+from zlb.calls.worker.own_files import list_own_files
 
 log = logging.getLogger(__name__)
 
@@ -21,12 +20,10 @@ REPLACED = "zlb was upgraded or changed on disk after this process started: rest
 
 
 def _checksum_files() -> int:
-    """Cover the version and the workers' code, which changes between releases too. A packaged program has neither."""
-    paths = [Path(version.__file__), *sorted(Path(start.__file__).parent.glob("[!.]*.py"))]
     checksum = 0
-    for path in paths:
+    for path in list_own_files():
         try:
-            checksum = zlib.crc32(path.read_bytes(), checksum)
+            checksum = zlib.crc32(Path(path).read_bytes(), checksum)
         except (FileNotFoundError, NotADirectoryError):
             continue
     return checksum

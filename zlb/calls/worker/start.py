@@ -14,7 +14,9 @@ def main() -> None:
         sys.modules["zlb"] = module_from_spec(spec)
         spec.loader.exec_module(sys.modules["zlb"])
     from zlb.calls.worker.loop import serve
+    from zlb.calls.worker.own_files import ReplacementGuard
 
+    sys.meta_path.insert(0, ReplacementGuard())
     serve(sys.argv[1:])
     os._exit(0)  # without waiting for threads that calls have left behind
 
