@@ -29,7 +29,7 @@ from zlb.core.errors import ErrorCode
 from zlb.membership import catch_up, connections, grid_owner, keyed_call, member_list
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.signing_key import own_key
-from zlb.peer import run_peer
+from zlb.peer import member_peer, run_peer
 from zlb.peer.member_peer import apply_settings
 from zlb.protocols.membership.permissions import GridRole, Operation, permits
 from zlb.wire.call_messages import RunOpen
@@ -66,6 +66,8 @@ class Machines:
         }
         login = SimpleNamespace(install=self._define, kind="", path="", log="", find_warning=str)
         monkeypatch.setattr(time, "time", lambda: self.now_s)
+        monkeypatch.setattr(member_peer, "time", SimpleNamespace(sleep=self._let_peers_look))
+        monkeypatch.setattr(member_peer, "has_running_peer", lambda state_dir: state_dir.name in self.peers)
         monkeypatch.setattr(peer, "serve", self._serve)
         monkeypatch.setattr(service, "find_login_service", lambda: login)
         monkeypatch.setattr(run_peer, "open_sandbox", self._open_sandbox)
@@ -104,6 +106,10 @@ class Machines:
             return role.name.lower(), "not at all"
         confinement = running.owners.find_confinement(request.key)
         return role.name.lower(), confinement.sandbox.kind if confinement else "unconfined"
+
+    def _let_peers_look(self, _seconds: float) -> None:
+        """A peer notices that its machine has left only while a command waits: the next one may follow at once."""
+        self.peers = {name: running for name, running in self.peers.items() if find_grid(self.folder / name)}
 
     def _meet(self, keys, curve: bytes, certificate) -> GridRole:
         if certificate is not None:
@@ -195,7 +201,6 @@ class Sequence:
         self._run(self.model.withdraw(number), OWNER, "grid", "withdraw", self.texts[number])
 
     def leave(self, name: str) -> None:
-        self.machines.peers.pop(name, None)
         self._run(self.model.leave(name), name, "grid", "leave")
 
     def restart(self, name: str) -> None:
@@ -254,6 +259,8 @@ class Sequence:
         return result
 
     def _compare_rights(self) -> None:
+        if self.machines.peers.keys() != self.model.peers.keys():
+            raise Mismatch(self.steps[-1], f"peers run on {sorted(self.machines.peers)}", self.steps)
         self.model.link_peers()
         self.machines.link_peers()
         for name, host in permutations(sorted(self.model.disks), 2):

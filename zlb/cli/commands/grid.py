@@ -207,8 +207,10 @@ def leave(**given: Any) -> None:
     """Leave the grid. This machine's peers stop."""
     from zlb.membership.grid_files import GRID_KEY_FILE
     from zlb.membership.grid_membership import leave_grid
+    from zlb.peer.member_peer import wait_for_peers_to_stop
 
     leave_grid(given["state_dir"])
+    wait_for_peers_to_stop(given["state_dir"])
     click.echo("this machine has left the grid, and its peers stop; end its other zlb processes", err=True)
     if (given["state_dir"] / GRID_KEY_FILE).exists():
         click.echo("the grid's key stays here, so zlb grid create brings back the same members", err=True)
