@@ -69,9 +69,9 @@ class Bench:
         self.core.ledger.check()
         return effects
 
-    def lease(self, node: NodeId, want: int = 1, incarnation: int = 1) -> list[Lease]:
+    def lease(self, node: NodeId, want: int = 1, incarnation: int = 1, **fields: object) -> list[Lease]:
         self.sequence += 1
-        request = TaskRequest("j", incarnation, self.sequence, want, 0.0, True, self.core.epoch)
+        request = TaskRequest("j", incarnation, self.sequence, want, 0.0, True, self.core.epoch, **fields)
         before = set(self.core.ledger.leases)
         self.do(self.core.on_task_request(self.now, node, request))
         return [lease for key, lease in self.core.ledger.leases.items() if key not in before]

@@ -60,6 +60,8 @@ class WorkerRecord(Struct):
     """Whether a report of it cannot be true. The ban then survives a restart."""
     failures: int = 0
     """Leases it has failed on since it finished one."""
+    revoked_at: int = 0
+    """When a late lease last counted as one of them."""
     leases: set[LeaseId] = field(default_factory=set)
     orphans_rejected: bool = False
     """Its orphaned results were rejected: no more are accepted."""

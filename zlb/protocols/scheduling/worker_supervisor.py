@@ -110,7 +110,7 @@ class WorkerSupervisor(LeaseServer):
         if now >= self.scheduler.deadline():
             for lease in self.scheduler.relieve_stragglers(now, leases):
                 if lease.id in self.ledger.leases:
-                    self._revoke(lease)
+                    self._revoke(now, lease)
 
     def flush(self) -> list[Effect]:
         """Return the effects since the last call."""
@@ -180,14 +180,16 @@ class WorkerSupervisor(LeaseServer):
             self.scheduler.on_lost(worker)
             self._emit(Notice(f"{worker} is silent: {count} integers are leased again"))
 
-    def _revoke(self, lease: Lease) -> None:
+    def _revoke(self, now: int, lease: Lease) -> None:
         """Take a lease from a worker that needs far too long for it, as others could do it."""
         record = self.workers[lease.worker]
         record.trust = record.trust.add_timeout()
-        record.failures += 1
+        # One stalled subworker can hold up many leases of its hub. Together they are one failure.
+        if not record.team or lease.granted_at >= record.revoked_at:
+            record.failures += 1
+            record.revoked_at = now
         self._cancel(lease, silent=True)
-        # One stalled subworker can hold up many leases of its hub, which bans that subworker itself.
-        if record.failures >= FAILURES_MAX and not record.team:
+        if record.failures >= FAILURES_MAX:
             self._ban(record, f"did not finish {record.failures} subjobs in a row that others waited for")
 
     def _end_lease(self, lease: Lease, silent: bool, hashed: int = INTEGERS_MAX) -> int:
