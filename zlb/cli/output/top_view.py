@@ -154,7 +154,10 @@ def _list_versions(seen: Observation) -> list[str]:
 def _name_peer(seen: Observation, node: NodeId) -> str:
     status = seen.find_status(node)
     host = humanize.text(status.host)[:HOST_COLUMNS] if status else ""
-    return f"{humanize.shorten(node)} ({host})" if host else humanize.shorten(node)
+    name = humanize.shorten(node)
+    if host in ("", name):
+        return name
+    return f"{name} ({host})"
 
 
 def _as_row(seen: Observation, peer: PeerWatched) -> tuple[str, ...]:
