@@ -128,7 +128,7 @@ def test_loads_nothing_heavy(root: Path) -> None:
         "zlb-peer --help": 0,
         "zlb-peer --listen nonsense": 2,
         "zlb-tracker --help": 0,
-        "zlb-tracker": 2,
+        "zlb-tracker --cluster a=127.0.0.1:1": 2,
         "zlb-sim jobs --help": 0,
         "zlb-sim jobs --rate nan": 2,
     }

@@ -247,11 +247,11 @@ def test_a_second_peer_takes_the_next_port_and_finds_the_first(
         monkeypatch.setattr(types, "DEFAULT_PEER", f"tcp://127.0.0.1:{port}")
         call("peer")
         assert serve.asked.listen != types.DEFAULT_PEER
-        assert serve.asked.peers == (types.DEFAULT_PEER,)
+        assert serve.asked.finds_local_nodes and not serve.asked.peers
         call("peer", "--peer", "ipc://a")
-        assert serve.asked.peers == ("ipc://a",)
+        assert serve.asked.peers == ("ipc://a",) and not serve.asked.finds_local_nodes
     call("peer")
-    assert serve.asked == PeerOptions(types.DEFAULT_PEER)
+    assert serve.asked == PeerOptions(types.DEFAULT_PEER, finds_local_nodes=True)
 
 
 def test_a_peer_that_nobody_knows_says_how_to_use_it(call: Call, serve: FakeServe) -> None:

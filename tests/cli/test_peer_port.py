@@ -10,7 +10,7 @@ from zlb.core.errors import EndpointInUse
 from zlb.peer.run_peer import PeerOptions
 
 
-def test_a_peer_that_loses_the_race_takes_a_later_port_and_dials_the_first_peer() -> None:
+def test_a_peer_that_loses_the_race_takes_a_later_port_and_does_not_dial_the_winner() -> None:
     with socket.create_server(("127.0.0.1", 0)) as winner:
         taken, tried = f"tcp://127.0.0.1:{winner.getsockname()[1]}", []
 
@@ -20,7 +20,7 @@ def test_a_peer_that_loses_the_race_takes_a_later_port_and_dials_the_first_peer(
                 raise EndpointInUse("in use", taken)
 
         run_at_free_port(PeerOptions(taken), run)
-    assert len(tried) == 2 and tried[1].peers == (DEFAULT_PEER,)
+    assert len(tried) == 2 and tried[1].listen != taken and not tried[1].peers
 
 
 def test_another_endpoint_that_is_in_use_is_reported_at_once() -> None:

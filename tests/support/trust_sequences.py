@@ -116,7 +116,7 @@ class Machines:
             keys.rules.on_credential(curve, certificate)
         return keys.rules.find_role(curve, self.now_s)
 
-    def _serve(self, options, state_dir: Path, output) -> None:
+    def _serve(self, options, state_dir: Path, output, entry=None) -> None:
         member_list._listed.pop(state_dir, None)  # as in a new process
         options = apply_settings(options)
         keys = connections.open_bus("p-1", state_dir, options.grid.record.peers, options.listen)

@@ -374,6 +374,11 @@ class Peer(MonitoredNode):
         self.view.hear_of(now, (endpoint,))
         return self.flush()
 
+    def on_tracker_found(self, now: int, endpoint: Endpoint) -> list[Effect]:
+        """Register with a tracker that listens there. Its roster then keeps the link."""
+        self._absorb(now, self.neighbours.try_dialling(now, endpoint))
+        return self.flush()
+
     def _list_coordinators(self) -> Iterable[Coordinator]:
         return filter(None, map(self.coordinators.coordinator, self.coordinators.jobs))
 

@@ -51,6 +51,10 @@ class PeerOptions:
     gpus: Gpus | None = None
     """Those that it lends; None is all that it finds."""
     labels: tuple[str, ...] = ()
+    finds_local_nodes: bool = False
+    """Whether it links with the running peers and the tracker of its state directory."""
+    is_additional: bool = False
+    """Whether another peer of this member has the public endpoint, and stays the one that commands dial."""
 
     @property
     def settings(self) -> PeerSettings:

@@ -27,6 +27,7 @@ from zlb.drivers.dns import resolve_all
 from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.reactor import Reactor
+from zlb.drivers.running_nodes import RunningNode
 from zlb.drivers.runtime import count_cores, run_reactor
 from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
 from zlb.drivers.stop_token import StopToken
@@ -39,6 +40,7 @@ from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
+from zlb.peer.local_nodes import watch_local_nodes
 from zlb.peer.member_peer import apply_settings, mention_known_peers
 from zlb.peer.peer_options import PeerOptions as PeerOptions
 from zlb.peer.work_report import WorkBegan, WorkDone, WorkReporter
@@ -192,7 +194,7 @@ def _run_as(
     )
     assert bus.listen is not None
     slots = options.slots or count_cores()
-    own = options.grid.note_peer(bus.listen) if options.grid is not None else bus.listen
+    own = _note_peer(options, bus.listen)
     hints = _recall_contacts(state) if options.trackers else ()
     hints += (Endpoint(beside),) if beside not in ("", own) else ()
     taken = False
@@ -223,10 +225,30 @@ def _run_as(
     reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
     _announce_functions(reactor.node, options, sandbox, on_event)
-    with _keep_jobs(reactor, options, state, owners):
+    with _keep_jobs(reactor, options, state, owners), _link_local_nodes(reactor, options, state):
         _serve(reactor, bus, options, on_event, stop, drain)
     context.term()  # its ports are free then
     return bus.listen if taken and not stop.requested else None
+
+
+def _note_peer(options: PeerOptions, listen: Endpoint) -> Endpoint:
+    """Return how the commands of this machine dial a peer that listens there."""
+    if options.grid is None or options.is_additional:
+        return listen
+    return options.grid.note_peer(listen)
+
+
+def _link_local_nodes(reactor: Reactor, options: PeerOptions, state: State) -> AbstractContextManager[None]:
+    """Meanwhile the peer dials the other nodes of its state directory."""
+    peer = reactor.node
+    assert isinstance(peer, Peer)
+
+    def link(node: RunningNode) -> None:
+        found = Emit(Notice(f"found a {node.kind} on this machine at {node.endpoint}"))
+        dial = peer.on_tracker_found if node.kind == "tracker" else peer.on_mentioned
+        reactor.call(lambda now: [found, *dial(now, node.endpoint)])
+
+    return watch_local_nodes(state.path, link) if options.finds_local_nodes else nullcontext()
 
 
 def _keep_jobs(

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -12,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from zlb.cli.commands.peer_port import find_free_port, listen_at, run_at_free_port
+from zlb.cli.commands.peer_port import find_free_port, run_at_free_port, run_beside_others
 from zlb.cli.commands.signals import drain_on_signal, stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
@@ -22,16 +24,18 @@ from zlb.cli.options.invocation import suggest
 from zlb.cli.options.payout_address import PayoutAddressType
 from zlb.cli.options.simd import simd_option
 from zlb.cli.output.event_log import EventLog
-from zlb.core import humanize
+from zlb.core import endpoints, humanize
 from zlb.core.config import BALANCING_POLICY
 from zlb.core.devices import read_labels
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import DataFetched, Event, FalseResult, NeighbourLost, NeighbourUp, Notice, WorkerAccused
 from zlb.core.ids import Endpoint
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
+from zlb.drivers.running_nodes import NodeEntry
 from zlb.drivers.state_dir import is_peer_id
 from zlb.drivers.system.gpus import Gpus, find_gpus
 from zlb.drivers.system.init_process import leave_process_one
+from zlb.drivers.system.signals import outlive_terminal
 
 if TYPE_CHECKING:
     from zlb.membership.grid_membership import GridMembership
@@ -96,7 +100,7 @@ On SIGUSR1 it first lets running functions and commands finish.
 @option(
     "--name",
     type=types.MachineNameType(),
-    show_default="random, such as brave-otter",
+    show_default="its host name",
     help="Name of this machine in the grid.",
 )
 @option(
@@ -195,18 +199,41 @@ On SIGUSR1 it first lets running functions and commands finish.
 def peer(ctx: click.Context, /, **given: Any) -> None:
     """Run a peer, which executes commands, Python functions, searches and tasks.
 
-    It logs jobs, connections and errors until you press Ctrl-C.
+    It logs jobs, connections and errors until you press Ctrl-C. Without --listen, --peer and --tracker, it links with
+    the running peers and the tracker of the same state directory.
     """
     from zlb.drivers.system.this_process import hide_argument
 
     if given["join"]:
         hide_argument(given["join"])  # process 1 keeps its own copy of the arguments
     leave_process_one()
+
+    def run(options: PeerOptions) -> None:
+        serve(options, given["state_dir"], given, entry)
+
+    entry = _list_peer(given)  # before the slow imports
     options = make_options(ctx, given)
-    if ctx.get_parameter_source("listen") is ParameterSource.DEFAULT:
-        run_at_free_port(options, lambda chosen: serve(chosen, given["state_dir"], given))
+    if ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT:
+        run(options)
+    elif ParameterSource.COMMANDLINE in map(ctx.get_parameter_source, given):
+        run_at_free_port(options, run)  # it may be meant to replace a running peer, so it must not join that
     else:
-        serve(options, given["state_dir"], given)
+        run_beside_others(options, run)
+
+
+def _is_wired_by_hand(given: Mapping[str, Any]) -> bool:
+    """Return whether the user has said where the peer listens, or whom it dials."""
+    has_listen = click.get_current_context().get_parameter_source("listen") is not ParameterSource.DEFAULT
+    return has_listen or any(given.get(name) for name in ("peer", "tracker", "insecure"))
+
+
+def _list_peer(given: Mapping[str, Any]) -> NodeEntry | None:
+    """List the peer in its state directory until the command ends, unless its user has put it elsewhere."""
+    if given.get("insecure") or given["listen"] not in (types.DEFAULT_PEER, types.DEFAULT_OPEN_PEER):
+        return None
+    may_rest = given["idle_only"] or given["quiet_hours"]  # a search would wait while its user types
+    entry = NodeEntry(given["state_dir"], "peer", takes_searches=not (may_rest or _is_wired_by_hand(given)))
+    return click.get_current_context().with_resource(entry)
 
 
 def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool = False) -> PeerOptions:
@@ -250,7 +277,7 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
     if ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT:
         return options
     listen = choose_listen(grid, wants_visitors=options.settings.wants_visitors)
-    return listen_at(options, listen)
+    return replace(options, listen=listen)
 
 
 def _warn_of_running_peer(grid: GridMembership) -> None:
@@ -346,25 +373,46 @@ def _read_gpus(text: str | None) -> Gpus | None:
     return find_gpus([] if text in ("", "none") else [word.strip() for word in text.split(",")])
 
 
-def serve(options: PeerOptions, state_dir: Path, output: Mapping[str, Any]) -> None:
-    """Be a peer until a signal comes, and write what happens as `output` says: `json`, `quiet`, `verbose`."""
+def serve(
+    options: PeerOptions, state_dir: Path, given: Mapping[str, Any], entry: NodeEntry | None = None
+) -> None:
+    """Be a peer until a signal comes, and log what happens. `given` are the values of the command's options."""
     from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.state_dir import State
     from zlb.drivers.system.priorities import lower_session_priority
-    from zlb.peer.run_peer import run_peer
+    from zlb.peer.run_peer import PeerEvent, PeerStarted, run_peer
 
+    def on_event(event: PeerEvent) -> None:
+        if isinstance(event, PeerStarted) and entry is not None:
+            entry.publish(Endpoint(endpoints.with_host(event.endpoint, "127.0.0.1")))
+        journal.on_event(event)
+        if isinstance(event, PeerStarted) and is_lasting and not is_silent:
+            journal.say(f"this peer keeps running if its terminal is closed; to stop it: kill {os.getpid()}")
+
+    entry = entry or _list_peer(given)
+    options = replace(options, finds_local_nodes=not _is_wired_by_hand(given))
     is_alone = not (options.grid or options.peers or options.trackers or options.insecure)
+    is_silent = given["quiet"] or given["json"]
     with (
-        PeerLog(output["json"], output["quiet"], output["verbose"], is_alone) as journal,
-        shared.log_lines(journal.say, output["quiet"] or output["json"]),
+        PeerLog(given["json"], given["quiet"], given["verbose"], is_alone) as journal,
+        shared.log_lines(journal.say, is_silent),
         State(state_dir, options.trackers, options.lending.share) as state,
+        outlive_terminal() if _is_own_machine(options.grid) else nullcontext(False) as is_lasting,
         stop_on_signals() as stop,
         drain_on_signal() as drain,
     ):
         prepare_process(state.kernel_dir())
         lower_session_priority(options.lending.nice)
-        run_peer(options, state, journal.on_event, stop, drain)
+        run_peer(options, state, on_event, stop, drain)
         journal.bye()
+
+
+def _is_own_machine(grid: GridMembership | None) -> bool:
+    """Return whether this is one of the grid owner's machines, whose peers keep detached jobs overnight."""
+    if grid is None:
+        return False
+    member = grid.read_membership()
+    return grid.is_owner or (member is not None and member.is_own)
 
 
 class PeerLog(EventLog):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -17,7 +18,8 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
 from zlb.core.work import SearchJob
-from zlb.membership.grid_target import GridTarget
+from zlb.membership.grid_target import GridTarget, find_grid_peers
+from zlb.search.default_target import find_default_target, find_local_tracker
 from zlb.search.request import SearchRequest
 from zlb.search.start import find_fallback, open_search
 
@@ -60,7 +62,8 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 timeout, 5 unreachable, 6 fa
 def submit(ctx: click.Context, /, **_values: Any) -> None:
     """Search a range of integers for hashes that end in zeros or match a digest.
 
-    Each hit is a line on stdout: the integer, a tab, and its hash. Everything else goes to stderr.
+    Each hit is a line on stdout: the integer, a tab, and its hash. Everything else goes to stderr. The search runs
+    on the running peers of this state directory and on its grid, or else in this process.
     """
     flags = SubmitFlags(ctx)
     target = search_request.choose_target(flags)
@@ -69,17 +72,23 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
 
         drop_conflicts(ctx, ENGINE_CONFLICTS)
         flags = SubmitFlags(ctx)
+    found = ""
+    if not target.is_named and search_request.needs_tracker(flags):
+        target, found = find_local_tracker(target)
     ignored = search_request.drop_inapplicable(flags, target)
     search_request.refuse_conflicts(flags)
     if flags.words is not None:
         ctx.exit(_search_words(flags.words, flags, target))
     request, doubt = search_request.make_request(flags, target)
     request, note = search_request.limit_verification(request, flags)
+    if not target.is_named:
+        target, found = _find_unnamed(target, flags)
+        request = request._replace(target=target)
     if flags.simd is not None and request.target.endpoints:
         ignored.append("--simd has no effect on the peers that run this search; give it to zlb peer")
     for line in filter(None, (*ignored, doubt)):
         shared.complain(ctx, f"warning: {line}")
-    for line in filter(None, (note, warn_of_bad_odds(request))):
+    for line in filter(None, (found, note, warn_of_bad_odds(request))):
         if not flags.quiet and not flags.dry_run:
             shared.complain(ctx, line)
     request = request._replace(target=_connect_engine(request.target))
@@ -104,6 +113,15 @@ def main() -> None:
 
         add_noglob_alias()
     submit(prog_name="zlb-submit")
+
+
+def _find_unnamed(target: GridTarget, flags: SubmitFlags) -> tuple[GridTarget, str]:
+    if "simd" in flags.typed:  # it chooses the code of this process, so local peers would ignore it
+        return target._replace(peers=find_grid_peers(target.state_dir)), ""
+    # A script may have started the peers at the same moment. They list themselves while these modules load.
+    for module in ("zlb.cli.output.job_report", "zlb.search.direct_search", "zlb.drivers.kernel_threads"):
+        import_module(module)
+    return find_default_target(target, may_track=flags.checkpoint is None)
 
 
 def _connect_engine(target: GridTarget) -> GridTarget:

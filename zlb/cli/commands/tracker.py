@@ -19,16 +19,18 @@ from zlb.core import endpoints, humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, NeighbourLost, NeighbourUp, Notice, RoleChanged
 from zlb.core.ids import Endpoint, NodeId
+from zlb.drivers.running_nodes import NodeEntry
 
 if TYPE_CHECKING:
     from zlb.core.replica import Configuration
 
 WHERE, CLUSTER, OUTPUT = "Where", "Cluster", "Output"
 DEFAULT_ID = NodeId("t1")
+DEFAULT_DATA = "tracker"
 
 EPILOG = """\b
 Examples:
-  zlb-tracker --data t1 --bootstrap
+  zlb-tracker
   zlb-tracker --data a --listen tcp://127.0.0.1:7101 --cluster a=tcp://127.0.0.1:7101,b=tcp://127.0.0.1:7102,c=tcp://127.0.0.1:7103
   zlb tracker status --tracker tcp://127.0.0.1:7101
   zlb tracker add d=tcp://127.0.0.1:7104 --tracker tcp://127.0.0.1:7101
@@ -44,7 +46,8 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     heading=WHERE,
     type=types.DIRECTORY,
     metavar="DIR",
-    help="Directory of the Raft log; required to start a tracker.",
+    show_default=f"{DEFAULT_DATA} in the state directory, for a cluster of one",
+    help="Directory of the Raft log.",
 )
 @shared.listen_options(
     WHERE, "Endpoint for peers, clients and the other trackers.", default=types.DEFAULT_TRACKER
@@ -99,8 +102,8 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 def tracker(ctx: click.Context, /, **given: Any) -> None:
     """Run a tracker: a registry of peers and jobs, replicated with Raft.
 
-    Jobs submitted with --tracker outlive the submitter. A cluster of three tolerates the loss of one. The commands
-    below administer a running cluster.
+    Its jobs outlive the submitter. Without options it is a cluster of one, which the peers and searches of the same
+    state directory find. A cluster of three tolerates the loss of one. The commands below administer a running cluster.
     """
     if ctx.invoked_subcommand is not None:
         said = [name for name in given if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]
@@ -110,19 +113,36 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
                 f"{option_name} is for starting a tracker; put a subcommand's options after its name"
             )
         return
-    if given["data"] is None:
-        raise click.UsageError("a tracker needs --data DIR for its log; for subcommands, see --help")
-    from zlb.drivers.process_setup import prepare_process
-    from zlb.tracker.run_tracker import TrackerOptions, run_tracker
+    if given["data"] is None and (given["cluster"] or given["new_cluster_from"]):
+        raise click.UsageError("with --cluster or --new-cluster-from, a tracker needs --data DIR for its log")
+    entry = None
+    is_placed = given["data"] is not None and given["listen"] != types.DEFAULT_TRACKER
+    if not (is_placed or given["cluster"] or given["insecure"]):
+        entry = ctx.with_resource(NodeEntry(given["state_dir"], "tracker"))  # before the slow imports
+    _serve(given, entry)
 
+
+def _serve(given: dict[str, Any], entry: NodeEntry | None) -> None:
+    from zlb.drivers.process_setup import prepare_process
+    from zlb.tracker.raft_store import Store
+    from zlb.tracker.run_tracker import TrackerOptions, TrackerStarted, run_tracker
+
+    def on_event(event: Event | TrackerStarted) -> None:
+        if isinstance(event, TrackerStarted) and entry is not None:
+            entry.publish(Endpoint(endpoints.with_host(event.endpoint, "127.0.0.1")))
+        journal.on_event(event)
+
+    if given["data"] is None:
+        given["data"] = given["state_dir"] / DEFAULT_DATA
+        given["bootstrap"] |= not Store.is_at(given["data"])
     if given["insecure"]:
         require_no_grid(given["state_dir"])
-    founders, endpoints = _choose_founders(given)
+    founders, members = _choose_founders(given)
     options = TrackerOptions(
         me=_choose_id(given),
         cluster=given["name"],
         founders=founders,
-        endpoints=endpoints,
+        endpoints=members,
         data=given["data"],
         adopt=given["adopt"],
         listen=given["listen"],
@@ -139,7 +159,7 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
     ):
         prepare_process()
         try:
-            run_tracker(options, journal.on_event, stop)
+            run_tracker(options, on_event, stop)
         except MsgspecError:  # of a snapshot: whatever else is damaged has a checksum that shows it
             then = "upgrade zlb on this machine"
             why = f"its log was written by a version of zlb that this one cannot read: {then}"

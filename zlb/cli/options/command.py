@@ -336,7 +336,7 @@ def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
 
     match error:
         case NobodyAnswers(role="tracker", endpoints=(types.DEFAULT_TRACKER,)):
-            start = suggest("tracker", "--data", "t1", "--bootstrap")
+            start = suggest("tracker")
             state_dir = ctx.meta.get(STATE_DIR)
             if state_dir and os.path.exists(state_dir / GRID_FILE):  # the grid may have trackers elsewhere
                 return (

@@ -41,6 +41,9 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
         return found
     if peers:
         return peers
+    from zlb.drivers.running_nodes import select_endpoints, wait_for_running
     from zlb.membership.grid_target import find_grid_peers
 
-    return find_grid_peers(shared.chosen_state_dir()) or (Endpoint(types.DEFAULT_PEER),)
+    state_dir = shared.chosen_state_dir()
+    running = select_endpoints(wait_for_running(state_dir), "peer")
+    return find_grid_peers(state_dir) or running or (Endpoint(types.DEFAULT_PEER),)

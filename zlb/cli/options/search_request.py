@@ -19,7 +19,7 @@ from zlb.core.work import StopRule
 from zlb.kernels import Kernel, KernelError, load_kernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, Versions, header_params, nbits_to_target
 from zlb.kernels.hashes.kernel import HashKernel
-from zlb.membership.grid_target import GridTarget, find_grid_peers
+from zlb.membership.grid_target import GridTarget
 from zlb.search.key_space import choose_default_span
 from zlb.search.request import DEFAULT_KERNEL, SearchRequest
 
@@ -70,6 +70,10 @@ def select_target(
     if tracker and "peer" not in typed:
         return target._replace(trackers=tracker)
     return target._replace(peers=peer, is_named=bool(peer))
+
+
+def needs_tracker(flags: SubmitFlags) -> bool:
+    return not flags.typed.isdisjoint(_TRACKER_FLAGS)
 
 
 def drop_inapplicable(flags: SubmitFlags, target: GridTarget) -> list[str]:
@@ -128,7 +132,6 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
     is_short = request.hashes and tries is not None and tries <= SHORT_TESTS
     rule, hits_wanted = choose_stop_rule(flags, is_short)
     request = request._replace(
-        target=target if target.is_named else target._replace(peers=find_grid_peers(target.state_dir)),
         job=request.job._replace(rule=rule, hits_wanted=hits_wanted),
         ranges=ranges,
         options=flags.search_options,

@@ -30,17 +30,18 @@ else:
     import fcntl
 
 
-def lock_descriptor(descriptor: int, *, wait: bool) -> None:
+def lock_descriptor(descriptor: int, *, wait: bool, shared: bool = False) -> None:
     """Lock an open file until it is closed. Without `wait`, raise `BlockingIOError` if it is already locked."""
     if sys.platform == "win32":
-        flags = LOCKFILE_EXCLUSIVE_LOCK | (0 if wait else LOCKFILE_FAIL_IMMEDIATELY)
+        flags = (0 if shared else LOCKFILE_EXCLUSIVE_LOCK) | (0 if wait else LOCKFILE_FAIL_IMMEDIATELY)
         region = win32.Overlapped(Offset=LOCKED_OFFSET)
         is_locked = win32.LockFileEx(msvcrt.get_osfhandle(descriptor), flags, 0, 1, 0, ctypes.byref(region))
         if not is_locked and ctypes.get_last_error() == ERROR_LOCK_VIOLATION:
             raise os_error(errno.EAGAIN)
         win32.check(is_locked)
     else:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+        kind = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+        fcntl.flock(descriptor, kind | (0 if wait else fcntl.LOCK_NB))
 
 
 def claim_file(path: Path) -> IO[str] | None:
@@ -52,6 +53,16 @@ def claim_file(path: Path) -> IO[str] | None:
         file.close()
         return None
     return file
+
+
+def is_claimed(path: Path) -> bool:
+    """Return whether a process has claimed a file. The test is a shared lock, which other testers do not notice."""
+    with path.open("rb") as file:
+        try:
+            lock_descriptor(file.fileno(), wait=False, shared=True)
+        except BlockingIOError:
+            return True
+    return False
 
 
 def release_claimed(claimed: IO[str]) -> None:

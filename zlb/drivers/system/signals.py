@@ -23,11 +23,11 @@ CLOSE_GRACE_S = 5
 
 
 def list_stop_signals() -> list[signal.Signals]:
-    """Return the signals of Ctrl-C, `kill`, and a hang-up (unless under `nohup`) or Ctrl-Break."""
+    """Return the signals of Ctrl-C, `kill`, and a hang-up (unless that is ignored) or Ctrl-Break."""
     numbers = [signal.SIGINT, signal.SIGTERM]
     if sys.platform == "win32":
         numbers.append(signal.SIGBREAK)
-    elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
+    elif signal.getsignal(signal.SIGHUP) not in (signal.SIG_IGN, _ignore):
         numbers.append(signal.SIGHUP)
     return numbers
 
@@ -99,6 +99,26 @@ def ignore_hangup_without_terminal() -> None:
             os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
         except OSError:
             signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+
+@contextmanager
+def outlive_terminal() -> Iterator[bool]:
+    """Meanwhile SIGHUP does nothing. Yield False on Windows, which ends all processes of a console that is closed.
+
+    It installs a handler, because the commands that this process starts would inherit `SIG_IGN`.
+    """
+    if sys.platform == "win32":
+        yield False
+    else:
+        former = signal.signal(signal.SIGHUP, _ignore)
+        try:
+            yield True
+        finally:
+            signal.signal(signal.SIGHUP, former)
+
+
+def _ignore(*_: object) -> None:
+    pass
 
 
 def wait_interruptibly(wait: Callable[[float | None], bool], timeout_s: float | None = None) -> bool:
