@@ -131,6 +131,7 @@ def test_a_planted_digest_and_all_samples_are_found(kernel, variant, monkeypatch
         ("md5", "u32le", 0, 70, 2),
         ("sha1", "u32le", 62, 0, 1),  # digits in two blocks
         ("sha1", "[a-z]:7", 121, 0, 2),  # digits up to the end of the second block
+        ("sha1", "dec:8", 70, 80, 1),  # a midstate before the passes of the first block, and a tail after
         ("sha3_256", "dec:8", 0, 140, 3),
     ],
 )

@@ -1,14 +1,15 @@
 """Emits Keccak for CPUs that can shuffle bytes but not rotate words, which is AVX2.
 
 There a rotation takes two shifts and an or, so rotations are half of a round's instructions. A function without
-additions does not care where its bits are, so they are rearranged. Eight streams exchange bits within each byte, until
-vector j holds only the bits j, j + 8, j + 16 … of a word, but for all eight streams:
+additions does not care where its bits are, so they are rearranged. In each 128 bits, four streams have the words of
+eight messages. They exchange bits until vector j holds only the bits j, j + 4, j + 8 … of a word, but for all eight:
 
-    streams    vector s, byte i, bit j  =  bit 8 i + j of stream s's word
-    slices     vector j, byte i, bit s  =  the same bit
+    streams    vector s, word p, bit 4 i + j
+    slices     vector j, byte i, bit 4 p + s
 
-A rotation then renumbers the slices, which is free, and rotates whole bytes, which is one shuffle. The bytes of the two
-words in each 128 bits alternate, so that this shuffle rotates all 16 bytes: that needs no register for a mask.
+A rotation then renumbers the slices, which is free, and rotates all 16 bytes, which is one shuffle and needs no
+register for a mask. Eight slices take as many instructions per hash, but twice the code and memory, which is slower
+when two threads share a core.
 
 The state is too large for registers, so each round reads it from one buffer and writes it to another, one slice at a
 time. Loads and stores limit the speed. So a round also computes the next round's θ effect, while the words for it are
@@ -18,7 +19,7 @@ still in registers, and a buffer holds these five words after the state.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 
 from llvmlite import ir
 
@@ -28,16 +29,19 @@ from zlb.kernels.hashes.hash_function import HashFunction, State, absorb_block
 from zlb.kernels.hashes.llvm import I8, I32, I64, locate_word, loop, table
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
 
-SLICES = 8
-EXCHANGES = ((1, 0x55), (2, 0x33), (4, 0x0F))
-"""The steps that transpose a matrix of 8 by 8 bits: the distance of rows and columns, and the lower columns."""
+SLICES = 4
+EXCHANGES = ((1, 0x55), (2, 0x33))
+"""The steps that transpose a matrix of 4 by 4 bits: the distance of rows and columns, and the lower columns."""
+SECOND_NIBBLES = 0x00F0_00F0_00F0_00F0
 PAIR_BYTES = 16
 ALTERNATE = tuple(at // 2 + at % 2 * 8 for at in range(PAIR_BYTES))
-"""For each byte of a slice, its place in a pair of words."""
+"""The order in which the bytes of a pair of words alternate."""
 SEPARATE = tuple(ALTERNATE.index(at) for at in range(PAIR_BYTES))
 """The inverse order."""
 PLANE_WORDS, STATE_WORDS = 5, 25
 BUFFER_WORDS = STATE_WORDS + PLANE_WORDS
+KEPT_SLICES = 2
+"""How many slices of each word of the θ effect are reused after loading. The five words of a column need them."""
 
 Sliced = Callable[[int], Word]
 """A word that emits the instructions for slice j when it is called with j. So the caller decides their order."""
@@ -65,7 +69,7 @@ class _SlicedOperations:
         return cache(lambda j: operation(*(word(j) if callable(word) else 0 for word in words)))
 
     def _rotate_bytes(self, word: Word, count: int) -> Lanes:
-        order = [(at + 2 * count) % PAIR_BYTES for at in range(PAIR_BYTES)]
+        order = [(at + count) % PAIR_BYTES for at in range(PAIR_BYTES)]
         return Lanes((_shuffle_bytes(self._e.late, self._e.get_vector(word, 0), order),))
 
 
@@ -77,7 +81,7 @@ class SlicedCompressor(UnrolledCompressor):
         self._ops = _SlicedOperations(e)
         # All streams have the same constant, so a byte of its slice is all ones or zero.
         slices = bytearray(
-            0xFF * (k >> 8 * (at % PAIR_BYTES // 2) + j & 1)
+            0xFF * (k >> SLICES * (at % PAIR_BYTES) + j & 1)
             for k in function.constants
             for j in range(SLICES)
             for at in range(e.lanes * e.word_bytes)
@@ -125,7 +129,8 @@ class SlicedCompressor(UnrolledCompressor):
 
         constant = partial(load_slice, locate_word(b, self._constants, b.mul(t, I64(SLICES))), 0)
         before = tuple(partial(load_slice, source, at) for at in range(BUFFER_WORDS))
-        return finish_round(self._ops, before[:STATE_WORDS], before[STATE_WORDS:], constant)
+        effect = tuple(lru_cache(KEPT_SLICES)(word) for word in before[STATE_WORDS:])
+        return finish_round(self._ops, before[:STATE_WORDS], effect, constant)
 
     def _store_round(self, state: State, target: ir.Value) -> None:
         """Emit the sliced words of a state and their θ effect, in an order that needs few registers."""
@@ -142,7 +147,7 @@ class SlicedCompressor(UnrolledCompressor):
         for j in range(SLICES):
             for at, (word, parity) in enumerate(zip(state, parities, strict=True)):
                 store_slice(at, word, j)
-                parity(j)  # emitted now, so that the word's register is free
+                _compute_now(b, e.get_vector(parity(j), 0))  # so that the word's register is free
             # The effect on a slice needs the slice before it, which for the first is the last.
             for at, word in enumerate(effect, STATE_WORDS):
                 if j > 0:
@@ -164,13 +169,21 @@ class SlicedCompressor(UnrolledCompressor):
                 b.store(vector, place)
 
     def _to_slices(self, b: ir.IRBuilder, streams: list[ir.Value]) -> list[ir.Value]:
-        return [_shuffle_bytes(b, vector, ALTERNATE) for vector in self._transpose(b, streams)]
+        alternating = [_shuffle_bytes(b, vector, ALTERNATE) for vector in self._transpose(b, streams)]
+        return [self._swap_nibbles(b, vector) for vector in alternating]
 
     def _to_streams(self, b: ir.IRBuilder, slices: list[ir.Value]) -> list[ir.Value]:
-        return [_shuffle_bytes(b, vector, SEPARATE) for vector in self._transpose(b, slices)]
+        alternating = [self._swap_nibbles(b, vector) for vector in slices]
+        return self._transpose(b, [_shuffle_bytes(b, vector, SEPARATE) for vector in alternating])
+
+    def _swap_nibbles(self, b: ir.IRBuilder, vector: ir.Value) -> ir.Value:
+        """Exchange the two middle nibbles of every 16 bits."""
+        shift, mask = self._e.constant(4), self._e.constant(SECOND_NIBBLES)
+        differ = b.and_(b.xor(b.lshr(vector, shift), vector), mask)
+        return b.xor(b.xor(vector, differ), b.shl(differ, shift))
 
     def _transpose(self, b: ir.IRBuilder, vectors: list[ir.Value]) -> list[ir.Value]:
-        """Exchange the number of the vector with the number of the bit, in each byte."""
+        """Exchange the number of the vector with the number of the bit, in each nibble."""
         e, rows = self._e, list(vectors)
         for distance, columns in EXCHANGES:
             shift, mask = e.constant(distance), e.constant(e.plain.all_ones // 0xFF * columns)
@@ -184,6 +197,11 @@ class SlicedCompressor(UnrolledCompressor):
         """Return stack memory for a state and its θ effect."""
         with self._e.late.goto_entry_block():
             return self._e.late.alloca(self._e.type, BUFFER_WORDS * SLICES)
+
+
+def _compute_now(b: ir.IRBuilder, vector: ir.Value) -> None:
+    """Pass a vector to an empty assembly statement. Otherwise LLVM postpones it, and spills its operands."""
+    b.asm(ir.FunctionType(ir.VoidType(), [vector.type]), "", "x", [vector], side_effect=True)
 
 
 def _shuffle_bytes(b: ir.IRBuilder, vector: ir.Value, order: Sequence[int]) -> ir.Value:

@@ -3,7 +3,7 @@
     for each row                          integers with the same leading digits: most words of their messages are equal
         for each batch of groups          a group is the integers that are hashed at once, in all lanes of all streams
             pass 1 over the batch         hash the block that contains the last digits
-            pass 2 ...                    hash further blocks, or the digest again; each pass is a loop of its own
+            pass 2 ...                    further rounds or blocks, or the digest again; each is a loop of its own
             in the last pass              test one word of each digest, and record the group if any passes
 
 Between passes the digests of a batch stay in the first-level cache. `FRAME` lists the arguments of the loop.
@@ -13,17 +13,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from functools import reduce
+from functools import cached_property, partial, reduce
 
 from llvmlite import ir
 from msgspec import Struct
-from msgspec.structs import replace
 
 from zlb.kernels.hashes.bit_slices import SLICES, SlicedCompressor
 from zlb.kernels.hashes.blocks import LaneCompressor, SpongeCompressor, UnrolledCompressor
 from zlb.kernels.hashes.cpu_variants import CpuVariant
 from zlb.kernels.hashes.early_reject import find_earliest_test
-from zlb.kernels.hashes.hash_function import HashFunction, State, compress, expand_block
+from zlb.kernels.hashes.hash_function import HashFunction, State, expand_block
 from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, resize, store
 from zlb.kernels.hashes.message_rows import SCHEDULE_COLUMN_WORDS
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Uniform, Word
@@ -34,6 +33,9 @@ BATCH_GROUPS = 16
 """The most groups in a batch. SHA-256 digests then take 16 KiB with two streams of 512-bit vectors."""
 BATCH_BYTES = 1 << 15
 """The most that the states of a batch may take: a first-level cache."""
+SHA1_PASSES = (range(28), range(28, 52), range(52, 80))
+"""The rounds in each pass of SHA-1 with AVX2. In one loop, two streams take 2,000 instructions, which overflow the
+cache of decoded instructions when two threads share a core."""
 
 FRAME = (
     "rows",
@@ -101,13 +103,19 @@ class LoopSpec(Struct, frozen=True):
         return max(self.varying[0]) >= self.function.block_words
 
     @property
+    def first_block_passes(self) -> tuple[range, ...]:
+        """The rounds of the first block, by pass. A block can be split only if its schedule is looked up."""
+        if self.looks_up_schedule and self.variant.name == "avx2":
+            return SHA1_PASSES
+        return (range(len(self.function.constants)),)
+
+    @property
     def streams(self) -> int:
         """The number of vectors that are hashed at the same time."""
         if self.function.sponge and self.variant.slices:
             return SLICES
-        if self.looks_up_schedule and self.variant.name not in ("sse2", "avx2"):
-            # No schedule fills the gaps between rounds. With SSE2, a second stream costs too many copies. With AVX2,
-            # it makes the loop too long for the cache of decoded instructions if two threads share a core.
+        if self.looks_up_schedule and self.variant.name != "sse2":
+            # No schedule fills the gaps between rounds. With SSE2, a second stream costs too many copies.
             return 2
         if self.versions == 1:
             return self.function.streams or self.variant.streams
@@ -305,30 +313,40 @@ class _LoopEmitter:
         return [locate_word(b, base, at) for at in range(0, words, self.e.lanes)]
 
     def _hash_first_block(self, index: ir.Value) -> list[State]:
-        """Return the states after the first block, for each set of versions."""
+        """Return the states after the first pass over the first block, for each set of versions."""
         if self.spec.looks_up_schedule:
-            return [self._hash_with_schedule_columns(index)]
+            return [self._hash_with_schedule_columns(self.spec.first_block_passes[0], self.states[0], index)]
         block = self._make_block(0, index)
         if self.spec.sets > 1:
             return self.blocks.compress_each(self.states, block)
         return [self.blocks.compress(self.states[0], block, whole=bool(self._list_stages()))]
 
-    def _hash_with_schedule_columns(self, index: ir.Value) -> State:
-        """Return the state after the first block. Each word is looked up in its round, or it would be spilled."""
+    def _hash_with_schedule_columns(self, rounds: range, variables: State, index: ir.Value) -> State:
+        """Return the working variables after these rounds of the first block, or the hash values after its last.
+
+        Each word is looked up in its round, or it would be spilled.
+        """
         e, function, (varying,) = self.e, self.spec.function, self.spec.varying
-        row = expand_block(e, function, self.words)
+        for t in rounds:
+            word = self._row_schedule[t]
+            if t in varying:
+                word = e.parity(word, self._load_column(varying.index(t), index), 0)
+            variables = function.round(e, variables, e.add(word, function.constants[t]), t)
+        if rounds.stop < len(function.constants):
+            return variables
+        return tuple(map(e.add, self.states[0], variables))
 
-        def look_up(t: int) -> Word:
-            digits = self._load_column(varying.index(t), index) if t in varying else 0
-            return e.parity(row[t], digits, 0)
-
-        block = [look_up(t) for t in range(function.block_words)]
-        return compress(e, replace(function, schedule=lambda _ops, _w, t: look_up(t)), self.states[0], block)
+    @cached_property
+    def _row_schedule(self) -> list[Word]:
+        """The schedule of a row's block without the last digits."""
+        return expand_block(self.e, self.spec.function, self.words)
 
     def _list_stages(self) -> list[Stage]:
-        """Return the stages that follow the first block."""
+        """Return the stages that follow `_hash_first_block`."""
         spec = self.spec
-        stages = [self._make_block_stage(number) for number in range(1, len(spec.varying))]
+        later_rounds = spec.first_block_passes[1:]
+        stages: list[Stage] = [partial(self._hash_with_schedule_columns, rounds) for rounds in later_rounds]
+        stages += [self._make_block_stage(number) for number in range(1, len(spec.varying))]
         if spec.tail:
             stages.append(self._hash_tail)
         if spec.times > 2:
