@@ -25,12 +25,23 @@ CPU_S = 3
 """The CPU time of a measurement. hashcat counts its progress in steps of up to 0.1 s."""
 
 
+def make_command(kernel: str, digest: bytes) -> list[str]:
+    mode, session = f"--hash-type={MODES[kernel]}", f"--session=zlb{os.getpid()}"
+    return ["hashcat", mode, session, *OPTIONS, digest.hex(), MASK]
+
+
+def read_progress(line: str) -> int | None:
+    """Return the number of hashes so far, or None if this is not a status line."""
+    if not line.startswith("{"):
+        return None
+    return int(json.loads(line)["progress"][0])
+
+
 def measure(kernel: str, digest: bytes) -> float:
     """Return hashes per CPU-second, counted from the first status line with progress, so without start-up."""
-    command = ["hashcat", f"--hash-type={MODES[kernel]}", f"--session=zlb{os.getpid()}", *OPTIONS]
     printed, first_count, first_cpu_s = "", 0, 0.0
     with subprocess.Popen(
-        [*command, digest.hex(), MASK],
+        make_command(kernel, digest),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -39,10 +50,11 @@ def measure(kernel: str, digest: bytes) -> float:
         assert hashcat.stdout is not None
         try:
             for line in hashcat.stdout:
-                if not line.startswith("{"):
+                count = read_progress(line)
+                if count is None:
                     printed += line
                     continue
-                count, cpu_s = int(json.loads(line)["progress"][0]), read_cpu_s(hashcat.pid)
+                cpu_s = read_cpu_s(hashcat.pid)
                 if not first_count:
                     first_count, first_cpu_s = count, cpu_s
                 elif cpu_s - first_cpu_s >= CPU_S:

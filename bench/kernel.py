@@ -4,6 +4,8 @@
     .venv/bin/python bench/kernel.py --rounds 9 --only sha256d
     .venv/bin/python bench/kernel.py --native PATH         a cpuminer, run with --benchmark
     .venv/bin/python bench/kernel.py --hashcat --rounds 3  five hashes against hashcat: two minutes
+    .venv/bin/python bench/kernel.py --all-cores --seconds 1.5 --native PATH --old TREE
+                                                           both rivals and an older zlb, by the clock: three minutes
 
 Every round measures everything once, and a ratio is taken within a round: what slows the machine slows both. Figures
 are medians. One thread is timed by its own CPU time, so that other programs hardly count; several by the clock.
@@ -26,14 +28,16 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import Any, cast
 
+import all_cores
 import click
 import hashcat
 import numba
 import numpy as np
-from common import median_spread, options, print_table, record
+from common import HERE, median_spread, options, print_table, record
 from msgspec.structs import replace
 from vector_bound import (
     bound_a_second,
@@ -66,7 +70,6 @@ BATCH = 256
 OPENSSL_BYTES = 16384
 BLOCK_BYTES = 64
 NATIVE, NATIVE_S = "native sha256d", 2
-UNITS = {"": 1, "k": 10**3, "M": 10**6, "G": 10**9}
 
 HEADER_PUZZLE = {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "difficulty": 120}
 WAYS = (*[path.name for path in cpu_variants.list_supported()], cpu_variants.NUMBA)
@@ -228,7 +231,7 @@ def native(path: str) -> float:
             if not began_ns:  # the first report is of a short trial
                 began_ns, began_used_ns = now_ns, used_ns
                 continue
-            rates.append(float(found[1]) * UNITS[found[2]])
+            rates.append(float(found[1]) * all_cores.UNITS[found[2]])
             if used_ns - began_used_ns >= NATIVE_S * 1e9:
                 miner.kill()
                 return statistics.median(rates) * (now_ns - began_ns) / (used_ns - began_used_ns)
@@ -335,6 +338,11 @@ def figures(names: Iterable[str]) -> list[Figure]:
     return [figure for figure in wanted if {figure.of, figure.over} <= known and figure.of != figure.over]
 
 
+def make_absent_digest(kernel: str) -> bytes:
+    found: Any = load_kernel(kernel)
+    return bytes(found.algorithm.digests(b"", [b"not in the mask"])[0])
+
+
 def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
     """Return the figures of each round for a search for one digest: millions per CPU-second, and ratios.
 
@@ -342,7 +350,7 @@ def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
     samples, as `zlb submit --digest` searches on its own threads; peers of a grid report samples by default.
     """
     found: Any = load_kernel(kernel)
-    (digest,) = found.algorithm.digests(b"", [b"not in the mask"])
+    digest = make_absent_digest(kernel)
     params: dict[str, object] = {"encoding": hashcat.ENCODING, "digest": digest}
     search = partial(Searching, kernel, params, first=0, clock=time.process_time)
     plain, sampling = search(threads=count_cores()), search(threads=count_cores(), patterns=PATTERNS)
@@ -404,6 +412,52 @@ def print_hashcat_table(rounds: int, only: str, keep: Callable[[dict[str, Any]],
     print_table(("million per CPU-second", *figures), rows)
 
 
+def list_contenders(kernel: str, native_path: str | None, old: Path | None) -> dict[str, all_cores.Program]:
+    """Return zlb, the kernel's rival if it is installed, and the older zlb if there is one."""
+    programs, cores = {}, count_cores()
+    if kernel in hashcat.MODES:
+        digest = make_absent_digest(kernel)
+        params: dict[str, object] = {"encoding": hashcat.ENCODING, "digest": digest}
+        if shutil.which("hashcat"):
+            programs["rival"] = all_cores.describe_hashcat(kernel, digest)
+    else:
+        params = HEADER_PUZZLE
+        if native_path:
+            programs["rival"] = all_cores.describe_cpuminer(native_path, cores)
+    if old:
+        programs["old"] = all_cores.describe_zlb(old, kernel, params, cores)
+    programs["zlb"] = all_cores.describe_zlb(HERE.parent, kernel, params, cores)
+    return programs
+
+
+def print_all_cores_table(
+    rounds: int, only: str, native_path: str | None, old: Path | None, keep: Callable[[dict[str, Any]], None]
+) -> None:
+    known = (*hashcat.MODES, "sha256d")
+    kernels = [kernel for kernel in known if only in kernel]
+    if not kernels:
+        raise click.UsageError(f"--only {only} matches none of {', '.join(known)}")
+    if old and not (old / "zlb" / "__init__.py").exists():
+        raise click.UsageError(f"--old {old} does not contain the package zlb")
+    columns = ["rival", "zlb", "zlb / rival"]
+    if old:
+        columns += ["old / rival", "zlb / old"]
+    rows = []
+    for kernel in kernels:
+        print(f"measuring {kernel}", file=sys.stderr)
+        rates = all_cores.race(list_contenders(kernel, native_path, old), rounds, Searching.seconds)
+        keep({"all cores": kernel, "rounds": rates})
+        cells = {name: f"{statistics.median(values) / 1e6:.1f}" for name, values in rates.items()}
+        for of, over in permutations(rates, 2):
+            ratios = np.divide(rates[of], rates[over])
+            cells[f"{of} / {over}"] = f"{np.median(ratios):.2f} ({min(ratios):.2f} - {max(ratios):.2f})"
+        rows.append((f"`{kernel}`", *(cells.get(column, "-") for column in columns)))
+    print_table((f"million a second, {count_cores()} threads", *columns), rows)
+    print(
+        "\nThe rival is cpuminer-opt (--native PATH) for sha256d, and otherwise hashcat if it is installed."
+    )
+
+
 def start_up(rounds: int) -> dict[str, list[float]]:
     """Seconds until a fresh process has searched: with nothing compiled yet, and with everything."""
     code = (
@@ -430,16 +484,34 @@ def start_up(rounds: int) -> dict[str, list[float]]:
 @click.option(
     "--hashcat", "with_hashcat", is_flag=True, help="Compare with hashcat, and measure nothing else."
 )
+@click.option("--all-cores", "on_all_cores", is_flag=True, help="Race the rivals on all cores, by the clock.")
+@click.option(
+    "--old", type=click.Path(exists=True, path_type=Path), help="Another tree of zlb, for --all-cores."
+)
 def main(
-    rounds: int, seconds: float, only: str, native_path: str | None, with_hashcat: bool, save: bool
+    rounds: int,
+    seconds: float,
+    only: str,
+    native_path: str | None,
+    with_hashcat: bool,
+    on_all_cores: bool,
+    old: Path | None,
+    save: bool,
 ) -> None:
     """Measure, print, record."""
+    if old and not on_all_cores:
+        raise click.UsageError("--old needs --all-cores")
+    if with_hashcat and on_all_cores:
+        raise click.UsageError("give either --hashcat or --all-cores")
     Searching.seconds = seconds
 
     def keep(result: dict[str, Any]) -> None:
         if save:
             record("kernel", {"rounds": rounds, "seconds": seconds}, result)
 
+    if on_all_cores:
+        print_all_cores_table(rounds, only, native_path, old, keep)
+        return
     if with_hashcat:
         print_hashcat_table(rounds, only, keep)
         return
