@@ -74,6 +74,7 @@ class AttachedUser(Player):
 
     def conclude(self, process: Process) -> Outcome:
         """Return the outcome of the round that this process has ended."""
+        self.armed.unlink(missing_ok=True)  # a fault belongs to the first round
         outcome = self.observe(process.code, process.stdout, stderr=self._said)
         self._said = ""
         is_disturbed = self.morning.meanwhile or self.fault.kind

@@ -33,7 +33,7 @@ class DetachedUser(AttachedUser):
             self._start_older_job()
             if self.work.mistake:
                 self._submit(self.terminal)
-                self._control("cancel", self._job)
+                self.lab.run(["zlb", "cancel", self._job], self.terminal)  # unless it has failed already
                 return Outcome(None, stderr=self._said)
             disturb = getattr(
                 self, "_" + (self.fault.kind or self.morning.meanwhile or "sleep").replace(" ", "_")

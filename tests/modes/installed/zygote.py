@@ -5,6 +5,7 @@ process id. The new process is orphaned at once, so the requester, a subreaper, 
 `zlb` are executed as usual.
 """
 
+import gc
 import json
 import os
 import sys
@@ -20,12 +21,15 @@ def import_commands():
     for name in ("run", "wait", "retry"):
         zlb.get_command(None, name)
     package = os.path.dirname(sys.modules["zlb"].__file__)
-    for part in ("api", "jobs", "cli/output"):
+    for part in ("api", "jobs", "cli/output", "calls/commands", "calls/runners", "calls/map", "membership"):
         for folder, _, names in os.walk(os.path.join(package, part)):
             prefix = os.path.relpath(folder, os.path.dirname(package)).replace("/", ".")
             for name in sorted(names):
                 if name.endswith(".py") and not name.startswith("_"):
                     preload(f"{prefix}.{name[:-3]}")
+    preload("cryptography.hazmat.primitives.asymmetric.ed25519")
+    preload("cryptography.hazmat.primitives.serialization")
+    gc.freeze()  # or each child's collections would copy all of these pages
 
 
 def preload(name):
