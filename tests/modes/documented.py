@@ -45,6 +45,11 @@ def inputs_are_read_at_submission(scenario: Scenario, difference: Difference) ->
     return edits_twice and difference.aspect in ("file", "stdout")
 
 
+def input_of_several_writers_is_warned_about(scenario: Scenario, difference: Difference) -> bool:
+    is_warned = "several calls have changed" in difference.said + difference.reference_said
+    return is_warned and scenario.work.has_duplicates and difference.aspect != "exit code"
+
+
 def undeclared_files_are_discarded_with_a_warning(scenario: Scenario, difference: Difference) -> bool:
     if scenario.work.body.writes != "undeclared" or difference.aspect != "file":
         return False
@@ -87,6 +92,9 @@ DOCUMENTED = [
     Documented("guides/python.md#when-something-fails", interrupted_item_runs_again, also_between_modes=True),
     Documented("reference/call-files.md#outputs", failed_command_keeps_your_file),
     Documented("reference/call-files.md#inputs", inputs_are_read_at_submission),
+    Documented(
+        "reference/call-files.md#outputs", input_of_several_writers_is_warned_about, also_between_modes=True
+    ),
     Documented("guides/overnight.md#files", undeclared_files_are_discarded_with_a_warning),
     Documented("reference/run.md#where-a-command-runs", empty_directory_is_announced),
     Documented("reference/run.md#variables", another_machine_has_its_own_environment),

@@ -39,6 +39,7 @@ class Difference:
     said: str = ""
     """The stderr of zlb up to this round."""
     reference: str = "the oracle"
+    reference_said: str = ""
 
     def __str__(self) -> str:
         what = f"{self.aspect} {self.name}".strip()
@@ -61,7 +62,7 @@ def compare(expected: list[Outcome], actual: list[Outcome], reference: str) -> I
         said += got.stderr
         for aspect, name, one, other in _list_aspects(wanted, got, said):
             if one != other:
-                yield Difference(aspect, one, other, name, number, said, reference)
+                yield Difference(aspect, one, other, name, number, said, reference, wanted.stderr)
 
 
 def _list_aspects(wanted: Outcome, got: Outcome, said: str) -> Iterator[tuple]:

@@ -28,6 +28,7 @@ import msgspec
 from zlb.calls.packing.blobs import Blob, concatenate
 from zlb.calls.packing.earlier_versions import save_earlier_version
 from zlb.calls.packing.file_memory import recall, remember, sign_file
+from zlb.calls.packing.output_drafts import name_draft
 from zlb.calls.packing.pickled_calls import warn_once
 from zlb.calls.packing.places import prepare_target, to_local
 from zlb.calls.packing.spool import SPOOLED_NAME, Spool
@@ -35,7 +36,6 @@ from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts, locate_parts
 from zlb.calls.worker.call_files import Writing
 from zlb.core.limits import BULK_DATA_BYTES_MAX, OUTPUT_MANIFEST_BYTES_MAX
 from zlb.core.message import Count
-from zlb.drivers.file_names import decode_name, partial_name
 from zlb.drivers.system.durable_files import move_into_place, sync_file, sync_folder
 from zlb.drivers.system.private_files import create_file
 from zlb.drivers.system.raw_files import O_BINARY, copy_range, file_type, has_range
@@ -115,7 +115,7 @@ def write_outputs(
                 target = _prepare_spooled(results, output, spool)
             else:
                 target = prepare_target(directory, row.name, patterns, row.writing is Writing.APPENDED)
-            draft = _name_draft(target, row, late)
+            draft = name_draft(target)
             drafts[draft] = target, row
             _write_draft(results, output, draft, target)
         for draft, (target, row) in drafts.items() if is_wanted() else ():
@@ -135,15 +135,6 @@ def write_outputs(
         for draft in drafts:
             draft.unlink(missing_ok=True)
     return _join(results, parts), Written(names, extended, spooled)
-
-
-def _name_draft(target: Path, row: _Row, late: LateDelivery | None) -> Path:
-    """A late delivery is repeated after a crash, and then removes the draft that it has left."""
-    if late is None:
-        return target.with_name(decode_name(partial_name()))
-    draft = target.with_name(decode_name(partial_name(row.name + late.suffix)))
-    draft.unlink(missing_ok=True)
-    return draft
 
 
 def _prepare_spooled(results: Blob, output: _Output, spool: Spool) -> Path:

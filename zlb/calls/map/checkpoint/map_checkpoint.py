@@ -20,6 +20,7 @@ from zlb.calls.map.checkpoint.watched_inputs import describe_files, find_changed
 from zlb.calls.map.input_reader import StoredResult
 from zlb.calls.map.result_writer import FinishedCalls, ResultWriter
 from zlb.calls.packing.output_files import sync_outputs
+from zlb.calls.packing.places import place_path
 from zlb.calls.program.digests import RowDigest
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
@@ -48,6 +49,8 @@ class MapCheckpoint(MapKeys, ResultWriter):
         try:
             self.choose_version(store.versions, store.counts, if_changed, store.name)
             self._shared_outputs = set(self.version.shared_outputs)
+            self._shared_names = set(map(place_path, self._shared_outputs))
+            """The same, as calls name their inputs."""
             self._expects_matches = self.version.number in store.counts and not self._current.has_other_files
             store.use_version(self.version.number)
             if not is_read_only:
@@ -102,6 +105,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
             self._matched += stored is not None
             if digest and not result:
                 self._digests[first + index] = digest
+                self._check_shared_inputs(digest)
             elif digest and matched and stored:
                 self._check_match(first + index, stored, matched, digest.texts)
         self._looked_up += len(rows)
@@ -112,6 +116,13 @@ class MapCheckpoint(MapKeys, ResultWriter):
             if stored := self._store.take([digest.key])[0]:
                 return stored, digest
         return None, None
+
+    def _check_shared_inputs(self, digest: RowDigest) -> None:
+        """A result is stored under the input as its call has left it, so only the last call to change it is found."""
+        for file, _ in digest.files:
+            if file.name in self._shared_names:
+                text = "calls may repeat their change to an input that several calls have changed"
+                self._warn(text, file.path)
 
     def _check_match(self, number: int, stored: StoredRow, matched: RowDigest, texts: Sequence[str]) -> None:
         if stored.order != matched.order:
