@@ -15,7 +15,14 @@ from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.map.checkpoint.journal_tables import open_journal_file
 from zlb.calls.map.journal import OTHER_CAUSES, Ending, Journal
 from zlb.calls.stored import result_store
-from zlb.calls.stored.formats import DeliveredFiles, Destination, KeptResults, SubmittedItem, encode_frame
+from zlb.calls.stored.formats import (
+    DeliveredFiles,
+    Destination,
+    KeptResults,
+    SubmissionNote,
+    SubmittedItem,
+    encode_frame,
+)
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.job_phase import Failed, Waiting
@@ -26,7 +33,6 @@ from zlb.jobs.control import control_job, sign_grant
 from zlb.jobs.folder import JobControl, JobFolder, JobRecord
 from zlb.jobs.keeper.service import KeeperService
 from zlb.jobs.recorder import describe_new_job
-from zlb.jobs.records import SubmissionNote
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.collection import Collection
 from zlb.jobs.submitter.keeper_link import KeeperLink

@@ -17,7 +17,7 @@ from tests.support.grid_machines import GridMachines, Machine
 from tests.support.internet import Internet, explain_unavailable
 from tests.support.processes import ENOUGH_S, Answer, Peer, spawning
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
-from zlb.calls.stored.map_files import MapCodec, MapReader
+from zlb.calls.stored.map_files import MapReader
 from zlb.drivers.state_dir import State
 from zlb.jobs.control import sign_grant
 from zlb.jobs.folder import JobFolder, list_folders
@@ -313,7 +313,7 @@ def test_ban_by_a_detached_job_belongs_to_its_submitter(lab):
     command = f"{lie}; until test -e {gate}; do sleep 0.1; done"
     options = "--detach", "--keeper", "keeper", "--workdir", "...", "--volunteers", "--verify", "spot:0.5"
     job = lab.zlb("laptop", "run", *options, command, ":::", *"abcdefghijklmnop").out.strip()
-    assert MapReader(lab.kept(job).path, MapCodec()).plan.rules.banned == ("cheat",)
+    assert MapReader(lab.kept(job).path, 2).plan.rules.banned == ("cheat",)
     assert lab.zlb("laptop", "wait", job).out == ""
     (ban,) = read_bans(lab.machines["laptop"].state_dir).values()
     assert ban.node.startswith("liar.")

@@ -49,8 +49,8 @@ if TYPE_CHECKING:
     from zlb.calls.map.checkpoint.map_keys import MapCode
     from zlb.calls.map.journal import Journal
     from zlb.calls.named_tasks import NamedTask
+    from zlb.calls.stored.packer import DetachedMap
     from zlb.feeds.feed import Feed
-    from zlb.jobs.submitter.submission import DetachedMap
     from zlb.kernels import Kernel
     from zlb.peer.listing import PeerInfo
     from zlb.search.job import Job, TaskJob
@@ -300,8 +300,7 @@ class Grid(Executor):
 
     def _describe_detached(self, fn: Callable[..., Any], given: MapArguments) -> DetachedMap:
         from zlb.calls.stored.formats import RunRules
-        from zlb.calls.stored.packer import MapRequest
-        from zlb.jobs.submitter.submission import DetachedMap
+        from zlb.calls.stored.packer import DetachedMap, MapRequest
 
         check = self._read_check_rule()
         rules = RunRules(

@@ -14,6 +14,6 @@
 ```
 
 The rules of a map are in `calls/stored/`, and those of a job's life in `protocols/jobs/`. This package moves the bytes.
-`runner` and `keeper_disk` run on the keeper too, but other releases know them by these names. `format_1` reads what
-release 0.4.0 has stored.
+`runner` and `keeper_disk` run on the keeper too, but other releases know them by these names. An import contract
+lists the modules of `calls/` that this package may use.
 """

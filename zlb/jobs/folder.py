@@ -26,6 +26,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zlb.calls.stored.file_names import JOURNAL
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.core.humanize import clip
@@ -131,7 +132,11 @@ class JobFolder:
 
     def write_summary(self, summary: JobSummary) -> None:
         """Only the end of a detached job has to survive a power failure. The journal has the rest."""
-        self._write("summary", msgspec.msgpack.encode(summary), bool(summary.keeper) and not summary.is_open)
+        encoded = msgspec.msgpack.encode(summary)
+        with suppress(FileNotFoundError):
+            if (self.path / "summary").read_bytes() == encoded:  # as after most polls of a keeper
+                return
+        self._write("summary", encoded, bool(summary.keeper) and not summary.is_open)
 
     def read_summary(self) -> JobSummary:
         """Return what its process has written last, corrected by what has happened since."""
@@ -177,9 +182,7 @@ class JobFolder:
     def find_journal(self) -> Path:
         record = self.read_record()
         return (
-            Path(record.checkpoint)
-            if record.checkpoint and not record.is_detached
-            else self.path / "journal.db"
+            Path(record.checkpoint) if record.checkpoint and not record.is_detached else self.path / JOURNAL
         )
 
     def claim(self, patience_s: float = 1.0) -> IO[str] | None:

@@ -16,13 +16,11 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event
 from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint, NodeId, find_machine
-from zlb.core.job_phase import Waiting
-from zlb.core.job_summary import JobSummary
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
 from zlb.nodes.job_asker import Ask, JobAnswered, JobAsker
-from zlb.wire.job_messages import ControlRun, JobReply, ListRuns
+from zlb.wire.job_messages import JobReply
 
 CONNECT_S = 3.0
 """If no peer has answered by then, none is there."""
@@ -104,21 +102,6 @@ class JobPeers:
             if (reply := self._replies.pop(number)).done():
                 replies[node] = reply.result()
         return replies
-
-    def wake(self, machine: str, job: str) -> NodeId:
-        """Make a keeper look at a job that has no runner. Return its peer. Raise `Unreachable`."""
-        found = self.discover(machine)
-        if not found:
-            raise Unreachable(f"the keeper of {job} does not answer")
-        if self.read_summary(found[0], job).phase == Waiting("runner"):
-            self.ask_each(found[:1], ControlRun(job, "resume"))  # a refusal means that it has just ended
-        return found[0]
-
-    def read_summary(self, node: NodeId, job: str) -> JobSummary:
-        """Raise `Unreachable`, also if the peer has no such job."""
-        for summary in self.ask(node, ListRuns(job)).jobs:
-            return summary
-        raise Unreachable(f"{humanize.shorten(node)} does not have {job}")
 
     def is_owners_key(self, key: bytes) -> bool:
         """Return whether a linked peer's certificate gives that signing key to one of the owner's machines."""

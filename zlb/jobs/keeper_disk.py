@@ -6,7 +6,7 @@ Each function may be repeated, because a call runs again if its peer restarts.
 **This module's name, and those of its functions, are part of the protocol**: other releases call them. They take and
 return only built-in values, in which records travel encoded. The last two functions serve folders of format 1.
 
-Besides the files of `folder.py` and `calls/stored/map_files.py`, the keeper's folder of a job has:
+Besides the files of `folder.py` and `calls/stored/file_names.py`, the keeper's folder of a job has:
 
     journal.db    the journal, and the tables of `calls/stored/result_store.py`
     result-N      pages of deliveries, large results and output files, until they are collected
@@ -21,27 +21,26 @@ import os
 import re
 import shutil
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from zlb.calls.stored.result_store import JOURNAL, read_pages
-from zlb.calls.worker.pickling import CallOnLoad
+from zlb.calls.stored.file_names import INPUT_FILE, JOURNAL, RESULT_FILE
+from zlb.calls.stored.result_store import read_pages
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, KEEPER_BYTES_MAX, KEEPER_FREE_BYTES_MIN
 from zlb.drivers.system.durable_files import sync_file, sync_folder
 from zlb.drivers.system.raw_files import O_BINARY, pwrite
+from zlb.jobs.control import ENVIRONMENT
 from zlb.jobs.folder import JobFolder, JobRecord, list_folders, prune_records
 from zlb.protocols.jobs.life import JobControl
 
 LIMIT_VARIABLE = "ZLB_KEEPER_BYTES"
-RESULT_FILE = re.compile(r"result-\w+")
-DATA_FILE = re.compile(rf"(plan|rows)(-2)?|blobs|blob-\d+|environment|{RESULT_FILE.pattern}")
+DATA_FILE = re.compile(f"{INPUT_FILE.pattern}|{ENVIRONMENT}|{RESULT_FILE.pattern}")
 
 
 def measure_room(state_dir: Path) -> int:
@@ -152,7 +151,7 @@ def release_job(state_dir: str, job: str) -> None:
             (folder.path / name).unlink(missing_ok=True)
     # Last, because a full disk has no room for these before.
     if is_format_1:
-        from zlb.jobs.format_1 import delete_deliveries
+        from zlb.calls.stored.format_1 import delete_deliveries
 
         delete_deliveries(folder.path)
     folder.change_control(lambda control: replace(control, grant=None, is_released=True))
@@ -184,13 +183,14 @@ class DeliveryPage(NamedTuple):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle would pass all of the summary's fields to a class that may have fewer."""
-        decode = partial(msgspec.msgpack.decode, type=JobSummary)
-        return DeliveryPage, (CallOnLoad(decode, msgspec.msgpack.encode(self.summary)), self.deliveries)
+        from zlb.calls.stored.format_1 import copy_for_old
+
+        return DeliveryPage, (copy_for_old(self.summary, "zlb.core.job_summary:JobSummary"), self.deliveries)
 
 
 def read_deliveries(state_dir: str, job: str, after: int) -> DeliveryPage | None:
     """Return the next deliveries in format 1, each with its position; None if there is no such job."""
-    from zlb.jobs.format_1 import list_deliveries
+    from zlb.calls.stored.format_1 import list_deliveries
 
     folder = JobFolder.locate(Path(state_dir), job)
     if not folder.exists():

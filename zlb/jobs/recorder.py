@@ -13,9 +13,9 @@ from typing import IO, TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from zlb.calls.client.tally import name_script
 from zlb.calls.map.checkpoint.journal_tables import FAILED, open_journal_file
 from zlb.calls.map.journal import Journal
+from zlb.calls.stored.file_names import JOURNAL
 from zlb.core.call_progress import CallProgress
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed
@@ -26,6 +26,7 @@ from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, JOURNAL_BYTE
 from zlb.core.timers import Backoff
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
 from zlb.drivers.system.host_name import read_host_name
+from zlb.drivers.system.this_process import name_script
 from zlb.jobs.folder import JobFolder, JobRecord, prune_records
 from zlb.protocols.jobs.life import JobControl, find_ending
 
@@ -149,7 +150,7 @@ class JobRecorder:
             self._attempt(lambda: self._folder.write_summary(summary))
 
     def _write_journal(self) -> None:
-        self._db = self._db or open_journal_file(self._folder.path / "journal.db")
+        self._db = self._db or open_journal_file(self._folder.path / JOURNAL)
         self._journal.write(self._db)
         _drop_oldest(self._db)
         self._db.commit()
@@ -193,6 +194,13 @@ def _drop_oldest(db: sqlite3.Connection) -> None:
             (count,) = db.execute(f"SELECT count(*) FROM attempts WHERE {condition}").fetchone()
             oldest = f"SELECT position FROM attempts WHERE {condition} ORDER BY position LIMIT ?"
             db.execute(f"DELETE FROM attempts WHERE position IN ({oldest})", [count // 4 + 1])
+
+
+def record_detached(
+    folder: JobFolder, journal: Journal, calls: MapCalls, has_room: Callable[[], bool]
+) -> None:
+    """Follow the map of a keeper's runner, which has claimed the folder and writes the journal."""
+    JobRecorder(folder, journal, calls, writes_journal=False, has_room=has_room).start(None)
 
 
 def record_attached(

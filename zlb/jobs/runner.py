@@ -12,21 +12,14 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from zlb.calls.stored.map_files import MapCodec
 from zlb.calls.stored.replay import Replay, Supervisor
 from zlb.jobs.control import ENVIRONMENT, follow_order
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.keeper_disk import measure_room
-from zlb.jobs.recorder import JobRecorder
-
-if TYPE_CHECKING:
-    from zlb.calls.map.journal import Journal
-    from zlb.calls.map.map_calls import MapCalls
+from zlb.jobs.recorder import record_detached
 
 CLAIM_S = 5.0
 """How long to wait for an earlier runner that is about to exit."""
@@ -53,11 +46,6 @@ def run_job(folder: JobFolder) -> None:
 def _run_round(folder: JobFolder, round_number: int) -> bool:
     """Return False if the disk was full."""
     record = folder.read_record()
-    codec = MapCodec()
-    if record.store_format == 1:
-        from zlb.jobs.format_1 import Format1Codec
-
-        codec = Format1Codec()
     supervisor = Supervisor(
         folder.state_dir,
         # The job's folder has the same name on its submitter.
@@ -67,14 +55,10 @@ def _run_round(folder: JobFolder, round_number: int) -> bool:
         is_cancelled=partial(_is_cancelled, folder),
         follow_order=partial(follow_order, folder.state_dir),
         write_summary=folder.write_summary,
-        watch=partial(_record, folder),
+        watch=partial(record_detached, folder),
         on_committed=_has_committed.set,
     )
-    return Replay(folder.path, codec, record.first_summary, round_number, supervisor).run()
-
-
-def _record(folder: JobFolder, journal: Journal, calls: MapCalls, has_room: Callable[[], bool]) -> None:
-    JobRecorder(folder, journal, calls, writes_journal=False, has_room=has_room).start(None)
+    return Replay(folder.path, record.store_format, record.first_summary, round_number, supervisor).run()
 
 
 def _is_cancelled(folder: JobFolder) -> bool:

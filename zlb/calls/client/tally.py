@@ -8,8 +8,6 @@ Counting costs a few additions per batch. Rates are computed only when somebody 
 from __future__ import annotations
 
 import itertools
-import os
-import sys
 import threading
 import time
 import traceback
@@ -27,6 +25,7 @@ from zlb.core.limits import (
     TIMELINE_PEERS_MAX,
     TRACEBACK_BYTES_MAX,
 )
+from zlb.drivers.system.this_process import name_script
 
 RATE_WINDOW_NS = 10 * SECOND
 RATE_CALLS = 30
@@ -237,12 +236,3 @@ class ProgramTallies:
             self._versions = versions
             self._report = ProgramProgress(sequence, clip(self.script or name_script()), jobs)
         return self._report
-
-
-def name_script() -> str:
-    if "ipykernel" in sys.modules:
-        return "notebook"
-    directory, name = os.path.split(sys.argv[0] if sys.argv else "")
-    if name in ("", "-", "-c"):
-        return "python"
-    return os.path.basename(directory) if name == "__main__.py" else name

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from zlb.calls.client.check_rule import CheckRule
+from zlb.calls.commands.display import RunDisplay
 from zlb.calls.commands.halting import HaltRule
 from zlb.calls.map.checkpoint.result_keys import ResultKey
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
@@ -191,6 +192,26 @@ class Destination(Record):
     """The patterns that all items share."""
     classes: dict[str, str] = {}
     """The names of the program's classes that have travelled by value, by the ids that they have in pickles."""
+
+
+class SubmissionNote(Record):
+    """What collecting needs to know of the submission, and how far it has come."""
+
+    destination: Destination
+    keeper_state_dir: str
+    return_exceptions: bool = False
+    display: RunDisplay | None = None
+    """What `zlb wait` needs to print as `zlb run` would have."""
+    token: str = ""
+    """The directory by which peers prove that they share the submitter's."""
+    is_complete: bool = False
+    """Whether every item has succeeded and is here."""
+    lists_replaceable: bool = True
+    """Whether the submission has listed the files that its outputs may replace."""
+    position: int = 0
+    """Of the keeper's last delivery that is here. Only a keeper that deletes none needs this."""
+    collected_round: int = -1
+    """The latest round whose end was collected."""
 
 
 def encode(record: object) -> bytes:

@@ -1,10 +1,5 @@
 """A map as files, so that another process can run it: the pickles and blobs that its batches would have been made of.
 
-    plan-2    the function, the program and the options
-    rows-2    a record for each item that has to run, which the runner reads in order
-    blobs     the small blobs, one after another
-    blob-N    a large one
-
 A blob is written once, however many items use it, and they refer to its place. Neither side holds more than a few items
 in memory.
 """
@@ -30,11 +25,11 @@ from zlb.calls.packing.call_batch import Program
 from zlb.calls.packing.file_blobs import FileBlob, name_for_caches, open_file_blob, spool_bundle
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.stored import formats
+from zlb.calls.stored.file_names import LARGE_BLOB_PREFIX, PLANS, ROWS, SMALL_BLOBS
 from zlb.calls.stored.formats import BlobKind, BlobPlace, RunRules, StoredItem, StoredOptions, StoredPlan
 from zlb.calls.worker.buffers import open_source
 from zlb.core.limits import JOB_PIECE_BYTES, READ_FILE_BYTES_MAX
 
-SMALL_BLOBS = "blobs"
 _SETUP_BLOBS = "modules", "initializer", "files"
 """The fields of `RunSetup` that list blobs. `settings` is a single one."""
 
@@ -43,10 +38,10 @@ Append = Callable[[str, bytes], None]
 
 
 class MapCodec:
-    """The encoding of the plan and the rows. A subclass in `jobs/format_1.py` has that of release 0.4.0."""
+    """The encoding of the plan and the rows. A subclass in `format_1.py` has that of release 0.4.0."""
 
-    plan_file = "plan-2"
-    rows_file = "rows-2"
+    plan_file = PLANS[2]
+    rows_file = ROWS[2]
 
     def encode_plan(self, plan: StoredPlan) -> bytes:
         return formats.encode(plan)
@@ -61,18 +56,26 @@ class MapCodec:
         return formats.read_frames(file, StoredItem)
 
 
+def find_codec(store_format: int) -> MapCodec:
+    if store_format == 1:
+        from zlb.calls.stored.format_1 import Format1Codec
+
+        return Format1Codec()
+    return MapCodec()
+
+
 class MapWriter:
     """The writing side. It only appends, so the files can be on another machine."""
 
-    def __init__(self, append: Append, codec: MapCodec) -> None:
+    def __init__(self, append: Append, store_format: int) -> None:
         self._append = append
-        self._codec = codec
+        self._codec = find_codec(store_format)
         self._places: WeakKeyDictionary[Blob, BlobPlace] = WeakKeyDictionary()
         self._recent = RecentBlobs()
         """Keeps equal data of consecutive items the same blob."""
         self._small_bytes = 0
         self._large_count = 0
-        append(codec.rows_file, b"")
+        append(self._codec.rows_file, b"")
 
     def add_plain(self, number: int, text: str, row: tuple[Any, ...]) -> None:
         self._add_item(StoredItem(number, text, pickle.dumps(row, 5)))
@@ -128,7 +131,7 @@ class MapWriter:
         kind = _classify(blob)
         if kind == "file" or blob.size > READ_FILE_BYTES_MAX:
             self._large_count += 1
-            place = BlobPlace(f"blob-{self._large_count}", 0, blob.size, kind)
+            place = BlobPlace(f"{LARGE_BLOB_PREFIX}{self._large_count}", 0, blob.size, kind)
         else:
             place = BlobPlace(SMALL_BLOBS, self._small_bytes, blob.size, kind)
             self._small_bytes += blob.size
@@ -163,10 +166,10 @@ class PackedFiles(CallFiles):
 class MapReader:
     """The reading side. Its methods raise `OSError`."""
 
-    def __init__(self, folder: Path, codec: MapCodec) -> None:
+    def __init__(self, folder: Path, store_format: int) -> None:
         self._folder = folder
-        self._codec = codec
-        self.plan = codec.decode_plan((folder / codec.plan_file).read_bytes())
+        self._codec = find_codec(store_format)
+        self.plan = self._codec.decode_plan((folder / self._codec.plan_file).read_bytes())
         self._blobs: WeakValueDictionary[BlobPlace, Blob] = WeakValueDictionary()
         self._lent: list[Blob] = []
         """Objects from `put` stay on the peers for the whole run."""

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import WeakSet
 
 from zlb.calls.client.call_queue import Options
+from zlb.calls.client.lifecycle import CallSpec
+from zlb.calls.commands.display import RunDisplay
 from zlb.calls.input_files import FileSnapshot
-from zlb.calls.map.checkpoint.map_keys import MapKeys
 from zlb.calls.map.input_reader import CHUNK_ROWS, MapInput, PackedRow, Row, StoredResult
 from zlb.calls.map.journal import ItemNote, NoteItem, note_arguments
 from zlb.calls.map.map_calls import pack_map
@@ -20,7 +23,11 @@ from zlb.calls.program.function_cache import FunctionCache
 from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.shared import Shared
 from zlb.calls.stored.formats import Destination, KeptResults, RunRules, SubmittedItem
-from zlb.calls.stored.map_files import MapWriter
+from zlb.calls.stored.map_files import Append, MapWriter
+
+if TYPE_CHECKING:
+    from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+    from zlb.calls.map.checkpoint.map_keys import MapCode, MapKeys
 
 NEVER_APART = 1 << 62
 """No buffer is this large, so all stay inside the pickle."""
@@ -43,6 +50,19 @@ class MapRequest(NamedTuple):
         return name_of(self.function)
 
 
+class DetachedMap(NamedTuple):
+    """A map, and what its job needs besides."""
+
+    request: MapRequest
+    describe_code: Callable[[], MapCode]
+    checkpoint: Path | None
+    if_changed: str
+    return_exceptions: bool = False
+    display: RunDisplay | None = None
+    scripts: Sequence[str] = ()
+    """The paths of the scripts that commands read in place."""
+
+
 class ItemLedger(Protocol):
     """The submitter's record of the items."""
 
@@ -59,37 +79,60 @@ class ItemLedger(Protocol):
 class MapPacker:
     """The packing of one map. It is the `CallPacking` of its function, in place of a queue.
 
-    `keys` finds stored results, and gives the other items their keys. It is None if nothing will look those up.
+    `append` takes the map's files. Items get keys only within `use_checkpoint`, or after `make_keys`.
     """
 
     is_remote = True
     """The program's modules are always copied, because they may be edited before the map runs."""
+    _spec: CallSpec
+    """Set by `pack_items`, because a checkpoint has to see the function first."""
 
-    def __init__(
-        self, request: MapRequest, writer: MapWriter, ledger: ItemLedger, keys: MapKeys | None
-    ) -> None:
+    def __init__(self, request: MapRequest, append: Append, store_format: int, ledger: ItemLedger) -> None:
         given = request.program
         self.program = ProgramTracker(given.setup, given.initializer, given.files, given.env)
         self.functions = FunctionCache()
         self.total = 0
         self.resumed = 0
         self._request = request
-        self._writer = writer
+        self._writer = MapWriter(append, store_format)
         self._ledger = ledger
-        self._keys = keys
+        self._keys: MapKeys | None = None
         self._directory = os.getcwd()
         self._notes: dict[int, ItemNote] = {}
         """Of the rows that were read and are not yet packed."""
         self._noted: WeakSet[FileSnapshot] = WeakSet()
         """Many items may share one large directory."""
-        self._spec = pack_map(self, request.options, request.function)
-        self.name = self._spec.name
+        self.name = request.name
 
     def capture(self, function: PackedFunction, arguments: PackedArguments | None = None) -> Program:
         return self.program.capture(self.is_remote, function, arguments)
 
+    @contextmanager
+    def use_checkpoint(
+        self, path: Path, if_changed: str, code: MapCode, is_quiet: bool
+    ) -> Iterator[MapCheckpoint]:
+        """Keep a checkpoint open, so that the items whose results it has are not packed. Raise `ZlbError`."""
+        from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
+
+        checkpoint = MapCheckpoint(path, if_changed, code)
+        checkpoint.is_quiet = is_quiet
+        self._keys = checkpoint
+        try:
+            yield checkpoint
+        finally:
+            checkpoint.discard()
+
+    def make_keys(self, path: Path, code: MapCode, job: str) -> None:
+        """Give the items the keys that they would have in a new checkpoint at `path`."""
+        from zlb.calls.map.checkpoint.map_keys import MapKeys
+
+        self._keys = MapKeys(code, path)
+        self._keys.choose_version([], {}, "restart", job)
+
     def pack_items(self) -> None:
         """Raise whatever the input or pickling it raises."""
+        self._spec = pack_map(self, self._request.options, self._request.function)
+        self.name = self._spec.name
         source = MapInput(self._request.iterables, self.name, self._find)
         while rows := source.read(CHUNK_ROWS)[0]:
             for row in rows:

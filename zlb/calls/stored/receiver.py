@@ -6,9 +6,11 @@ import os
 import pickle
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput, describe_output
+from zlb.calls.map.result_iterator import CallOutcome
 from zlb.calls.packing import script_classes
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.expected_outputs import ExpectedOutputs
@@ -17,10 +19,28 @@ from zlb.calls.packing.output_files import LateDelivery, sync_outputs, write_out
 from zlb.calls.packing.pickled_calls import relay_notices, unpickle_own
 from zlb.calls.packing.spool import Spool
 from zlb.calls.program.worker_reports import LateReports
-from zlb.calls.stored.formats import DeliveredFiles, Destination, KeptResults
+from zlb.calls.stored.formats import DeliveredFiles, Destination, KeptResults, SubmittedItem
 from zlb.calls.stored.inert_pickles import peek_results
 from zlb.calls.worker.buffers import open_source
 from zlb.core.grid_errors import JobFailed
+
+ReceivedItem = tuple[SubmittedItem, CallOutcome]
+
+
+class LoadedDelivery(NamedTuple):
+    """A delivery with its values and errors."""
+
+    kept: KeptResults
+    unpacked: Unpacked
+    is_resumed: bool
+
+    def read_outcome(self, offset: int) -> CallOutcome:
+        """Return what an attached map would have yielded for the item at `offset`."""
+        kept = self.kept
+        value = self.unpacked.values[offset]
+        error = self.unpacked.errors.get(offset)
+        attempt = kept.attempts[offset] if offset < len(kept.attempts) else None
+        return CallOutcome(kept.numbers[offset], value, error, kept.peer, self.is_resumed, attempt)
 
 
 class ResultReceiver:

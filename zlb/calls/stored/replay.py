@@ -29,7 +29,7 @@ from zlb.calls.program.environment import NamedVariables
 from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.stored.formats import KeptBan, KeptNotice, StoredItem
-from zlb.calls.stored.map_files import MapCodec, MapReader
+from zlb.calls.stored.map_files import MapReader
 from zlb.calls.stored.result_store import KeptResultStore
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
@@ -87,12 +87,12 @@ class Replay:
     """
 
     def __init__(
-        self, folder: Path, codec: MapCodec, first: JobSummary, round_number: int, supervisor: Supervisor
+        self, folder: Path, store_format: int, first: JobSummary, round_number: int, supervisor: Supervisor
     ) -> None:
         self._folder = folder
         self._supervisor = supervisor
         self._holds_commands = first.kind == "commands"
-        self._reader = MapReader(folder, codec)
+        self._reader = MapReader(folder, store_format)
         self._rules = self._reader.plan.rules
         self._store = KeptResultStore(folder, round_number, self._holds_commands, supervisor.measure_room)
         self._store.on_committed = supervisor.on_committed

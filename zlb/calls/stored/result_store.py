@@ -36,6 +36,7 @@ from zlb.calls.packing.call_batch import FULL_DISK_ERRORS
 from zlb.calls.packing.output_files import Written, split_outputs, sync_outputs
 from zlb.calls.packing.pickled_calls import relay_notices
 from zlb.calls.packing.spool import SPOOLED_NAME
+from zlb.calls.stored.file_names import JOURNAL, RESULT_PREFIX
 from zlb.calls.stored.formats import Delivery, KeptBan, KeptNotice, KeptResults, encode_frame
 from zlb.calls.stored.inert_pickles import peek_results
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
@@ -44,7 +45,6 @@ from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, JOURNAL_TEXT_BYTES_MAX
 from zlb.drivers.system.private_files import create_file
 
-JOURNAL = "journal.db"
 SCHEMA = (
     "CREATE TABLE IF NOT EXISTS items (number INTEGER PRIMARY KEY, round INTEGER, has_failed INTEGER)",
     "CREATE TABLE IF NOT EXISTS pages (position INTEGER PRIMARY KEY, name TEXT NOT NULL)",
@@ -172,7 +172,7 @@ class KeptResultStore(ResultWriter):
         return self._room > 0
 
     def _write_file(self, blob: Blob, suffix: str = "") -> str:
-        name = f"result-{secrets.token_hex(8)}{suffix}"
+        name = f"{RESULT_PREFIX}{secrets.token_hex(8)}{suffix}"
         try:
             with open(create_file(self._folder / name, 0o600), "wb") as file:
                 offsets = range(0, blob.size, JOB_PIECE_BYTES)

@@ -1,4 +1,4 @@
-"""Adjustments to the running process that only Linux allows. They do nothing elsewhere."""
+"""Facts about the running process, and adjustments to it that do nothing outside Linux."""
 
 from __future__ import annotations
 
@@ -61,3 +61,13 @@ class DirectoryReader:
             except FileNotFoundError:
                 return ""
         return self._known[1]
+
+
+def name_script() -> str:
+    """Return what lists of jobs call this program."""
+    if "ipykernel" in sys.modules:
+        return "notebook"
+    directory, name = os.path.split(sys.argv[0] if sys.argv else "")
+    if name in ("", "-", "-c"):
+        return "python"
+    return os.path.basename(directory) if name == "__main__.py" else name

@@ -16,6 +16,7 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from zlb.calls.host.function_owners import FunctionOwners
+from zlb.calls.stored.file_names import PLANS
 from zlb.core import humanize
 from zlb.core.effects import Effect, Send
 from zlb.core.errors import ExitCode, ZlbError
@@ -49,8 +50,6 @@ from zlb.wire.job_messages import (
     ReadAttempts,
 )
 
-PLANS = "plan-2", "plan"
-"""A folder with one of these files has a job that this machine keeps."""
 REACTOR_S = 5.0
 """Bounds a wait for the reactor's thread, which may have stopped."""
 
@@ -132,7 +131,7 @@ class KeeperService:
         jobs = []
         for folder in list_folders(self._state_dir):
             try:
-                if folder.exists() and any((folder.path / name).exists() for name in PLANS):
+                if folder.exists() and any((folder.path / name).exists() for name in PLANS.values()):
                     jobs.append(self._describe(folder))
             except FileNotFoundError:  # it is being forgotten
                 continue

@@ -15,12 +15,18 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zlb.calls.map.checkpoint.journal_tables import make_durable
-from zlb.calls.map.checkpoint.stored_outputs import sign_output
-from zlb.calls.stored.formats import DeliveredFiles, KeptResults, SubmittedItem, decode, encode
+from zlb.calls.stored.file_versions import FileVersion
+from zlb.calls.stored.formats import (
+    DeliveredFiles,
+    KeptResults,
+    SubmissionNote,
+    SubmittedItem,
+    decode,
+    encode,
+)
 from zlb.core import humanize
 from zlb.drivers.system.private_files import create_file
 from zlb.jobs.folder import COLLECTED, FORMAT, JobFolder, list_jobs_of
-from zlb.jobs.records import SubmissionNote
 from zlb.protocols.jobs.collecting import Holdings, ItemEnd
 
 BUSY_S = 60.0
@@ -69,13 +75,6 @@ class CollectedDelivery(NamedTuple):
     """Whether its result was in the checkpoint at the submission."""
 
 
-class FileVersion(NamedTuple):
-    """What a file was at some time. The digest is empty if the file was not read."""
-
-    signature: str
-    digest: str
-
-
 class Collected:
     """An open `collected.db`. Changes take effect at `commit`. Methods raise `OSError` and `sqlite3.Error`."""
 
@@ -105,7 +104,7 @@ class Collected:
         return version
 
     def _migrate(self) -> None:
-        from zlb.jobs.format_1 import migrate_collected
+        from zlb.calls.stored.format_1 import migrate_collected
 
         self._db.execute("BEGIN IMMEDIATE")
         if self._read_version() < FORMAT.version:  # else another process has been faster
@@ -256,7 +255,8 @@ class Collected:
 
     def add_sent(self, files: Iterable[tuple[str, os.stat_result]], is_copied: bool = True) -> None:
         rows = [
-            (os.fsencode(os.path.realpath(path)), sign_output(status), is_copied) for path, status in files
+            (os.fsencode(os.path.realpath(path)), FileVersion.from_status(status).signature, is_copied)
+            for path, status in files
         ]
         self._db.executemany("INSERT OR IGNORE INTO sent VALUES (?, ?, ?)", rows)
 
@@ -280,7 +280,7 @@ class Collected:
         )
         for path, signature in self._db.execute(query, [is_copied]).fetchall():
             with suppress(OSError):
-                if sign_output(os.stat(path)) != signature:
+                if not FileVersion(signature).matches(os.stat(path)):
                     changed.append(humanize.escape_controls(os.fsdecode(path)))
         if len(changed) > 1:
             return f"{changed[0]} and {humanize.count(len(changed) - 1, 'other file')}"

@@ -16,11 +16,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.client.map_delivery import Unpacked
-from zlb.calls.map.result_iterator import CallOutcome
-from zlb.calls.stored.formats import DeliveredFiles, KeptBan, KeptNotice, KeptResults, SubmittedItem
-from zlb.calls.stored.receiver import ResultReceiver, fail_unstored
-from zlb.calls.stored.result_store import JOURNAL
+from zlb.calls.stored.file_names import JOURNAL
+from zlb.calls.stored.formats import DeliveredFiles, KeptBan, KeptNotice, KeptResults
+from zlb.calls.stored.receiver import LoadedDelivery, ReceivedItem, ResultReceiver, fail_unstored
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable, WorkerLost
@@ -33,10 +31,10 @@ from zlb.drivers.system.locks import lock_file
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import describe_lost_keeper, explain_revocation, start_runner
 from zlb.jobs.folder import JobFolder
-from zlb.jobs.submitter.collected import Collected, CollectedDelivery, CollectedItem
+from zlb.jobs.submitter.collected import Collected, CollectedItem
 from zlb.jobs.submitter.item_cursor import ItemCursor
 from zlb.jobs.submitter.job_warnings import keep_warnings, show_warnings
-from zlb.jobs.submitter.keeper_link import KeeperCalls, KeeperLink, KeptPage, RemoteKeeperCalls, open_link
+from zlb.jobs.submitter.keeper_link import KeeperLink, KeptPage, LocalCalls, open_calls, open_link
 from zlb.jobs.submitter.user_files import UserFiles
 from zlb.membership.bans import save_ban
 from zlb.membership.grid_target import find_grid_peers
@@ -81,7 +79,7 @@ class Collection:
         """The last delivery that the receiver knows of."""
         self._round = NEVER
         """How often the job has been retried. Until the keeper has told, any failure here may be outdated."""
-        self._loaded: tuple[int, CollectedDelivery, Unpacked] | None = None
+        self._loaded: tuple[int, LoadedDelivery] | None = None
         self._runner_starts = 0
         self._start_runner_at = time.monotonic() + POLL_S_MAX
         self._has_said_unreachable = False
@@ -100,7 +98,7 @@ class Collection:
 
     def follow(
         self, is_ordered: bool, waits: bool = True, deadline: float | None = None
-    ) -> Generator[tuple[SubmittedItem, CallOutcome]]:
+    ) -> Generator[ReceivedItem]:
         """Yield each item that has ended, once. With `waits` go on until the job has ended, or raise `TimeoutError`."""
         cursor = ItemCursor(self._collected, is_ordered)
         with closing(self._poll(waits, deadline)) as polls:
@@ -108,16 +106,12 @@ class Collection:
                 is_over = is_last and not self.summary.is_open
                 yield from map(self._read_outcome, cursor.take(None if is_over else self._round, is_last))
 
-    def _read_outcome(self, item: CollectedItem) -> tuple[SubmittedItem, CallOutcome]:
+    def _read_outcome(self, item: CollectedItem) -> ReceivedItem:
         assert item.delivery is not None
         if self._loaded is None or self._loaded[0] != item.delivery:
-            delivery = self._collected.find_delivery(item.delivery)
-            self._loaded = item.delivery, delivery, self._receiver.load(delivery.kept)
-        _, delivery, unpacked = self._loaded
-        value, error = unpacked.values[item.offset], unpacked.errors.get(item.offset)
-        kept = delivery.kept
-        attempt = kept.attempts[item.offset] if item.offset < len(kept.attempts) else None
-        return item.item, CallOutcome(item.number, value, error, kept.peer, delivery.is_resumed, attempt)
+            kept, _, is_resumed = self._collected.find_delivery(item.delivery)
+            self._loaded = item.delivery, LoadedDelivery(kept, self._receiver.load(kept), is_resumed)
+        return item.item, self._loaded[1].read_outcome(item.offset)
 
     def _poll(self, waits: bool, deadline: float | None) -> Generator[bool]:
         """Collect page by page. After each, yield whether it is the last."""
@@ -180,12 +174,14 @@ class Collection:
         if self._link is None:
             record, state_dir = self._record, self._folder.state_dir
             if record.keeper:
-                calls: KeeperCalls = RemoteKeeperCalls(record.keeper, self._list_endpoints(), state_dir)
-                keeper_state_dir = self.note.keeper_state_dir
+                calls = open_calls(record.keeper, self._list_endpoints(), state_dir)
+                self._link = open_link(
+                    calls, self.note.keeper_state_dir, self._folder.job, record.store_format
+                )
             else:
-                calls = KeeperCalls()
-                keeper_state_dir = os.fspath(state_dir)
-            self._link = open_link(calls, keeper_state_dir, self._folder.job, record.store_format)
+                self._link = open_link(
+                    LocalCalls(), os.fspath(state_dir), self._folder.job, record.store_format
+                )
         return self._link
 
     def _disconnect(self) -> None:
@@ -200,10 +196,10 @@ class Collection:
             return
         self._start_runner_at = time.monotonic() + RUNNER_START_S
         if self._record.keeper:
-            from zlb.jobs.job_peers import JobPeers
+            from zlb.jobs.views.lookup import KeptRun, RunFinder
 
-            with JobPeers(self._list_endpoints(), self._folder.state_dir) as peers:
-                peers.wake(self._record.keeper, self._folder.job)
+            with closing(RunFinder(self._folder.state_dir, self._list_endpoints())) as finder:
+                KeptRun(finder, self._folder).wake()
             return
         if self._runner_starts >= RUNNER_CRASHES_MAX:
             text = f"the runner of {self._folder.job} keeps crashing: see {self._folder.path}/log"
@@ -317,7 +313,7 @@ class Collection:
         finally:
             if container:
                 container.unlink()
-        self._user_files.note_written(delivered.outputs)
+        self._user_files.note_written(delivered)
         self._collected.add_delivery(kept, delivered, offsets)
         if has_files:
             self._collected.commit()

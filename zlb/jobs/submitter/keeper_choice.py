@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.host.function_owners import PYTHON
 from zlb.core import humanize
@@ -13,13 +13,15 @@ from zlb.core.ids import NodeId, find_machine
 from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.folder import FORMAT
-from zlb.jobs.job_peers import JobPeers
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals
 from zlb.protocols.membership.admission import fingerprint_of
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
+
+if TYPE_CHECKING:
+    from zlb.jobs.job_peers import JobPeers
 
 log = logging.getLogger("zlb")
 
@@ -81,6 +83,8 @@ def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
             why = "it runs on this machine only" if grid else "this machine is in no grid"
             raise ZlbError(f"{name} cannot keep the job, because {why}", ExitCode.USAGE)
         return KeeperChoice(here, has_peers=bool(target.endpoints))
+    from zlb.jobs.job_peers import JobPeers
+
     with JobPeers(target.endpoints, target.state_dir) as peers:
         offers = _Offers(peers, own_key(target.state_dir).public)
     has_peers = target.is_named or bool(offers.all)

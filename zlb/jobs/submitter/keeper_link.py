@@ -8,12 +8,11 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import msgspec
 
 from zlb.calls.stored.formats import Delivery, decode_page
-from zlb.calls.stored.map_files import MapCodec
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.ids import Endpoint
@@ -23,13 +22,16 @@ from zlb.jobs import keeper_disk
 from zlb.jobs.folder import JobRecord
 from zlb.protocols.jobs.life import JobControl
 
+if TYPE_CHECKING:
+    from zlb.calls.runners.machine_calls import MachineCalls
+
 PIECES_IN_FLIGHT = 4
 
 T = TypeVar("T")
 
 
-class KeeperCalls:
-    """A way to call functions on a keeper. This class is for a keeper that is this machine."""
+class LocalCalls:
+    """The counterpart of `MachineCalls` for a keeper that is this machine."""
 
     def submit(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
         future: Future[T] = Future()
@@ -37,23 +39,14 @@ class KeeperCalls:
         return future
 
     def close(self) -> None:
-        """Stop the calls that are under way."""
+        """No call is ever under way."""
 
 
-class RemoteKeeperCalls(KeeperCalls):
-    """Calls to the peers of one `machine`. They have a nesting depth of their own, and never wait behind the job's."""
+def open_calls(machine: str, endpoints: Sequence[Endpoint], state_dir: Path) -> MachineCalls:
+    """Calls to another machine have a nesting depth of their own, so they never wait behind the job's."""
+    from zlb.calls.runners.machine_calls import MachineCalls
 
-    def __init__(self, machine: str, endpoints: Sequence[Endpoint], state_dir: Path) -> None:
-        from zlb.calls.runners.machine_calls import MachineCalls
-
-        self._calls = MachineCalls(machine, endpoints, state_dir, KEEPER_CALL_DEPTH)
-
-    def submit(self, function: Callable[..., T], *arguments: Any) -> Future[T]:
-        """Raise `Unreachable` or `Refused`."""
-        return self._calls.submit(function, *arguments)
-
-    def close(self) -> None:
-        self._calls.close()
+    return MachineCalls(machine, endpoints, state_dir, KEEPER_CALL_DEPTH)
 
 
 class KeptPage(NamedTuple):
@@ -77,11 +70,10 @@ class PageReply(NamedTuple):
 class KeeperLink:
     """The folder of one job on its keeper. Methods raise `ZlbError`, or `OSError` for the keeper's disk."""
 
-    codec = MapCodec()
     deletes_collected = True
     """Whether the keeper deletes what it is told to, so that reading can always begin at the start."""
 
-    def __init__(self, calls: KeeperCalls, keeper_state_dir: str, job: str) -> None:
+    def __init__(self, calls: LocalCalls | MachineCalls, keeper_state_dir: str, job: str) -> None:
         self.calls = calls
         self._state_dir = keeper_state_dir
         self._job = job
@@ -156,21 +148,15 @@ class Format1Link(KeeperLink):
 
     deletes_collected = False
 
-    def __init__(self, calls: KeeperCalls, keeper_state_dir: str, job: str) -> None:
-        from zlb.jobs import format_1
-
-        super().__init__(calls, keeper_state_dir, job)
-        self.codec = format_1.Format1Codec()
-
     def commit(self, record: JobRecord, control: JobControl) -> None:
-        from zlb.jobs.format_1 import copy_for_old
+        from zlb.calls.stored.format_1 import copy_for_old
 
         old_record = copy_for_old(record, "zlb.jobs.folder:JobRecord")
         old_control = copy_for_old(control, "zlb.jobs.folder:JobControl")
         self.submit(keeper_disk.commit_job, old_record, old_control).result()
 
     def read_pages(self, after: int, timeout_s: float | None) -> PageReply | None:
-        from zlb.jobs.format_1 import decode_delivery
+        from zlb.calls.stored.format_1 import decode_delivery
 
         reply = self._await(self.submit(keeper_disk.read_deliveries, after), timeout_s)
         if reply is None:
@@ -179,6 +165,8 @@ class Format1Link(KeeperLink):
         return PageReply(reply.summary, pages)
 
 
-def open_link(calls: KeeperCalls, keeper_state_dir: str, job: str, store_format: int) -> KeeperLink:
+def open_link(
+    calls: LocalCalls | MachineCalls, keeper_state_dir: str, job: str, store_format: int
+) -> KeeperLink:
     kind = Format1Link if store_format == 1 else KeeperLink
     return kind(calls, keeper_state_dir, job)

@@ -5,41 +5,33 @@ from __future__ import annotations
 import logging
 import os
 import sqlite3
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from zlb.calls.commands.directory_choice import TO_RUN_ANYWHERE, DirectoryAccess
-from zlb.calls.commands.display import RunDisplay
 from zlb.calls.commands.shared_directory import (
     DirectoryNotShared,
     DirectoryToken,
     check_proof,
 )
-from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
-from zlb.calls.map.checkpoint.map_keys import MapCode, MapKeys
-from zlb.calls.stored.formats import RunRules
-from zlb.calls.stored.map_files import MapWriter
-from zlb.calls.stored.packer import MapPacker, MapRequest
-from zlb.calls.stored.receiver import ResultReceiver
+from zlb.calls.stored.formats import RunRules, SubmissionNote
+from zlb.calls.stored.packer import DetachedMap, MapPacker
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.grid_errors import JobFailed, Unreachable
+from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import find_machine
 from zlb.core.job_summary import JobKind, JobSummary
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import sign_grant, start_runner, store_environment
 from zlb.jobs.folder import FORMAT, JobFolder, JobRecord, list_folders
-from zlb.jobs.job_peers import JobPeers
 from zlb.jobs.recorder import describe_new_job
-from zlb.jobs.records import SubmissionNote
-from zlb.jobs.submitter.checkpoint_export import export_results
 from zlb.jobs.submitter.checkpoint_jobs import collect_for_writing
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.keeper_choice import choose_keeper
-from zlb.jobs.submitter.keeper_link import KeeperCalls, RemoteKeeperCalls, open_link
+from zlb.jobs.submitter.keeper_link import LocalCalls, open_calls, open_link
 from zlb.jobs.submitter.start_report import follow_start
 from zlb.jobs.submitter.upload import JobUpload
 from zlb.jobs.submitter.user_files import SubmissionLedger
@@ -48,19 +40,6 @@ from zlb.membership.grid_target import GridTarget
 from zlb.protocols.jobs.life import JobControl
 
 log = logging.getLogger("zlb")
-
-
-class DetachedMap(NamedTuple):
-    """A map, and what its job needs besides."""
-
-    request: MapRequest
-    describe_code: Callable[[], MapCode]
-    checkpoint: Path | None
-    if_changed: str
-    return_exceptions: bool = False
-    display: RunDisplay | None = None
-    scripts: Sequence[str] = ()
-    """The paths of the scripts that commands read in place."""
 
 
 class Submission:
@@ -79,14 +58,14 @@ class Submission:
         self._token = ""
         node, offer = self.keeper.node, self.keeper.offer
         if node and offer:
-            calls: KeeperCalls = RemoteKeeperCalls(find_machine(node), target.endpoints, target.state_dir)
+            calls = open_calls(find_machine(node), target.endpoints, target.state_dir)
             self._keeper_state_dir = offer.state_dir
             self._store_format = min(offer.store_format, FORMAT.version)
+            self._link = open_link(calls, self._keeper_state_dir, self.folder.job, self._store_format)
         else:
-            calls = KeeperCalls()
             self._keeper_state_dir = os.fspath(self.folder.state_dir)
             self._store_format = FORMAT.version
-        self._link = open_link(calls, self._keeper_state_dir, self.folder.job, self._store_format)
+            self._link = open_link(LocalCalls(), self._keeper_state_dir, self.folder.job, self._store_format)
         self._has_begun = False
         self._is_stored = False
 
@@ -141,12 +120,19 @@ class Submission:
             self._has_begun = True
             room = self._link.submit(keeper_disk.begin_job).result()
         upload = JobUpload(self._link, room, self._explain_errors)
-        with closing(Collected(self.folder, is_new=True)) as collected, self._open_keys(detached) as keys:
-            summary = self._pack(detached, collected, keys, upload)
-            with self._explain_errors():
-                self._commit(summary, detached.checkpoint)
-            if detached.checkpoint and isinstance(keys, MapCheckpoint):
-                keys.hand_to_job(summary)
+        with closing(Collected(self.folder, is_new=True)) as collected:
+            ledger = SubmissionLedger(collected, os.getcwd())
+            packer = MapPacker(detached.request, upload.append, self._store_format, ledger)
+            store = partial(self._store, detached, collected, packer, upload)
+            if detached.checkpoint:
+                code = detached.describe_code()
+                with packer.use_checkpoint(
+                    detached.checkpoint, detached.if_changed, code, is_quiet=False
+                ) as checkpoint:
+                    checkpoint.hand_to_job(store())
+            else:
+                with self._reuse_lost_job(detached, packer):
+                    store()
         if not self.keeper.node:
             with self._explain_errors():
                 start_runner(self.folder)
@@ -156,22 +142,23 @@ class Submission:
         if not self.keeper.node:
             follow_start(self.folder.read_summary)
             return True
+        from zlb.jobs.views.lookup import KeptRun, RunFinder
+
         job = self.folder.job
         try:
-            with JobPeers(self._target.endpoints, self._target.state_dir) as peers:
-                node = peers.wake(find_machine(self.keeper.node), job)
-                follow_start(lambda: peers.read_summary(node, job))
-        except Unreachable as error:
+            with closing(RunFinder(self._target.state_dir, self._target.endpoints)) as finder:
+                run = KeptRun(finder, self.folder)
+                run.wake()
+                follow_start(run.read_summary)
+        except ZlbError as error:
             log.warning("%s is stored, but may start only with zlb wait, or with its keeper: %s", job, error)
             return False
         return True
 
-    def _pack(
-        self, detached: DetachedMap, collected: Collected, keys: MapKeys | None, upload: JobUpload
+    def _store(
+        self, detached: DetachedMap, collected: Collected, packer: MapPacker, upload: JobUpload
     ) -> JobSummary:
         """Write the map to the keeper and its items to `collected`. Return the job's first summary."""
-        writer = MapWriter(upload.append, self._link.codec)
-        packer = MapPacker(detached.request, writer, SubmissionLedger(collected, os.getcwd()), keys)
         packer.pack_items()
         packer.finish(self._complete_rules(detached.request.rules))
         upload.finish()
@@ -193,7 +180,10 @@ class Submission:
             done=packer.resumed,
             resumed=packer.resumed,
         )
-        return replace(self._summary, progress=progress)
+        summary = replace(self._summary, progress=progress)
+        with self._explain_errors():
+            self._commit(summary, detached.checkpoint)
+        return summary
 
     def _commit(self, summary: JobSummary, checkpoint: Path | None) -> None:
         record = JobRecord(
@@ -227,25 +217,17 @@ class Submission:
         return replace(rules, endpoints=None if follows_grid else target.endpoints, banned=tuple(bans))
 
     @contextmanager
-    def _open_keys(self, detached: DetachedMap) -> Iterator[MapKeys | None]:
+    def _reuse_lost_job(self, detached: DetachedMap, packer: MapPacker) -> Iterator[None]:
         """Without a checkpoint, keys serve only to reuse what was collected from a keeper that is lost."""
-        path = detached.checkpoint or self.folder.path / "adopted.db"
-        if detached.checkpoint or self._adopt_lost_job(detached.request.name, path):
-            if_changed = detached.if_changed if detached.checkpoint else "restart"
-            checkpoint = MapCheckpoint(path, if_changed, detached.describe_code())
-            checkpoint.is_quiet = not detached.checkpoint
-            try:
-                yield checkpoint
-            finally:
-                checkpoint.discard()
-            if not detached.checkpoint:
-                path.unlink()
-        elif self.keeper.node:
-            keys = MapKeys(detached.describe_code(), path)
-            keys.choose_version([], {}, "restart", self.folder.job)
-            yield keys
-        else:
-            yield None
+        path = self.folder.path / "adopted.db"
+        if self._adopt_lost_job(detached.request.name, path):
+            with packer.use_checkpoint(path, "restart", detached.describe_code(), is_quiet=True):
+                yield
+            path.unlink()
+            return
+        if self.keeper.node:  # it may be lost in turn
+            packer.make_keys(path, detached.describe_code(), self.folder.job)
+        yield
 
     def _adopt_lost_job(self, name: str, path: Path) -> bool:
         """Write what was collected of the same job from a silent keeper to a checkpoint. Return False if nothing."""
@@ -275,6 +257,9 @@ class Submission:
 
 def _export_unfinished(folder: JobFolder, path: Path) -> bool:
     """Return whether it is a job of this directory that has some results here, but not all."""
+    from zlb.calls.stored.receiver import ResultReceiver
+    from zlb.jobs.submitter.checkpoint_export import export_results
+
     with closing(Collected(folder)) as collected:
         note, count = collected.read_note(), collected.count_holdings().succeeded
         if not count or note.is_complete or note.destination.directory != os.getcwd():

@@ -6,24 +6,19 @@ delivered. Anything else is a change of the user's: it stays, and the output is 
 
 from __future__ import annotations
 
-import glob
 import logging
 import os
-import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
-from zlb.calls.map.checkpoint.stored_outputs import StoredOutput, sign_output
-from zlb.calls.packing.file_memory import hash_file
-from zlb.calls.packing.places import to_local
-from zlb.calls.stored.formats import KeptResults, SubmittedItem
+from zlb.calls.stored.file_versions import FileVersion, digest_entry, list_matches
+from zlb.calls.stored.formats import DeliveredFiles, KeptResults, SubmissionNote, SubmittedItem
 from zlb.core import humanize
 from zlb.core.errors import ZlbError
 from zlb.core.limits import REPLACEABLE_BYTES_MAX
 from zlb.jobs.folder import JobFolder, list_folders
-from zlb.jobs.records import SubmissionNote
-from zlb.jobs.submitter.collected import Collected, FileVersion
+from zlb.jobs.submitter.collected import Collected
 
 CHANGES_NAMED = 5
 
@@ -50,7 +45,7 @@ class SubmissionLedger:
         self._last_patterns = item.outputs
 
     def _note_existing(self, pattern: str) -> None:
-        for path in map(_locate, _list_matches(self._directory, pattern)):
+        for path in map(_locate, list_matches(self._directory, pattern)):
             if self._collected.find_replaceable(path):
                 continue
             with suppress(OSError):  # a file that cannot be read is never replaced
@@ -58,29 +53,14 @@ class SubmissionLedger:
                 digest = ""
                 if status.st_size <= self._bytes_left:
                     self._bytes_left -= status.st_size
-                    digest = _digest(path, status)
-                self._collected.add_replaceable(path, FileVersion(sign_output(status), digest))
-
-
-def _list_matches(directory: str, pattern: str) -> Iterator[str]:
-    for name in glob.iglob(to_local(pattern), root_dir=directory, recursive=True, include_hidden=True):
-        path = os.path.join(directory, name)
-        if not os.path.isdir(path):
-            yield path
-        for parent, _, names in os.walk(path):
-            yield from (os.path.join(parent, name) for name in names)
+                    digest = digest_entry(path, status)
+                self._collected.add_replaceable(path, FileVersion.from_status(status, digest))
 
 
 def _locate(path: str | os.PathLike[str]) -> str:
     """Return the one name of a directory entry. An output replaces a link, not what that leads to."""
     parent, name = os.path.split(path)
     return os.path.join(os.path.realpath(parent), name)
-
-
-def _digest(path: str, status: os.stat_result) -> str:
-    if stat.S_ISLNK(status.st_mode):
-        return f"link {os.fsencode(os.readlink(path)).hex()}"
-    return hash_file(path).hex() if stat.S_ISREG(status.st_mode) else ""
 
 
 class UserFiles:
@@ -98,8 +78,8 @@ class UserFiles:
     def begin(self, kept: KeptResults) -> None:
         self._item = kept.numbers[0], kept.round
 
-    def note_written(self, outputs: Iterable[StoredOutput]) -> None:
-        for output in outputs:
+    def note_written(self, delivered: DeliveredFiles) -> None:
+        for output in delivered.outputs:
             if output.signature:
                 path = _locate(os.path.join(self._note.destination.directory, output.name))
                 self._collected.add_written(path, FileVersion(output.signature, output.digest))
@@ -114,10 +94,10 @@ class UserFiles:
             return True
         digest = None
         for version in self._list_known(path):
-            if version.signature == sign_output(status):
+            if version.matches(status):
                 return True
             if version.digest:
-                digest = digest or _digest(path, status)
+                digest = digest or digest_entry(path, status)
                 if digest == version.digest:
                     return True
         self._warn(target)

@@ -246,6 +246,16 @@ class KeptRun(PeerRun):
         with suppress(ZlbError):  # the action has succeeded anyway
             self.read_summary()  # which updates this machine's copy
 
+    def wake(self) -> None:
+        """Make the keeper look at the job, if that has no runner."""
+        if self.read_summary().phase != Waiting("runner"):
+            return
+        try:
+            self._ask(ControlRun(self._job, "resume"))
+        except ZlbError:
+            if self.read_summary().is_open:  # otherwise it has just ended, which is why the keeper refuses
+                raise
+
     def _forget(self) -> None:
         try:
             self._ask(ControlRun(self._job, "forget"))

@@ -30,6 +30,7 @@ from zlb.calls.map.checkpoint.result_keys import InputFile, ResultKey
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
 from zlb.calls.program.worker_reports import Expectations
 from zlb.calls.stored import formats
+from zlb.calls.stored.file_names import JOURNAL, PLANS, ROWS
 from zlb.calls.stored.formats import (
     BlobPlace,
     DeliveredFiles,
@@ -42,14 +43,14 @@ from zlb.calls.stored.formats import (
     StoredItem,
     StoredOptions,
     StoredPlan,
+    SubmissionNote,
     SubmittedItem,
 )
 from zlb.calls.stored.map_files import MapCodec
-from zlb.calls.stored.result_store import JOURNAL, read_pages
+from zlb.calls.stored.result_store import read_pages
 from zlb.calls.worker.pickling import CallOnLoad
 from zlb.core.job_summary import Attempt
 from zlb.core.limits import JOB_PIECE_BYTES
-from zlb.jobs.records import SubmissionNote
 from zlb.membership.bans import Ban
 from zlb.wire.call_messages import RunSetup
 
@@ -109,8 +110,8 @@ def copy_for_old(record: Struct, name: str) -> CallOnLoad:
 class Format1Codec(MapCodec):
     """The plan is a pickle of a named tuple, and each row is a pickle of a tuple."""
 
-    plan_file = "plan"
-    rows_file = "rows"
+    plan_file = PLANS[1]
+    rows_file = ROWS[1]
 
     def decode_plan(self, data: bytes) -> StoredPlan:
         name, key, function, setup, needs, options, rules = _unpickle(data).values
