@@ -272,7 +272,7 @@ class Grid(Executor):
             journal = self._open_journal(spec.name) if has_journal else None
             calls = self._make_map(self._calls, spec, source, given.buffersize, given.ordered, store, journal)
         if not self._runs_commands:  # `zlb run` has its own report
-            calls.mapping.unread = MapFailures(spec.name)
+            calls.buffer.unread = MapFailures(spec.name)
         if journal:
             from zlb.jobs.recorder import record_attached
 

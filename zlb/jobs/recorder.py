@@ -78,8 +78,6 @@ class JobRecorder:
         self._db: sqlite3.Connection | None = None
         self._claimed: IO[str] | None = None
         self._control = JobControl()
-        self._has_ended = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="zlb-journal", daemon=True)
         self._has_warned = False
         self._has_lost_journal = False
         self._record: JobRecord | None = None
@@ -89,19 +87,18 @@ class JobRecorder:
         self._record = record
         if record is None:
             self._follow_control()  # no call of a paused job may start
-        self._calls.on_over = self._has_ended.set
-        self._thread.start()
+        self._calls.start_observer(self._run)
 
-    def _run(self) -> None:
+    def _run(self, has_ended: threading.Event) -> None:
         try:
             if self._record:
                 self._has_lost_journal = not self._attempt(self._create)
             # The submitter of a detached job is waiting to see it start.
             ticks = Backoff(TICK_S if self._record else FIRST_TICK_S, TICK_S)
-            while not self._has_ended.wait(ticks.take()):
-                self._save()
+            while not has_ended.wait(ticks.take()):
+                self._save(is_stored=False)
                 self._attempt(self._follow_control)
-            self._save()
+            self._save(is_stored=True)
             if self._record:
                 self._attempt(self._prune)
         finally:
@@ -109,7 +106,6 @@ class JobRecorder:
                 self._db.close()
             if self._claimed:
                 self._claimed.close()
-            self._calls.leave_queue()  # a shutdown waits for this
 
     def _attempt(self, step: Callable[[], None]) -> bool:
         """Return whether it has succeeded."""
@@ -135,8 +131,7 @@ class JobRecorder:
         if is_large or len(os.listdir(self._folder.path.parent)) % PRUNE_EVERY == 0:
             prune_records(self._folder.state_dir)
 
-    def _save(self) -> None:
-        is_stored = self._has_ended.is_set()
+    def _save(self, is_stored: bool) -> None:
         if self._writes_journal and self._has_lost_journal:
             self._journal.drop_pending()
         elif self._writes_journal and self._journal.has_news:

@@ -206,8 +206,12 @@ class BatchSource(Protocol):
 class CallQueue:
     """Gives calls to a runner, urgent ones first, else in turns. `start` makes the runner when there is work."""
 
-    def __init__(self, start: Callable[[NextBatch, OnOutput], Runner], program: ProgramTracker) -> None:
-        self.program, self.tallies = program, ProgramTallies()
+    def __init__(
+        self, start: Callable[[NextBatch, OnOutput], Runner], program: ProgramTracker | None
+    ) -> None:
+        self._program = program
+        """None if another process has packed all calls."""
+        self.tallies = ProgramTallies()
         self.functions, self.recent = FunctionCache(), RecentBlobs()
         self.attempts = AttemptLog()
         self.durations_ns: dict[str, int] = {}
@@ -226,6 +230,11 @@ class CallQueue:
         self.is_remote = False
         """That of the runner, once there is one."""
         self._output_writer: StepThread | None = None
+
+    @property
+    def program(self) -> ProgramTracker:
+        assert self._program is not None
+        return self._program
 
     def check_open(self) -> None:
         """Raise `RuntimeError` if no more calls are taken."""
@@ -329,8 +338,8 @@ class CallQueue:
         if not left:
             self._close()
         try:
-            if not cancel_running:
-                self.program.finish()
+            if self._program and not cancel_running:
+                self._program.finish()
             for work in reversed(left):  # else cancelling one call would start the next
                 if cancel_waiting or cancel_running:
                     work.cancel(cancel_running)
@@ -363,7 +372,8 @@ class CallQueue:
             if self._runner is None:
                 self._runner = self._start(self._feed, show_output)
                 self.is_remote = self._runner.is_remote
-                self.program.uses_engine = self._runner.is_engine
+                if self._program:
+                    self._program.uses_engine = self._runner.is_engine
             _live[self] = True
             return self._runner
 

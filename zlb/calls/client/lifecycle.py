@@ -123,9 +123,11 @@ class CallSpec(NamedTuple):
 class CallPacking(Protocol):
     """What pickles the functions of one program: its `CallQueue`, or the packer of a stored map."""
 
-    program: ProgramTracker
     functions: FunctionCache
     is_remote: bool
+
+    @property
+    def program(self) -> ProgramTracker: ...
 
     def capture(self, function: PackedFunction, arguments: PackedArguments | None = None) -> Program:
         """Return the state of the program for new calls."""

@@ -46,7 +46,7 @@ class HaltingCalls(MapCalls):
         self._rule, self._left = rule, rule.count_limit(self.source.size or 0)
         self._counting = threading.Lock()
         self.has_halted = False
-        self.mapping.is_alone = self.mapping.skips_cancelled = True
+        self.buffer.is_alone = self.buffer.skips_cancelled = True
 
     def can_wait(self, ahead_ns: int) -> bool:
         return False
@@ -70,7 +70,7 @@ class HaltingCalls(MapCalls):
         if halts:
             if self.journal:
                 self.journal.halt = Halted(has_succeeded=not self._rule.counts_failures)
-            self.mapping.withdraw()
+            self.buffer.withdraw()
         super().deliver(first, delivery, *files)
         if halts:
             self.cancel(self._rule.kills)

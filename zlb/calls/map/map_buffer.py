@@ -20,7 +20,7 @@ from collections.abc import Callable
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from itertools import groupby, repeat, starmap
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import CallTally, format_error
@@ -43,6 +43,12 @@ GROWTH = 8
 READ_S = 0.05
 """After reading for this long, the consumer takes the next result if that is there."""
 
+InputState = Literal["open", "read", "withdrawn"]
+"""More rows may come; no more come, but those that wait still run; or no further call starts. It never goes back."""
+ConsumerState = Literal["taking", "abandoned", "closed"]
+"""The program takes the results; has dropped the iterator, so calls run and their results are discarded; or has closed
+it, which also withdraws the input. It never goes back."""
+
 
 class CallRows(NamedTuple):
     """Consecutive calls: the number of the first, and their arguments."""
@@ -58,7 +64,10 @@ class _WaitingRows:
 
 
 class MapBuffer:
-    """`kick` tells the runner that there are rows, or that all is over. `stop` interrupts the calls that have left."""
+    """The rows and results of a map that wait in memory.
+
+    `kick` tells the runner that there are rows, or that all is over. `stop` interrupts the calls that have left.
+    """
 
     def __init__(
         self,
@@ -88,12 +97,12 @@ class MapBuffer:
         """By the number of the first call."""
         self._result_bytes = 0
         self._result_bytes_max: float = memory_here() * RESULTS_SHARE
-        self._is_read = False
-        """Whether no more rows will come. If that is premature, `_end_error` follows the last result."""
+        self._input_state: InputState = "open"
+        self._consumer: ConsumerState = "taking"
         self._end_error: BaseException | None = None
-        self._is_withdrawn = self._is_closed = self._is_abandoned = False
+        """Why the input has ended early. It follows the last result."""
         self.is_saving = False
-        """Whether a checkpoint is open. The consumer's last step waits until all is committed."""
+        """Whether a `ResultWriter` is open. The consumer's last step waits until all is committed."""
         self._save_error: BaseException | None = None
         self.unread: MapFailures | None = None
         """Set before the map starts, if failures that the consumer never gets are to be logged."""
@@ -109,7 +118,7 @@ class MapBuffer:
     @property
     def is_over(self) -> bool:
         """Whether nothing is left to run."""
-        return self._is_read and not (self._waiting or self._out)
+        return self._input_state != "open" and not (self._waiting or self._out)
 
     @property
     def is_complete(self) -> bool:
@@ -119,7 +128,13 @@ class MapBuffer:
     @property
     def backlog(self) -> int:
         """About how many calls have not been taken, including those not read yet."""
-        unread = 0 if self._is_read else MAP_READ_AHEAD if self.size is None else self.size - self._read
+        unread = (
+            0
+            if self._input_state != "open"
+            else MAP_READ_AHEAD
+            if self.size is None
+            else self.size - self._read
+        )
         return self._waiting_rows + max(0, unread)
 
     # -- for the runner
@@ -187,7 +202,7 @@ class MapBuffer:
         with self._changed:
             self._out -= delivery.calls
             self._note_failures(first, delivery)
-            if not (self._is_closed or self._is_abandoned):
+            if self._consumer == "taking":
                 self._results[first] = delivery
                 self._result_bytes += delivery.size
             self._changed.notify_all()
@@ -195,13 +210,13 @@ class MapBuffer:
     def _note_failures(self, first: int, delivery: MapDelivery) -> None:
         if self.unread and (count := delivery.count_failures()):
             self.unread.add(first, count, delivery.load_first_error)
-            if self._is_abandoned:
+            if self._consumer == "abandoned":
                 self.unread.compact()
 
     def put_back(self, rows: CallRows) -> None:
         """Take back calls that a worker has not started because their batch was slower than expected."""
         with self._changed:
-            if self._is_withdrawn:
+            if self._input_state == "withdrawn":
                 self.drop(len(rows.rows))
                 return
             self._out -= len(rows.rows)
@@ -213,7 +228,7 @@ class MapBuffer:
     def retract(self, machine: str) -> bool:
         """Put back the calls whose unchecked results from `machine` wait for the consumer. Return whether any do."""
         with self._changed:
-            if self.is_over or self._is_withdrawn:
+            if self.is_over or self._input_state == "withdrawn":
                 return False
             suspects = [
                 first
@@ -241,7 +256,7 @@ class MapBuffer:
 
     def _count_room(self) -> int:
         """Return how many rows may be read now."""
-        if self._is_read or self._waiting_bytes >= MAP_INPUT_BYTES_MAX or self._is_full():
+        if self._input_state != "open" or self._waiting_bytes >= MAP_INPUT_BYTES_MAX or self._is_full():
             return 0
         if self._read_ahead == math.inf:
             return MAP_READ_AHEAD - self._waiting_rows
@@ -277,17 +292,19 @@ class MapBuffer:
             rows, size, self._end_error = [], 0, _drop_own_frames(error)
             self._log_lost_error()
         with self._changed:
-            if self._is_read:  # cancelled meanwhile
+            if self._input_state != "open":  # cancelled meanwhile
                 return
             for kind, group in groupby(rows, type) if self.is_saving else [(tuple, iter(rows))]:
                 (self._add_stored if kind is StoredResult else self._add_waiting)(list(group))
             self._waiting_bytes += size
             # A length may be wrong, so it ends the input only where the next row must not be read.
             if not rows or (self._read == self.size and self._count_room() <= 0):
-                self._is_read = True
+                self._input_state = "read"
                 self._changed.notify_all()
             # The end of a short batch kicks soon enough. Waking the runner for each row would make batches of one.
-            is_kick_due = self._is_read or not (self._out and 0 < self.call_ns < MS and len(rows) == 1)
+            is_kick_due = self._input_state != "open" or not (
+                self._out and 0 < self.call_ns < MS and len(rows) == 1
+            )
         if is_kick_due:
             self._kick()
 
@@ -310,15 +327,15 @@ class MapBuffer:
     def _start_reader(self) -> None:
         with self._changed:
             may_read = self._input.is_collection or self._input.is_blocking
-            if may_read and self._reader is None and not self._is_read:
+            if may_read and self._reader is None and self._input_state == "open":
                 self._reader = threading.Thread(target=self._read_all, name="zlb-map-input", daemon=True)
                 self._reader.start()
 
     def _read_all(self) -> None:
-        while not self._is_read:
+        while self._input_state == "open":
             self.read(None, None)
             with self._changed:
-                if not (self._is_read or self._should_read()):
+                if self._input_state == "open" and not self._should_read():
                     self._changed.wait(limit_wait())
 
     def read_rest(self, wait: bool) -> None:
@@ -331,8 +348,8 @@ class MapBuffer:
             may_be_endless = self._is_bounded or (self.size is None and self._taken > 0)
             if not may_be_endless:
                 self._read_ahead = math.inf
-            elif wait and not self._is_read:
-                self._is_read = True
+            elif wait and self._input_state == "open":
+                self._input_state = "read"
                 self._end_error = RuntimeError("the grid was shut down before this map had read its input")
             self._changed.notify_all()
         self._kick()
@@ -350,7 +367,7 @@ class MapBuffer:
         with self._changed:
             if not self.ordered:
                 return next(iter(self._results), None)
-            if self.is_over and self._is_withdrawn:  # a gap stays for good
+            if self.is_over and self._input_state == "withdrawn":  # a gap stays for good
                 return min(self._results, default=None)
             return number if number in self._results else None
 
@@ -370,7 +387,7 @@ class MapBuffer:
                     if self._reader is not None:
                         self._changed.notify_all()
                     break
-                if self._is_closed:
+                if self._consumer == "closed":
                     raise CancelledError
                 if self.is_over and not self.is_saving:
                     if self._end_error:
@@ -388,15 +405,15 @@ class MapBuffer:
     def finish_tally(self) -> None:
         """Also called by the consumer, so that a bar is complete before the program goes on."""
         self.tally.finish(self.is_complete)
-        if self.unread and (self._is_abandoned or self._is_closed):
+        if self.unread and self._consumer != "taking":
             self.unread.report()
 
     def end_saving(self, error: BaseException | None) -> None:
-        """Note that the checkpoint is closed."""
+        """Note that the writer is closed."""
         with self._changed:
             self.is_saving, self._save_error = False, error
             self._changed.notify_all()
-        if error and (self._is_abandoned or self._is_closed):
+        if error and self._consumer != "taking":
             logging.getLogger("zlb").error("%s", error)
 
     def wait_until_saved(self) -> None:
@@ -407,27 +424,33 @@ class MapBuffer:
     def abandon(self) -> None:
         """Run all calls, but keep no results: the program has dropped the iterator."""
         with self._changed:
-            self._is_abandoned, was_full = True, self._is_full()
+            if self._consumer == "taking":
+                self._consumer = "abandoned"
+            was_full = self._is_full()
             self._results.clear()
             self._result_bytes = 0
         if was_full:
             self._kick()
         self._log_lost_error()
-        if self._save_error and not self._is_closed:
+        if self._save_error and self._consumer != "closed":
             logging.getLogger("zlb").error("%s", self._save_error)
         if self.unread and self.is_over:
             self.unread.report()
 
     def _log_lost_error(self) -> None:
-        if self._is_abandoned and isinstance(self._end_error, Exception) and not self._is_withdrawn:
+        if (
+            self._consumer == "abandoned"
+            and isinstance(self._end_error, Exception)
+            and self._input_state != "withdrawn"
+        ):
             logging.getLogger("zlb").error("the input of a map ended early", exc_info=self._end_error)
 
     def withdraw(self) -> None:
         """Start no more calls. The results of those that have started can still be taken."""
         with self._changed:
-            if self._waiting or not self._is_read:
+            if self._waiting or self._input_state == "open":
                 self._end_error = CancelledError()
-            self._is_withdrawn = self._is_read = True
+            self._input_state = "withdrawn"
             self._waiting.clear()
             self._waiting_rows = self._waiting_bytes = 0
             self._changed.notify_all()
@@ -435,9 +458,9 @@ class MapBuffer:
     def close(self) -> None:
         """Run nothing more, stop what runs, and drop the results."""
         with self._changed:
-            if self._is_closed:
+            if self._consumer == "closed":
                 return
-            self._is_closed = True
+            self._consumer = "closed"
             self._results.clear()
             self._result_bytes = 0
             self.withdraw()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -39,7 +40,11 @@ def pack_map(packing: CallPacking, options: Options, function: Callable[..., Any
 
 
 class MapCalls:
-    """See `BatchSource`. A `checkpoint` stores the results, and gives their attempts to the `journal`."""
+    """A map as a `BatchSource`: it makes calls of the rows in its `buffer`, and delivers their results there.
+
+    With a `writer`, which is a checkpoint or a keeper's store, results are stored on their way to the buffer, and it is
+    the writer that gives their attempts to the `journal`.
+    """
 
     def __init__(
         self,
@@ -48,44 +53,61 @@ class MapCalls:
         source: MapInput,
         read_ahead: int | None,
         ordered: bool,
-        checkpoint: ResultWriter | None = None,
+        writer: ResultWriter | None = None,
         journal: Journal | None = None,
     ) -> None:
         self.queue, self.spec, self.source = queue, spec, source
         options = self.options = spec.options
-        self._checkpoint, self.journal = checkpoint, journal
-        self.on_over: Callable[[], None] = self.leave_queue
-        """Called when all has ended and is stored. Whoever replaces it must call `leave_queue` later."""
+        self._writer = writer
+        self.journal = journal
+        self._has_ended: threading.Event | None = None
+        """Only a map with an observer has this."""
         self.directory = DirectoryReader().read()
         self._expected = ExpectedOutputs(options.outputs, self.directory, self.spec.name, is_map=True)
         if options.spool:
             queue.open_output_writer()
         tally = queue.tallies.add_map(self.spec.name, source.size)
-        self.mapping = MapBuffer(source, tally, read_ahead, ordered, self._kick, self._stop)
+        self.buffer = MapBuffer(source, tally, read_ahead, ordered, self._kick, self._stop)
         self._is_queued = False
         self.is_paused = False
         self._calls: dict[_MapCall, None] = {}
-        """Those that have left the mapping and have not ended."""
+        """Those that have left the buffer and have not ended."""
         self._ready: deque[_MapCall] = deque()
         """Of these, the ones that wait for a slot. They go before new rows."""
         self._cancels_running: bool | None = None
         """The argument of `cancel`, once that was called."""
         self._failure: BaseException | None = None
         """Why it was aborted."""
-        self.mapping.is_alone = bool(
-            not may_prefetch(options) or self.spec.files or queue.program.setup.max_tasks_per_child
+        self.buffer.is_alone = bool(
+            not may_prefetch(options) or self.spec.files or spec.program.setup.max_tasks_per_child
         )
-        if options.check and not checkpoint:  # what a checkpoint has stored counts as delivered
+        if options.check and not writer:  # what a writer has stored counts as delivered
             options.check.referee.watch(self._redo_results)
         if journal:
             source.note_row = journal.note_row
             journal.follow(tally, self._list_running)
-        if checkpoint:
-            checkpoint.journal, checkpoint.on_written = journal, self._end_journal
+        if writer:
+            writer.journal = journal
+            writer.on_written = self._end_journal
 
     @property
     def is_cancelled(self) -> bool:
         return self._cancels_running is not None
+
+    def start_observer(self, observe: Callable[[threading.Event], None]) -> None:
+        """Run `observe` in a thread, with an event that is set once all has ended and is stored.
+
+        Call this before `start`. The map stays in its queue until `observe` returns, so a shutdown waits for that.
+        """
+        has_ended = self._has_ended = threading.Event()
+
+        def run() -> None:
+            try:
+                observe(has_ended)
+            finally:
+                self.queue.end(self)
+
+        threading.Thread(target=run, name="zlb-journal", daemon=True).start()
 
     def start(
         self,
@@ -96,47 +118,47 @@ class MapCalls:
         progress: bool | str = False,
     ) -> Results[Any]:
         """See `Results` for `order` and `return_exceptions`, and `Grid.map` for the others."""
-        self.mapping.chunksize = chunksize
-        self.mapping.is_alone |= order is not None
+        self.buffer.chunksize = chunksize
+        self.buffer.is_alone |= order is not None
         self.queue.begin(self)
-        if self._checkpoint:
-            self.mapping.is_saving = True
-            self._checkpoint.start(self._deliver_now, self._on_saved)
+        if self._writer:
+            self.buffer.is_saving = True
+            self._writer.start(self._deliver_now, self._on_saved)
         deadline = None if timeout is None else time.monotonic() + timeout
-        results: Results[Any] = Results(self.mapping, deadline, order, return_exceptions)
+        results: Results[Any] = Results(self.buffer, deadline, order, return_exceptions)
         try:
             if progress:
                 self._show_progress(progress)
-            self.mapping.read(0, deadline)
+            self.buffer.read(0, deadline)
         except BaseException:  # a Ctrl-C, or a `SystemExit` of the input
             results.close()
             raise
         if order is not None:  # the result that is wanted next may be that of the last call
-            self.mapping.read_rest(wait=False)
+            self.buffer.read_rest(wait=False)
         return results
 
     def _show_progress(self, label: bool | str) -> None:
         from zlb.progress.map_bar import ProgressBar
 
-        tally = self.mapping.tally
+        tally = self.buffer.tally
         tally.name = label if isinstance(label, str) else tally.name
         tally.on_finished = ProgressBar(tally.read).close
 
     def can_wait(self, ahead_ns: int) -> bool:
-        return may_prefetch(self.options) and not self._ready and self.mapping.may_wait(ahead_ns)
+        return may_prefetch(self.options) and not self._ready and self.buffer.may_wait(ahead_ns)
 
     def take(self) -> Batch | None:
         self._is_queued = False
         while not self.is_paused:
             if self._ready:
                 call = self._ready.popleft()
-                if batch := call.make_batch(self.mapping.call_ns * call.count):
-                    batch.backlog = self.mapping.backlog
+                if batch := call.make_batch(self.buffer.call_ns * call.count):
+                    batch.backlog = self.buffer.backlog
                     if not self._is_queued:
                         self._is_queued = True
                         self.queue.enqueue(self)
                     return batch
-            elif rows := self.mapping.take(self.queue.count_slots()):
+            elif rows := self.buffer.take(self.queue.count_slots()):
                 self._is_queued = True  # so that the new call does not kick the runner, which is here already
                 self.add_call(rows)
                 self._is_queued = False
@@ -147,11 +169,11 @@ class MapCalls:
 
     def set_paused(self, is_paused: bool) -> None:
         """No calls start during a pause."""
-        self.is_paused = self.mapping.tally.is_paused = is_paused
+        self.is_paused = self.buffer.tally.is_paused = is_paused
         for call in list(self._calls):
             if batch := call.batch:
                 batch.is_paused = is_paused
-        if self.mapping.backlog or self._calls:  # else it may not have begun
+        if self.buffer.backlog or self._calls:  # else it may not have begun
             self._kick()
 
     def _list_running(self) -> Iterator[tuple[int, Batch]]:
@@ -161,17 +183,17 @@ class MapCalls:
                 yield call.first, batch
 
     def finish_input(self, wait: bool) -> None:
-        self.mapping.read_rest(wait)
+        self.buffer.read_rest(wait)
 
     def cancel(self, running: bool) -> None:
         if running and self.journal and not self._cancels_running:
             self.journal.add_cancelled()
         self._cancels_running = running or self._cancels_running or False
-        self.mapping.withdraw()
+        self.buffer.withdraw()
         for call in reversed(list(self._calls)):  # else cancelling one would start the next
             call.cancel(running)
-        if running and self._checkpoint:  # no more results will count
-            self._checkpoint.finish()
+        if running and self._writer:  # no more results will count
+            self._writer.finish()
         self._end_if_over()
 
     # -- for its calls
@@ -188,25 +210,25 @@ class MapCalls:
             call.cancel(self._cancels_running)
 
     def abort(self, error: BaseException) -> None:
-        """Stop all calls. The consumer gets `error`, once the checkpoint has saved the results so far."""
+        """Stop all calls. The consumer gets `error`, once the writer has saved the results so far."""
         self._failure = self._failure or error
-        if not self._checkpoint:
-            self.mapping.end_saving(self._failure)
+        if not self._writer:
+            self.buffer.end_saving(self._failure)
         self.cancel(running=True)
 
     def deliver(self, first: int, delivery: MapDelivery, outputs: Written = NO_OUTPUTS) -> None:
         shared = self._expected.find_shared(first, outputs) if outputs.names else ()
         if self.options.outputs and not (delivery.failed or isinstance(delivery.results, BaseException)):
             self._expected.add(outputs.names)
-        if self._checkpoint:
-            self._checkpoint.add(first, delivery, [*outputs.names, *outputs.spooled], shared)
+        if self._writer:
+            self._writer.add(first, delivery, [*outputs.names, *outputs.spooled], shared)
             return
         if self.journal:
             unpacked = delivery.unpack()
             self.journal.add_delivery(first, delivery, unpacked)
             if not isinstance(delivery.results, BaseException):
                 delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
-        self.mapping.deliver(first, delivery)
+        self.buffer.deliver(first, delivery)
 
     def enqueue(self, call: _MapCall) -> None:
         self._ready.append(call)
@@ -217,46 +239,46 @@ class MapCalls:
         self._kick()
 
     def _kick(self) -> None:
-        if self.mapping.is_over:
+        if self.buffer.is_over:
             self._end_if_over()
         elif not self._is_queued:
             self._is_queued = True
             self.queue.offer(self)
 
     def _redo_results(self, machine: str) -> None:
-        if self.mapping.retract(machine):
+        if self.buffer.retract(machine):
             self._kick()
 
     def _stop(self) -> None:
         self.cancel(running=True)
 
     def _end_if_over(self) -> None:
-        if not self.mapping.is_over:
+        if not self.buffer.is_over:
             return
         if self.options.outputs and not self.is_cancelled:
             self._expected.report_missing()
-        if self._checkpoint and self.mapping.is_saving:
-            self._checkpoint.finish()
+        if self._writer and self.buffer.is_saving:
+            self._writer.finish()
         else:
-            self.mapping.finish_tally()
+            self.buffer.finish_tally()
             self._end_journal()
-            self.on_over()
+            if self._has_ended is None:
+                self.queue.end(self)
+            else:
+                self._has_ended.set()
 
     def _end_journal(self) -> None:
         if self.journal:
-            self.journal.end(self.mapping.is_complete, self._failure)
+            self.journal.end(self.buffer.is_complete, self._failure)
 
-    def leave_queue(self) -> None:
-        self.queue.end(self)
-
-    # -- for the checkpoint's thread
+    # -- for the writer's thread
 
     def _deliver_now(self, first: int, delivery: MapDelivery) -> None:
-        self.mapping.deliver(first, delivery)
+        self.buffer.deliver(first, delivery)
         self._end_if_over()
 
     def _on_saved(self, error: BaseException | None) -> None:
-        self.mapping.end_saving(error or self._failure)
+        self.buffer.end_saving(error or self._failure)
         if error:  # further results would be lost
             if self.journal:
                 self.journal.fail(error)
@@ -319,13 +341,13 @@ class _MapCall(Call):
         self._owner.remove(self)
 
     def _on_returned(self, batch: Batch, returned: Returned) -> None:
-        mapping = self._owner.mapping
+        buffer = self._owner.buffer
         count = min(returned.done + returned.failed, self.count) or self.count  # engines do not count
         self._account(count, returned.busy_ns)
         delivery = MapDelivery(
             count, returned.results, batch.where, False, returned.failed, returned.last_error
         )
-        needs_failures = mapping.tally.on_finished or mapping.unread  # for a bar, or for the log
+        needs_failures = buffer.tally.on_finished or buffer.unread  # for a bar, or for the log
         if needs_failures and not returned.done + returned.failed:
             unpacked = delivery.unpack()
             delivery = delivery._replace(results=unpacked, failed=len(unpacked.errors))
@@ -349,11 +371,11 @@ class _MapCall(Call):
 
     def _account(self, count: int, busy_ns: int) -> None:
         """Note how long the first `count` calls took, and put back the others."""
-        mapping, (first, rows) = self._owner.mapping, self._rows
+        buffer, (first, rows) = self._owner.buffer, self._rows
         if busy_ns:
-            mapping.measure(busy_ns / count)
+            buffer.measure(busy_ns / count)
         if count < self.count:
-            mapping.put_back(CallRows(first + count, rows[count:]))
+            buffer.put_back(CallRows(first + count, rows[count:]))
 
     def _on_failed(self, error: BaseException) -> None:
         if isinstance(error, DiskFull):  # every further call would be computed and dropped
@@ -364,7 +386,7 @@ class _MapCall(Call):
 
     def _on_cancelled(self) -> None:
         if self._owner.is_cancelled:
-            self._owner.mapping.drop(self.count)
+            self._owner.buffer.drop(self.count)
             self._owner.remove(self)
         else:  # a future among its arguments was cancelled
             self._on_failed(CancelledError())

@@ -25,8 +25,6 @@ from zlb.calls.map.journal import ItemNote, Journal, read_exception
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
-from zlb.calls.program.environment import NamedVariables
-from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.stored.formats import KeptBan, KeptNotice, StoredItem
 from zlb.calls.stored.map_files import MapReader
@@ -106,8 +104,7 @@ class Replay:
             read_ending = partial(read_command_ending, self._store.read_tail)
         self._journal = _KeeperJournal(self._summary, self._note_item, read_ending)
         self._store.journal = self._journal
-        no_program = ProgramTracker(self._reader.plan.setup, None, None, NamedVariables(None, False))
-        self._queue = CallQueue(self._start_runner, no_program)
+        self._queue = CallQueue(self._start_runner, None)
         self._queue.tallies.script = first.script
 
     def _resume_summary(self, first: JobSummary, last: JobSummary | None) -> JobSummary:
