@@ -1,5 +1,6 @@
 """Collecting a detached job after an interruption, or after the user has changed things."""
 
+import re
 import shutil
 import signal
 import time
@@ -132,9 +133,12 @@ def test_resumed_job_waits_for_a_peer_as_large_as_the_one_before_the_reboot(desk
     job = desk("run", *words, "sleep 600; echo", ":::", "a").out.strip()
     folder = JobFolder.locate(desk.state_dir, job)
     wait_until(lambda: folder.read_summary().running and has_begun())
+    assert folder.read_summary().running[0].peer
     peer.end(signal.SIGTERM)
     for runner in desk.list_runners():
         runner.kill()
     start_peer(spawn, listen=peer.endpoint, more=more)
     wait_until(lambda: "another peer" in (now := folder.read_summary()).detail or not now.is_open)
     assert folder.read_summary().is_open
+    wait_until(lambda: any("another peer" in text for text in folder.read_summary().warnings))
+    assert re.search(r"\d\d:\d\d: calls are waiting for another peer", desk("status", job).out)

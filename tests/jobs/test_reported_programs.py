@@ -3,9 +3,13 @@
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.programs import make_status
+from zlb.calls.client.tally import CallTally
+from zlb.core.call_progress import ProgramProgress
 from zlb.core.errors import ZlbError
+from zlb.jobs.recorder import describe_new_job
 from zlb.jobs.views.lookup import RunFinder
 from zlb.wire.job_messages import JobReply, OrderProgram
 
@@ -30,6 +34,17 @@ def find_run(tmp_path, status):
 def test_an_order_that_cannot_be_passed_on_is_explained(tmp_path, status, action, why):
     with pytest.raises(ZlbError, match=why):
         find_run(tmp_path, status)[0].control(action)
+
+
+@pytest.mark.parametrize(
+    ("script", "reported", "kind"),
+    [("zlb", "map", "map"), ("zlb.exe", "commands", "commands"), ("zlb", None, "commands")],
+)
+def test_the_kind_is_the_one_that_the_program_reports(tmp_path, script, reported, kind):
+    tally = CallTally("f", 1)
+    tally.resume(describe_new_job(reported, "f").progress)
+    status = replace(make_status(), report=ProgramProgress(1, script, (tally.read(),)))
+    assert find_run(tmp_path, status)[0].read_summary().kind == kind
 
 
 def test_a_paused_program_is_resumed_through_its_peer(tmp_path):

@@ -30,7 +30,7 @@ from zlb.calls.packing.resources import cores_here
 from zlb.calls.packing.spool import Spool
 from zlb.calls.runners.local_runner import LocalRunner, fits_here
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.humanize import clip, count, escape_controls
+from zlb.core.humanize import clip, count
 from zlb.jobs.recorder import describe_new_job
 from zlb.membership.grid_target import GridTarget, find_target
 
@@ -150,8 +150,9 @@ class CommandGrid(Grid):
                 detached._replace(request=request, display=self._run.describe(prints_json), scripts=scripts)
             )
         if self._rows.problem_count:
-            problem = escape_controls(self._rows.first_problem)
-            log.warning("%s cannot run: %s", count(self._rows.problem_count, "item"), problem)
+            items = count(self._rows.problem_count, "item")
+            remedy = "zlb retry does not help: correct that, and submit the job again"
+            submission.warn(f"{items} cannot run: {self._rows.first_problem}. {remedy}")
         return submission
 
     def list_unfinished(self) -> Iterator[tuple[int, Item]]:

@@ -17,6 +17,7 @@ from zlb.core.limits import (
 from zlb.core.message import Count, NodeOrNone, Text
 
 CallsState = Literal["running", "complete", "cancelled"]
+JobKind = Literal["map", "commands"]
 Columns = Annotated[tuple[Count, ...], Meta(max_length=TIMELINE_COLUMNS)]
 
 
@@ -59,6 +60,8 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
     is_paused: bool = False
     is_detached: bool = False
     """Whether the program is a keeper's runner. The job then outlives it."""
+    kind: JobKind | None = None
+    """None in what releases before 0.5.0 have sent or stored."""
 
     @property
     def eta_s(self) -> float | None:

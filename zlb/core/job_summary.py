@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from zlb.core.call_progress import CallProgress
+from zlb.core.call_progress import CallProgress, JobKind
 from zlb.core.job_phase import OPEN_STATUSES, JobPhase, JobStatus, describe_phase, infer_phase
 from zlb.core.limits import (
     ATTEMPTS_PER_PAGE_MAX,
@@ -21,7 +21,6 @@ from zlb.core.limits import (
 )
 from zlb.core.message import Count, Name, NodeOrNone, Text
 
-JobKind = Literal["map", "commands"]
 RunAction = Literal["pause", "resume", "cancel"]
 JobAction = Literal[RunAction, "retry", "forget"]
 Tail = Annotated[str, Meta(max_length=JOURNAL_TEXT_BYTES_MAX)]
@@ -80,6 +79,8 @@ class RunningItem(Struct, array_like=True, frozen=True, gc=False):
     output: Tail = ""
     error: Tail = ""
     """The end of what it has printed so far, and of a command's stderr."""
+    peer: NodeOrNone = ""
+    """Empty if it runs on the job's own cores, or if release 0.4.0 reports it."""
 
 
 class FailureGroup(Struct, array_like=True, frozen=True, gc=False):

@@ -164,7 +164,7 @@ class JobFolder:
         return self._decode(WARNINGS, lambda: msgspec.json.decode(text, type=list[str]))
 
     def add_warnings(self, texts: Iterable[str]) -> None:
-        """Only the process that is collecting may call this."""
+        """Only the process that is submitting or collecting may call this."""
         known = self.read_warnings()
         merged = list(dict.fromkeys([*known, *map(clip, texts)]))[:JOB_WARNINGS_KEPT_MAX]
         if merged != known:

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from zlb.calls.map.checkpoint.journal_tables import FAILED, open_journal_file
 from zlb.calls.map.journal import Journal
 from zlb.calls.stored.file_names import JOURNAL
-from zlb.core.call_progress import CallProgress
+from zlb.core.call_progress import CallProgress, JobKind
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed
 from zlb.core.humanize import clip
 from zlb.core.job_phase import Paused, Running, Waiting
-from zlb.core.job_summary import JobKind, JobSummary
+from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOB_RECORDS_BYTES_MAX, JOB_RECORDS_MAX, JOURNAL_BYTES_MAX
 from zlb.core.timers import Backoff
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
@@ -44,7 +44,7 @@ def describe_new_job(kind: JobKind, name: str, keeper: str = "", given_name: str
     progress = CallProgress(
         clip(name), "running", None, 0, 0, 0, 0.0, 0, 0, began_wall_ns=time.time_ns(), job=job
     )
-    progress = replace(progress, is_detached=bool(keeper))
+    progress = replace(progress, is_detached=bool(keeper), kind=kind)
     return JobSummary(
         job,
         kind,

@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from operator import add
 
-from zlb.core.call_progress import CallProgress, CallsState, ProgramProgress, TimelineRow
+from zlb.core.call_progress import CallProgress, CallsState, JobKind, ProgramProgress, TimelineRow
 from zlb.core.humanize import clip
 from zlb.core.limits import (
     MS,
@@ -83,6 +83,7 @@ class CallTally:
         self.name, self.total, self.number, self._clock = name, total, number, clock
         self.state: CallsState = "running"
         self.job = ""
+        self._kind: JobKind | None = "map"
         self.is_paused = self._is_detached = False
         self.on_finished: Callable[[], None] | None = None
         self._lock = threading.RLock()
@@ -105,6 +106,7 @@ class CallTally:
         """Go on from what a job had done before this process, before any call has ended."""
         self.job, self._began_wall_ns = earlier.job, earlier.began_wall_ns
         self._is_detached = earlier.is_detached
+        self._kind = earlier.kind
         self.total = self.total if earlier.total is None else earlier.total
         self._done, self._failed, self._resumed = earlier.done, earlier.failed, earlier.resumed
         self._began_at -= earlier.elapsed_ns
@@ -178,6 +180,7 @@ class CallTally:
                 self.job,
                 self.is_paused,
                 self._is_detached,
+                self._kind,
             )
 
     def _measure_rate(self, now: int, computed: int) -> float:

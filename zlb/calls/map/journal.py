@@ -254,7 +254,8 @@ class Journal:
     def _list_running(self) -> tuple[RunningItem, ...]:
         """A call counts as running from when it was first seen so. The longest-running ones come first."""
         now, known = time.time_ns(), self._running_since
-        printed = {number: _read_output(batch) for number, batch in self._list_batches()}
+        batches = dict(self._list_batches())
+        printed = {number: _read_output(batch) for number, batch in batches.items()}
         self._running_since = {number: known.get(number, now) for number in printed}
         oldest = sorted(self._running_since.items(), key=lambda pair: pair[1])[:RUNNING_ITEMS_MAX]
         streams = sum(bool(data) for number, _ in oldest for data in printed[number])
@@ -263,7 +264,7 @@ class Journal:
         for number, since in oldest:
             if note := self._notes.get(number):
                 output, error = (_keep_tail(data, share) for data in printed[number])
-                items.append(RunningItem(note.number, note.text, since, output, error))
+                items.append(RunningItem(note.number, note.text, since, output, error, batches[number].where))
         return tuple(items)
 
     @property

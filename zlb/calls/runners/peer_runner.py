@@ -114,6 +114,8 @@ RELAYED_S = 10.0
 """How much longer to wait while peers behind a relay are being dialled."""
 
 log = logging.getLogger("zlb")
+log_of_events = logging.LoggerAdapter(log, {"is_event": True})
+"""For warnings that may no longer hold later. A detached job stores these with their time."""
 _get_id = attrgetter("id")
 
 
@@ -449,7 +451,8 @@ class PeerRunner(Runner):
         match event:
             case AttemptEnded():
                 self._on_ended(event)
-            case AttemptStarted(number):
+            case AttemptStarted(number, node):
+                self._batches[number].where = node
                 self._batches[number].started = True
             case DataReceived(node, BlobPiece() as piece):
                 _store_piece(self._results.setdefault(node, {}), piece)
@@ -475,9 +478,9 @@ class PeerRunner(Runner):
                 if is_ours:
                     self._follow_order(order)
             case CallsWait(reason):
-                log.warning("calls are waiting for %s", reason)
+                log_of_events.warning("calls are waiting for %s", reason)
             case CallsNotice(text):
-                log.warning("%s", text)
+                log_of_events.warning("%s", text)
             case FunctionsAnswered(node, _, why):
                 self._on_answer(node, why and f"{node}: {why}")
             case NeighbourRefused(where, _, detail):
@@ -543,6 +546,7 @@ class PeerRunner(Runner):
         if (session := self._calls.sessions.get(node)) and session.has_advanced and session.attempts:
             session.has_advanced = False  # once for all the ends in a message
             for attempt in session.list_running():
+                self._batches[attempt.batch.number].where = node
                 self._batches[attempt.batch.number].started = True
         if isinstance(outcome, Finished):
             packed = outcome.results

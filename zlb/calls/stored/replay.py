@@ -225,9 +225,15 @@ class _NoticeHandler(logging.Handler):
     def __init__(self, store: KeptResultStore) -> None:
         super().__init__(logging.WARNING)
         self._store = store
+        self._first_times: dict[str, str] = {}
+        """An event that recurs keeps its first time, so that its copies do not crowd out other warnings."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        text = clip(record.getMessage())
+        text = record.getMessage()
+        if vars(record).get("is_event"):  # see `log_of_events`
+            now = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(record.created))
+            text = f"{self._first_times.setdefault(text, now)}: {text}"
+        text = clip(text)
         self._store.add_message(KeptNotice(text))
         self._store.journal.add_warning(text)
 

@@ -291,6 +291,8 @@ def _show_commands(request: CommandRun, report: RunReport) -> None:
 
 
 def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None:
+    from zlb.jobs.submitter.start_report import JobStart
+
     flags = ctx.params
     with _interrupt_on_signals(), _open_grid(target, request) as grid:
         submission = grid.detach(flags["keeper"], flags["json"])
@@ -298,17 +300,21 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
     click.echo(
         shared.as_json({"event": "submitted", "job": job, "keeper": keeper.host}) if flags["json"] else job
     )
-    has_answered = submission.follow_start()
+    start = submission.follow_start()
     if flags["quiet"]:
         return
     where = f"is kept by {keeper.host}" if keeper.node else "runs in the background on this machine"
+    if start is JobStart.ENDED and not keeper.node:
+        where = "has already ended"
     shared.complain(ctx, f"{job} {where}: zlb status {job} shows it, and zlb wait {job} collects it")
     if flags["joblog"]:
         shared.complain(ctx, f"zlb wait also writes {flags['joblog']}")
-    if not keeper.node:
-        shared.complain(ctx, "this machine must stay on until the job has ended")
-    elif has_answered:
+    if start is JobStart.ENDED or (keeper.node and start is JobStart.STARTED):
         shared.complain(ctx, "this machine may be switched off")
+    elif not keeper.node:
+        shared.complain(ctx, "this machine must stay on until the job has ended")
+    elif start is JobStart.ONLY_HERE:
+        shared.complain(ctx, "keep this machine on, unless you know that another one can run the items")
     else:
         shared.complain(ctx, f"do not leave before zlb status {job} shows that it runs")
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
+from enum import Enum, auto
 
 from zlb.core import humanize
+from zlb.core.ids import find_machine
 from zlb.core.job_phase import Failed, Waiting
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.submitter.job_warnings import show_warnings
@@ -19,31 +21,61 @@ POLL_S = 0.03
 log = logging.getLogger("zlb")
 
 
-def follow_start(read_summary: Callable[[], JobSummary]) -> None:
-    """Log what keeps the job from running, if anything does."""
+class JobStart(Enum):
+    """What was seen of a new job, which decides whether its submitter may leave."""
+
+    UNCONFIRMED = auto()
+    ONLY_HERE = auto()
+    """Another machine keeps it, but only the submitter's has shown that it can run the items."""
+    STARTED = auto()
+    ENDED = auto()
+
+
+def follow_start(read_summary: Callable[[], JobSummary], leaving: str | None = None) -> JobStart:
+    """Log what keeps the job from running. `leaving` is this machine's fingerprint, if another one keeps the job."""
     deadline = time.monotonic() + FOLLOW_S
-    running_since = None
+    first_seen: dict[tuple[int, str], float] = {}
     while True:
-        summary, now = read_summary(), time.monotonic()
-        if not summary.running:
-            running_since = None
-        elif running_since is None:
-            running_since = now
-        has_started = running_since is not None and now - running_since >= RUNNING_S
-        if has_started or _has_outcome(summary) or now >= deadline:
+        summary = read_summary()
+        now = time.monotonic()
+        attempts = [(item.number, item.peer) for item in summary.running]
+        first_seen = {attempt: first_seen.get(attempt, now) for attempt in attempts}
+        lasting = [peer for (_, peer), since in first_seen.items() if now - since >= RUNNING_S]
+        start = _judge(summary, lasting, leaving)
+        if now >= deadline or _is_settled(summary, start, leaving):
             break
         time.sleep(POLL_S)
-    _report(summary)
+    _report(summary, start)
+    return start
 
 
-def _has_outcome(summary: JobSummary) -> bool:
-    if not summary.is_open or summary.progress.done > summary.progress.resumed:
-        # The count of failures is a moment ahead of their causes.
-        return bool(summary.failures) or not (summary.is_open and summary.progress.failed)
-    return isinstance(summary.phase, Waiting) and summary.phase.lacks != "runner"
+def _judge(summary: JobSummary, lasting: list[str], leaving: str | None) -> JobStart:
+    """`lasting` are the peers of the items that have run for `RUNNING_S`."""
+    if not summary.is_open:
+        return JobStart.ENDED
+    progress = summary.progress
+    able = lasting + [row.peer for row in progress.timeline if sum(row.calls) > sum(row.failed)]
+    if set(map(find_machine, able)) == {leaving}:
+        return JobStart.ONLY_HERE
+    if lasting or progress.done > progress.resumed:
+        return JobStart.STARTED
+    return JobStart.UNCONFIRMED
 
 
-def _report(summary: JobSummary) -> None:
+def _is_settled(summary: JobSummary, start: JobStart, leaving: str | None) -> bool:
+    """Return whether following the job any longer would add nothing."""
+    if start is JobStart.ENDED:
+        return True
+    if summary.progress.failed and not summary.failures:  # the count is a moment ahead of the causes
+        return False
+    if start is JobStart.UNCONFIRMED:
+        return isinstance(summary.phase, Waiting) and summary.phase.lacks != "runner"
+    if start is JobStart.ONLY_HERE:
+        return all(find_machine(item.peer) == leaving for item in summary.running)
+    return True
+
+
+def _report(summary: JobSummary, start: JobStart) -> None:
     job, phase = summary.job, summary.phase
     show_warnings(job, summary.warnings)
     for group in summary.failures:
@@ -53,6 +85,9 @@ def _report(summary: JobSummary) -> None:
         )
     if isinstance(phase, Failed) and phase.error:
         log.warning("%s has failed: %s", job, humanize.text(phase.error))
-    elif summary.is_open and not (summary.running or summary.progress.done > summary.progress.resumed):
-        why = "" if summary.detail in ("", *summary.warnings) else f" ({humanize.text(summary.detail)})"
+    elif start is JobStart.ONLY_HERE:
+        log.warning("so far, items of %s have started only on this machine", job)
+    elif start is JobStart.UNCONFIRMED:
+        is_said = not summary.detail or any(text.endswith(summary.detail) for text in summary.warnings)
+        why = "" if is_said else f" ({humanize.text(summary.detail)})"
         log.warning("no item of %s has started yet%s: see zlb status %s before you leave", job, why, job)

@@ -20,19 +20,21 @@ from zlb.calls.commands.shared_directory import (
 )
 from zlb.calls.stored.formats import RunRules, SubmissionNote
 from zlb.calls.stored.packer import DetachedMap, MapPacker
+from zlb.core.call_progress import JobKind
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import find_machine
-from zlb.core.job_summary import JobKind, JobSummary
+from zlb.core.job_summary import JobSummary
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import sign_grant, start_runner, store_environment
 from zlb.jobs.folder import FORMAT, JobFolder, JobRecord, list_folders
 from zlb.jobs.recorder import describe_new_job
 from zlb.jobs.submitter.checkpoint_jobs import collect_for_writing
 from zlb.jobs.submitter.collected import Collected
+from zlb.jobs.submitter.job_warnings import show_warnings
 from zlb.jobs.submitter.keeper_choice import choose_keeper
 from zlb.jobs.submitter.keeper_link import LocalCalls, open_calls, open_link
-from zlb.jobs.submitter.start_report import follow_start
+from zlb.jobs.submitter.start_report import JobStart, follow_start
 from zlb.jobs.submitter.upload import JobUpload
 from zlb.jobs.submitter.user_files import SubmissionLedger
 from zlb.membership.bans import list_bans, read_bans
@@ -137,11 +139,10 @@ class Submission:
             with self._explain_errors():
                 start_runner(self.folder)
 
-    def follow_start(self) -> bool:
-        """Start the job on its keeper, and log what keeps it from running. Return whether the keeper has answered."""
+    def follow_start(self) -> JobStart:
+        """Start the job on its keeper, and log what keeps it from running."""
         if not self.keeper.node:
-            follow_start(self.folder.read_summary)
-            return True
+            return follow_start(self.folder.read_summary)
         from zlb.jobs.views.lookup import KeptRun, RunFinder
 
         job = self.folder.job
@@ -149,11 +150,16 @@ class Submission:
             with closing(RunFinder(self._target.state_dir, self._target.endpoints)) as finder:
                 run = KeptRun(finder, self.folder)
                 run.wake()
-                follow_start(run.read_summary)
+                return follow_start(run.read_summary, self.keeper.submitter)
         except ZlbError as error:
             log.warning("%s is stored, but may start only with zlb wait, or with its keeper: %s", job, error)
-            return False
-        return True
+            return JobStart.UNCONFIRMED
+
+    def warn(self, text: str) -> None:
+        """Log a warning about the stored job, which `zlb wait` and `zlb status` repeat."""
+        with self._explain_errors():
+            self.folder.add_warnings([text])
+        show_warnings(self.folder.job, self.folder.read_warnings())
 
     def _store(
         self, detached: DetachedMap, collected: Collected, packer: MapPacker, upload: JobUpload

@@ -11,6 +11,8 @@ class AttemptStarted(CallEvent, frozen=True):
     """It was sent to a free slot."""
 
     number: int
+    node: str = ""
+    """Empty for a peer without runs, which may pass it on."""
 
 
 class AttemptEnded(CallEvent, frozen=True):

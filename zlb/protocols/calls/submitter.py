@@ -613,7 +613,7 @@ class CallScheduler(Core):
         ready = list_with_devices(suitable, attempt, self.unplaced.values()) if batch.gpus else suitable
         if session := self._choose(now, list(filter(_get_has_room, ready)), suitable, attempt):
             if session.can_start(attempt):
-                self._emit(AttemptStarted(batch.number))
+                self._emit(AttemptStarted(batch.number, session.node))
             if batch.memory and not session.status.slots_max:
                 self._warn_of_memory(session.node)
             session.send(now, attempt)
