@@ -112,6 +112,22 @@ def test_wait_and_retry_name_an_input_that_the_user_has_changed_since(desk):
     assert "and 1 other file as submitted" in desk("wait", code=6).err
 
 
+def test_program_finds_and_retries_a_job_as_the_commands_do(desk, caplog):
+    Path("input").write_text("before")
+    with zlb.Grid(1) as grid:
+        job = grid.map(int, [zlb.File("input")], detach=True, checkpoint="k.db")
+        job.wait()
+        assert grid.job("k.db").id == job.id
+        Path("input").write_text("corrected")
+        job.retry()
+        assert "as submitted" in caplog.text
+        desk("run", "--detach", "--name", "night", "--send", "{}", "cat", ":::", "missing")
+        for text, why in ("night", "runs commands"), ("day", "no such job"):
+            with pytest.raises(zlb.JobFailed, match=why):
+                grid.job(text)
+    assert "zlb retry does not help" in desk("wait", "night", code=6).err
+
+
 def test_input_that_its_command_has_replaced_is_resumed_without_a_warning(desk):
     Path("own").write_text("before")
     words = "--checkpoint", "k.db", "--send", "{}", "--return", "{}", "echo after >{}", ":::", "own"

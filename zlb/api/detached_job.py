@@ -7,16 +7,15 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
+from zlb.api.catalog.catalog import Catalog
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed
 from zlb.core.job_summary import JobAction, JobSummary
 from zlb.core.limits import SECOND
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.submitter.collection import Collection
-from zlb.jobs.views.lookup import RunFinder
 from zlb.search.job import Job, Progress
 
 
@@ -36,18 +35,6 @@ class DetachedJob(Job):
         self.keeper: str = first.keeper
         """The host name of the machine that keeps it."""
         self._total = first.progress.total or 0
-
-    @classmethod
-    def find(cls, state_dir: Path, job: str) -> DetachedJob:
-        """Raise `JobFailed` unless this machine has submitted such a job."""
-        folder = JobFolder.locate(state_dir, job)
-        if not folder.is_collected_here():
-            raise JobFailed(
-                f"{job} is not a detached job that was submitted with the state directory {state_dir}"
-            )
-        if folder.read_record().first_summary.kind != "map":
-            raise JobFailed(f"{job} runs commands: collect it with zlb wait {job}")
-        return cls(folder)
 
     def __len__(self) -> int:
         return self._total
@@ -142,12 +129,12 @@ class DetachedJob(Job):
         self._control("retry")
 
     def _read_summary(self) -> JobSummary:
-        with closing(RunFinder(self._folder.state_dir)) as finder:
-            return finder.find(self.id).read_summary()
+        with Catalog(self._folder.state_dir) as catalog:
+            return catalog.open_run(self.id).view.read_summary()
 
     def _control(self, action: JobAction) -> None:
-        with closing(RunFinder(self._folder.state_dir)) as finder:
-            finder.find(self.id).control(action)
+        with Catalog(self._folder.state_dir) as catalog:
+            catalog.open_run(self.id).control(action)
 
     def _ipython_display_(self) -> None:
         print(repr(self))

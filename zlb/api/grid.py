@@ -34,8 +34,6 @@ from zlb.calls.program.watched_modules import force_large_checks
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.shared import Shared
 from zlb.calls.unread_failures import MapFailures, report_counts
-from zlb.core.ids import JobId
-from zlb.drivers.random_names import RUN_PREFIX
 from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
@@ -476,18 +474,14 @@ class Grid(Executor):
         request = request._replace(name=name, checkpoint=None if checkpoint is None else Path(checkpoint))
         return start_job(request, Job)
 
-    def job(self, id: str) -> Job:  # noqa: A002 - as it is called everywhere
-        """Return the `DetachedJob` that this machine has submitted, or the `Job` at the trackers, with that id.
+    def job(self, id: str | os.PathLike[str]) -> Job:  # noqa: A002 - as it is called everywhere
+        """Return the `DetachedJob` that this machine has submitted, or the `Job` at the trackers.
 
-        Raise `zlb.JobFailed` if there is none.
+        `id` may also be its name or its checkpoint, as in `zlb wait`. Raise `zlb.JobFailed` if there is none.
         """
-        if id.startswith(RUN_PREFIX):
-            from zlb.api.detached_job import DetachedJob
+        from zlb.api.job_lookup import look_up_job
 
-            return DetachedJob.find(Path(self._state_dir or default_state_dir()), id)
-        from zlb.search.grid_search import find_job
-
-        return find_job(self._find_target(), JobId(id))
+        return look_up_job(os.fspath(id), Path(self._state_dir or default_state_dir()), self._find_target)
 
     def peers(self) -> list[PeerInfo]:
         """Ask the peers of this grid how busy they are. Without any the list describes this machine."""
