@@ -104,6 +104,12 @@ def summarize_traceback(traceback: str) -> str:
     return " ".join([line for line in lines[1:] if not line.startswith(" ")] if frame else lines).strip()
 
 
+def summarize_command_failure(traceback: str) -> str:
+    """Return a cause such as `exit code 2`. The frames and the class of a command's exception are zlb's own."""
+    kind, _, message = summarize_traceback(traceback).partition(": ")
+    return message or kind
+
+
 def describe_rate(per_s: float) -> str:
     """Return calls per second, or per minute or hour if they are slow."""
     if per_s >= 1 or not per_s:
