@@ -11,7 +11,8 @@ from queue import Empty, SimpleQueue
 
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
-from zlb.core.limits import ADDRESSES_DIALLED_MAX, ADDRESSES_KEPT_MAX
+from zlb.core.limits import ADDRESSES_DIALLED_MAX, ADDRESSES_KEPT_MAX, ADDRESSES_TOLD_MAX
+from zlb.drivers.dns import list_own_addresses
 from zlb.membership.beacon import PERIOD_S, Beacon
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
@@ -53,6 +54,16 @@ def _has_moved(old: endpoints.Parts, new: endpoints.Parts) -> bool:
 
 def _find_owner_key(record: GridRecord) -> bytes:
     return endpoints.parse(record.peers[0]).key if record.peers else b""
+
+
+def list_own_endpoints(record: GridRecord) -> list[str]:
+    """Return where other machines may reach the peer of this one, the likeliest first."""
+    if record.advertise:
+        return [record.advertise]
+    if not endpoints.is_wildcard(record.listen):
+        return [record.listen]
+    hosts = list_own_addresses()[:ADDRESSES_TOLD_MAX]
+    return [endpoints.with_host(record.listen, host.strip("[]")) for host in hosts]
 
 
 def list_owner_endpoints(record: GridRecord) -> list[Endpoint]:
@@ -102,6 +113,7 @@ def locate_peers(grid: GridMembership) -> tuple[Endpoint, ...]:
     usual = grid.job_peers
     if not list_remote_endpoints(grid.record) or not permits(grid.role, Operation.SUBMIT):
         return usual
+    usual = usual or tuple(list_remote_endpoints(grid.record))  # an owner that has only added hosts
     found: SimpleQueue[Endpoint] = SimpleQueue()
 
     def search(candidates: list[Endpoint], patience_s: float) -> Endpoint | None:

@@ -67,12 +67,12 @@ class GridRecord(Struct):
         return (self.revocation, *self.earlier_revocations) if self.revocation else ()
 
 
-def read_record(path: Path, kind: type[Content]) -> Content | None:
+def read_record(path: Path, kind: type[Content], stored: StoredFormat = FORMAT) -> Content | None:
     """Read a file. Return None if there is none. Raise `ZlbError` (USAGE) if it is unreadable, damaged or too new."""
     check_directory(path.parent, STATE_FORMAT)
     try:
         text = path.read_bytes()
-        FORMAT.check_json(text, path)
+        stored.check_json(text, path)
         return msgspec.json.decode(text, type=kind)
     except (FileNotFoundError, NotADirectoryError):
         return None
@@ -99,13 +99,22 @@ def _choose_format(record: Struct) -> StoredFormat:
     return FORMAT if is_restricted else FIRST_FORMAT
 
 
-def change_record(path: Path, kind: type[Content], change: Callable[[Content | None], Content]) -> Content:
-    """Replace the content of a file by the result of `change`, one process at a time. Raise `ZlbError` (USAGE)."""
+def change_record(
+    path: Path,
+    kind: type[Content],
+    change: Callable[[Content | None], Content],
+    stored: StoredFormat | None = None,
+) -> Content:
+    """Replace the content of a file by the result of `change`, one process at a time. Raise `ZlbError` (USAGE).
+
+    `stored` is the format of a file other than these two.
+    """
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         with lock_folder(path.parent):
-            changed = change(read_record(path, kind))
-            replace_file(path, _choose_format(changed).encode_json(changed), MODE)
+            changed = change(read_record(path, kind, stored or FORMAT))
+            stored = stored or _choose_format(changed)
+            replace_file(path, stored.encode_json(changed), MODE)
     except OSError as error:
         raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
     return changed

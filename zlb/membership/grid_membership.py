@@ -14,6 +14,7 @@ from msgspec import Struct
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import ADDRESSES_KEPT_MAX
 from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.host_name import read_host_name
@@ -195,6 +196,14 @@ def find_grid(state_dir: Path | None = None) -> GridMembership | None:
     return GridMembership(state_dir, record, own_curve_key(state_dir))
 
 
+def require_grid(state_dir: Path) -> GridMembership:
+    """Like `find_grid`, but raise `ZlbError` (USAGE) if this machine is in no grid."""
+    grid = find_grid(state_dir)
+    if grid is None:
+        raise ZlbError(NO_GRID, ExitCode.USAGE)
+    return grid
+
+
 def join_grid(
     text: str, state_dir: Path, name: str | None = None, check_demotion: Callable[[], None] = lambda: None
 ) -> GridMembership:
@@ -225,7 +234,7 @@ def join_grid(
         why = "this machine is in another grid: run zlb grid leave, or use another --state-dir"
         raise ZlbError(why, ExitCode.USAGE)
     if grid.role == GridRole.OWNER:
-        log.warning("this machine owns the grid, so the invitation was not used: it is for another machine")
+        _join_as_owner(grid, invitation)
     elif grid.is_revoked:
         raise ZlbError(REMOVED, ExitCode.FAILED)
     elif invitation.invitation.signature not in grid.record.invitations:
@@ -237,6 +246,25 @@ def join_grid(
     elif (member := grid.read_membership()) is not None and time.time() >= member.expires_s:
         raise ZlbError(f"this invitation was used before, and {EXPIRED}", ExitCode.FAILED)
     return grid
+
+
+def _join_as_owner(grid: GridMembership, invitation: InvitationText) -> None:
+    """A host that shares the owner's home directory has its keys already, and only has to learn where to dial."""
+    inviter = invitation.endpoints
+    own_addresses = list_own_addresses()
+    if all(endpoints.parse(one).host in own_addresses for one in inviter):
+        log.warning("this machine owns the grid, so the invitation was not used: it is for another machine")
+        return
+
+    def change(record: GridRecord) -> None:
+        record.addresses = tuple(dict.fromkeys(inviter + record.addresses))[:ADDRESSES_KEPT_MAX]
+
+    grid.change(change, must_save=True)
+    log.warning(
+        "this state directory owns the grid, so all hosts that use it are one member, and meet at %s. "
+        "zlb grid add gives a host keys of its own",
+        invitation.addresses[0],
+    )
 
 
 def _is_demotion(former: Membership | None, invitation: InvitationText) -> bool:

@@ -9,18 +9,18 @@ from contextlib import suppress
 from pathlib import Path
 
 import zmq
+from msgspec.structs import replace
 
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import ADDRESSES_TOLD_MAX, SECOND
+from zlb.core.limits import SECOND
 from zlb.drivers.bus import Bus
 from zlb.drivers.curve import new_curve_key, own_curve_key
-from zlb.drivers.dns import list_own_addresses
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import choose_machine_name
 from zlb.drivers.system.host_name import read_host_name
-from zlb.membership.addresses import list_all_endpoints
+from zlb.membership.addresses import list_all_endpoints, list_own_endpoints
 from zlb.membership.catch_up import catch_up
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE, GridRecord, change_record
 from zlb.membership.grid_membership import GridMembership, find_grid, merge_revocation
@@ -28,17 +28,20 @@ from zlb.membership.keyed_call import call_peers
 from zlb.membership.member_list import change_members, find_grid_key, read_members
 from zlb.membership.signing_key import is_signed, own_key
 from zlb.protocols.membership.admission import Admission, GridRole, read_payload
-from zlb.protocols.membership.certificate_authority import Member
+from zlb.protocols.membership.certificate_authority import CertificateAuthority, Member
 from zlb.protocols.membership.distance import make_probe
 from zlb.protocols.membership.invitation_text import InvitationText, read_invitation, write_invitation
 from zlb.version import __version__
-from zlb.wire.membership_messages import Credential, Invitation, Revoked
+from zlb.wire.membership_messages import Credential, Invitation, JoinReply, JoinRequest, Revoked
 from zlb.wire.messages import Welcome
 
 log = logging.getLogger(__name__)
 
 TELL_S = 3.0
 """How long peers have to confirm that they know who was removed."""
+NOBODY_TOLD = (
+    "no peer is reachable: other machines learn of the revocation when this one next connects to them"
+)
 
 
 def require_usable_endpoint(listen: Endpoint) -> None:
@@ -103,11 +106,35 @@ def invite(grid: GridMembership, role: GridRole, uses: int, lasts_ns: int, is_ow
         grid.state_dir,
         lambda authority: authority.invite(secrets.token_bytes(8), role, uses, expires_s, is_own),
     )
-    addresses = [endpoints.shown(where).removeprefix("tcp://") for where in _list_endpoints(grid)]
+    addresses = [endpoints.shown(where).removeprefix("tcp://") for where in list_own_endpoints(grid.record)]
     record = grid.record
     return write_invitation(
         InvitationText(tuple(addresses), grid.curve.public, record.grid, record.is_open, signed)
     )
+
+
+def admit_own(grid: GridMembership, curve: bytes, request: JoinRequest) -> tuple[Member, JoinReply]:
+    """Certify an own machine that the caller has authenticated, or renew its certificate. Raise `ZlbError`.
+
+    The invitation is issued and used up in one step, so it never leaves this process.
+    """
+    now_s = int(time.time())
+
+    def step(authority: CertificateAuthority) -> tuple[Member, JoinReply]:
+        known = next((member for member in authority.members if member.curve == curve), None)
+        # No CURVE handshake has proved this key, so only the signing key ties the request to a member.
+        if not request.proof or (known is not None and known.signing != request.signing):
+            raise ZlbError("its signing key is not the one that it has joined with", ExitCode.FAILED)
+        reply = authority.admit(now_s, curve, request)
+        if isinstance(reply, str) or (known is not None and not known.is_own):
+            role = GridRole.SUBMITTER if known is None else GridRole(max(known.role, GridRole.SUBMITTER))
+            invitation = authority.invite(secrets.token_bytes(8), role, 1, now_s + 1, is_own=True)
+            reply = authority.admit(now_s, curve, replace(request, invitation=invitation))
+        if isinstance(reply, str):
+            raise ZlbError(f"the grid refused it: {reply}", ExitCode.FAILED)
+        return next(member for member in authority.members if member.curve == curve), reply
+
+    return change_members(grid.state_dir, step)
 
 
 def list_members(grid: GridMembership) -> list[Member]:
@@ -135,12 +162,17 @@ def withdraw(grid: GridMembership, text: str) -> bytes:
     return identifier
 
 
-def revoke(grid: GridMembership, name: str) -> int:
-    """Remove a machine from the grid, and tell the peers. Return how many have confirmed that they cut it off."""
+def revoke(grid: GridMembership, *names: str) -> int:
+    """Remove machines from the grid, and tell the peers. Return how many have confirmed that they cut them off."""
+
+    def step(authority: CertificateAuthority) -> None:
+        for name in names:
+            if authority.revoke(int(time.time()), name) is None:
+                raise ZlbError(f"no other machine is called {name}: see zlb grid members", ExitCode.USAGE)
+
     find_grid_key(grid.state_dir)
     catch_up(grid)  # older releases would forget whatever the new list lacks
-    if change_members(grid.state_dir, lambda authority: authority.revoke(int(time.time()), name)) is None:
-        raise ZlbError(f"no other machine is called {name}: see zlb grid members", ExitCode.USAGE)
+    change_members(grid.state_dir, step)
     return _spread_revocations(grid)
 
 
@@ -160,15 +192,3 @@ def _spread_revocations(grid: GridMembership) -> int:
         log.warning(text, release)
     # Without a peer here, one of another member has to spread it.
     return len(told or call_peers(grid.curve, list_all_endpoints(grid.record), question, (Welcome,), TELL_S))
-
-
-def _list_endpoints(grid: GridMembership) -> list[str]:
-    """Return where other machines may reach the peer of this one, the likeliest first."""
-    record = grid.record
-    if record.advertise:
-        return [record.advertise]
-    if not endpoints.is_wildcard(record.listen):
-        return [record.listen]
-    return [endpoints.with_host(record.listen, host.strip("[]")) for host in list_own_addresses()][
-        :ADDRESSES_TOLD_MAX
-    ]

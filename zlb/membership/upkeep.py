@@ -30,6 +30,7 @@ from zlb.core.ids import Endpoint
 from zlb.drivers.bus import Bus
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.state_dir import is_peer_id
+from zlb.membership.added_hosts import warn_of_expiry
 from zlb.membership.addresses import AddressBook, list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.grid_membership import GridMembership
@@ -59,9 +60,10 @@ class Upkeep:
 
     def __init__(self, grid: GridMembership, dialled: Collection[Endpoint], open_contact: OpenBus) -> None:
         self._grid, self._open_contact = grid, open_contact
-        self._renewal, self._contact = _SHARED.setdefault(
-            (os.getpid(), grid.state_dir), (Renewal(), _Contact())
-        )
+        process = os.getpid(), grid.state_dir
+        if process not in _SHARED:
+            warn_of_expiry(grid)
+        self._renewal, self._contact = _SHARED.setdefault(process, (Renewal(), _Contact()))
         dials_peers = not set(dialled).isdisjoint((*grid.peers, *list_all_endpoints(grid.record)))
         is_informed = dials_peers or grid.role == GridRole.OWNER  # revocations begin at the owner
         self._contact_at = math.inf if is_informed else time.monotonic() + CONTACT_DELAY_S

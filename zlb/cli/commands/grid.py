@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from zlb.cli.commands import peer
+from zlb.cli.commands import grid_hosts, peer
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.core import humanize
-from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.init_process import leave_process_one
 
 if TYPE_CHECKING:
@@ -32,6 +31,9 @@ ROLES = "worker", "submitter", "tracker"
 def grid() -> None:
     """Connect machines over encrypted, authenticated links."""
 
+
+grid.add_command(grid_hosts.add)
+grid.add_command(grid_hosts.remove)
 
 _state_option = shared.state_dir_option(GRID, "Where keys and membership are kept.")
 _json_option = option("--json", heading=OUTPUT, is_flag=True, help="One JSON object per line.")
@@ -276,7 +278,7 @@ def revoke(**given: Any) -> None:
     if any(one.is_own for one in authority.members if one.name == name):
         click.echo("as your own machine it could read the grid's key: if it was stolen, create a new grid")
     if not told:
-        click.echo("no peer is reachable: other machines learn of it when a peer runs here again", err=True)
+        click.echo(grid_owner.NOBODY_TOLD, err=True)
 
 
 def _describe_relatives(
@@ -331,12 +333,9 @@ def _name_kind(role: str, is_own: bool) -> str:
 
 def _find(given: dict[str, Any]) -> GridMembership:
     """Return this machine's place in its grid; raise `ZlbError` if it has none."""
-    from zlb.membership.grid_membership import NO_GRID, find_grid
+    from zlb.membership.grid_membership import require_grid
 
-    found = find_grid(given["state_dir"])
-    if found is None:
-        raise ZlbError(NO_GRID, ExitCode.USAGE)
-    return found
+    return require_grid(given["state_dir"])
 
 
 def _check_role(given: dict[str, Any]) -> bool:

@@ -1,0 +1,136 @@
+"""What the owner's machine and a host say over SSH, as one line of JSON each.
+
+    host                            owner
+    HostHello                ──►
+                             ◄──    HostOrder
+    add:    FileWanted       ──►                       if it needs the wheel or uv
+                             ◄──    the file, compressed
+            AgentReady       ──►
+                             ◄──    GridTerms
+            HostApplication  ──►
+                             ◄──    JoinReply
+            HostStarted      ──►
+                             ◄──    PeerAddresses      repeatedly, until the owner closes stdin
+    remove: HeldJobs         ──►
+                             ◄──    true               or it closes stdin to refuse
+    HostDone                 ──►
+
+A host may send `SetupStep`, `SetupNote` and `HostFailure` at any time. `remove` talks to the release that is installed
+there, so its messages may only gain fields with defaults. `bootstrap.py` writes its messages by hand.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from msgspec import Struct
+
+from zlb.wire.membership_messages import JoinRequest, Public, SignedByGrid
+
+NO_INVITATION = SignedByGrid(b"", bytes(64))
+PeerRestart = Literal["boot", "login", "never"]
+"""When a peer starts again after a reboot."""
+PeerAddresses = list[tuple[str, ...]]
+"""For each peer, the endpoints at which it may listen."""
+
+
+def name_grid(key: bytes) -> str:
+    """Return what a grid is called in the names of a host's directory and service."""
+    return key[:4].hex()
+
+
+class HostOrder(Struct):
+    """What the bootstrap program is to do. Only "add" uses the fields with defaults."""
+
+    action: Literal["add", "remove"]
+    grid: str
+    wheel: str = ""
+    digest: str = ""
+    python: str = ""
+    requires_python: str = ""
+    uv_platform: str = ""
+    """Where the owner's uv runs; empty if it has none."""
+
+
+class GridTerms(Struct):
+    """What a host needs to know of the grid before it applies."""
+
+    grid: bytes
+    is_open: bool
+    owner_endpoints: tuple[str, ...]
+    revocations: tuple[SignedByGrid, ...]
+    joined_by_hand: dict[bytes, str]
+    """The host names of the own machines that have used an invitation, by CURVE key."""
+    options: tuple[str, ...] | None
+    """The options of its peer; None keeps the former ones."""
+
+
+class HostMessage(Struct, tag=True):
+    """A message from a host."""
+
+
+class HostHello(HostMessage):
+    host: str
+
+
+class SetupStep(HostMessage):
+    text: str
+
+
+class SetupNote(HostMessage):
+    text: str
+
+
+class HostFailure(HostMessage):
+    text: str
+
+
+class FileWanted(HostMessage):
+    name: Literal["wheel", "uv"]
+
+
+class AgentReady(HostMessage):
+    python: str
+
+
+class HostApplication(HostMessage):
+    """A request with the host's certificate or `NO_INVITATION`."""
+
+    curve: Public
+    request: JoinRequest
+
+
+class HostStarted(HostMessage):
+    outcome: Literal["added", "updated", "unchanged"]
+    restart: PeerRestart
+    endpoints: tuple[str, ...]
+
+
+class HeldJob(Struct):
+    """A detached job whose results are still on its keeper."""
+
+    job: str
+    is_open: bool
+    retries: int
+
+
+class HeldJobs(HostMessage):
+    jobs: list[HeldJob]
+
+
+class HostDone(HostMessage):
+    pass
+
+
+AnyHostMessage = (
+    HostHello
+    | SetupStep
+    | SetupNote
+    | HostFailure
+    | FileWanted
+    | AgentReady
+    | HostApplication
+    | HostStarted
+    | HeldJobs
+    | HostDone
+)

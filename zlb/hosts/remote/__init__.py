@@ -1,0 +1,1 @@
+"""The code of `zlb grid add` and `remove` that runs on a host."""

@@ -1,0 +1,98 @@
+"""`zlb grid remove` on the owner's machine: stops the peers of added hosts, deletes their files, and revokes them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.hosts.dialogue import HeldJob, HeldJobs, HostDone, HostOrder, name_grid
+from zlb.hosts.ssh import require_ssh
+from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
+from zlb.jobs.folder import JobFolder
+from zlb.jobs.submitter.collected import is_uncollected
+from zlb.membership import grid_owner
+from zlb.membership.added_hosts import AddedHost, forget_host, read_hosts
+from zlb.membership.grid_membership import GridMembership
+from zlb.membership.member_list import find_grid_key
+
+
+def remove_hosts(
+    grid: GridMembership, names: Sequence[str], force: bool, on_step: OnStep
+) -> list[HostReport]:
+    """With `force`, give up uncollected results, and revoke hosts that cannot be cleaned up.
+
+    Raise `ZlbError`, before anything is changed, if a name is not that of an added host.
+    """
+    find_grid_key(grid.state_dir)
+    hosts = list(dict.fromkeys(find_host(grid, name) for name in names))
+    require_ssh()
+    with visit_hosts([host.destination for host in hosts], on_step) as visits:
+        visited = dict(zip(visits, hosts, strict=True))
+        run_step(visits, lambda visit: _uninstall(grid, visit, visited[visit], force))
+    for visit, host in visited.items():
+        report = visit.report
+        report.host = host.host
+        report.name = host.name
+        if report.error is not None and force:
+            report.notes.append(
+                f"its peer, and its files in ~/.local/share/zlb-hosts, remain: {report.error}"
+            )
+            report.outcome = "revoked"
+            report.error = None
+        elif report.error is not None:
+            report.notes.append("it is still a member; --force removes it anyway")
+    _revoke(grid, {visit: host for visit, host in visited.items() if visit.report.error is None})
+    return [visit.report for visit in visits]
+
+
+def find_host(grid: GridMembership, name: str) -> AddedHost:
+    """Find an added host by the name that `add` was given, or else by its name in the grid. Raise `ZlbError`."""
+    hosts = read_hosts(grid)
+    found = [host for host in hosts if host.destination == name]
+    found = found or [host for host in hosts if name in (host.host, host.name)]
+    if not found:
+        added = ", ".join(host.destination for host in hosts) or "none"
+        why = f"{name} is not an added host (added: {added}); for other members, use zlb grid revoke"
+        raise ZlbError(why, ExitCode.USAGE)
+    if len(found) > 1:
+        choices = " or ".join(f"{host.name} ({host.host})" for host in found)
+        raise ZlbError(f"several hosts are called {name}: use {choices}", ExitCode.USAGE)
+    return found[0]
+
+
+def is_collected(state_dir: Path, held: HeldJob) -> bool:
+    """A keeper holds a job with failed items for `zlb retry`. Only its submitter knows whether it was collected."""
+    folder = JobFolder.locate(state_dir, held.job)
+    if held.is_open or not folder.is_collected_here():
+        return False
+    return folder.read_summary().retries == held.retries and not is_uncollected(folder)
+
+
+def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: bool) -> None:
+    if visit.report.host != host.host:
+        raise ZlbError(f"ssh now leads to {visit.report.host}, not to {host.host}", ExitCode.FAILED)
+    visit.session.send(HostOrder("remove", name_grid(grid.record.grid)))
+    message = visit.session.receive(HeldJobs, HostDone)
+    if isinstance(message, HeldJobs):
+        jobs = ", ".join(held.job for held in message.jobs if not is_collected(grid.state_dir, held))
+        if jobs and not force:
+            why = f"it keeps uncollected results of {jobs}: run zlb wait where they were submitted, or zlb forget"
+            raise ZlbError(why, ExitCode.FAILED)
+        visit.say("stopping its peer")
+        visit.session.send(True)
+        visit.session.receive(HostDone)
+        if jobs:
+            visit.report.notes.append(f"the uncollected results of {jobs} are lost")
+    visit.report.outcome = "removed"
+
+
+def _revoke(grid: GridMembership, ended: dict[HostVisit, AddedHost]) -> None:
+    if not ended:
+        return
+    told = grid_owner.revoke(grid, *(host.name for host in ended.values()))
+    members = [member for member in grid_owner.list_members(grid) if not member.is_revoked]
+    for visit, host in ended.items():
+        forget_host(grid, host)
+        if not told and len(members) > 1:
+            visit.report.notes.append(grid_owner.NOBODY_TOLD)
