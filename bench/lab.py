@@ -33,8 +33,8 @@ PEER = "-- --slots 1 --nice 0"
 # Each item waits for /tmp/go on its host, so none can end before the laptop is cut off.
 COMMANDS = """
 for n in 1 2 3 4 5 6; do seq $n >$n.log; done
-zlb run --detach --keeper lab1 --send {} --return {}.xz \
-    'touch /tmp/began; until [ -e /tmp/go ]; do sleep 1; done; xz -k {}; echo >>/tmp/done' ::: *.log
+echo 'touch /tmp/began; until [ -e /tmp/go ]; do sleep 1; done; xz -k $1; echo >>/tmp/done' >pack
+zlb run --detach --keeper lab1 --send pack --send {} --return {}.xz 'sh pack {}' ::: *.log
 """
 MAP = """
 import os, time, zlb
@@ -48,6 +48,18 @@ print(zlb.Grid().map(square, range(6), detach=True).id)
 FIREWALL = """nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }
 add rule inet wall in ip saddr 10.1.1.2 %s drop'"""
 """Drops packets from the laptop's router."""
+SYSTEMD = r"""#!/bin/bash
+case "$*" in
+*show-user*) [ -e /tmp/lingers ] || echo Linger=no ;;
+*enable-linger) [ -e /tmp/may-linger ] && touch /tmp/lingers ;;
+*restart*)
+    eval "setsid $(sed -n s/^ExecStart=//p ~/.config/systemd/user/$3) &>/dev/null &"
+    echo $! >/tmp/unit ;;
+*is-active*) kill -0 $(</tmp/unit) ;;
+*disable*) kill $(</tmp/unit) ;;
+esac
+"""
+"""Stands in for systemctl and loginctl, because systemd itself needs a cgroup."""
 
 
 def check(what: str, is_true: object, seen: object = "") -> None:
@@ -100,7 +112,9 @@ def install_by_hand(lab: SshLab, machine: LabMachine) -> None:
     """Install this zlb with pip, in ~/.local."""
     wheel = build_wheel()
     (lab.common / wheel.name).write_bytes(wheel.content)
-    machine.run(f"/usr/bin/python3 -m venv ~/.local && ~/.local/bin/pip install --no-compile {COMMON}/{wheel.name}")
+    machine.run(
+        f"/usr/bin/python3 -m venv ~/.local && ~/.local/bin/pip install --no-compile {COMMON}/{wheel.name}"
+    )
 
 
 def night(lab: SshLab) -> None:
@@ -142,7 +156,10 @@ def unreachable(lab: SshLab) -> None:
     second.power_off()
     expect(lab.laptop, "remove lab2", "failed", code=5)
     expect(lab.laptop, "remove --force lab2", "revoked")
-    check("lab1 knows of the revocation", json.loads(first.run(f"cat {INSTALLED}/*/state/grid.json"))["revocation"])
+    check(
+        "lab1 knows of the revocation",
+        json.loads(first.run(f"cat {INSTALLED}/*/state/grid.json"))["revocation"],
+    )
     second.boot()
     expect(lab.laptop, "add lab2", "added")
     remove_all(lab.laptop, [first, second])
@@ -190,7 +207,28 @@ def tunnel(lab: SshLab) -> None:
     collect_after_outage(lab.laptop, hosts, submit(lab.laptop, hosts))
 
 
-TRIALS = {trial.__name__: trial for trial in (night, shared_home, unreachable, upgrade, tunnel)}
+def service(lab: SshLab) -> None:
+    """The peer becomes a service once the account may linger. A script stands in for systemd."""
+    host = lab.add_machine("lab1")
+    (lab.common / "systemd").write_text(SYSTEMD)
+    for program in ("systemctl", "loginctl"):
+        host.run(f"install {COMMON}/systemd /usr/local/bin/{program}", as_root=True)
+    (report,) = expect(lab.laptop, f"add lab1 {PEER}", "added")
+    check("it says what is missing", report["restart"] == "never" and "enable-linger" in report["notes"][0])
+    host.run("touch /tmp/may-linger")
+    (report,) = expect(lab.laptop, "add lab1", "updated")
+    check("one peer runs, as a service", report["restart"] == "boot" and len(host.list_peers()) == 1)
+    check("only this host starts it", "ConditionHost=lab1" in host.run("cat .config/systemd/user/*"))
+    check(
+        "its unit is valid", not host.run("systemd-analyze verify .config/systemd/user/* 2>&1", as_root=True)
+    )
+    expect(lab.laptop, "add lab1 -- --listen 'tcp://*:22'", "failed", code=6)
+    expect(lab.laptop, "add lab1", "unchanged")
+    remove_all(lab.laptop, [host])
+    check("its unit is gone", not host.run("ls .config/systemd/user"))
+
+
+TRIALS = {trial.__name__: trial for trial in (night, shared_home, unreachable, upgrade, tunnel, service)}
 
 
 def serve(lab: SshLab, folder: Path) -> None:
@@ -209,14 +247,18 @@ def serve(lab: SshLab, folder: Path) -> None:
             (folder / name).chmod(0o700)
             lab.callback((folder / name).unlink)  # they name process ids, which will be reused
     click.echo(f"ready: {' '.join(machine.name for machine in machines)}")
-    click.echo(f"{folder}/NAME is bash on a machine; cut-NAME and heal-NAME switch its network. Ctrl-C ends all.")
+    click.echo(
+        f"{folder}/NAME is bash on a machine; cut-NAME and heal-NAME switch its network. Ctrl-C ends all."
+    )
     while True:
         time.sleep(3600)
 
 
 @click.command(help=__doc__)
 @click.argument("names", nargs=-1, type=click.Choice(list(TRIALS)))
-@click.option("--serve", "folder", type=click.Path(path_type=Path), help="Where to put a shell for each machine.")
+@click.option(
+    "--serve", "folder", type=click.Path(path_type=Path), help="Where to put a shell for each machine."
+)
 def main(names: tuple[str, ...], folder: Path | None) -> None:
     if why := explain_unavailable():
         raise click.ClickException(why)

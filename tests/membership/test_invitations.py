@@ -1,9 +1,11 @@
 """The two ways to add a machine, whose code each then runs, and what ends that."""
 
+import io
 import json
 import re
 import shlex
 import shutil
+from contextlib import redirect_stderr, redirect_stdout
 
 import pytest
 from click.testing import CliRunner
@@ -35,10 +37,8 @@ def test_people_get_two_complete_lines_and_scripts_only_the_plain_one(offline, o
     assert re.fullmatch("zlb-peer --join 'zlb1:[^']*'\n", result.stdout) and "zlb1:" not in result.stderr
     monkeypatch.setattr(invitations, "_is_output_merged", lambda: True)
     lines = [shlex.split(line) for line in owner("invite").output.splitlines() if "zlb1:" in line]
-    assert [line[3:] for line in lines] == [[], ["--sandbox"], ["--trust-owner"]] and lines[0][2] == lines[1][
-        2
-    ]
-    members = [offline.join(f"m{index}", line[2]).read_membership() for index, line in enumerate(lines[1:])]
+    assert [line[3:] for line in lines] == [["--sandbox"], ["--trust-owner"]]
+    members = [offline.join(f"m{index}", line[2]).read_membership() for index, line in enumerate(lines)]
     assert [(one.role, one.is_own) for one in members] == [
         (GridRole.WORKER, False),
         (GridRole.SUBMITTER, True),
@@ -46,6 +46,48 @@ def test_people_get_two_complete_lines_and_scripts_only_the_plain_one(offline, o
     assert owner("invite", "--role", "submitter").output.count("zlb1:") == 1
     assert owner("invite", "--own").stdout.endswith("' --trust-owner\n")
     assert owner("invite", "--own", "--role", "worker").exit_code == 2
+
+
+def test_create_says_the_same_in_a_log_as_on_a_terminal(offline, monkeypatch):
+    class Terminal(io.StringIO):
+        def isatty(self):
+            return True
+
+    given = {
+        "own": False,
+        "volunteer": False,
+        "role": "submitter",
+        "uses": 1,
+        "expires": 10**12,
+        "json": False,
+    }
+    texts = []
+    for stream in (Terminal(), io.StringIO()):
+        with redirect_stdout(stream), redirect_stderr(stream):
+            invitations.print_invitations(offline.owner, given, has_role=False)
+        texts.append(re.sub(r"zlb1:[\w-]+", "", stream.getvalue()))
+        monkeypatch.setattr(invitations, "_is_output_merged", lambda: True)
+    assert texts[0] == texts[1] and "runs none of your commands" in texts[0].splitlines()[0]
+    first = offline.join("script", stream.getvalue()).read_membership()
+    assert (first.role, first.is_own) == (GridRole.SUBMITTER, False)
+
+
+def test_a_host_with_the_owners_home_remembers_where_the_invitation_came_from(offline):
+    for _ in range(2):
+        joined = offline.join("owner", offline.invite(is_own=True))
+    (address,) = find_grid(joined.state_dir).record.addresses
+    assert address.endswith("@10.0.0.1:7401") and joined.role == GridRole.OWNER
+
+
+def test_revoke_takes_a_host_name_unless_it_is_a_members_name_or_fits_several(offline, owner, monkeypatch):
+    for name, host in {"ann": "lab1.example.org", "bob": "lab2", "eve": "lab2", "mallory": "bob"}.items():
+        monkeypatch.setattr("socket.gethostname", lambda host=host: host)
+        offline.join(name)
+    assert owner("revoke", "lab1").stdout.startswith("ann is removed")
+    assert owner("revoke", "lab1").stdout.startswith("ann was already removed")
+    assert owner("revoke", "lab2").exit_code == 2
+    assert owner("revoke", "bob").stdout.startswith("bob is removed")
+    assert owner("revoke", "lab2").stdout.startswith("eve is removed")
 
 
 def test_own_machines_accept_each_other_until_one_is_revoked(offline):

@@ -135,13 +135,17 @@ class LabMachine:
     def run(self, line: str, code: int = 0, as_root: bool = False) -> str:
         """Run a shell command, check its exit code, and return its stdout."""
         command = *self.make_shell(as_root), "-c", line
-        done = subprocess.run(command, input="", capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+        done = subprocess.run(
+            command, input="", capture_output=True, text=True, timeout=DEADLINE_S, check=False
+        )
         assert done.returncode == code, f"{self.name}: {line}: {done.returncode}\n{done.stdout}{done.stderr}"
         return done.stdout
 
     def change_grid(self, action: str, arguments: str, code: int = 0) -> list[dict[str, Any]]:
         """Run `zlb grid add` or `remove`, and return the report of each host."""
-        return [json.loads(line) for line in self.run(f"zlb grid {action} --json {arguments}", code).splitlines()]
+        return [
+            json.loads(line) for line in self.run(f"zlb grid {action} --json {arguments}", code).splitlines()
+        ]
 
     def list_peers(self) -> list[str]:
         """Return the process id and command line of each peer."""
@@ -160,7 +164,9 @@ class SshLab(ExitStack):
         (self.common / "wheels").mkdir()
         repack_dependencies("zlb", self.common / "wheels")
         for key in ("host_key", "user_key"):
-            subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.common / key], check=True)
+            subprocess.run(
+                ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.common / key], check=True
+            )
         self.laptop = self.add_machine("laptop")
 
     def add_machine(self, name: str, home: str = "") -> LabMachine:

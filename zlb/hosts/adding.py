@@ -93,7 +93,7 @@ class HostAddition:
         host = self._admit_and_start(visit)
         self._added[visit] = host
         self._record(visit, host)
-        remember_peer(self._grid, host.endpoints + _list_tunnels(host))
+        remember_peer(self._grid, host.endpoints, _list_tunnels(host))
         # Now as well as at the end, in case the user gives up on a slower host.
         visit.session.send(self._list_addresses())
         visit.say("its peer runs")

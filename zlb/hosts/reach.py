@@ -29,14 +29,14 @@ def find_answering(grid: GridMembership, candidates: Sequence[str]) -> Endpoint 
     return next(iter(answers), None)
 
 
-def remember_peer(grid: GridMembership, candidates: Sequence[str]) -> None:
+def remember_peer(grid: GridMembership, candidates: Sequence[str], tunnels: Sequence[str] = ()) -> None:
     """Store where another member's peer answers. If it is silent and unknown, store the first candidate for later."""
     if not candidates:
         return
     key = endpoints.parse(candidates[0]).key
     if key == grid.curve.public:
         return
-    answering = find_answering(grid, candidates)
+    answering = find_answering(grid, candidates) or find_answering(grid, tunnels)
     if answering is not None:
         grid.change(lambda record: store_address(record, answering), must_save=True)
     elif all(endpoints.parse(known).key != key for known in grid.record.addresses):

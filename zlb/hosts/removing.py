@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.hosts.dialogue import HeldJob, HeldJobs, HostDone, HostOrder, name_grid
 from zlb.hosts.ssh import require_ssh
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
@@ -15,6 +16,7 @@ from zlb.membership import grid_owner
 from zlb.membership.added_hosts import AddedHost, forget_host, read_hosts
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.member_list import find_grid_key
+from zlb.protocols.membership.admission import fingerprint_of
 
 
 def remove_hosts(
@@ -49,16 +51,16 @@ def remove_hosts(
 def find_host(grid: GridMembership, name: str) -> AddedHost:
     """Find an added host by the name that `add` was given, or else by its name in the grid. Raise `ZlbError`."""
     hosts = read_hosts(grid)
-    found = [host for host in hosts if host.destination == name]
-    found = found or [host for host in hosts if name in (host.host, host.name)]
-    if not found:
-        added = ", ".join(host.destination for host in hosts) or "none"
-        why = f"{name} is not an added host (added: {added}); for other members, use zlb grid revoke"
+    by_destination = [host for host in hosts if host.destination == name]
+    if len(by_destination) == 1:
+        return by_destination[0]
+    machines = {NamedMachine(fingerprint_of(host.curve), host.name, host.host): host for host in hosts}
+    found = resolve_machine(name, machines)
+    if found is None:
+        added = ", ".join(host.name for host in hosts) or "none"
+        why = f"{name} is not one of the added hosts ({added}); for other members, use zlb grid revoke"
         raise ZlbError(why, ExitCode.USAGE)
-    if len(found) > 1:
-        choices = " or ".join(f"{host.name} ({host.host})" for host in found)
-        raise ZlbError(f"several hosts are called {name}: use {choices}", ExitCode.USAGE)
-    return found[0]
+    return machines[found]
 
 
 def is_collected(state_dir: Path, held: HeldJob) -> bool:

@@ -15,6 +15,7 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND
+from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.bus import Bus
 from zlb.drivers.curve import new_curve_key, own_curve_key
 from zlb.drivers.link_guard import Keys
@@ -27,7 +28,7 @@ from zlb.membership.grid_membership import GridMembership, find_grid, merge_revo
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.member_list import change_members, find_grid_key, read_members
 from zlb.membership.signing_key import is_signed, own_key
-from zlb.protocols.membership.admission import Admission, GridRole, read_payload
+from zlb.protocols.membership.admission import Admission, GridRole, fingerprint_of, read_payload
 from zlb.protocols.membership.certificate_authority import CertificateAuthority, Member
 from zlb.protocols.membership.distance import make_probe
 from zlb.protocols.membership.invitation_text import InvitationText, read_invitation, write_invitation
@@ -140,6 +141,23 @@ def admit_own(grid: GridMembership, curve: bytes, request: JoinRequest) -> tuple
 def list_members(grid: GridMembership) -> list[Member]:
     """Return all machines that were let in. Raise `ZlbError` unless this is the owner."""
     return read_members(grid.state_dir).members
+
+
+def find_member_name(grid: GridMembership, text: str) -> str:
+    """Return the name of the member that a user means; `text` if there is none. Raise `ZlbError` if it fits several.
+
+    The names in the owner's list are unique, so they count before host names, which any member can claim.
+    """
+    others = [member for member in list_members(grid) if member.role != GridRole.OWNER]
+    if any(member.name == text for member in others):
+        return text
+    current = [member for member in others if not member.is_revoked]
+    for members in (current, others):
+        machines = [NamedMachine(fingerprint_of(one.curve), one.name, one.host) for one in members]
+        found = resolve_machine(text, machines)
+        if found is not None:
+            return found.name
+    return text
 
 
 def withdraw(grid: GridMembership, text: str) -> bytes:

@@ -16,7 +16,7 @@ import zmq
 
 from zlb.core import endpoints, humanize
 from zlb.core.errors import ZlbError
-from zlb.core.ids import Endpoint
+from zlb.core.ids import Endpoint, find_machine
 from zlb.drivers.curve import FILE as CURVE_FILE
 from zlb.drivers.dns import list_own_addresses, resolve_now
 from zlb.drivers.extras import install_command
@@ -26,6 +26,7 @@ from zlb.drivers.system.sandbox import SandboxUnavailable
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.shell import set_variable
 from zlb.drivers.system.sockets import list_visitors
+from zlb.membership.added_hosts import read_hosts
 from zlb.membership.addresses import list_all_endpoints, list_owner_endpoints, locate_peers
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
@@ -42,7 +43,8 @@ from zlb.membership.renewal import renew
 from zlb.membership.signing_key import FILE as SIGNING_FILE
 from zlb.membership.version_differences import list_differences
 from zlb.membership.watch_grid import watch_grid
-from zlb.protocols.membership.admission import GridRole
+from zlb.nodes.observer import PeerWatched
+from zlb.protocols.membership.admission import GridRole, fingerprint_of
 from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S, RENEWAL_S, WARNING_S
 from zlb.protocols.membership.link_quota import advise_on_full
 from zlb.version import __version__
@@ -209,17 +211,36 @@ def _check_peers(grid: GridMembership) -> Iterator[Finding]:
             yield Finding("peer", "none runs on this machine", "start one with zlb-peer")
         elif peer in grid.peers and endpoints.parse(peer).key not in reached:
             yield Finding("peer", *_explain_silence(peer, where), is_problem=True)
-    if usable := tuple(peer for peer, seen in answering.items() if not seen.full_at):
-        yield from _compare_versions(usable, grid.state_dir)
+    usable = tuple(peer for peer, seen in answering.items() if not seen.full_at)
+    watched = _watch_peers(usable, grid.state_dir)
+    for difference in list_differences(watched):  # mixed versions are no problem
+        yield Finding("versions", *difference)
+    yield from _check_added_hosts(
+        grid, [*(one.node for one in watched), *(one.node for one in answering.values())]
+    )
 
 
-def _compare_versions(peers: tuple[Endpoint, ...], state_dir: Path) -> Iterator[Finding]:
-    """Look at these peers and all that they name, including those behind NAT. Mixed versions are no problem."""
+def _watch_peers(peers: tuple[Endpoint, ...], state_dir: Path) -> list[PeerWatched]:
+    """Return these peers and all that they name, including those behind NAT."""
+    if not peers:
+        return []
     with watch_grid(peers, state_dir) as watch:
         watch.wait_for_peers(threading.Event())
-        differences = list_differences(watch.list_peers())
-    for difference in differences:
-        yield Finding("versions", *difference)
+        return watch.list_peers()
+
+
+def _check_added_hosts(grid: GridMembership, answering: list[str]) -> Iterator[Finding]:
+    try:
+        hosts = read_hosts(grid)
+    except ZlbError as error:
+        yield Finding("hosts", str(error), "then repeat zlb grid add", is_problem=True)
+        return
+    rules = grid.make_keys().rules
+    machines = set(map(find_machine, answering))
+    members = [host for host in hosts if not rules.is_revoked(host.curve)]
+    silent = " ".join(host.destination for host in members if fingerprint_of(host.curve) not in machines)
+    if silent:
+        yield Finding("hosts", f"no peer answers on {silent}", f"run zlb grid add {silent}", is_problem=True)
 
 
 def _explain_silence(peer: Endpoint, where: str) -> tuple[str, str]:

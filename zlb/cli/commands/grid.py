@@ -41,7 +41,7 @@ _name_option = option(
     "--name",
     heading=GRID,
     type=types.MachineNameType(),
-    show_default="random, such as brave-otter",
+    show_default="its host name",
     help="Name of this machine in the grid.",
 )
 
@@ -260,9 +260,11 @@ def members(**given: Any) -> None:
 def revoke(**given: Any) -> None:
     """Revoke a machine's keys and the invitations that it used, permanently. All members disconnect it."""
     from zlb.membership import grid_owner
+    from zlb.membership.added_hosts import read_hosts
     from zlb.membership.member_list import read_members
 
-    found, name = _find(given), given["name"]
+    found = _find(given)
+    name = grid_owner.find_member_name(found, given["name"])
     before = {one.name for one in grid_owner.list_members(found) if one.is_revoked}
     told = grid_owner.revoke(found, name)
     click.echo(f"{name} {'was already' if name in before else 'is'} removed from the grid")
@@ -277,6 +279,8 @@ def revoke(**given: Any) -> None:
         click.echo("the grid is open, so it can return as a guest with new keys")
     if any(one.is_own for one in authority.members if one.name == name):
         click.echo("as your own machine it could read the grid's key: if it was stolen, create a new grid")
+    if any(host.name == name for host in read_hosts(found)):
+        click.echo(f"to stop its peer and delete its files too, run: zlb grid remove {name}")
     if not told:
         click.echo(grid_owner.NOBODY_TOLD, err=True)
 

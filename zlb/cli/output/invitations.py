@@ -1,8 +1,8 @@
 """What `zlb grid create` and `zlb grid invite` print: the commands that add a machine, and who then trusts whom.
 
-People are offered two ways, each with an invitation of its own. Scripts take the only invitation from stdout, or the
-first from a log, and must never get one that grants more than its role. So unless stdout is a terminal, the plain line
-comes first, and the other invitations go only where that one goes too.
+People are offered each kind of machine with an invitation of its own, in the same text on a terminal and in a log.
+Scripts take the only invitation from stdout, or the first from a log, and must get exactly the default role. So that
+one comes first, and the others are printed only if stderr goes to the same place.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Way(NamedTuple):
     """A kind of invitation. `option` completes its command."""
 
     role: GridRole
-    heading: str = "type this on the other machine"
+    heading: str
     option: str = ""
     is_own: bool = False
 
@@ -41,12 +41,18 @@ OWN = Way(
     "--trust-owner",
     is_own=True,
 )
+PLAIN_HEADINGS = {
+    "worker": "a worker computes searches, and runs none of your commands or functions",
+    "submitter": "a colleague's machine submits jobs, and runs none of your commands or functions",
+    "tracker": "a tracker's machine also submits jobs, and runs none of your commands or functions",
+}
+ADD_OWN = "for your own machines, run zlb grid add HOST... or zlb grid invite --own"
 
 
 def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: bool) -> None:
     """Issue and print invitations as the options say. `has_role`: --role was given."""
     chosen = OWN if given["own"] else VOLUNTEER if given["volunteer"] else None
-    plain = Way(GridRole[given["role"].upper()])
+    plain = Way(GridRole[given["role"].upper()], PLAIN_HEADINGS[given["role"]])
     if given["own"] and has_role:
         chosen = OWN._replace(role=plain.role)
     texts: dict[tuple[GridRole, bool], str] = {}
@@ -61,17 +67,10 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
         beacon = "--beacon" * grid.record.beacon  # a peer hears beacons only with it
         return " ".join(filter(None, (f"zlb-peer --join '{issue(way)}'", way.option, beacon)))
 
-    def offer(way: Way, err: bool = False) -> None:
+    def offer(way: Way) -> None:
         machines = "" if given["uses"] == 1 else f" (up to {given['uses']} machines)"
         click.echo(f"{way.heading}{machines}:", err=True)
-        click.echo(make_command(way), err=err)
-
-    def offer_both(err: bool = False) -> None:
-        offer(VOLUNTEER, err)
-        if given["uses"] == 1:
-            offer(OWN, err)
-        else:  # whoever invites twenty volunteers does not mean to give twenty machines full rights
-            click.echo("for your own machines, run zlb grid invite --own", err=True)
+        click.echo(make_command(way))
 
     if given["json"]:
         way = chosen or plain
@@ -81,18 +80,24 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
         click.echo(make_command(chosen or plain))
     elif chosen:
         offer(chosen)
-    elif sys.stdout.isatty() and not has_role:
-        offer_both()
-    else:
+    elif has_role or not (sys.stdout.isatty() or _is_output_merged()):
         offer(plain)
         _explain_role(grid, plain.role)
-        if has_role:
-            return
-        if _is_output_merged():
-            click.echo("or use one of these complete lines instead.", err=True)
-            offer_both(err=True)
-        else:
-            click.echo("for a complete line, run zlb grid invite with --own or --volunteer", err=True)
+        if not has_role:
+            click.echo(ADD_OWN, err=True)
+            click.echo("for someone else's, run zlb grid invite --volunteer", err=True)
+    else:
+        if plain.role != VOLUNTEER.role:
+            offer(plain)
+            _explain_role(grid, plain.role)
+            click.echo(err=True)
+        offer(VOLUNTEER)
+        click.echo(err=True)
+        if given["uses"] == 1:
+            offer(OWN)
+            click.echo("or let zlb set up your own machines over SSH: zlb grid add HOST...", err=True)
+        else:  # whoever invites twenty volunteers does not mean to give twenty machines full rights
+            click.echo(ADD_OWN, err=True)
 
 
 def _explain_role(grid: GridMembership, role: GridRole) -> None:

@@ -28,7 +28,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.core.limits import ADDRESSES_KEPT_MAX
 from zlb.drivers.curve import own_curve_key
-from zlb.drivers.random_names import draw_machine_name
+from zlb.drivers.random_names import choose_machine_name
 from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.host_name import read_host_name
@@ -77,6 +77,8 @@ class HostAgent:
 
     def add(self) -> None:
         terms = ask(dialogue.AgentReady(sysconfig.get_python_version()), GridTerms)
+        if terms.options:
+            self._peer.check(terms.options)
         self._drop_if_revoked(terms)
         is_first = not self._state_dir.exists()
         try:
@@ -169,7 +171,7 @@ class HostAgent:
         """Get a certificate, or have the present one renewed."""
         grid = find_grid(self._state_dir)
         if grid is None:
-            record = GridRecord(terms.grid, draw_machine_name(), terms.is_open)
+            record = GridRecord(terms.grid, choose_machine_name(), terms.is_open)
             grid = GridMembership(self._state_dir, record, own_curve_key(self._state_dir))
         request = grid.make_request(grid.record.certificate or dialogue.NO_INVITATION)
         reply = ask(dialogue.HostApplication(grid.curve.public, request), JoinReply)

@@ -44,6 +44,10 @@ def find_peer_processes(state_dir: Path) -> list[psutil.Process]:
     return found
 
 
+def _find_last_line(output: bytes) -> str:
+    return output.decode(errors="replace").strip().rpartition("\n")[2].removeprefix("Error: ")
+
+
 class LastingPeer:
     """The peer of one host folder. Methods raise `ZlbError` and `OSError`."""
 
@@ -76,6 +80,13 @@ class LastingPeer:
         listening = find_listening([Endpoint(grid.record.local)], POLL_S)
         return bool(survey(listening, self._state_dir, only_who=True))
 
+    def check(self, options: Sequence[str]) -> None:
+        """Refuse options that cannot work here, before a running peer is stopped for them."""
+        command = sys.executable, "-P", "-m", "zlb.cli.commands.peer_check", *options
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+        if done.returncode:
+            raise ZlbError(f"its peer refuses the options: {_find_last_line(done.stderr)}", ExitCode.FAILED)
+
     def start(self, options: Sequence[str]) -> None:
         """Start it with this interpreter, and wait until it answers."""
         arguments = "--state-dir", str(self._state_dir), *options
@@ -87,7 +98,7 @@ class LastingPeer:
         process = self._start_process(arguments)
         if not self._await_answer(lambda: process.poll() is None):
             process.kill()
-            last_line = self._log.read_text("utf-8", "replace").strip().rpartition("\n")[2]
+            last_line = _find_last_line(self._log.read_bytes())
             raise ZlbError(f"its peer did not come up: {last_line}", ExitCode.FAILED)
 
     def stop(self) -> None:
