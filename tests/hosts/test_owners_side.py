@@ -15,7 +15,7 @@ from zlb.core import endpoints
 from zlb.core.errors import ZlbError
 from zlb.hosts import adding
 from zlb.hosts.destinations import check_destination, read_destinations
-from zlb.hosts.dialogue import NO_INVITATION, HeldJob
+from zlb.hosts.dialogue import NO_INVITATION, UnreleasedJob
 from zlb.hosts.removing import is_collected
 from zlb.hosts.ssh import REMOTE_COMMAND
 from zlb.hosts.wheel import build_wheel
@@ -180,7 +180,7 @@ def test_remove_does_not_touch_another_host_behind_the_same_name(lab1, grid, ssh
 
 
 def test_the_ended_job_of_another_submitter_counts_as_uncollected(tmp_path):
-    assert not is_collected(tmp_path, HeldJob("r-W5MWEC", is_open=False, retries=0))
+    assert not is_collected(tmp_path, UnreleasedJob("r-W5MWEC", is_open=False, retries=0))
 
 
 def test_the_list_of_hosts_belongs_to_one_grid_and_has_a_version(offline, lab1):

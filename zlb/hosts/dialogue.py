@@ -11,7 +11,7 @@
                              ◄──    JoinReply
             HostStarted      ──►
                              ◄──    PeerAddresses      repeatedly, until the owner closes stdin
-    remove: HeldJobs         ──►
+    remove: UnreleasedJobs   ──►
                              ◄──    true               or it closes stdin to refuse
     HostDone                 ──►
 
@@ -106,7 +106,7 @@ class HostStarted(HostMessage):
     endpoints: tuple[str, ...]
 
 
-class HeldJob(Struct):
+class UnreleasedJob(Struct):
     """A detached job whose results are still on its keeper."""
 
     job: str
@@ -114,8 +114,8 @@ class HeldJob(Struct):
     retries: int
 
 
-class HeldJobs(HostMessage):
-    jobs: list[HeldJob]
+class UnreleasedJobs(HostMessage):
+    jobs: list[UnreleasedJob]
 
 
 class HostDone(HostMessage):
@@ -131,6 +131,6 @@ AnyHostMessage = (
     | AgentReady
     | HostApplication
     | HostStarted
-    | HeldJobs
+    | UnreleasedJobs
     | HostDone
 )

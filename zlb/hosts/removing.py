@@ -7,7 +7,7 @@ from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.machine_names import NamedMachine, resolve_machine
-from zlb.hosts.dialogue import HeldJob, HeldJobs, HostDone, HostOrder, name_grid
+from zlb.hosts.dialogue import HostDone, HostOrder, UnreleasedJob, UnreleasedJobs, name_grid
 from zlb.hosts.ssh import require_ssh
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
 from zlb.jobs.folder import JobFolder
@@ -63,7 +63,7 @@ def find_host(grid: GridMembership, name: str) -> AddedHost:
     return machines[found]
 
 
-def is_collected(state_dir: Path, held: HeldJob) -> bool:
+def is_collected(state_dir: Path, held: UnreleasedJob) -> bool:
     """A keeper holds a job with failed items for `zlb retry`. Only its submitter knows whether it was collected."""
     folder = JobFolder.locate(state_dir, held.job)
     if held.is_open or not folder.is_collected_here():
@@ -75,8 +75,8 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
     if visit.report.host != host.host:
         raise ZlbError(f"ssh now leads to {visit.report.host}, not to {host.host}", ExitCode.FAILED)
     visit.session.send(HostOrder("remove", name_grid(grid.record.grid)))
-    message = visit.session.receive(HeldJobs, HostDone)
-    if isinstance(message, HeldJobs):
+    message = visit.session.receive(UnreleasedJobs, HostDone)
+    if isinstance(message, UnreleasedJobs):
         jobs = ", ".join(held.job for held in message.jobs if not is_collected(grid.state_dir, held))
         if jobs and not force:
             why = f"it keeps uncollected results of {jobs}: run zlb wait where they were submitted, or zlb forget"

@@ -114,7 +114,7 @@ def _read_peer_options(words: list[str] | None) -> PeerWishes:
     for word in words:
         if not word.isprintable():
             raise click.UsageError(f"{word!a} cannot be stored in a service definition")
-    ctx = click.Context(peer, info_name="zlb peer")
+    ctx = click.Context(peer, info_name="zlb peer", **peer.context_settings)
     values, rest, params = peer.make_parser(ctx).parse_args(list(words))
     if rest:
         raise click.UsageError(f"{rest[0]!r} is not an option of zlb peer: name the hosts before --")

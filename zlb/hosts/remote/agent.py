@@ -34,7 +34,7 @@ from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.services import find_login_service
 from zlb.hosts import dialogue
-from zlb.hosts.dialogue import GridTerms, HeldJob, HostMessage, HostStarted, PeerAddresses, SetupNote
+from zlb.hosts.dialogue import GridTerms, HostMessage, HostStarted, PeerAddresses, SetupNote, UnreleasedJob
 from zlb.hosts.reach import find_answering, remember_peer
 from zlb.hosts.remote.bootstrap import MARK
 from zlb.hosts.remote.lasting_peer import LastingPeer, find_peer_processes
@@ -106,7 +106,7 @@ class HostAgent:
             send(SetupNote("its former peer runs again"))
 
     def remove(self) -> None:
-        ask(dialogue.HeldJobs(list_held_jobs(self._state_dir)), bool)
+        ask(dialogue.UnreleasedJobs(list_unreleased_jobs(self._state_dir)), bool)
         self._peer.stop()
         if self._state_dir.is_symlink():
             send(SetupNote(f"{self._state_dir.resolve()} was there before zlb grid add, and stays"))
@@ -259,14 +259,14 @@ class HostAgent:
         return tuple(endpoints.with_key(one, grid.curve.public) for one in remote)
 
 
-def list_held_jobs(state_dir: Path) -> list[HeldJob]:
+def list_unreleased_jobs(state_dir: Path) -> list[UnreleasedJob]:
     jobs = []
     for folder in list_folders(state_dir):
         with suppress(FileNotFoundError):  # it is being stored or deleted
             record = folder.read_record()
             if record.is_detached and not record.keeper and not folder.read_control().is_released:
                 summary = folder.read_summary()
-                jobs.append(HeldJob(folder.job, summary.is_open, summary.retries))
+                jobs.append(UnreleasedJob(folder.job, summary.is_open, summary.retries))
     return jobs
 
 
