@@ -17,6 +17,7 @@ NO_BENCHMARKS = {
     "arm_model",
     "history",
     "http_suites",
+    "lab",
     "rivals",
     "scale_data",
     "sklearn_search",
@@ -26,7 +27,7 @@ NO_BENCHMARKS = {
     "storm_jobs",
     "storm_peer",
 }
-"""Run by tests of their own, by other benchmarks, and by bin/check. `sklearn_search` needs downloads, `slurm` root."""
+"""Run by their own tests, other benchmarks, or bin/check. `sklearn_search` needs downloads, `lab` and `slurm` root."""
 NO_TIME = ("--seconds", "0")
 """A busy machine can miss a whole measurement window. This makes it happen in every run."""
 PARTS = {

@@ -28,7 +28,7 @@ def linked_pages(page: Path) -> set[Path]:
 
 
 def option_names(command: click.Command) -> Iterator[str]:
-    context = click.Context(command)
+    context = click.Context(command, **command.context_settings)
     for param in command.get_params(context):
         yield from (*param.opts, *param.secondary_opts)
     if isinstance(command, click.Group):
