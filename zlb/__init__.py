@@ -5,7 +5,7 @@
 
 import sys
 
-from zlb.calls.worker.import_hooks import baseline_finder as _baseline_finder
+from zlb.calls.worker import import_hooks as _import_hooks
 from zlb.version import __version__ as __version__
 
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
@@ -78,7 +78,8 @@ def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
 
 
-_baseline_finder.install()
+_import_hooks.record_earlier_imports()
+_import_hooks.baseline_finder.install()
 
 if getattr(sys, "frozen", False):
     from zlb.calls.pool.packaged_program import become_child

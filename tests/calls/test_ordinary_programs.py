@@ -16,9 +16,10 @@ import zlb
 from tests.calls.ordinary_programs import IDIOMS, PRELUDE, Idiom
 from tests.support.separate_peers import start_separate_peers
 from zlb.calls.packing import pickled_calls
-from zlb.calls.program import large_values, module_state
+from zlb.calls.program import large_values, watched_modules
 from zlb.calls.worker import module_digests
 from zlb.calls.worker.import_hooks import baseline_finder
+from zlb.calls.worker.import_records import import_records
 
 pytestmark = pytest.mark.slow
 ITEMS = [10, 20, 30]
@@ -42,6 +43,10 @@ class Program:
             if is_before_zlb:
                 baseline_finder.install()
         self.run("def draw(x): return repr(call(x)), os.urandom(4)")
+
+    def import_zlb(self):
+        names = self.rename("config model").split()
+        import_records.record_earlier({name: sys.modules[name] for name in names})
 
     def rename(self, source):
         return re.sub(r"\b(config|model)\b", rf"{self.prefix}\1", source)
@@ -88,6 +93,8 @@ def open_table(peers, place, is_before_zlb):
     }
     for program in programs.values():
         program.change(2)
+        if is_before_zlb:
+            program.import_zlb()
     with open_grid(peers, place) as grid:
         yield grid, programs, place
     for name in [name for name in sys.modules if name.startswith(f"lab_{prefix}")]:
@@ -157,11 +164,15 @@ def test_nine_in_ten_idioms_give_the_answer():
 
 @pytest.fixture
 def make_program(peers, request, monkeypatch):
-    def make(*fields, is_before_zlb=False, **options):
+    def make(*fields, is_before_zlb=False, changes_first=False, **options):
         name = re.sub(r"\W", "_", request.node.name)
         program = Program(name, Idiom(*fields, **options), peers.home, is_before_zlb)
         monkeypatch.setitem(sys.modules, "__main__", program.script)
+        if is_before_zlb and not changes_first:
+            program.import_zlb()
         program.change(2)
+        if changes_first:
+            program.import_zlb()
         return program
 
     return make
@@ -322,7 +333,7 @@ def test_local_calls_get_what_the_import_read_although_the_file_has_changed(make
 def test_a_peer_gets_of_an_early_module_only_what_calls_reach(peers, make_program, monkeypatch):
     monkeypatch.setenv("LAB_SECRET", "hunter2")
     source = "KEY, RATE = os.getenv('LAB_SECRET'), 1\nclass Item:\n def get(self): return RATE"
-    program = make_program(source, "config.RATE = v", "0", is_before_zlb=True)
+    program = make_program(source, "config.RATE = v", "0", is_before_zlb=True, changes_first=True)
     program.run(
         "def items(): yield from (None, config.Item())\ndef get(x): return x and x.get() or model.read()"
     )
@@ -334,10 +345,8 @@ def test_a_peer_gets_of_an_early_module_only_what_calls_reach(peers, make_progra
 
 SECRETS = {
     "assigned": "KEY = read()",
-    "filled": "KEY = {}\nKEY['a'] = read()",
-    "loaded": "KEY = None\ndef load():\n global KEY; KEY = read()\nload()",
-    "indirect": "KEY = ''\nglobals().update(KEY=read())",
     "timed": "import time\nKEY = {'a': read(), 'at': time.time()}",
+    "stamped": "import time\nKEY = f'{read()} {time.time()}'",
     "derived": "KEY = (read(), RATE)",
 }
 
@@ -359,29 +368,50 @@ def test_volunteers_get_changes_but_no_secret_that_an_import_has_read(
     assert not has_secret
     assert "config.KEY" in caplog.text
     assert ("import zlb before" in caplog.text) == is_before_zlb
-    if is_before_zlb and kind == "indirect":
-        assert "config.RATE has another value" in caplog.text
-    else:
-        assert rate == 2
+    assert rate == 2
+
+
+@pytest.mark.parametrize("is_before_zlb", [False, True])
+def test_what_an_import_writes_into_another_module_is_a_change_once_zlb_is_imported(
+    peers, make_program, is_before_zlb
+):
+    model = "config.KEY = socket.gethostname()"
+    program = make_program("KEY = ''", "", "config.KEY", model, is_before_zlb=is_before_zlb)
+    with open_grid(peers, "peer", volunteers=True) as grid:
+        is_sent = grid.submit(program.script.call, 0).result() == socket.gethostname()
+    assert is_sent != is_before_zlb
 
 
 @pytest.mark.parametrize("change", ["", "config.TABLE[0] = v"])
 def test_a_value_that_is_too_large_to_record_is_still_right(peers, make_program, monkeypatch, caplog, change):
     monkeypatch.setattr(module_digests, "RECORDED_ITEMS_MAX", 50)
+    monkeypatch.setattr(watched_modules, "OFFERED_BYTES_MAX", 50)
     program = make_program("TABLE = [0] * 100", change, "config.TABLE[0]")
     with open_grid(peers, "peer") as grid:
         assert repr(grid.submit(program.script.call, 0).result()) == program.expect()[0]
         assert bool(grid._calls.program._watcher.capture()[1]) == bool(change)
 
 
-def test_a_value_that_is_too_large_to_offer_causes_a_warning_if_it_differs(make_program, monkeypatch, caplog):
-    monkeypatch.setattr(module_state, "OFFERED_BYTES_MAX", 500)
+@pytest.mark.parametrize(
+    ("table", "change", "changes_first", "is_sent"),
+    [
+        ("bytearray(999)", "config.TABLE[0] = v", False, True),
+        ("None", "config.TABLE = bytearray([v] * 999)", True, True),
+        ("bytearray(999)", "config.TABLE[0] = v", True, False),
+    ],
+    ids=["changed after", "filled before", "changed before"],
+)
+def test_a_large_value_of_an_early_module_is_sent_or_else_named(
+    make_program, monkeypatch, caplog, table, change, changes_first, is_sent
+):
+    monkeypatch.setattr(watched_modules, "OFFERED_BYTES_MAX", 500)
+    monkeypatch.setattr(module_digests, "RECORDED_BYTES_MAX", 500)
     program = make_program(
-        "TABLE = bytearray(999)", "config.TABLE[0] = v", "config.TABLE[0]", is_before_zlb=True
+        f"TABLE = {table}", change, "config.TABLE[0]", is_before_zlb=True, changes_first=changes_first
     )
     with zlb.Grid(1) as grid:
-        grid.submit(program.script.call, 0).result()
-    assert "config.TABLE has another value in the workers, and calls use that" in caplog.text
+        assert grid.submit(program.script.call, 0).result() == 2 * is_sent
+    assert ("config.TABLE has another value in the workers, and calls use that" in caplog.text) != is_sent
 
 
 def test_a_module_that_only_one_run_imports_and_changes_counts(make_program, peers, tmp_path):
@@ -411,7 +441,7 @@ def test_a_change_that_the_last_calls_have_missed_causes_a_warning(large_table, 
         grid.submit(large_table.script.call, 0).result()
         large_table.run(f"config.TABLE[0] = {is_changed}")
         assert grid.submit(large_table.script.call, 0).result() == 0
-    assert ["config.TABLE in place" in message for message in caplog.messages] == [True] * is_changed
+    assert ["config.TABLE with a delay" in message for message in caplog.messages] == [True] * is_changed
 
 
 def test_a_checkpoint_compares_large_values_and_a_changed_one_is_always_compared(large_table, tmp_path):

@@ -1,5 +1,6 @@
 """What a call on a sandboxed peer cannot do. Every file, process and server that it tries is the test's own."""
 
+import ctypes
 import errno
 import gc
 import mmap
@@ -143,9 +144,11 @@ def test_nice_reaches_every_session_although_the_kernel_refuses_changes_in_quick
 
 def test_it_gets_no_namespaces_and_no_filtered_system_calls(call):
     assert call(subprocess.call, ["unshare", "--user", "true"]) != 0
-    with pytest.raises(OSError) as raised:
-        call(lambda: os.memfd_create("hidden"))
-    assert raised.value.errno == errno.ENOSYS
+
+    def create_memory_file():  # a Python that was built for an old glibc has no `os.memfd_create`
+        return ctypes.CDLL(None, use_errno=True).memfd_create(b"hidden", 0), ctypes.get_errno()
+
+    assert call(create_memory_file) == (-1, errno.ENOSYS)
 
 
 def connect(family, address):

@@ -33,6 +33,8 @@ class Program(NamedTuple):
     blobs: dict[int, Blob]
     needs: str = ""
     """The feature, if any, that peers of release 0.1.0 lack."""
+    releases: int = 0
+    """In the submitter: `ModuleWatcher.releases` when its settings were made."""
 
 
 class Returned(NamedTuple):

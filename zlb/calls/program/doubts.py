@@ -73,38 +73,49 @@ class Doubts:
         self._walk = _ReachWalk()
         self._texts: dict[Variable, Doubt] = {}
         """For each variable that no call has reached yet."""
+        self._checked_at = 0
+        """`count_reached` when they were last looked at."""
+        self._is_unreadable = False
+        """Whether the walk has met a value that it cannot read, so that anything may be behind it."""
         self._lock = threading.RLock()
 
     def note_pickle(self, start: bytes) -> None:
         self._pickles.append(start)
-        if self._texts:
+        if self._texts and self.count_reached() > self._checked_at:
             self._warn_about_reached()
 
     def add(self, variable: Variable, doubt: Doubt) -> None:
         with self._lock:
             self._texts.setdefault(variable, doubt)
-            self._warn_about_reached(is_new=True)
+            self._warn_about_reached()
 
-    def select_reached(self, variables: Collection[Variable], is_new: bool = True) -> list[Variable]:
-        """Variables that are not new can have been reached only if the latest pickles name something new."""
+    def count_reached(self) -> int:
+        """Return a number that grows whenever calls can reach more."""
         with self._lock:
             try:
-                has_grown = self._walk_pickles()
-                return list(filter(self._walk.has_met, variables)) if has_grown or is_new else []
-            except Exception:  # noqa: BLE001 - a value cannot be read, so anything may be behind it
-                return list(variables)
+                self._walk_pickles()
+            except Exception:  # noqa: BLE001 - the user's objects may raise anything
+                self._is_unreadable = True
+            return len(self._walk.parts) + len(self._walk.names)
 
-    def _warn_about_reached(self, is_new: bool = False) -> None:
+    def select_reached(self, variables: Collection[Variable]) -> list[Variable]:
         with self._lock:
-            for variable in self.select_reached(self._texts, is_new):
+            if variables:
+                self.count_reached()
+            return [variable for variable in variables if self._is_unreadable or self._walk.has_met(variable)]
+
+    def _warn_about_reached(self) -> None:
+        with self._lock:
+            self._checked_at = self.count_reached()
+            for variable in self.select_reached(self._texts):
                 doubt = self._texts.pop(variable)
                 if doubt.generator not in self._walk.reseeded:
                     warn_once(doubt.topic, doubt.text)
                 if doubt.may_differ:
                     self._on_warning(doubt.topic, variable)
 
-    def _walk_pickles(self) -> bool:
-        """Start from the variables whose names occur in the pickles. Return whether any name is new."""
+    def _walk_pickles(self) -> None:
+        """Start from the variables whose names occur in the pickles."""
         words: set[str] = set()
         while self._pickles:
             pickled = self._pickles.pop()
@@ -113,7 +124,6 @@ class Doubts:
                 self._walk.reseeded |= found | ({GLOBAL_GENERATOR} if "random" in found else set())
             words |= found
         script = getattr(sys.modules.get("__main__"), "__dict__", {})
-        count = self.count_reached()
         self._walk.names |= words & {"random"}
         for module in list(self._list_modules()):
             variables = read_variables(module)
@@ -121,14 +131,6 @@ class Doubts:
             for name in list(variables) if is_whole else words & variables.keys():
                 value, part = variables[name], name_variable(module, name)
                 is_copied = not (callable(value) or is_whole) and name in script and script[name] is value
-                if not (
-                    is_copied
-                    or name.startswith("__")
-                    or isinstance(value, ModuleType)
-                    or part in self._walk.parts
-                ):
+                is_special = name.startswith("__") or isinstance(value, ModuleType)
+                if not (is_copied or is_special or part in self._walk.parts):
                     self._walk.add(part, value)
-        return self.count_reached() > count
-
-    def count_reached(self) -> int:
-        return len(self._walk.parts) + len(self._walk.names)

@@ -8,7 +8,7 @@ compared at every `submit` for good. If its first change is found after a skippe
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from zlb.calls.worker.module_variables import Variable
 
@@ -25,8 +25,8 @@ class LargeValues:
 
     def __init__(self, is_modified: Callable[[Variable], bool]) -> None:
         self._is_modified = is_modified
-        self.late: list[Variable] = []
-        """The variables that calls may have seen without their first change."""
+        self.fingerprints: dict[Variable, object] = {}
+        """Of each value, as of the previous look. None if it cannot be pickled."""
         self.has_skipped = False
         self.is_forced = False
         """Set this to have all values compared at the next look."""
@@ -34,21 +34,19 @@ class LargeValues:
         self._count = 0
         self._refilled_at = 0.0
 
-    def find_modified(self, variables: Iterable[Variable]) -> list[Variable]:
-        variables = list(variables)
-        modified = list(filter(self._is_modified, filter(self._changing.__contains__, variables)))
-        others = [variable for variable in variables if variable not in self._changing]
+    def find_modified(self) -> dict[Variable, bool]:
+        """Return the modified variables, each with whether calls may have missed that change."""
+        modified = dict.fromkeys(filter(self._is_modified, self.fingerprints.keys() & self._changing), False)
+        others = self.fingerprints.keys() - self._changing
         now = time.monotonic()
         is_used_up = self._count >= FREE_CHECKS and (self._refilled_at - now) * CHECK_SHARE >= FREE_CHECKS_S
         if others and is_used_up and not self.is_forced:
             self.has_skipped = True
             return modified
         began = time.thread_time()
-        new = list(filter(self._is_modified, others))
+        new = dict.fromkeys(filter(self._is_modified, others), self.has_skipped)
         self._refilled_at = max(self._refilled_at, now) + (time.thread_time() - began) / CHECK_SHARE
         self._count += bool(others)
         self._changing.update(new)
-        if self.has_skipped:
-            self.late += new
         self.has_skipped = self.is_forced = False
-        return modified + new
+        return modified | new

@@ -5,12 +5,12 @@ compute another value. Finding that out here would mean running the module again
 a worker takes it only where its own differs (`worker/offers.py`). These are offered:
 
 * all data, to workers on this machine;
-* a variable without a record, because its module was imported before zlb;
+* a variable that may have changed before it was recorded, because its module was imported before zlb;
 * one that its import draws from the clock or at random, or derives from a changed variable.
 
 Peers get only the offers that calls can reach. Of any other variable a peer keeps its own value, such as a device or a
 password of that machine. It reports a digest, and a warning names the variable if that differs and calls can reach it.
-Volunteers get no offer that may hold a secret which the import has read.
+Volunteers get no offers, because any of them may hold a secret that the import has read.
 
 Checking costs time at every `submit`, so only modules that calls may import are watched: those that their pickles
 name, and those that these import.
@@ -33,7 +33,7 @@ from zlb.calls.program.environment import NamedVariables
 from zlb.calls.program.import_statements import DRAWN, ENVIRONMENT, find_derived
 from zlb.calls.program.object_graph import ObjectGraph
 from zlb.calls.program.variable_changes import PASS_SEEDS, SAME_STATE, SET_UP, Comparison, format_variable
-from zlb.calls.program.watched_modules import WatchedModule, is_code, is_data
+from zlb.calls.program.watched_modules import OFFERED_BYTES_MAX, WatchedModule, is_code, is_data
 from zlb.calls.program.worker_reports import VARIABLES_MAX, ExpectedVariable, WorkerReports, explain_variable
 from zlb.calls.worker.imports import IMPORTED
 from zlb.calls.worker.module_digests import digest_entry, name_entry
@@ -41,14 +41,10 @@ from zlb.calls.worker.module_variables import IN_PLACE, Change, Keys, ModuleChan
 from zlb.calls.worker.reports import RANDOM_MARK
 from zlb.calls.worker.snapshots import GLOBAL_GENERATOR, IMMUTABLE, UNDEFINED
 
-OFFERED_BYTES_MAX, LOCAL_BYTES_MAX = 32 << 20, 64 << 10
-"""A larger value is only compared. The second limit is for data that is offered only because workers are local."""
+LOCAL_BYTES_MAX = 64 << 10
+"""The limit for data that is offered only because workers are local."""
 UNRECORDED = (
     "Volunteers get only what zlb has seen your program change, so import zlb before your own modules."
-)
-LATE_CHANGE = (
-    "calls that were submitted soon afterwards may have seen its earlier contents, because it is too large to compare "
-    "at every submit. Assign a changed copy to the variable, or pass it as an argument."
 )
 
 
@@ -80,13 +76,12 @@ class ModuleWatcher:
         self._random_states: dict[str, str] = {}
         """By the state of a library's generator after an import: the first worker that reported it."""
         self._versions: list[int] = []
-        self._late_counts: dict[str, int] = {}
-        """By module: how much of `LargeValues.late` is from before this grid, or has been reported."""
+        """Those of the modules when `_captured` was made."""
         self._has_code = False
         """Whether functions or classes travel by value. They bring the script's globals, which are not watched."""
         self._captured: ModuleChanges = {}, ()
         self._checks: list[Callable[[], bool]] = []
-        """If there are any and all pass, `_captured` still holds. This is the usual case, and has to be fast."""
+        """While all pass, no small value has changed. This is the usual case, and has to be fast."""
         self._unwatched: list[bytes] = []
         """The top-level names of the other modules, as of the latest `watch`."""
 
@@ -94,12 +89,12 @@ class ModuleWatcher:
         """Add the modules that a pickle can reach. Return whether there are any new ones."""
         count = len(self.modules)
         self._list_unwatched()
-        pending = [find_words(pickled)] if self._may_name_new_module(pickled) else []
+        # Searching for a few names is much faster than finding all the words.
+        pending = [find_words(pickled)] if self._find_named(pickled) else []
         with watched_modules.lock:
             while pending:
-                for name in _find_named(pending.pop(), self.modules):
-                    self.modules[name], self._checks = watched_modules.watch_module(name), []
-                    self._late_counts[name] = len(self.modules[name].large.late)
+                for name in self._find_named({word.encode() for word in pending.pop()}):
+                    self.modules[name] = watched_modules.watch_module(name)
                     pending.append(self.modules[name].imports)
         if len(self.modules) > count:
             self._list_unwatched()
@@ -110,25 +105,25 @@ class ModuleWatcher:
     def note_pickle(self, start: bytes) -> None:
         """Calls can reach the variables that this pickle names."""
         self.doubts.note_pickle(start)
-        if self._withheld:
-            self._release(
-                self.doubts.select_reached(self._withheld, self.doubts.count_reached() > self._reached_count)
-            )
+        if self._withheld and self.doubts.count_reached() > self._reached_count:
+            self._release_reached()
 
-    def _release(self, offers: Collection[Variable]) -> None:
+    def _release_reached(self) -> None:
         self._reached_count = self.doubts.count_reached()
-        if offers:
-            self._withheld.difference_update(offers)
-            self._versions, self._checks = [], []
+        if reached := self.doubts.select_reached(self._withheld):
+            self._withheld.difference_update(reached)
+            self._versions = []
             self.releases += 1
 
-    def _may_name_new_module(self, pickled: bytes) -> bool:
-        """Searching for a few names is much faster than finding all the words."""
+    def _find_named(self, words: set[bytes] | bytes) -> list[str]:
+        """Return the other imported modules whose first and last names are among the words, or within a pickle."""
         groups = list_own_imported()
-        members = (
-            member for top in filter(pickled.__contains__, self._unwatched) for member in groups.get(top, ())
-        )
-        return any(name not in self.modules and last in pickled for last, name in members)
+        return [
+            name
+            for top in filter(words.__contains__, self._unwatched)
+            for last, name in groups.get(top, ())
+            if name not in self.modules and last in words and identify_import(name)
+        ]
 
     def _list_unwatched(self) -> None:
         groups = list_own_imported().items()
@@ -166,88 +161,67 @@ class ModuleWatcher:
 
     def capture(self) -> ModuleChanges:
         """Return the changes as they are now."""
-        if not self.modules or (self._checks and all(map(operator.call, self._checks))):
+        if not self.modules:
             return self._captured
         with watched_modules.lock:
             modules = self.modules.values()
-            if not all(module.version for module in modules):
-                watched_modules.compare_new(modules)
-            watched_modules.update_modules(modules)
-            versions = [module.version for module in modules]
-            if versions != self._versions:
-                in_import_order = (self.modules[name] for name in list(sys.modules) if name in self.modules)
-                self._comparisons = {
-                    name: known for module in in_import_order for name, known in module.comparisons.items()
-                }
-                self._choose_offers()
-                self._versions = versions
+            if self._list_versions() != self._versions or not all(map(operator.call, self._checks)):
+                watched_modules.update_modules(modules)
+                self._checks = self._list_checks()
+            for module in modules:
+                if module.large.fingerprints:
+                    module.look_at_large()
+            if self._list_versions() != self._versions:
                 self._review()
-                self._report_late()
+                self._choose_offers()
                 self._pack()
+                self._versions = self._list_versions()
             elif self._has_code:
                 self._pack()
-            self._checks = [] if self._has_code else self._list_checks()
         return self._captured
+
+    def _list_versions(self) -> list[int]:
+        return [module.version for module in self.modules.values()]
 
     def finish(self) -> None:
         """Look once more at large values whose latest look was skipped, as the last calls may have missed a change."""
         with watched_modules.lock:
-            skipped = [
-                module
-                for name, module in self.modules.items()
-                if module.large.has_skipped and module.origin is identify_import(name)
-            ]
-            for module in skipped:
-                module.large.is_forced = True
-            watched_modules.update_modules(skipped)
-            self._report_late()
-
-    def _report_late(self) -> None:
-        for name, module in self.modules.items():
-            for variable in module.large.late[self._late_counts[name] :]:
-                text = format_variable(variable)
-                self.doubts.add(variable, Doubt(text, f"you have changed {text} in place, and {LATE_CHANGE}"))
-            self._late_counts[name] = len(module.large.late)
+            for name, module in self.modules.items():
+                if module.large.has_skipped and module.origin is identify_import(name):
+                    module.large.is_forced = True
+                    module.look_at_large()
+            if self._list_versions() != self._versions:
+                self._review()
 
     def _choose_offers(self) -> None:
-        variables = {name: known for name, known in self._comparisons.items() if known.kept}
         statements = [statement for module in self.modules.values() for statement in module.statements]
         changed = {name[2] for name, known in self._comparisons.items() if known.is_changed}
-        from_env = find_derived(statements, ENVIRONMENT)
-        drawn = find_derived(statements, DRAWN) - from_env
-        derived = drawn | (find_derived(statements, changed) - from_env)
+        derived = find_derived(statements, DRAWN | changed) - find_derived(statements, ENVIRONMENT)
         differing_env = self._reports.env.list_differing()
         self._set_by_env = find_derived(statements, differing_env)
+        if self._reports.env.has_volunteers:
+            return
         offers = {}
-        for variable, known in variables.items():
-            if variable[2] in self._set_by_env:
-                continue
-            if self._reports.env.has_volunteers and self._may_be_secret(known, drawn):
+        for variable, known in self._comparisons.items():
+            if not known.kept or variable[2] in self._set_by_env:
                 continue
             is_derived = variable[2] in derived
             if is_derived and known.is_changed:  # `from config import cfg` elsewhere derives only that copy
                 is_derived = self._is_made_from(variable, DRAWN | changed | derived)
             if not known.is_recorded or is_derived:
-                offers[variable] = OFFERED_BYTES_MAX
+                offers[variable] = self.modules[variable[0]].unrecorded.get(variable, OFFERED_BYTES_MAX)
             elif self._is_local and not differing_env and not is_code(known.value):
                 offers[variable] = LOCAL_BYTES_MAX
         if not self._is_local:
             self._withheld = (self._withheld | (offers.keys() - self._offers.keys())) & offers.keys()
         self._offers = offers
         if self._withheld:
-            self._release(self.doubts.select_reached(self._withheld))
+            self._release_reached()
 
     def _is_made_from(self, variable: Variable, words: Collection[str]) -> bool:
         """Return whether its own module assigns it with one of the words."""
         statements = self.modules[variable[0]].statements
         return any(variable[2] in one.bound and not one.words.isdisjoint(words) for one in statements)
-
-    def _may_be_secret(self, known: Comparison, drawn: Collection[str]) -> bool:
-        """A literal has the value in its source, or one that the program has given it since."""
-        module, owner, name = known.variable
-        if known.is_recorded:
-            return name not in drawn or known.summary.fields is not None  # its other fields may be anything
-        return bool(owner) or name not in self.modules[module].literals
 
     def _list_offered(self, known: Comparison) -> set[Keys]:
         bytes_max = self._offers.get(known.variable)
@@ -306,6 +280,8 @@ class ModuleWatcher:
 
     def _review(self) -> None:
         """Note the doubts, what workers should report, and the objects that a function may share."""
+        ordered = [self.modules[name] for name in list(sys.modules) if name in self.modules]
+        self._comparisons = {name: known for module in ordered for name, known in module.comparisons.items()}
         places: dict[int, Place] = {}
         entries: dict[str, tuple[Comparison, Keys]] = {}
         for known in self._comparisons.values():
@@ -347,7 +323,7 @@ class ModuleWatcher:
                 self._doubt_generator(known.variable, keys)
         elif digest != digest_entry(known.kept[keys]) and (expected := self._expect(known, keys)):
             text = explain_variable(expected, where)
-            if not (known.is_recorded or expected.is_sent) and self._reports.env.has_volunteers:
+            if not known.is_recorded and self._reports.env.has_volunteers:
                 text += f" {UNRECORDED}"
             self.doubts.add(known.variable, Doubt(expected.name, text, may_differ=not expected.is_sent))
 
@@ -372,7 +348,7 @@ class ModuleWatcher:
 
     def list_expected(self) -> dict[str, ExpectedVariable]:
         """Return what workers should report for the variables that calls can reach."""
-        reached = set(self.doubts.select_reached(self._comparisons)) if self._entries else set()
+        reached = set(self.doubts.select_reached(self._comparisons))
         return {
             entry: expected
             for entry, (known, keys) in self._entries.items()
@@ -397,8 +373,8 @@ def list_changed_variables(name: str) -> set[str]:
     watcher = ModuleWatcher(WorkerReports(NamedVariables()))
     watcher.watch(name.encode())
     with watched_modules.lock:
-        watched_modules.compare_new(watcher.modules.values())
         watched_modules.update_modules(watcher.modules.values())
+        watcher.modules[name].look_at_large()
     changed = (variable for variable, known in watcher.modules[name].comparisons.items() if known.is_changed)
     return {f"{name}.{owner.partition('.')[0] or attribute}" for _, owner, attribute in changed}
 
@@ -421,14 +397,3 @@ def _order_changes(comparisons: dict[Variable, Comparison], offers: Collection[V
         if known.is_changed or known.targets or variable in offers:
             visit(variable)
     return ordered
-
-
-def _find_named(words: set[str], known: Collection[str]) -> list[str]:
-    """Return the program's imported modules whose first and last names are among the words."""
-    return [
-        name
-        for top, members in list_own_imported().items()
-        if top.decode() in words
-        for last, name in members
-        if name not in known and last.decode() in words and identify_import(name)
-    ]

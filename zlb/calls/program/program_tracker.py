@@ -89,8 +89,6 @@ class ProgramTracker:
         self._modules: dict[str, Blob] = {}
         self.uses_engine = False
         """Its workers are not remote in the sense of `capture`, but may well be on other machines."""
-        self._complete_settings: dict[int, int] = {}
-        """By the id of recent settings: `ModuleWatcher.releases` when they were made."""
         self._scanned: set[tuple[int, int]] = set()
 
     def capture(
@@ -182,7 +180,7 @@ class ProgramTracker:
             if arguments:
                 self._add_argument_modules(arguments)
             self._add_unwatched(modules)
-            has_all_offers = self._complete_settings.get(program.setup.settings, 0) == self._watcher.releases
+            has_all_offers = program.releases == self._watcher.releases
             if has_all_offers and program.setup.modules == tuple(blob.id for blob in self._modules.values()):
                 return program
             settings = Settings(**pickle.loads(program.blobs[program.setup.settings].view()))
@@ -194,11 +192,9 @@ class ProgramTracker:
 
     def _complete(self, program: Program, settings: Settings) -> Program:
         pickled, modules = intern(pickle.dumps(settings._asdict())), self._modules.values()
-        if len(self._complete_settings) >= SCANNED_MAX:
-            self._complete_settings.clear()
-        self._complete_settings[pickled.id] = self._watcher.releases
         setup = replace(program.setup, settings=pickled.id, modules=tuple(blob.id for blob in modules))
-        return Program(setup, program.blobs | {blob.id: blob for blob in (pickled, *modules)}, program.needs)
+        blobs = program.blobs | {blob.id: blob for blob in (pickled, *modules)}
+        return Program(setup, blobs, program.needs, self._watcher.releases)
 
     def _start_generation(self) -> None:
         """Start afresh with new workers, because a module was reloaded or `sys.path` has changed."""
@@ -206,11 +202,8 @@ class ProgramTracker:
         self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
         self._generation += 1
         self._watcher.finish()
-        self._state, self._watcher = (
-            None,
-            ModuleWatcher(self.reports, not (self._is_remote or self.uses_engine)),
-        )
-        self._complete_settings.clear()
+        self._state = None
+        self._watcher = ModuleWatcher(self.reports, not (self._is_remote or self.uses_engine))
         self._modules.clear()
         self._scanned.clear()
         if self._is_remote:

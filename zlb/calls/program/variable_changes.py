@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import io
 import sys
-from collections.abc import Callable, Collection, Container, Iterator
+from collections.abc import Collection, Container
 from importlib import import_module
 from operator import attrgetter, getitem, methodcaller
 from types import ModuleType, SimpleNamespace
@@ -25,6 +25,7 @@ from zlb.calls.worker.module_digests import (
     find_place,
     is_of_singledispatch,
     list_fields,
+    walk_fields,
 )
 from zlb.calls.worker.module_variables import Keys, Variable, find_owner
 from zlb.calls.worker.offers import Offer
@@ -53,6 +54,12 @@ def refer_to(variable: Variable) -> CallOnLoad:
     )
 
 
+def belongs_to_process(value: object) -> bool:
+    """Recognise open files, locks and the like."""
+    kind = type(value)
+    return is_stateless(kind) or (issubclass(kind, io.IOBase) and kind not in (io.StringIO, io.BytesIO))
+
+
 def _refer(value: object, name: str = "") -> object:
     """Pickling a module itself would take cloudpickle, which is slow to import."""
     if type(value) is ModuleType and is_importable(value):
@@ -61,7 +68,7 @@ def _refer(value: object, name: str = "") -> object:
 
 
 class Comparison:
-    """`baseline` is None if the whole value must travel. `is_unseeded` asks the source about its generators."""
+    """A variable against its `baseline`, without which it travels whole. `is_unseeded` is what the source says."""
 
     def __init__(
         self,
@@ -70,7 +77,7 @@ class Comparison:
         baseline: Summary | None,
         homes: Homes,
         is_recorded: bool,
-        is_unseeded: Callable[[], bool],
+        is_unseeded: bool,
     ) -> None:
         self.variable, self.value = variable, value
         self.is_recorded, self._is_unseeded = is_recorded, is_unseeded
@@ -79,7 +86,8 @@ class Comparison:
         self.summary = encoder.summarize(value)
         self.baseline = baseline = self.summary if baseline is AS_IT_IS else baseline
         self._references = encoder.references | {id(value): homes.get(id(value))}
-        self.targets = set(self._list_targets(self.summary))
+        parts = dict(walk_fields(self.summary))
+        self.targets = {part.home for part in parts.values() if part.home and part.home != variable}
         """The homes that it refers to in its fields."""
         self._whole: set[Keys] = set()
         self.kept: dict[Keys, Summary] = {}
@@ -92,7 +100,7 @@ class Comparison:
         self.doubt = ""
         """How calls see the variable, and the remedy, if that may not be as the program has it."""
         self.is_changed = self._compare(value, self.summary, baseline, ())
-        self.objects = list(self._list_objects())
+        self.objects = [(keys, self._find(keys)) for keys, part in parts.items() if keys and part.kind]
         """The fields that can be changed in place."""
         if self.is_changed and self._is_defined_here(value):
             self.is_changed = False  # pickle would only name it
@@ -113,12 +121,6 @@ class Comparison:
     def is_in_place(self) -> bool:
         """Whether the worker should change its own object, which others may hold too, rather than replace it."""
         return bool(self.baseline and self.summary.kind and self.summary.kind == self.baseline.kind)
-
-    def _list_targets(self, summary: Summary) -> Iterator[Variable]:
-        if summary.home and summary.home != self.variable:
-            yield summary.home
-        for field in (summary.fields or {}).values():
-            yield from self._list_targets(field)
 
     def _compare(self, value: Any, ours: Summary, theirs: Summary | None, keys: Keys) -> bool:
         if theirs and ours.fields is not None and theirs.fields is not None and ours.kind == theirs.kind:
@@ -152,7 +154,7 @@ class Comparison:
         has_seed = entropy is not None and not (type(entropy) is int and entropy >> SEED_BITS_MAX)
         if has_seed or not theirs.has_generator:
             return False
-        if not ((entropy and self.is_recorded) or self._is_unseeded()):
+        if not ((entropy and self.is_recorded) or self._is_unseeded):
             return False
         if entropy is None:
             self.doubt = (
@@ -178,9 +180,7 @@ class Comparison:
         return self._sendable[bytes_max, is_remote]
 
     def _can_send(self, value: object, bytes_max: int) -> bool:
-        kind = type(value)
-        is_file = issubclass(kind, io.IOBase) and kind not in (io.StringIO, io.BytesIO)
-        if is_file or is_stateless(kind) or self._is_defined_here(value):
+        if belongs_to_process(value) or self._is_defined_here(value):
             return False
         try:
             return len(pack(_refer(value), [], sys.maxsize)) <= bytes_max
@@ -195,13 +195,6 @@ class Comparison:
         changed = {keys[:length] for keys in self._whole for length in range(len(keys) + 1)}
         digests = {keys: summary.digest for keys, summary in self.kept.items() if keys not in changed}
         return Offer(self.is_changed, self.summary.kind, digests)
-
-    def _list_objects(self) -> Iterator[tuple[Keys, object]]:
-        pending: list[tuple[Keys, Summary]] = [((), self.summary)]
-        for keys, summary in pending:
-            if summary.kind and keys:
-                yield keys, self._find(keys)
-            pending += (((*keys, key), field) for key, field in (summary.fields or {}).items())
 
     def make_change(self, changed: Container[Variable], offered: Collection[Keys] = ()) -> object:
         """Return what to pickle. References to `changed` homes are renewed, as peers of 0.3.0 replace their objects."""

@@ -47,9 +47,15 @@ class WorkerReports:
                 self._compare(name[1:], digest, where)
 
     def _compare(self, name: str, digest: str, where: str) -> None:
-        value = os.environ.get(name)
-        if _note_read(self.environment, name, digest, digest_text(value), where):
-            self.agreeing[name] = value
+        if self._is_ours(name, digest):
+            self.environment.setdefault(name, digest)
+            self.agreeing[name] = os.environ.get(name)
+        else:
+            self.environment[name] = digest
+            _warn(name, where)
+
+    def _is_ours(self, name: str, digest: str) -> bool:
+        return digest == digest_text(os.environ.get(name))
 
     def check_environment(self) -> None:
         """Warn if the program has changed a variable since its workers have read it."""
@@ -84,45 +90,26 @@ class Expectations(NamedTuple):
         return cls(reports.address, environment, [*WORKER_VARIABLES, *reports.env.names], variables)
 
 
-class LateReports:
-    """Compares the reports in a detached map's results, in whichever process loads them."""
+class LateReports(WorkerReports):
+    """The reports in a detached map's results. Whichever process loads them compares them with the expectations."""
 
     def __init__(self, expected: Expectations) -> None:
+        super().__init__(NamedVariables(expected.sent))
         self._expected = expected
-        self.environment: dict[str, str] = {}
-        """As in `WorkerReports`."""
-        self.differing: set[str] = set()
-        self.sources: dict[str, ImportedFile] = {}
+        self.on_variable = self._compare_variable
 
     def listen(self) -> None:
         report_receivers[self._expected.address] = self
 
-    def receive(self, digests: dict[str, str], where: str) -> None:
-        for entry, digest in digests.items():
-            variable = self._expected.variables.get(entry)
-            if variable and digest not in (variable.digest, variable.digest_with_env):
-                if not variable.is_sent:
-                    self.differing.add(variable.name)
-                warn_once(variable.name, explain_variable(variable, where))
-            elif entry.startswith(SOURCE_MARK):
-                note_source(self.sources, entry, digest, where)
-            elif entry.startswith("$") and entry.isascii():
-                self._compare(entry[1:], digest, where)
+    def _compare_variable(self, entry: str, digest: str, where: str) -> None:
+        variable = self._expected.variables.get(entry)
+        if variable and digest not in (variable.digest, variable.digest_with_env):
+            if not variable.is_sent:
+                self.differing[variable.name] = "", "", ""  # the expectations have only its name
+            warn_once(variable.name, explain_variable(variable, where))
 
-    def _compare(self, name: str, digest: str, where: str) -> None:
-        if name not in self._expected.sent and len(self.environment) < VARIABLES_MAX:
-            ours = self._expected.environment.get(name, digest_text(None))
-            _note_read(self.environment, name, digest, ours, where)
-
-
-def _note_read(read: dict[str, str], name: str, digest: str, ours: str, where: str) -> bool:
-    """Record a worker's digest of an environment variable. Return whether it equals ours, and warn if not."""
-    if digest == ours:
-        read.setdefault(name, digest)
-    else:
-        read[name] = digest
-        _warn(name, where)
-    return digest == ours
+    def _is_ours(self, name: str, digest: str) -> bool:
+        return not name.isascii() or digest == self._expected.environment.get(name, digest_text(None))
 
 
 def explain_variable(variable: ExpectedVariable, where: str) -> str:

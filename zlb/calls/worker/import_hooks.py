@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 
+from zlb.calls.worker.installed import is_installed
+
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -61,12 +63,27 @@ class BaselineFinder:
     ) -> ModuleSpec | None:
         if name.partition(".")[0] == "zlb" or self not in sys.meta_path:
             return None
-        from zlb.calls.worker.installed import is_installed
-
         spec = ask_finders(sys.meta_path[sys.meta_path.index(self) + 1 :], name, path, target)
         if spec and spec.has_location and spec.origin and not is_installed(spec.origin):
             surround_import(spec, _record_baseline)
         return spec
+
+
+def record_earlier_imports() -> None:
+    """Record the program's modules that were imported before zlb, so that at least their later changes show."""
+    own = {name: module for name, module in list(sys.modules.items()) if _is_own(name, module)}
+    if own:
+        from zlb.calls.worker.import_records import import_records
+
+        import_records.record_earlier(own)
+
+
+def _is_own(name: str, module: object) -> bool:
+    if name.partition(".")[0] in ("zlb", "__main__") or type(module) is not type(sys):  # it may be lazy
+        return False
+    variables = vars(module)
+    path = variables.get("__file__")
+    return variables.get("__name__") == name and isinstance(path, str) and not is_installed(path)
 
 
 def _record_baseline(module: ModuleType) -> AbstractContextManager[object]:

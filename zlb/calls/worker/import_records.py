@@ -6,12 +6,13 @@ The submitter finds its changes by comparing with these records, and a worker fi
 from __future__ import annotations
 
 import sys
+import traceback
+import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from types import ModuleType
 from typing import Any
 
-from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.module_digests import (
     ModuleSummary,
     Summary,
@@ -43,32 +44,55 @@ class _LiveHomes(dict[int, Variable]):
                 self[number] = variable
 
 
+class _Running:
+    """A stand-in for the True in a spec's `_initializing`. Python drops it when the module's code has ended."""
+
+
 class ImportRecords:
+    """The records of this process."""
+
     def __init__(self) -> None:
         self._records: dict[str, tuple[object, ModuleSummary]] = {}
         """By name: the spec of a module's latest import, and its summary."""
+        self._recorded_late: set[str] = set()
         self._homes = _LiveHomes()
-        self._has_begun = False
 
     @contextmanager
     def recording(self, module: ModuleType, is_limited: bool = False) -> Iterator[None]:
         """Surrounds a module's code. `is_limited` spares a program the time for large values that no call needs."""
-        variables = object.__getattribute__(module, "__dict__")
-        name, leftovers = variables.get("__name__"), dict(variables)
-        if is_limited and not self._has_begun:
-            self._has_begun = True
-            self._homes.add(list(filter(_is_own, list(sys.modules))))
+        leftovers = dict(object.__getattribute__(module, "__dict__"))
         yield
+        self._record(leftovers.get("__name__", ""), module, leftovers, is_limited)
+
+    def record_earlier(self, modules: dict[str, ModuleType]) -> None:
+        """Record modules whose imports began before zlb's: at once if they have ended, and otherwise when they end."""
+        frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+        running = {frame.f_globals.get("__name__") for frame in frames if frame.f_code.co_name == "<module>"}
+        for name, module in modules.items():
+            spec: Any = module.__spec__
+            if getattr(spec, "_initializing", False):
+                spec._initializing = _Running()
+                weakref.finalize(spec._initializing, self._record, name, module, {}, True)
+            elif name not in running:  # as in a reload; a partial record would make the rest look changed
+                self._record(name, module, {}, is_limited=True)
+                self._recorded_late.add(name)
+
+    def has_seen_end(self, module: str) -> bool:
+        """Return whether a module has a record from the end of its import, before the program could change it."""
+        return self.find(module) is not None and module not in self._recorded_late
+
+    def _record(self, name: str, module: ModuleType, leftovers: dict[str, Any], is_limited: bool) -> None:
         if sys.modules.get(name) is not module:
             return
-        with suppress(Exception):  # the import must not fail; the module then counts as imported before zlb
+        self._recorded_late.discard(name)
+        with suppress(Exception):  # the import must not fail; without a record, all variables are offered
             self._homes.add([name])
             summary = {
                 variable: self._summarize(variable, value, is_limited)
                 for variable, value in list_variables(name)
                 if variable[1] or leftovers.get(variable[2], UNDEFINED) is not value  # a reload keeps those
             }
-            self._records[name] = variables.get("__spec__"), summary
+            self._records[name] = read_variables(name).get("__spec__"), summary
 
     def _summarize(self, variable: Variable, value: object, is_limited: bool) -> Summary:
         try:
@@ -89,15 +113,6 @@ class ImportRecords:
             return None
         self._homes.add([variable[0]])
         return self._summarize(variable, value, is_limited=False)
-
-
-def _is_own(module: str) -> bool:
-    if module.partition(".")[0] in ("zlb", "__main__") or not issubclass(
-        type(sys.modules.get(module)), ModuleType
-    ):
-        return False
-    path = read_variables(module).get("__file__")
-    return isinstance(path, str) and not is_installed(path)
 
 
 def digest_quickly(value: object) -> bytes:

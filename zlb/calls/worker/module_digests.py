@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import random
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from enum import EnumType
 from hashlib import sha256
@@ -19,14 +19,14 @@ from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleT
 from typing import Any, NamedTuple
 
 from zlb.calls.worker.installed import is_installed
-from zlb.calls.worker.module_variables import Variable, can_change_in_place, find_owner
+from zlb.calls.worker.module_variables import Keys, Variable, can_change_in_place, find_owner
 from zlb.calls.worker.snapshots import cache_by_type
 from zlb.calls.worker.value_encoder import SCALARS, ValueEncoder, join
 
 FIELDS_MAX = 256
 """A variable is compared field by field up to this many, so that only those that have changed need to travel."""
 RECORDED_ITEMS_MAX, RECORDED_BYTES_MAX = 200_000, 256 << 20
-"""Summarising more of a variable would delay an import by over half a second."""
+"""Summarising more of a variable would delay an import by over half a second. Arrays in memory have no limit."""
 ITEM_BYTES = 8
 _DESCRIPTORS = (staticmethod, classmethod, property)
 _METHODS = (FunctionType, *_DESCRIPTORS)
@@ -154,6 +154,8 @@ class VariableEncoder(ValueEncoder):
         self._is_limited = is_limited
         self._items = self._bytes = self._own_paths = self._generators = 0
         """How many of each it has met."""
+        self._costly_bytes = 0
+        """Those that had to be read from a mapped file, or copied from a tensor."""
         self.references: Homes = {}
         """The homes that the summary depends on."""
         self._variable, self._homes = variable, homes
@@ -206,8 +208,10 @@ class VariableEncoder(ValueEncoder):
     def _count(self, items: int, size: int) -> None:
         self._items += items
         self._bytes += size
-        if self._is_limited and (self._items > RECORDED_ITEMS_MAX or self._bytes > RECORDED_BYTES_MAX):
-            raise TooLarge(is_worth_pickling=self._bytes <= RECORDED_BYTES_MAX)
+        if self._is_limited and self._costly_bytes > RECORDED_BYTES_MAX:
+            raise TooLarge(is_worth_pickling=False)
+        if self._is_limited and self._items > RECORDED_ITEMS_MAX:
+            raise TooLarge(is_worth_pickling=True)
 
     def _encode_object(self, value: Any) -> bytes:
         if home := self._homes.get(id(value)):
@@ -225,7 +229,10 @@ class VariableEncoder(ValueEncoder):
         if type(value) in (list, tuple, set, frozenset):
             self._count(len(value), 0)
         elif type(value) in (bytearray, memoryview, PickleBuffer):
-            self._count(0, memoryview(value).nbytes)
+            view = memoryview(value)
+            if not _is_in_own_memory(view):
+                self._costly_bytes += view.nbytes
+            self._count(0, view.nbytes)
         if type(value) is dict:  # unlike between two runs, the order counts
             return self._encode_all("dict", [list(value), list(value.values())])
         return super()._encode_object(value)
@@ -260,6 +267,14 @@ class VariableEncoder(ValueEncoder):
         is_method = type(self._value) in _DESCRIPTORS and find_place(self._value)
         body = None if place or is_method else (value.__code__, vars(value))
         return self._encode_all(name, (body, *read_function_state(value)))
+
+
+def _is_in_own_memory(view: memoryview) -> bool:
+    """Return whether a buffer belongs to `bytes`, a `bytearray` or a NumPy array, so that hashing it is quick."""
+    owner: Any = view.obj
+    while isinstance(owner, getattr(sys.modules.get("numpy"), "ndarray", ())):
+        owner = owner.base
+    return owner is None or type(owner) in (bytes, bytearray)
 
 
 def read_function_state(function: FunctionType) -> tuple[object, ...]:
@@ -325,9 +340,13 @@ def digest_entry(summary: Summary) -> str:
     return sha256(b"%d:%b" % (summary.line, content)).hexdigest()[:12]
 
 
-def list_entries(
-    variable: Variable, summary: Summary, keys: tuple[str, ...] = ()
-) -> Iterator[tuple[str, str]]:
-    yield name_entry(variable, keys), digest_entry(summary)
-    for key, field in (summary.fields or {}).items():
-        yield from list_entries(variable, field, (*keys, key))
+def walk_fields(summary: Summary) -> list[tuple[Keys, Summary]]:
+    """Return a summary and those of all its fields, breadth first."""
+    found: list[tuple[Keys, Summary]] = [((), summary)]
+    for keys, part in found:
+        found += (((*keys, key), field) for key, field in (part.fields or {}).items())
+    return found
+
+
+def list_entries(variable: Variable, summary: Summary) -> dict[str, str]:
+    return {name_entry(variable, keys): digest_entry(part) for keys, part in walk_fields(summary)}

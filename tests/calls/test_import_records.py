@@ -1,0 +1,50 @@
+"""What zlb records of the program's modules, wherever `import zlb` stands."""
+
+import subprocess
+import sys
+
+import numpy as np
+import pytest
+
+from zlb.calls.worker import module_digests
+from zlb.calls.worker.module_digests import TooLarge, VariableEncoder
+
+SETTINGS = "KEY = 'secret'.upper()\nRATE = int('1')\n"
+LOAD_BY_PATH = """
+from importlib import util
+spec = util.spec_from_file_location('config', 'config.py')
+sys.modules['config'] = config = util.module_from_spec(spec)
+spec.loader.exec_module(config)
+"""
+PRINT_CHANGES = """
+config.RATE = 2
+from zlb.calls.program.module_state import list_changed_variables
+from zlb.calls.worker.import_records import import_records
+print(*list_changed_variables('config'), import_records.has_seen_end('config'))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("module", "script", "expected"),
+    [
+        (SETTINGS, "import config, zlb", "config.RATE False"),
+        (SETTINGS, "import config, zlb, importlib; importlib.reload(config)", "config.RATE True"),
+        (f"import zlb\n{SETTINGS}", "import config", "config.RATE True"),
+        (f"import zlb\n{SETTINGS}", LOAD_BY_PATH, "False"),
+    ],
+    ids=["before", "reloaded", "imports zlb", "by path"],
+)
+def test_a_later_change_shows_and_what_the_import_read_does_not(tmp_path, module, script, expected):
+    (tmp_path / "config.py").write_text(module)
+    command = [sys.executable, "-c", f"import sys\n{script}{PRINT_CHANGES}"]
+    output = subprocess.check_output(command, cwd=tmp_path, text=True)
+    assert output.strip() == expected
+
+
+def test_an_import_hashes_an_array_of_any_size_but_reads_no_large_mapped_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(module_digests, "RECORDED_BYTES_MAX", 500)
+    encoder = VariableEncoder((__name__, "", "TABLE"), {}, is_limited=True)
+    assert encoder.summarize(np.zeros(999)).size > 999
+    with pytest.raises(TooLarge):
+        encoder.summarize(np.memmap(tmp_path / "table", mode="w+", shape=999))
