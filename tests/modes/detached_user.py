@@ -123,6 +123,12 @@ class DetachedUser(AttachedUser):
             )
             self.armed.touch()
 
+    def _reboot(self) -> None:
+        with self._holding_last_item():
+            self._submit(self.terminal)
+            self._await_last_item()
+            self.lab.reboot_laptop()
+
     def _kill_collector(self) -> Process | None:
         self._submit(self.terminal)
         collected = self._collect(self.arm(self.later_terminal, self.lab.home, self.lab.disk))

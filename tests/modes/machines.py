@@ -336,6 +336,20 @@ class Lab:
         self.note("# The peer's machine loses power.")
         self.peer.process.kill()
 
+    def reboot_laptop(self) -> None:
+        """End its processes, and give the kernel another boot id."""
+        if not self.has_namespaces:
+            raise Unavailable("a reboot needs namespaces")
+        self.note("# The laptop loses power.")
+        self.kill_strays()
+        boot_id = self.root / "boot_id"
+        is_mounted = boot_id.exists()
+        self.shell(f"cat /proc/sys/kernel/random/uuid > {boot_id}")
+        if not is_mounted:
+            self.shell(f"mount --bind {boot_id} /proc/sys/kernel/random/boot_id")
+        if self.peer_kind:
+            self.restart_peer()
+
     def restart_peer(self, **variables: str) -> None:
         self.peer.process.kill()
         self.peer.is_supervised = False

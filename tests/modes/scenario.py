@@ -39,6 +39,7 @@ class Fault:
         "",
         *("kill submitter", "kill runner", "kill keeper", "kill collector", "kill collector"),
         *("full disk", "keeper off", "keeper off", "restored keeper", "restored keeper", "kill keeper"),
+        "reboot",
         rate=0.6,
     )
     write: int = choice(1, *range(2, 13), *range(2, 30), rate=0.97)
@@ -162,6 +163,11 @@ class Scenario:
             "kill submitter": work.body.may_repeat and not self.morning.beside,
             "kill runner": mode.is_detached and may_run_twice and work.visits,
             "kill keeper": mode.is_detached and mode.peer and may_run_twice and work.visits,
+            "reboot": mode.is_detached
+            and not has_other_keeper
+            and may_run_twice
+            and work.visits
+            and not self.morning.beside,
             "kill collector": mode.is_detached,
             "full disk": mode.is_detached and work.declares_files and work.body.outputs,
             "keeper off": has_other_keeper and may_run_twice and work.visits,
