@@ -52,6 +52,8 @@ class ExitCode(IntEnum):
     """Exit codes of commands (docs/reference/cli.md)."""
 
     FOUND = 0
+    SUCCESS = 0
+    """The same, for commands that do not search."""
     USAGE = 2
     EXHAUSTED = 3
     TIMEOUT = 4

@@ -269,12 +269,19 @@ class Call(ABC):
             options.memory,
             0 if options.timeout is None else options.timeout_ns,
             cost_ns,
-            count_retries_left(history, options.retries) if history else options.retries,
-            "a call with files" if self._files else "" if options.retries else "retries=0",
         )
         batch.name = name
         batch.wait_s = options.wait
-        batch.may_move = may_move(history, options.retries) if history else options.retries > 0
+        if history:
+            batch.retries_left = count_retries_left(history, options.retries)
+            batch.may_move = may_move(history, options.retries)
+        else:
+            batch.retries_left = options.retries
+            batch.may_move = options.retries > 0
+        if self._files:
+            batch.needs = "a call with files"
+        elif not options.retries:
+            batch.needs = "retries=0"
         if history or options.cores or self._files or self.count > 1:  # a plain `submit` skips this
             batch.calls = self.count
             batch.cores = options.cores

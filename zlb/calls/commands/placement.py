@@ -150,10 +150,11 @@ class DirectoryRunner(Runner):
                 answers.append(isinstance(end, Returned) and end.done > 0)
                 answered.notify()
 
-        probes = [Batch(program, function, arguments, on_end, needs="--workdir") for _ in peers]
+        probes = [Batch(program, function, arguments, on_end) for _ in peers]
         for probe, node in zip(probes, peers, strict=True):
             probe.eligibility = only = _OnePeer(frozenset())
             only.node = node
+            probe.needs = "--workdir"
         self._probes += probes
         self.remote.kick()
         deadline = time.monotonic() + FIRST_PROOF_S

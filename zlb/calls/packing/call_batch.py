@@ -70,23 +70,12 @@ NONE_ELIGIBLE = NotRun("no machine is eligible")
 NO_PROGRAM = Program(RunSetup(), {})
 
 
-class Batch:
-    """One attempt at some calls. `on_end` is called exactly once, from any thread."""
+class BatchTerms:
+    """What the maker of a batch may ask for. It sets these before a runner gets the batch, and they never change.
 
-    started = stopped = expired = False
-    where = ""
-    """The peer that ran it."""
-    output = b""
-    stdout_tail = stderr_tail = b""
-    """The end of what its command has written so far. That is not in `output`, because it travels with the result."""
-    on_tail: Callable[[int, bytes], None] | None = None
-    """Told each new one of these, under the lock of the worker pool."""
-    is_paused = False
-    """Whether its job was paused after it had left the queue. It then takes no core that detached jobs share."""
-    dropped_bytes = 0
-    """The size of its results, if this process had no room to receive them."""
-    disk_error: OSError | None = None
-    """Set too if the reason is a full disk."""
+    They are class attributes, so that a plain `submit` pays for none of them.
+    """
+
     calls = 1
     files: tuple[Blob, ...] = ()
     """See `wire.call_messages.CallBatch.files`."""
@@ -97,29 +86,58 @@ class Batch:
     gpus = 0
     labels: tuple[str, ...] = ()
     """See `Needs` for these two."""
-    devices: tuple[str, ...] = ()
-    """Its GPUs, once they are chosen."""
     measures_memory = False
     name = ""
     """Of its function."""
     history: History = ()
+    retries_left = 0
     may_move = False
     """Whether its calls run again if their machine leaves."""
     may_hold = True
     """Whether its failure may be held back while its peer is compared with others. See `quarantine.py`."""
     wait_s: float | None = None
     """See `Options.wait`."""
-    started_at = ran_ns = 0
-    blames_peer = False
-    """The runner sets these three before the end, if it knows them. See `AttemptRecord`."""
-    number = ticket = 0
-    """Its ids between submitter and peer, and between pool and worker."""
-    data: DataResults | None = None
-    """The results of a volunteer. `Returned.results`, which would be unpickled, is empty then."""
     eligibility: Eligibility | None = None
     """Set if its results are verified. Then they are data, from any machine."""
     is_silent = False
     """Whether an earlier attempt has shown the same output already."""
+    on_tail: Callable[[int, bytes], None] | None = None
+    """Told each new one of these, under the lock of the worker pool."""
+
+
+class BatchRecord:
+    """What has happened to a batch. Its runner sets these, and they are final when the batch ends."""
+
+    started = False
+    stopped = False
+    """Whether it is to be interrupted."""
+    expired = False
+    """Whether its timeout is the reason."""
+    where = ""
+    """The peer that ran it."""
+    output = b""
+    stdout_tail = stderr_tail = b""
+    """The end of what its command has written so far. That is not in `output`, because it travels with the result."""
+    dropped_bytes = 0
+    """The size of its results, if this process had no room to receive them."""
+    disk_error: OSError | None = None
+    """Set too if the reason is a full disk."""
+    devices: tuple[str, ...] = ()
+    """Its GPUs, once they are chosen."""
+    started_at = ran_ns = 0
+    blames_peer = False
+    """See `AttemptRecord` for these three. Not every runner knows them."""
+    number = ticket = 0
+    """Its ids between submitter and peer, and between pool and worker."""
+    data: DataResults | None = None
+    """The results of a volunteer. `Returned.results`, which would be unpickled, is empty then."""
+
+
+class Batch(BatchTerms, BatchRecord):
+    """One attempt at some calls. `on_end` is called exactly once, from any thread."""
+
+    is_paused = False
+    """Whether its job was paused after it had left the queue. It then takes no core that detached jobs share."""
 
     def __init__(
         self,
@@ -130,17 +148,18 @@ class Batch:
         memory: int = 0,
         timeout_ns: int = 0,
         cost_ns: int = 0,
-        retries_left: int = 0,
-        needs: str = "",
     ) -> None:
-        self.program, self.function, self.arguments = program, function, arguments
+        self.program = program
+        self.function = function
+        self.arguments = arguments
         self.on_end = on_end
         """A runner that stands before another may put its own in place meanwhile."""
         self.memory = memory
         self.timeout_ns = timeout_ns
         self.cost_ns = cost_ns
         """The expected run time. If 0, it neither waits behind another batch nor has others behind it."""
-        self.retries_left, self.needs = retries_left, needs or program.needs
+        self.needs = program.needs
+        """The feature, if any, that peers of release 0.1.0 lack. Its maker may name another."""
 
     def end(self, how: BatchEnd) -> None:
         self.on_end(self, how)

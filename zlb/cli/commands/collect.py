@@ -98,4 +98,4 @@ def conclude(ctx: click.Context, summary: JobSummary) -> ExitCode:
         shared.complain(ctx, f"{summary.job}: {summary.state}, {humanize.text(facts)}")
     if summary.is_open:
         return ExitCode.TIMEOUT
-    return ExitCode.FOUND if summary.state == "complete" else ExitCode.FAILED
+    return ExitCode.SUCCESS if summary.state == "complete" else ExitCode.FAILED

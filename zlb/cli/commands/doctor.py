@@ -36,4 +36,4 @@ def doctor(ctx: click.Context, state_dir: Path, as_json: bool) -> None:
         click.echo(highlight("", mark, details, {"✗": "red", "✓": "green"}.get(mark)), unfiltered(sys.stdout))
         if finding.remedy:
             click.echo(f"{'':11}→ {finding.remedy}")
-    ctx.exit(ExitCode.FAILED if problems else ExitCode.FOUND)
+    ctx.exit(ExitCode.FAILED if problems else ExitCode.SUCCESS)

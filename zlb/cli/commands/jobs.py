@@ -228,7 +228,7 @@ def _follow_each(
             codes.append(error.exit_code)
         if codes[-1] is ExitCode.INTERRUPTED:
             return ExitCode.INTERRUPTED
-    return next(filter(None, codes), ExitCode.FOUND)
+    return next(filter(None, codes), ExitCode.SUCCESS)
 
 
 def _follow(ctx: click.Context, handle: JobHandle, deadline: float | None) -> ExitCode:

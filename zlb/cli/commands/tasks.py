@@ -106,7 +106,7 @@ def tasks(
             )
             problems = f", {failed} failed" * bool(failed) + f", {left} not done" * bool(left)
             click.echo(f"{humanize.count(done_by.total(), 'task')} in {took}{problems}{shares}", err=True)
-    ctx.exit(ExitCode.INTERRUPTED if left else ExitCode.FAILED if failed else ExitCode.FOUND)
+    ctx.exit(ExitCode.INTERRUPTED if left else ExitCode.FAILED if failed else ExitCode.SUCCESS)
 
 
 def _as_json(event: TaskEnded) -> str:

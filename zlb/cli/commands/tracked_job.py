@@ -39,7 +39,7 @@ def submit(search: TrackedSearch, output: OutputOptions, detach: bool) -> ExitCo
                 if request.certificate is not None:
                     fetch = suggest("result", job, "--certificate", request.certificate)
                     report.inform(f"to get the certificate: {fetch}")
-                return ExitCode.FOUND
+                return ExitCode.SUCCESS
             ended = search.follow(report.on_event)
             if ended is None and search.left == INTERRUPTED and report.screen.failure is None:
                 return _leave(search, report)

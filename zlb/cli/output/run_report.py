@@ -110,7 +110,7 @@ class RunReport:
             self._job_log.close()
         failed = len(self._failures)
         has_found = self.has_halted and self._display.halts_on_success
-        code = ExitCode.FAILED if failed and not has_found else ExitCode.FOUND
+        code = ExitCode.FAILED if failed and not has_found else ExitCode.SUCCESS
         if is_interrupted:
             code = ExitCode.INTERRUPTED
         elif self.failure:
