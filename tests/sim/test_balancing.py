@@ -138,7 +138,7 @@ def test_the_ideal_is_one_queue_for_all() -> None:
             ("grid", 16, {2, 3, 4}),
             ("torus", 16, {4}),
         ),
-        *(("hypercube", 8, {3}), ("regular", 50, {5}), ("complete", 6, {5})),
+        *(("hypercube", 8, {3}), ("regular", 50, {5}), ("complete", 6, {5}), ("hubs", 6, {2, 5})),
     ],
 )
 def test_graphs_have_the_degrees_of_their_kind(name: str, count: int, degrees: set[int]) -> None:

@@ -125,9 +125,17 @@ def test_loss() -> None:
     assert 0 < row.loss <= stored["worst"] * (1 + TOLERANCE)
 
 
+def test_cheats_behind_a_hub() -> None:
+    stored = read_row("cheats", lie="skips all", method="shares", behind_hub=True)
+    size = cheats.HUB_PEERS, cheats.HUB_MINUTES, cheats.SEEDS[:1]
+    (row,) = cheats.run(ignore, ["skips all"], cheats.METHODS[:1], *size, behind_hub=True)
+    for field in ("behind_hub", "accused", "missing", "escaped", "honest_accused", "missed"):
+        assert getattr(row, field) == stored[field], field
+
+
 def test_cheats() -> None:
     """With 10 cheats instead of 60."""
-    stored = read_row("cheats", lie="skips all", method="shares")
+    stored = read_row("cheats", lie="skips all", method="shares", behind_hub=False)
     (row,) = cheats.run(ignore, ["skips all"], cheats.METHODS[:1], peers=20, minutes=0.2, seeds=[1])
     assert row.accused / row.cheats == stored["accused"] / stored["cheats"]
     for field in ("leases", "missing", "escaped", "honest_accused", "missed"):

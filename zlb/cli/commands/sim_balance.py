@@ -50,7 +50,8 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     "--topology",
     metavar="NAME",
     default="complete",
-    help="Topology: pair, path, ring, grid, torus, hypercube, regular (5 random neighbours), complete.",
+    help="Topology: pair, path, ring, grid, torus, hypercube, regular (5 random neighbours), complete, "
+    "hubs (two, linked with all others).",
 )
 @option(
     "--speed-sigma",

@@ -12,6 +12,8 @@ Edges = list[tuple[int, int]]
 
 DEGREE = 5
 """The number of neighbours in the random regular graph."""
+HUBS = 2
+"""In the graph `hubs`, the first nodes. All others are behind NAT, and have no neighbours but these."""
 TRIES = 1_000
 """Attempts to build a random regular graph, and to remove its double edges."""
 
@@ -129,6 +131,10 @@ def _complete(count: int, _rng: random.Random) -> Edges:
     return [(one, other) for one in range(count) for other in range(one)]
 
 
+def _hubs(count: int, _rng: random.Random) -> Edges:
+    return [(hub, other) for hub in range(HUBS) for other in range(hub + 1, count)]
+
+
 def _find_side(count: int) -> int:
     side = isqrt(count)
     if side * side != count:
@@ -145,4 +151,5 @@ TOPOLOGIES: dict[str, Callable[[int, random.Random], Edges]] = {
     "hypercube": _hypercube,
     "regular": _regular,
     "complete": _complete,
+    "hubs": _hubs,
 }

@@ -4,6 +4,9 @@ Each lease has k planted samples. A machine that skips the fraction f of its wor
 sample with probability f s. So a lease reveals it with probability 1 - (1 - f s)^k. The study compares both with the
 simulation: the share of missing samples, and the number of leases until the accusation. The latter may be smaller than
 calculated, as there are other checks: the number of samples, and blocks that other machines search again.
+
+Smaller jobs repeat this with every method and all volunteers behind one hub. Samples are then planted in the hub's
+leases, which several volunteers share, so the formula for leases does not apply.
 """
 
 from __future__ import annotations
@@ -19,10 +22,11 @@ from zlb.core.ids import LeaseId, NodeId
 from zlb.core.limits import PATTERNS_MAX, SECOND
 from zlb.core.message import Message
 from zlb.protocols.scheduling.ledger import Lease
+from zlb.protocols.verification.authors import split_by_author
 from zlb.sim.engine.faults import stream
 from zlb.sim.engine.world import SimulatedMachine, WorldObserver
 from zlb.sim.scenarios.cheaters import SimulatedCheat
-from zlb.sim.scenarios.volunteers import Fleet, Volunteers
+from zlb.sim.scenarios.volunteers import SUBMITTER, Fleet, Topology, Volunteers
 from zlb.sim.studies.rows import Column, Say, Study, label_log_bars, mark_bars
 from zlb.wire.messages import LeaseReport, TaskReport
 
@@ -31,6 +35,7 @@ PEERS = 40
 MINUTES = 0.5
 SEEDS = (1, 2, 3)
 """The seeds of the jobs of each row."""
+HUB_PEERS, HUB_MINUTES = 10, 0.15
 RATE = 10_000.0
 CELL = 160
 """The size of a cell: far less than the smallest lease, so that every lease has skipped work."""
@@ -80,6 +85,7 @@ class CheatRow:
     honest_accused: Annotated[int, Column("honest")]
     missed: Annotated[int, Column("hits lost")]
     """The number of hits that were not reported."""
+    behind_hub: Annotated[bool, Column("hub", after="method")] = False
 
 
 @dataclass(slots=True)
@@ -117,19 +123,24 @@ class _Counter(WorldObserver):
         self._scenario = scenario
         self.of: dict[NodeId, _PeerRecord] = {}
 
-    def on_message(self, _machine: SimulatedMachine, src: NodeId, message: Message) -> None:
+    def on_message(self, machine: SimulatedMachine, src: NodeId, message: Message) -> None:
         """See `WorldObserver`."""
-        if not isinstance(message, TaskReport) or src in self._scenario.accused:
+        if not isinstance(message, TaskReport) or machine.name != SUBMITTER:
             return
-        record, ledger = self.of.setdefault(src, _PeerRecord()), self._scenario.submitter.coordinator.ledger
+        ledger, accused = self._scenario.submitter.coordinator.ledger, set(self._scenario.accused)
         for part in message.parts:
             lease = ledger.find(LeaseId(part.lease))
-            if part.done and lease is not None and not lease.recheck:
+            if lease is None or lease.recheck:
+                continue
+            for author, own in split_by_author(src, part).items():
+                if author in accused or not own.done:
+                    continue
+                record = self.of.setdefault(author, _PeerRecord())
                 record.leases.add(lease.sample_request.planted or lease.id)
-                due, record.missing = _count_due(lease, part)
+                due, record.missing = _count_due(lease, own)
                 record.due += due
                 if record.missing:  # it is accused now, and the rest is ignored
-                    return
+                    accused.add(author)
 
 
 def _count_due(lease: Lease, part: LeaseReport) -> tuple[int, bool]:
@@ -193,14 +204,23 @@ def _run_job(tally: _Tally, cheat: SimulatedCheat, fleet: Fleet, minutes: float)
 
 
 def measure(
-    lie: str, cheat: SimulatedCheat, method: Method, peers: int, minutes: float, seeds: Sequence[int]
+    lie: str,
+    cheat: SimulatedCheat,
+    method: Method,
+    peers: int,
+    minutes: float,
+    seeds: Sequence[int],
+    behind_hub: bool = False,
 ) -> CheatRow:
     """Simulate a job for each seed, on `peers` machines of which every second cheats."""
     tally = _Tally()
+    topology = Topology.INVITATION if behind_hub else Topology.DIRECT
     for seed in seeds:
-        _run_job(tally, cheat, Fleet(peers, seed, rate=RATE, sigma=0.3, verify=method), minutes)
+        _run_job(
+            tally, cheat, Fleet(peers, seed, rate=RATE, sigma=0.3, verify=method, topology=topology), minutes
+        )
     blocks = BLOCK_SAMPLES if method is Method.SPOT else 0
-    return CheatRow(
+    row = CheatRow(
         lie=lie,
         method=str(method),
         cheats=tally.cheats,
@@ -215,6 +235,9 @@ def measure(
         honest_accused=tally.honest_accused,
         missed=tally.missed,
     )
+    if behind_hub:
+        return replace(row, behind_hub=True, soonest=None, longest=None)
+    return row
 
 
 def run(
@@ -224,19 +247,26 @@ def run(
     peers: int = PEERS,
     minutes: float = MINUTES,
     seeds: Sequence[int] = SEEDS,
+    behind_hub: bool = False,
 ) -> list[CheatRow]:
     """Return a row for each way to cheat and method."""
     rows = []
     for lie in lies:
         for method in methods:
-            rows.append(measure(lie, LIES[lie], method, peers, minutes, seeds))
+            rows.append(measure(lie, LIES[lie], method, peers, minutes, seeds, behind_hub))
             row = rows[-1]
             say(f"{lie}, {method}: {row.accused} of {row.cheats} accused, {row.leases:.2f} leases each")
     return rows
 
 
+def run_both_layouts(say: Say) -> list[CheatRow]:
+    """Return the rows of machines that reach the coordinator, and then of those behind a hub."""
+    return run(say) + run(say, tuple(LIES), tuple(Method), HUB_PEERS, HUB_MINUTES, SEEDS[:1], behind_hub=True)
+
+
 def draw(rows: Sequence[CheatRow], axes: Any) -> None:
     """Plot the leases until cheats were accused, in grey if not all were, and the calculated ones as marks."""
+    rows = [row for row in rows if not row.behind_hub]
     names = [f"{row.lie}, {row.method}: {row.accused} of {row.cheats}" for row in rows]
     colors = ["C0" if row.accused == row.cheats else "lightgrey" for row in rows]
     axes.barh(names, [row.leases for row in rows], color=colors)
@@ -245,4 +275,4 @@ def draw(rows: Sequence[CheatRow], axes: Any) -> None:
     axes.legend(loc="upper right")
 
 
-STUDY = Study(CheatRow, run, draw, "zlb")
+STUDY = Study(CheatRow, run_both_layouts, draw, "zlb")

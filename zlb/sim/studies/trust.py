@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 from typing import Annotated, Any
 
 from zlb.core.effects import Effect
@@ -19,6 +20,7 @@ from zlb.core.work import Hit, Oracle, Outcome, Searched
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.scenarios.balancing import BalancingPeer, BalancingSettings, BalancingSimulation
+from zlb.sim.scenarios.topologies import HUBS
 from zlb.sim.studies.rows import Column, Say, Study, plot_lines
 
 PEERS = 20
@@ -41,6 +43,7 @@ class TrustRow:
     wrong: Annotated[float, Column("wrong results per task", "{:.3f}")]
     response: Annotated[float, Column("good result after", "{:.3f} s")]
     done: Annotated[float, Column("done", "{:.1%}")]
+    topology: Annotated[str, Column("topology", after="policy")] = "complete"
 
 
 class Forger(BalancingPeer):
@@ -59,6 +62,8 @@ class CheckedSimulation(BalancingSimulation):
         super().__init__(setting, policy, find_policy(policy), checker=lambda *_: Oracle(self._reject))
         self.bad = self.names[len(self.names) - bad :]
         self.submitters = [name for name in self.names if name not in self.bad]
+        if setting.topology == "hubs":  # volunteers may not submit
+            self.submitters = self.names[:HUBS]
         for name in self.bad:
             self.world.machines[name].make_cpu = partial(Cpu, 1, HASTE * SECOND, {})
         self.wrong = 0
@@ -75,14 +80,19 @@ class CheckedSimulation(BalancingSimulation):
 
 
 def measure(
-    policy: str, load: float, peers: int = PEERS, seconds: float = SECONDS, seed: int = 1
+    policy: str,
+    load: float,
+    peers: int = PEERS,
+    seconds: float = SECONDS,
+    seed: int = 1,
+    topology: str = "complete",
 ) -> TrustRow:
     """Simulate one policy."""
-    setting = BalancingSettings(peers=peers, load=load, duration_ns=int(seconds * SECOND), seed=seed)
+    setting = BalancingSettings(peers, topology, load=load, duration_ns=int(seconds * SECOND), seed=seed)
     scenario = CheckedSimulation(setting, policy, int(BAD * peers))
     found = scenario.run()
     done = found.finished / found.submitted
-    return TrustRow(policy, load, scenario.wrong / found.submitted, found.response, done)
+    return TrustRow(policy, load, scenario.wrong / found.submitted, found.response, done, topology)
 
 
 def run(
@@ -92,18 +102,17 @@ def run(
     peers: int = PEERS,
     seconds: float = SECONDS,
 ) -> list[TrustRow]:
-    """Return a row for each policy and load."""
+    """Return a row for each topology, policy and load."""
     rows = []
-    for policy in policies:
-        for load in loads:
-            rows.append(measure(policy, load, peers, seconds))
-            say(f"{policy}, load {load:g}: {rows[-1].wrong:.2f} false results per task")
+    for topology, policy, load in product(("complete", "hubs"), policies, loads):
+        rows.append(measure(policy, load, peers, seconds, topology=topology))
+        say(f"{topology}, {policy}, load {load:g}: {rows[-1].wrong:.2f} false results per task")
     return rows
 
 
 def draw(rows: Sequence[TrustRow], axes: Any) -> None:
-    """Plot the wrong results over the load."""
-    plot_lines(rows, axes, "policy", "load", "wrong")
+    """Plot the wrong results over the load, on the complete graph."""
+    plot_lines([row for row in rows if row.topology == "complete"], axes, "policy", "load", "wrong")
     axes.set(yscale="log", xlabel="load, as a fraction of capacity", ylabel="false results per task")
     axes.legend()
 
