@@ -466,3 +466,11 @@ def test_each_stall_doubles_the_time_allowed_and_the_third_causes_a_ban() -> Non
         it.ask(L)
         waits.append(stall(it, grant))
     assert waits == [6, 12, 23] and "k is banned" in it.notices[-1]
+
+
+def test_claiming_to_be_very_slow_does_not_keep_a_sublease() -> None:
+    it = bench()
+    (grant,) = it.ask(rate=1e-5).leases
+    while it.out:
+        it.finish(min(it.out))
+    assert stall(it, grant) == 6
