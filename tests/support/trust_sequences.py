@@ -22,6 +22,7 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.trust_model import NAMES, OWNER, Trust, TrustModel
+from zlb.calls.host import function_owners
 from zlb.calls.host.function_owners import PYTHON
 from zlb.cli.commands import peer, service
 from zlb.cli.main import zlb
@@ -68,6 +69,8 @@ class Machines:
         monkeypatch.setattr(time, "time", lambda: self.now_s)
         monkeypatch.setattr(member_peer, "time", SimpleNamespace(sleep=self._let_peers_look))
         monkeypatch.setattr(member_peer, "has_running_peer", lambda state_dir: state_dir.name in self.peers)
+        # Reading zlb's files for each run is slow, and an edit during a long sweep would make all peers refuse.
+        monkeypatch.setattr(function_owners, "explain_replacement", str)
         monkeypatch.setattr(peer, "serve", self._serve)
         monkeypatch.setattr(service, "find_login_service", lambda: login)
         monkeypatch.setattr(run_peer, "open_sandbox", self._open_sandbox)
