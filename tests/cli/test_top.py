@@ -9,18 +9,22 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from click.testing import Result
+from msgspec.structs import replace
 from rich.console import Console
 
 from tests.support.processes import ENOUGH_S
 from tests.support.programs import TRACEBACK, list_jobs, make_status, observe, on_terminal, read_until
+from zlb.api.catalog.listing import CatalogEntry, JobListing
+from zlb.api.catalog.run_watch import RunWatch, WatchedRun
 from zlb.cli.commands import top
 from zlb.cli.output.top_view import as_lines, draw
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import NodeId
+from zlb.core.job_summary import Attempt
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
 from zlb.membership import watch_grid
@@ -59,7 +63,7 @@ def test_once_it_is_a_table(call: Call, there: list[PeerWatched]) -> None:
     first, _, busy, idle, hidden = call("top", "--once").stdout.splitlines()
     assert hidden == "peers not reached from here: calm-finch"
     assert first == "2 peers, 3 slots, capacity 3 M/s; 1 busy"
-    assert busy.split() == ["p-1", "2", "2", "M/s", "3.00", "s", "30", "-", "-", "tcp://127.0.0.1:7001"]
+    assert busy.split() == ["p-1", "2", "2", "M/s", "3.00", "s", "30", "tcp://127.0.0.1:7001"]
     assert "idle" in idle
 
 
@@ -127,7 +131,7 @@ def test_on_a_narrow_terminal_bars_give_way_and_figures_stay() -> None:
     peer = PeerWatched(NodeId(f"brave-otter.{'a' * 16}.p-123456"), "", Load(3 * SECOND, 1e6, 30, 2))
     Console(file=out, width=64).print(draw(observe([peer]), [], 64, 20))
     *_, row = out.getvalue().splitlines()
-    assert row.split()[:4] == ["brave-otter", "2", "2", "M/s"] and row.split()[-5:-2] == ["3.00", "s", "30"]
+    assert row.split()[:4] == ["brave-otter", "2", "2", "M/s"] and row.split()[-3:] == ["3.00", "s", "30"]
 
 
 @pytest.mark.parametrize(("width", "height"), [(80, 24), (40, 12), (200, 60)])
@@ -144,13 +148,43 @@ def test_programs_fit_the_screen_and_their_names_stay_text(width, height, progra
     assert height < 20 or programs > 1 or ("read_label" in out.getvalue() and "█" in out.getvalue())
 
 
+def list_command(job: str, is_uncollected: bool = False, **progress: Any) -> CatalogEntry:
+    (program,) = list_jobs(make_status(job=job, name="xz " * 40, **progress))
+    summary = replace(program.summarize(), kind="commands")
+    return CatalogEntry(program.line, summary, is_uncollected=is_uncollected)
+
+
+def test_open_jobs_come_first_and_only_the_failed_share_is_red() -> None:
+    runs = {
+        "r-1": WatchedRun(list_command("r-1", True, state="complete", failed=0)),
+        "r-2": WatchedRun(list_command("r-2", failed=1, last_error=TRACEBACK)),
+    }
+    text = "\n".join(as_lines(observe([IDLE]), [], runs))
+    assert text.index("r-2") < text.index("r-1") and "last failure" in text and "read_label" not in text
+    segments = list(Console(width=80).render(draw(observe([IDLE]), [], 80, 24, runs)))
+    assert "complete, not collected" in "".join(segment.text for segment in segments)
+    assert sum(segment.text.count("━") for segment in segments if str(segment.style) == "red") == 1
+
+
+def test_a_failed_command_shows_its_item_and_stderr_as_text(tmp_path, monkeypatch) -> None:
+    opened = MagicMock()
+    catalog = opened().__enter__()
+    catalog.list_runs.return_value = JobListing([list_command("r-1", failed=1)])
+    failure = Attempt(0, "a.log", "raised", True, "exit code 2", error="bad\x1b[2J\n")
+    catalog.open_run().view.read_attempts.return_value = [failure]
+    monkeypatch.setattr("zlb.api.catalog.run_watch.Catalog", opened)
+    with RunWatch(tmp_path, ()) as watch:
+        watch.follow(frozenset(["r-1"]), wait=True)
+    assert as_lines(observe([IDLE]), [], watch.runs)[-2:] == ["  a.log: exit code 2", r"    bad\x1b[2J"]
+
+
 def test_hosts_and_whose_code_peers_run_are_shown_as_text(monkeypatch: pytest.MonkeyPatch) -> None:
     status = NodeStatus(host="[red]d\x1b[2J", functions="code of\x07 all")
     monkeypatch.setattr(Observation, "find_status", lambda _, node: status)
     out = io.StringIO()
     Console(file=out, width=120).print(draw(observe([BUSY, IDLE]), [], 120, 24))
     for text in (out.getvalue(), "\n".join(as_lines(observe([BUSY, IDLE]), []))):
-        assert r"p-1 ([red]d\x1b[2J)" in text and r"p-1, p-2: code of\x07 all" in text
+        assert r"p-1 ([red]d\x1b[2J)" in text and r"2J): code of\x07 all" in text
 
 
 @pytest.mark.slow
@@ -181,7 +215,7 @@ def test_ctrl_z_gives_the_terminal_back(
 
     former = signal.getsignal(signal.SIGTSTP)
     try:
-        top._draw(Watch(), list, is_over)  # type: ignore[arg-type]
+        top._draw(Watch(), list, Mock(runs={}, problem=""), is_over)  # type: ignore[arg-type]
     finally:
         signal.signal(signal.SIGTSTP, former)
     (before,) = written

@@ -152,6 +152,10 @@ def test_a_detached_run_shows_its_failures_and_is_retried(grid, visit, environme
     page = visit(server.url, AXE.read_text() if AXE.exists() else "")
     card = page.locator(".job", has_text=job)
     expect(page.locator("link[rel=icon]")).to_have_attribute("href", "static/icon-failed.svg")
+    expect(card.locator(".uncollected")).to_be_visible()
+    expect(card.locator(".failure pre")).to_have_text(f"{HOSTILE}: exit code 3 cannot read {HOSTILE}")
+    assert card.locator(".bar .failures").bounding_box()["width"] < 30
+    expect(page.get_by_role("heading", name="Trackers")).to_be_hidden()
     card.get_by_role("link", name="Show failures").click()
     expect(page.locator(".item .name")).to_have_text([HOSTILE])
     expect(page.locator(".item .errors pre")).to_have_text(f"cannot read {HOSTILE}")
@@ -260,7 +264,7 @@ def test_both_pages_work_behind_the_nginx_block_of_the_guide(grid, spawn, visit,
 
 def test_a_thousand_peers_can_be_scrolled_and_filtered(server, visit):
     row = server.wait_for("peers")
-    snapshot = GridSnapshot(peers=[row | {"name": f"peer-{number}."} for number in range(1000)])
+    snapshot = GridSnapshot(peers=[row | {"title": f"peer-{number}."} for number in range(1000)])
     page = visit("about:blank")
     page.route_web_socket("**/api/live", lambda socket: socket.send(msgspec.json.encode(snapshot).decode()))
     page.goto(server.url)

@@ -104,6 +104,16 @@ def build(summaries, *statuses):
     return builder.latest
 
 
+def test_a_command_shows_no_frames_and_an_uncollected_job_stays_on_the_page():
+    ended = [replace(SUMMARY, job=job, kind="commands", state="failed") for job in (JOB, *"abcdefgh")]
+    seen = observe([], programs=list_jobs(make_status(job=JOB, last_error=TRACEBACK)))
+    builder, feed = SnapshotBuilder(), LiveFeed()
+    builder.update(seen, TrackerPoll(), {}, ended, {JOB})
+    feed.update(builder.latest, {})
+    (row,) = [job for job in feed.view["jobs"] if job["uncollected"]]
+    assert row["calls"]["traceback"] and "File" not in row["calls"]["traceback"]
+
+
 def test_viewers_get_no_items_and_old_failures_are_no_news():
     snapshot, feed = build([replace(SUMMARY, state="failed")]), LiveFeed()
     feed.update(snapshot, {})
@@ -114,6 +124,8 @@ def test_viewers_get_no_items_and_old_failures_are_no_news():
 @pytest.mark.parametrize(("state", "done"), [("running", "70"), ("paused", "40"), ("cancelled", "40")])
 def test_a_job_is_one_row_with_the_state_of_its_record_and_the_latest_report(state, done):
     latest = make_status("g-2", job=JOB, done=70, last_error=TRACEBACK)
-    (row,) = build([replace(SUMMARY, state=state)], latest, make_status("g-1", "ended", job=JOB)).jobs
+    (row,) = build(
+        [replace(SUMMARY, state=state, kind="map")], latest, make_status("g-1", "ended", job=JOB)
+    ).jobs
     assert (row["status"], row["done"], row["coordinator"], row["managed"]) == (state, done, "g-2", True)
     assert row["calls"]["traceback"] == TRACEBACK

@@ -15,7 +15,8 @@ from msgspec.structs import asdict
 from zlb.protocols.tracker.commands import OPEN
 from zlb.web.snapshot import HISTORY_SAMPLES, GridSnapshot, Row
 
-ENDED_DRAWN = 10
+ENDED_DRAWN = 5
+"""More would push the peers off the page. Uncollected jobs come before other ended ones."""
 CPU_STEP, MEMORY_STEP = 0.05, 0.01
 """Smaller changes, as shares of the whole, are the noise of an idle machine."""
 
@@ -30,13 +31,16 @@ class LiveFeed:
 
     def update(self, snapshot: GridSnapshot, examples: Row) -> None:
         ended = [job for job in snapshot.jobs if job["status"] not in OPEN]
+        ended.sort(key=lambda job: bool(job.get("uncollected")))
+        running = [job for job in snapshot.jobs if job["status"] in OPEN]
+        running.sort(key=lambda job: bool(job.get("calls")))  # the page draws the last job first
         shown = {peer["node"]: peer for peer in self.view.get("peers", ())}
         self.view = asdict(snapshot) | {
             "peers": [_steady_peer(peer, shown.get(peer["node"], peer)) for peer in snapshot.peers],
             "totals": {},
             "reporters": [],
             "calls": _list_unexplained_calls(snapshot),
-            "jobs": ended[-ENDED_DRAWN:] + [job for job in snapshot.jobs if job["status"] in OPEN],
+            "jobs": ended[-ENDED_DRAWN:] + running,
             "older_jobs": len(ended[:-ENDED_DRAWN]),
             "examples": examples,
         }
@@ -61,9 +65,13 @@ def _steady_peer(peer: Row, shown: Row) -> Row:
 
 
 def _list_unexplained_calls(snapshot: GridSnapshot) -> list[Row]:
-    """Return the peers' own counts for programs that have no job, because they or their peers are of an old release."""
+    """Return the peers' own counts for programs that have no job, such as those of an old release.
+
+    zlb itself makes a few such calls to store or collect a job, so those that have ended well are left out.
+    """
     with_job = set(snapshot.reporters)
-    return [row for row in snapshot.calls if row["submitter"] not in with_job and row["done"] + row["failed"]]
+    rows = [row for row in snapshot.calls if row["submitter"] not in with_job]
+    return [row for row in rows if row["failed"] or (row["running"] and row["done"])]
 
 
 def make_patch(old: Any, new: Any) -> Any:

@@ -94,7 +94,9 @@ class WebApp:
     async def refresh(self) -> None:
         seen = await self.grid.observe()
         self.runs.notice(seen)
-        self._snapshots.update(seen, self.grid.tracked, self.grid.hosted, self.runs.summaries)
+        self._snapshots.update(
+            seen, self.grid.tracked, self.grid.hosted, self.runs.summaries, self.runs.uncollected
+        )
         self._feed.update(self._snapshots.latest, self.grid.make_examples())
         for changed in self.viewers.values():
             changed.set()

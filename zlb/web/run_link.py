@@ -35,6 +35,7 @@ class RunLink:
     def __init__(self, target: GridTarget) -> None:
         self.summaries: Sequence[JobSummary] = ()
         """The answer of the last `poll`. Those of this machine's own jobs name their items."""
+        self.uncollected: frozenset[str] = frozenset()
         self._folders = target.state_dir / JOBS
         self._catalog = Catalog(target.state_dir, target.trackers, target.peers)
         try:
@@ -65,6 +66,7 @@ class RunLink:
         try:
             listing = await in_daemon_thread(lambda: self._catalog.list_runs(with_reported=False))
             self.summaries = [entry.summary for entry in listing.entries if entry.summary]
+            self.uncollected = frozenset(entry.job for entry in listing.entries if entry.is_uncollected)
         except OSError as error:
             log.warning("cannot list maps and commands: %s", error)
         is_busy = any(summary.is_open for summary in self.summaries)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 from msgspec import Struct
@@ -19,11 +19,12 @@ from zlb.api.status_fields import (
     usage_fields,
 )
 from zlb.core import humanize
-from zlb.core.call_progress import summarize_traceback
+from zlb.core.call_progress import summarize_command_failure, summarize_traceback
 from zlb.core.ids import NodeId
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
+from zlb.core.machine_names import name_nodes
 from zlb.nodes.dashboard import Observation, ReportedJob, ReportedNode
 from zlb.nodes.observer import PeerWatched
 from zlb.nodes.program_board import ProgramJob
@@ -151,12 +152,16 @@ class SnapshotBuilder:
         tracked: TrackerPoll,
         hosted: Mapping[str, HostedSearch],
         runs: Sequence[JobSummary],
+        uncollected: Collection[str] = (),
     ) -> None:
         is_sample = seen.at >= self._sample_at
         self._absorb_reports(seen)
         self._totals.update(seen.nodes)
         peers = self._list_peers(seen, tracked, is_sample)
+        _add_titles(peers)
         jobs = self._list_jobs(seen, tracked, hosted, runs)
+        for job in jobs:
+            job["uncollected"] = job["job"] in uncollected
         if is_sample:
             self._sample_at = seen.at + SECOND * 3 // 4
             self._throughput.append(sum(peer["speed"] or 0 for peer in peers))
@@ -338,6 +343,8 @@ class SnapshotBuilder:
         row |= {"last_hits": [], "goal": "", "managed": is_managed, "offered": None, "map": None}
         if report is not None:
             row["coordinator"] = report.line.coordinator
+        if summary.kind == "commands":
+            row["calls"]["traceback"] = summarize_command_failure(summary.progress.last_error)
         for lane in row["calls"]["timeline"]:
             lane["name"] = self._name(lane["node"])
         row["calls"]["error_peer"] = self._name(summary.progress.error_peer) or None
@@ -407,6 +414,14 @@ class SnapshotBuilder:
             if len(table) > CREDITED_TOLD_MAX:
                 for node in [node for node in table if node not in live][: len(table) - CREDITED_TOLD_MAX]:
                     del table[node]
+
+
+def _add_titles(peers: list[Row]) -> None:
+    """Add what the page calls each peer. Browsers and peers at named sockets keep their own names."""
+    names = name_nodes({peer["node"]: peer["host"] or "" for peer in peers})
+    for peer in peers:
+        is_machine = peer["name"] == humanize.shorten(peer["node"])
+        peer["title"] = names[peer["node"]] if is_machine else peer["name"]
 
 
 def short_name(node: str) -> str:

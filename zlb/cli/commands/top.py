@@ -21,6 +21,7 @@ from zlb.core.limits import SECOND
 from zlb.drivers.system.signals import around_suspension
 
 if TYPE_CHECKING:
+    from zlb.api.catalog.run_watch import RunWatch
     from zlb.membership.watch_grid import GridWatch
     from zlb.nodes.dashboard import Observation
     from zlb.protocols.tracker.queries import JobLine
@@ -41,8 +42,9 @@ Jobs = Callable[[], "list[JobLine] | ZlbError"]
 def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, as_json: bool) -> None:
     """Show the peers of a grid, how busy they are, and the open jobs. Press q or Ctrl-C to quit.
 
-    Jobs include searches and Python programs. Without a terminal, or with --json, the output is repeated every second.
+    Jobs include commands, maps and searches. Without a terminal, or with --json, the output is repeated every second.
     """
+    from zlb.api.catalog.run_watch import RunWatch
     from zlb.cli.output.status_line import is_terminal
     from zlb.membership.watch_grid import watch_grid
 
@@ -57,10 +59,11 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
             if watch.refusal:
                 raise ZlbError(watch.refusal, ExitCode.UNREACHABLE)
             raise NobodyAnswers("peer", peer)
+        runs = stack.enter_context(RunWatch(shared.chosen_state_dir(), peer))
         if once or as_json or not is_terminal(sys.stdout):
-            _print_lines(watch, jobs, is_over, once, as_json)
+            _print_lines(watch, jobs, runs, is_over, once, as_json)
         else:
-            _draw(watch, jobs, is_over)
+            _draw(watch, jobs, runs, is_over)
 
 
 def _find_peers(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
@@ -112,6 +115,12 @@ def _add_untracked(jobs: list[JobLine], seen: Observation) -> list[JobLine]:
     return [line for line in (lines | {line.job: line for line in jobs}).values() if line.status in OPEN]
 
 
+def _list_reported(seen: Observation) -> frozenset[str]:
+    from zlb.cli.output.top_view import choose_programs
+
+    return frozenset(job.progress.job for job in choose_programs(seen) if job.progress.job)
+
+
 def _wait_for_usage(watch: GridWatch, is_over: threading.Event) -> None:
     """A peer measures its CPU use between two polls."""
     deadline = time.monotonic() + USAGE_S
@@ -121,7 +130,9 @@ def _wait_for_usage(watch: GridWatch, is_over: threading.Event) -> None:
         is_over.wait(KEYS_S)
 
 
-def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: bool, as_json: bool) -> None:
+def _print_lines(
+    watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event, once: bool, as_json: bool
+) -> None:
     """Print what is known now, and again every second unless `once`."""
     from zlb.api.status_fields import host_fields, job_fields, peer_fields, program_fields, usage_fields
     from zlb.cli.output import top_view
@@ -142,7 +153,8 @@ def _print_lines(watch: GridWatch, jobs: Jobs, is_over: threading.Event, once: b
             rows += [*map(job_fields, open_jobs), *map(program_fields, top_view.choose_programs(seen))]
             lines = list(map(shared.as_json, rows))
         else:
-            lines = top_view.as_lines(seen, open_jobs)
+            runs.follow(_list_reported(seen), wait=True)
+            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem)
         click.echo("\n".join(lines))
         if isinstance(answer, ZlbError):
             if once:
@@ -160,7 +172,7 @@ def _version_fields(software: Software | None) -> dict[str, str | None]:
     return {"version": software.release, "python": software.python or None}
 
 
-def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:
+def _draw(watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event) -> None:
     """Fill the terminal, and put it back at the end."""
     from rich.live import Live
 
@@ -185,7 +197,8 @@ def _draw(watch: GridWatch, jobs: Jobs, is_over: threading.Event) -> None:
         while not is_over.is_set():
             answer, seen = jobs(), watch.observe()
             answer = answer if isinstance(answer, ZlbError) else _add_untracked(answer, seen)
-            live.update(draw(seen, answer, *console.size), refresh=True)
+            runs.follow(_list_reported(seen), wait=False)
+            live.update(draw(seen, answer, *console.size, runs.runs, runs.problem), refresh=True)
             redraw_at = time.monotonic() + EVERY_S
             while time.monotonic() < redraw_at and not is_over.is_set():
                 if b"q" in keyboard.read(KEYS_S).lower():

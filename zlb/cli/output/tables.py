@@ -12,6 +12,7 @@ from zlb.cli.output.dry_run import kernel_rows, seen_fields, stop_words
 from zlb.core import humanize
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
+from zlb.core.machine_names import name_nodes
 from zlb.nodes.observer import PeerWatched
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.tracker.commands import OPEN
@@ -22,10 +23,11 @@ from zlb.search.request import SearchRequest
 JOB_HEAD = ("JOB", "STATUS", "DONE", "HITS", "PRIORITY", "MACHINE", "SUBMITTED", "NAME")
 DISPENSABLE = ("PRIORITY", "MACHINE", "HITS", "SUBMITTED")
 """These columns give way, in this order, until this much of each name fits a terminal:"""
-NAME_WIDTH_MIN = 20
+NAME_WIDTH_MIN = 18
 PEER_HEAD = ("PEER", "SLOTS", "RATE", "LOAD", "ROUND TRIP", "MEMBER FOR", "ENDPOINT", "COORDINATES")
 CREDIT_HEAD = ("PEER", "INTEGERS", "REWARD")
 NOTHING = "-"
+Row = tuple[str, ...]
 
 
 def jobs_lines(lines: Sequence[JobLine]) -> list[str]:
@@ -56,7 +58,7 @@ def _job_row(entry: CatalogEntry) -> tuple[str, ...]:
     if entry.is_stale and entry.is_tracked:  # only the trackers know these
         done = hits = priority = ""
     machine = humanize.text(humanize.shorten(line.coordinator))
-    submitted = _format_date(line.submitted_wall_ns) if line.submitted_wall_ns else ""
+    submitted = format_date(line.submitted_wall_ns) if line.submitted_wall_ns else ""
     return line.job, _describe_status(entry), done, hits, priority, machine, submitted, describe_title(entry)
 
 
@@ -82,7 +84,7 @@ def _describe_status(entry: CatalogEntry) -> str:
     return ", ".join(words)
 
 
-def _format_date(wall_ns: int) -> str:
+def format_date(wall_ns: int) -> str:
     """In local time. Another machine's clock may be out of range."""
     then = time.localtime(min(wall_ns // SECOND, 1 << 34))
     return time.strftime("%b %d %H:%M" if then.tm_year == time.localtime().tm_year else "%Y-%m-%d", then)
@@ -90,7 +92,16 @@ def _format_date(wall_ns: int) -> str:
 
 def peers_lines(lines: Sequence[PeerLine | PeerWatched], seen: Mapping[NodeId, PeerSeen]) -> list[str]:
     """A table of the trackers' roster, or of peers that were found without it. `seen` are those that have answered."""
-    return humanize.table(PEER_HEAD, [_peer_row(line, seen.get(NodeId(line.node))) for line in lines])
+    names = name_nodes({line.node: "" for line in lines})
+    rows = [(names[line.node], *_peer_row(line, seen.get(NodeId(line.node)))) for line in lines]
+    return humanize.table(*drop_empty_columns(PEER_HEAD, rows))
+
+
+def drop_empty_columns(head: Row, rows: Sequence[Row]) -> tuple[Row, list[Row]]:
+    """Return a table without the columns that hold only `NOTHING`."""
+    kept = [index for index in range(len(head)) if not rows or any(row[index] != NOTHING for row in rows)]
+    head, *rest = (tuple(row[index] for index in kept) for row in (head, *rows))
+    return head, rest
 
 
 def _peer_row(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> tuple[str, ...]:
@@ -102,7 +113,7 @@ def _peer_row(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> tuple[str,
         slots, member_for, jobs = line.slots, humanize.seconds(line.member_ns / SECOND), line.jobs
         state = _state(seen) if line.endpoint else (NOTHING, NOTHING, NOTHING)
     endpoint = humanize.shorten(humanize.text(line.endpoint)) or NOTHING
-    return humanize.shorten(line.node), str(slots), *state, member_for, endpoint, " ".join(jobs) or NOTHING
+    return str(slots), *state, member_for, endpoint, " ".join(jobs) or NOTHING
 
 
 def _state(seen: PeerSeen | None) -> tuple[str, str, str]:

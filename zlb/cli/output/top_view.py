@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import dataclasses
+import math
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Literal
 
+from msgspec.structs import replace
+
+from zlb.api.catalog.listing import CatalogEntry
+from zlb.api.catalog.run_watch import WatchedRun
 from zlb.cli.output import tables
 from zlb.core import humanize
-from zlb.core.call_progress import CallProgress, summarize_traceback
+from zlb.core.call_progress import CallProgress, summarize_command_failure, summarize_traceback
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.endpoints import shown
 from zlb.core.errors import ZlbError
+from zlb.core.machine_names import name_nodes
 from zlb.membership.version_differences import list_differences
 from zlb.protocols.tracker.commands import OPEN
 
@@ -19,7 +27,7 @@ if TYPE_CHECKING:
     from rich.table import Table
     from rich.text import Text
 
-    from zlb.core.ids import NodeId
+    from zlb.core.job_summary import JobSummary
     from zlb.nodes.dashboard import Observation
     from zlb.nodes.observer import PeerWatched
     from zlb.nodes.program_board import ProgramJob
@@ -30,7 +38,7 @@ NUMBERS = "SLOTS", "RATE", "QUEUE", "CPU", "MEMORY"
 BAR_COLUMNS = 24
 WIDE_COLUMNS = 90
 """A narrower screen leaves out the jobs that each peer coordinates."""
-HOST_COLUMNS = 16
+TITLE_COLUMNS_MIN = 20
 DEVICE_COLUMNS = 12
 """The start of a UUID, which CUDA and `--gpus` accept too."""
 HIDDEN_SHOWN_MAX = 5
@@ -40,6 +48,10 @@ OTHER_LINES = 6
 """What is on the screen beside peers and jobs: the summary, and headings."""
 LEVELS = " ▁▂▃▄▅▆▇█"
 GIB = 1 << 30
+Names = Mapping[str, str]
+"""What the screen calls each peer."""
+Runs = Mapping[str, WatchedRun]
+NO_RUNS: Runs = MappingProxyType({})
 
 
 def choose_programs(seen: Observation) -> list[ProgramJob]:
@@ -50,53 +62,60 @@ def choose_programs(seen: Observation) -> list[ProgramJob]:
     return ended[-ENDED_PROGRAMS_SHOWN:] + sorted(running, key=lambda job: job.line.submitted_wall_ns)
 
 
-def as_lines(seen: Observation, jobs: list[JobLine]) -> list[str]:
-    rows = [_as_row(seen, peer) for peer in seen.peers]
+def as_lines(seen: Observation, jobs: list[JobLine], listed: Runs = NO_RUNS, problem: str = "") -> list[str]:
+    names = _name_peers(seen)
+    rows = [_as_row(seen, peer, names) for peer in seen.peers]
     rows += [
-        (humanize.shorten(node), "-", "-", "dead", "-", "-", "-", _show_endpoint(dead.endpoint))
+        (names[node], "-", "-", "dead", "-", "-", "-", _show_endpoint(dead.endpoint))
         for node, dead in seen.dead.items()
     ]
     lines = [
         _summarize(seen),
-        *humanize.table(HEAD, rows),
-        *_list_devices(seen),
-        *_list_functions(seen),
+        *humanize.table(*tables.drop_empty_columns(HEAD, rows)),
+        *_list_devices(seen, names),
+        *_list_functions(seen, names),
         *_list_versions(seen),
-        *_name_hidden(seen.hidden),
+        *_name_hidden(seen, names),
+        *_list_problem(problem),
     ]
-    lines += tables.jobs_lines(jobs) if jobs else []
-    for job in choose_programs(seen):
-        lines.append(f"{humanize.text(job.line.name)}: {_describe_program(job)}")
-        lines += [f"  {line}" for line in _list_failure(job.progress)]
-    return lines
+    for run in _choose_runs(seen, listed):
+        lines.append("  ".join(filter(None, _list_heading(run.entry))))
+        lines += [f"  {line}" for line in (_describe_progress(run), *_list_failure(run))]
+    return lines + (tables.jobs_lines(jobs) if jobs else [])
 
 
-def draw(seen: Observation, jobs: Sequence[JobLine] | ZlbError, width: int, height: int) -> RenderableType:
+def draw(
+    seen: Observation,
+    jobs: Sequence[JobLine] | ZlbError,
+    width: int,
+    height: int,
+    listed: Runs = NO_RUNS,
+    problem: str = "",
+) -> RenderableType:
     """Draw a bar for the load of each peer, and one for each job. What does not fit into `height` lines is counted."""
     from rich.console import Group
 
-    below: list[RenderableType] = [
-        _line(line)
-        for line in (
-            *_list_devices(seen)[: height // 4],
-            *_list_functions(seen)[: height // 6],
-            *_list_versions(seen)[: height // 8],
-            *_name_hidden(seen.hidden),
-        )
+    names = _name_peers(seen)
+    notes = [
+        *_list_devices(seen, names)[: height // 4],
+        *_list_functions(seen, names)[: height // 6],
+        *_list_versions(seen)[: height // 8],
+        *_name_hidden(seen, names),
+        *_list_problem(problem),
     ]
-    used = len(below)
+    room = height - OTHER_LINES - len(notes)
+    searches: list[RenderableType] = []
     if isinstance(jobs, ZlbError):
-        below += ["", _line(f"cannot list jobs: {humanize.text(str(jobs))}", "red")]
-        used += 2
+        searches = ["", _line(f"cannot list jobs: {humanize.text(str(jobs))}", "red")]
+        room -= 2
     elif jobs := jobs[-max(1, height // 3) :]:
-        below += ["", _draw_searches(jobs)]
-        used += 2 + len(jobs)
-    room = height - OTHER_LINES - used
-    programs = _draw_programs(
-        choose_programs(seen), width, room - min(len(seen.peers) + len(seen.dead), room // 3)
-    )
-    peers = _draw_peers(seen, width, max(1, room - len(programs)))
-    return Group(_line(f"zlb: {_summarize(seen)}", "bold"), "", *peers, *below, *programs)
+        searches = ["", _draw_searches(jobs)]
+        room -= 2 + len(jobs)
+    peers_min = min(len(seen.peers) + len(seen.dead), room // 3)
+    running, ended = _draw_runs(_choose_runs(seen, listed), width, room - peers_min)
+    peers = _draw_peers(seen, names, width, max(1, room - len(running) - len(ended)))
+    summary = _line(f"zlb: {_summarize(seen)}", "bold")
+    return Group(summary, "", *peers, *map(_line, notes), *running, *searches, *ended)
 
 
 # -- peers
@@ -111,13 +130,13 @@ def _summarize(seen: Observation) -> str:
     return f"{', '.join(counts)}, capacity {humanize.rate(rate)}; {busy} busy{dead}"
 
 
-def _name_hidden(nodes: Sequence[str]) -> list[str]:
+def _name_hidden(seen: Observation, names: Names) -> list[str]:
     """Name the peers that cannot be dialled from here, in a line if there are any."""
-    names = humanize.list_some([humanize.shorten(node) for node in nodes], HIDDEN_SHOWN_MAX)
-    return [f"peers not reached from here: {names}"] if nodes else []
+    hidden = humanize.list_some([names[node] for node in seen.hidden], HIDDEN_SHOWN_MAX)
+    return [f"peers not reached from here: {hidden}"] if hidden else []
 
 
-def _list_devices(seen: Observation) -> list[str]:
+def _list_devices(seen: Observation, names: Names) -> list[str]:
     """Give a line to each peer that has GPUs, or labels."""
     lines = []
     for peer in seen.peers:
@@ -131,19 +150,19 @@ def _list_devices(seen: Observation) -> list[str]:
         if status.labels:
             facts.append(f"labels {humanize.text(', '.join(status.labels))}")
         if facts:
-            lines.append(f"{humanize.shorten(peer.node)}: {'; '.join(facts)}")
+            lines.append(f"{names[peer.node]}: {'; '.join(facts)}")
     return lines
 
 
-def _list_functions(seen: Observation) -> list[str]:
+def _list_functions(seen: Observation, names: Names) -> list[str]:
     """Say whose code the peers run, in one line for all that have the same settings."""
     groups: dict[str, list[str]] = {}
     for peer in seen.peers:
         if (status := seen.find_status(peer.node)) and status.functions:
-            groups.setdefault(status.functions, []).append(humanize.shorten(peer.node))
+            groups.setdefault(status.functions, []).append(names[peer.node])
     lines = []
-    for functions, names in groups.items():
-        lines.append(f"{humanize.list_some(names, HIDDEN_SHOWN_MAX)}: {humanize.text(functions)}")
+    for functions, group in groups.items():
+        lines.append(f"{humanize.list_some(group, HIDDEN_SHOWN_MAX)}: {humanize.text(functions)}")
     return lines
 
 
@@ -151,43 +170,45 @@ def _list_versions(seen: Observation) -> list[str]:
     return [difference.text for difference in list_differences(seen.peers)]
 
 
-def _name_peer(seen: Observation, node: NodeId) -> str:
-    status = seen.find_status(node)
-    host = humanize.text(status.host)[:HOST_COLUMNS] if status else ""
-    name = humanize.shorten(node)
-    if host in ("", name):
-        return name
-    return f"{name} ({host})"
+def _name_peers(seen: Observation) -> Names:
+    hosts: dict[str, str] = dict.fromkeys([*seen.hidden, *seen.dead], "")
+    for peer in seen.peers:
+        status = seen.find_status(peer.node)
+        hosts[peer.node] = status.host if status else ""
+    return name_nodes(hosts)
 
 
-def _as_row(seen: Observation, peer: PeerWatched) -> tuple[str, ...]:
+def _as_row(seen: Observation, peer: PeerWatched, names: Names) -> tuple[str, ...]:
     load, cpu, memory = peer.load, "-", "-"
     if usage := seen.find_usage(peer.node):
         cpu, memory = f"{usage.cpu:.0%}", f"{usage.memory_used / GIB:.1f}/{usage.memory_total / GIB:.1f} GiB"
     figures = str(load.slots), humanize.rate(load.total_rate), load.describe(), str(load.queue)
-    return _name_peer(seen, peer.node), *figures, cpu, memory, _show_endpoint(peer.endpoint)
+    return names[peer.node], *figures, cpu, memory, _show_endpoint(peer.endpoint)
 
 
 def _show_endpoint(endpoint: str) -> str:
     return humanize.shorten(humanize.text(shown(endpoint))) or "-"
 
 
-def _draw_peers(seen: Observation, width: int, room: int) -> list[RenderableType]:
+def _draw_peers(seen: Observation, names: Names, width: int, room: int) -> list[RenderableType]:
     from rich.progress_bar import ProgressBar
 
-    is_wide = width >= WIDE_COLUMNS
-    table = _make_table(
-        "PEER", "SLOTS", "RATE", "", "LOAD", "QUEUE", "CPU", "MEMORY", *["COORDINATES"] * is_wide
-    )
     dead = list(seen.dead)[-max(1, room // 2, room - len(seen.peers)) :]
     peers, room = seen.peers, max(1, room - len(dead))
     most = max((peer.load.left_ns for peer in peers), default=0) or 1
-    for peer in peers if len(peers) <= room else sorted(peers, key=lambda peer: -peer.load.left_ns)[:room]:
-        cells = list(map(_line, (*_as_row(seen, peer)[:-1], *[" ".join(peer.coordinates)] * is_wide)))
+    drawn = peers if len(peers) <= room else sorted(peers, key=lambda peer: -peer.load.left_ns)[:room]
+    rows = []
+    for peer in drawn:
+        coordinated = " ".join(peer.coordinates) if width >= WIDE_COLUMNS else ""
+        rows.append((*_as_row(seen, peer, names)[:-1], coordinated or tables.NOTHING))
+    head, rows = tables.drop_empty_columns((*HEAD[:-1], "COORDINATES"), rows)
+    table = _make_table(*head[:3], "", *head[3:])
+    for peer, row in zip(drawn, rows, strict=True):
+        cells = list(map(_line, row))
         bar = ProgressBar(total=most, completed=peer.load.left_ns, finished_style="bar.complete")
         table.add_row(*cells[:3], bar, *cells[3:])
     for node in dead:
-        table.add_row(_line(humanize.shorten(node)), "", "", "", "dead", style="red")
+        table.add_row(_line(names[node]), "", "", "", "dead", style="red")
     return [table, *([f"… and {len(peers) - room} less busy ones"] if len(peers) > room else [])]
 
 
@@ -197,58 +218,140 @@ def _draw_peers(seen: Observation, width: int, room: int) -> list[RenderableType
 def _draw_searches(jobs: Sequence[JobLine]) -> Table:
     from rich.progress_bar import ProgressBar
 
-    table = _make_table("JOB", "", "DONE", "HITS", "COORDINATOR", "NAME")
+    rows = []
     for line in jobs:
+        figures = humanize.share(line.done, line.size), humanize.number(line.hits)
+        date = tables.format_date(line.submitted_wall_ns) if line.submitted_wall_ns else ""
+        texts = humanize.shorten(line.coordinator), date, humanize.text(line.name)
+        rows.append((line.job, *figures, *(text or tables.NOTHING for text in texts)))
+    head, rows = tables.drop_empty_columns(("SEARCH", "DONE", "HITS", "MACHINE", "SUBMITTED", "NAME"), rows)
+    table = _make_table(head[0], "", *head[1:])
+    for line, row in zip(jobs, rows, strict=True):
         bar = ProgressBar(total=max(1, line.size), completed=line.done)
-        cells = humanize.share(line.done, line.size), humanize.number(line.hits)
-        names = humanize.shorten(line.coordinator) or "-", humanize.text(line.name)
-        table.add_row(_line(line.job), bar, *cells, *map(_line, names))
+        table.add_row(_line(row[0]), bar, *map(_line, row[1:]))
     return table
 
 
-def _describe_program(job: ProgramJob) -> str:
-    line, _, progress = job
-    is_lost = progress.state == "running" and line.status not in OPEN
-    facts = [] if is_lost else progress.list_facts()
-    return ", ".join(filter(None, [progress.describe_count(), *facts, line.detail]))
+def _list_problem(problem: str) -> list[str]:
+    return [f"cannot list maps and commands: {humanize.text(problem)}"] if problem else []
 
 
-def _list_failure(progress: CallProgress, lines_max: int = 1000) -> list[str]:
-    """Return a heading and the last traceback. A shortened one ends with the exception."""
-    if not progress.last_error:
+def _choose_runs(seen: Observation, listed: Runs) -> list[WatchedRun]:
+    """Return the open maps and commands, then the uncollected ones, then those that ended last."""
+    runs = {job: run for job, run in listed.items() if run.entry.is_open or run.entry.is_uncollected}
+    for job in choose_programs(seen):
+        runs[job.line.job] = _merge_report(job, listed.get(job.line.job))
+
+    def rank(run: WatchedRun) -> tuple[bool, bool, int]:
+        return not run.entry.is_open, not run.entry.is_uncollected, -run.entry.line.submitted_wall_ns
+
+    return sorted(runs.values(), key=rank)
+
+
+def _merge_report(job: ProgramJob, listed: WatchedRun | None) -> WatchedRun:
+    """The catalog decides the state. While a program agrees with it, its own report has the newer figures."""
+    if listed is None:
+        return WatchedRun(CatalogEntry(job.line, job.summarize()))
+    if listed.entry.line.status != job.line.status:
+        return listed
+    known = _get_summary(listed)
+    summary = replace(known, progress=job.progress, detail=known.detail or job.line.detail)
+    return listed._replace(entry=dataclasses.replace(listed.entry, summary=summary))
+
+
+def _get_summary(run: WatchedRun) -> JobSummary:
+    assert run.entry.summary is not None
+    return run.entry.summary
+
+
+def _list_heading(entry: CatalogEntry) -> tuple[str, str, str, str]:
+    """Return a job's id, title, status and date."""
+    status = entry.line.status.value
+    if entry.is_uncollected and not entry.is_open:
+        status += ", not collected"
+    date = tables.format_date(entry.line.submitted_wall_ns) if entry.line.submitted_wall_ns else ""
+    return humanize.text(entry.job), tables.describe_title(entry), status, date
+
+
+def _describe_progress(run: WatchedRun) -> str:
+    summary = _get_summary(run)
+    is_lost = summary.progress.state == "running" and not summary.is_open
+    facts = [] if is_lost else summary.progress.list_facts()
+    return humanize.text(", ".join(filter(None, [summary.progress.describe_count(), *facts, summary.detail])))
+
+
+def _list_failure(run: WatchedRun, lines_max: int = 1000) -> list[str]:
+    """Return a heading, and a command's stderr or a function's traceback. Without room, return the main line."""
+    summary, attempt = _get_summary(run), run.failure
+    error, peer = summary.progress.last_error, summary.progress.error_peer
+    if not summary.progress.failed:
         return []
-    lines = [line for line in progress.last_error.splitlines() if line.strip(" ^~")]
-    if len(lines) > lines_max:
-        indented = [line for line in lines if line.startswith("  ")]
-        lines = [*indented[1 - lines_max :], summarize_traceback(progress.last_error)]
-    where = f", on {humanize.shorten(progress.error_peer)}" if progress.error_peer else ""
-    return list(map(humanize.text, [f"last failure{where}:", *lines]))
+    if attempt is not None:
+        stderr = attempt.error.expandtabs().strip().splitlines()
+        lines = [f"{attempt.item}: {attempt.message or attempt.cause}{_locate(attempt.peer)}"]
+        lines += [f"  {line}" for line in stderr[max(0, len(stderr) - lines_max) :]]
+    elif not error:
+        lines = []
+    elif summary.kind == "commands":
+        lines = [f"last failure{_locate(peer)}: {summarize_command_failure(error)}"]
+    elif lines_max < 2:
+        lines = [summarize_traceback(error)]
+    else:
+        lines = [f"last failure{_locate(peer)}:", *_shorten_traceback(error, lines_max)]
+    return list(map(humanize.text, lines))
 
 
-def _draw_programs(jobs: list[ProgramJob], width: int, room: int) -> list[Text]:
-    """Each job gets its bar first. The lines that are left go to the details of the newest."""
-    shown_jobs = jobs[max(0, len(jobs) - max(1, room // 3)) :]
-    room -= 3 * len(shown_jobs)
-    lines: list[Text] = []
-    for job in reversed(shown_jobs):
-        failure = [_line(f"  {line}", "red") for line in _list_failure(job.progress, TRACEBACK_LINES)]
-        details = failure if len(failure) <= room else failure[-1:] * (room > 0)
-        if job.line.status in OPEN:
-            details = _draw_timeline(job.progress, width)[: max(0, room - len(details))] + details
-        room -= len(details)
-        is_bad = job.progress.failed or job.line.status == "failed"
-        title = _line(humanize.text(job.line.name), "bold")
-        title.append(f"  {job.line.status.value}", "not bold red" if is_bad else "not bold dim")
-        lines = [_line(""), title, _draw_progress(job, width), *details, *lines]
-    return lines
+def _locate(peer: str) -> str:
+    return f", on {humanize.shorten(peer)}" if peer else ""
 
 
-def _draw_progress(job: ProgramJob, width: int) -> Text:
-    line, facts = _line("  "), _describe_program(job)
+def _shorten_traceback(traceback: str, lines_max: int) -> list[str]:
+    lines = [line for line in traceback.splitlines() if line.strip(" ^~")]
+    if len(lines) <= lines_max:
+        return lines
+    indented = [line for line in lines if line.startswith("  ")]
+    return [*indented[1 - lines_max :], summarize_traceback(traceback)]
+
+
+def _draw_runs(runs: list[WatchedRun], width: int, room: int) -> tuple[list[Text], list[Text]]:
+    """Return the lines of open and of ended jobs. Each job gets its bar, then its failure, then its timeline."""
+    drawn = runs[: max(1, room // 4)]
+    room -= 3 * len(drawn)
+    failures = []
+    for run in drawn:
+        failures.append(_list_failure(run, min(TRACEBACK_LINES, room - 1)) if room > 0 else [])
+        room -= len(failures[-1])
+    running: list[Text] = []
+    ended: list[Text] = []
+    for run, failure in zip(drawn, failures, strict=True):
+        lines = running if run.entry.is_open else ended
+        lines += [_line(""), _draw_heading(run.entry, width), _draw_progress(run, width)]
+        if run.entry.is_open:
+            timeline = _draw_timeline(_get_summary(run).progress, width)[: max(0, room)]
+            room -= len(timeline)
+            lines += timeline
+        lines += [_line(f"  {line}", "red") for line in failure]
+    if len(runs) > len(drawn):
+        ended.append(_line(f"… and {len(runs) - len(drawn)} more: zlb jobs"))
+    return running, ended
+
+
+def _draw_heading(entry: CatalogEntry, width: int) -> Text:
+    job, title, status, date = _list_heading(entry)
+    name = _line(title, "bold")
+    name.truncate(max(TITLE_COLUMNS_MIN, width - len(f"{job}    {status}  {date}")))
+    line = _line(f"{job}  ").append(name)
+    line.append(f"  {status}", "red" if entry.line.status == "failed" else "")
+    return line.append(f"  {date}", "dim")
+
+
+def _draw_progress(run: WatchedRun, width: int) -> Text:
+    line, facts, progress = _line("  "), _describe_progress(run), _get_summary(run).progress
     columns = min(BAR_COLUMNS, width - len(facts) - 3)
-    if (total := job.progress.total) and columns > 0:
-        filled = min(job.progress.done, total) * columns // total
-        line.append("━" * filled, "red" if job.progress.failed else "cyan")
+    if (total := progress.total) and columns > 0:
+        failed = math.ceil(min(progress.failed, total) * columns / total)  # even one failure shows
+        filled = max(failed, min(progress.done, total) * columns // total)
+        line.append("━" * (filled - failed), "cyan").append("━" * failed, "red")
         line.append("─" * (columns - filled), "dim").append(" ")
     return line.append(facts)
 

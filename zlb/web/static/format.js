@@ -1,6 +1,7 @@
 export const UNKNOWN = "–";
 const PREFIXES = ["k", "M", "G", "T", "P", "E"];
 const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
+const MINUTE = new Intl.DateTimeFormat(undefined, { timeStyle: "short", hourCycle: "h23" });
 const DAY = new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric" });
 
 /** @param {number | string | null} value */
@@ -68,6 +69,12 @@ export function time(seconds) {
   const when = new Date(seconds * 1000);
   const isToday = when.toDateString() === new Date().toDateString();
   return isToday ? CLOCK.format(when) : `${DAY.format(when)}\n${CLOCK.format(when)}`;
+}
+
+/** @param {string} iso */
+export function date(iso) {
+  const when = new Date(iso);
+  return Number.isNaN(when.getTime()) ? "" : `${DAY.format(when)} ${MINUTE.format(when)}`;
 }
 
 /** @param {number} satoshis */

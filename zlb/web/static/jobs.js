@@ -11,7 +11,8 @@ import { find, resize, show, table, tint } from "./widgets.js";
  * @typedef {{job: string, name: string, kernel: string, status: string, detail: string, size: string, done: string,
  *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
  *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number,
- *   calls: ?import("./programs.js").Calls, kind?: string, submitter?: ?string, keeper?: ?string}} Job
+ *   calls: ?import("./programs.js").Calls, kind?: string, submitter?: ?string, keeper?: ?string,
+ *   submitted: ?string, uncollected: boolean}} Job
  */
 
 // As in protocols/scheduling/range_map.py.
@@ -45,7 +46,7 @@ export function drawTab(jobs) {
 }
 
 /**
- * @param {Job[]} live the ended ones first, each kind by age
+ * @param {Job[]} live the least important first
  * @param {number} olderCount
  * @param {boolean} canChange
  */
@@ -110,7 +111,10 @@ export function addCard(job, isExpanded) {
  */
 export function drawJob(card, job, canChange) {
   const share = Number(job.done) / Number(job.size); // not finite if a program's total is unknown
-  show(find(".title", card), job.name || job.job);
+  show(find(".title", card), describeTitle(job));
+  const when = [job.name && job.job, job.submitted && format.date(job.submitted)];
+  show(find(".when", card), when.filter(Boolean).join(" · "));
+  find(".uncollected", card).hidden = !job.uncollected || isOpen(job);
   const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : undefined;
   if (job.calls?.failed) show(find(".answer", card), `${format.exact(job.calls.failed)} failed`, "answer bad");
   else show(find(".answer", card), answer ? (answer.text ?? answer.n) : "", "answer");
@@ -119,10 +123,7 @@ export function drawJob(card, job, canChange) {
   show(find(".percent", card), isOpen(job) ? format.percent(share, 1) : format.duration(job.elapsed_s));
   if (!card.open) return;
   show(find(".goal", card), job.goal && `Looks for ${job.goal}`);
-  Object.assign(find("progress", card), {
-    hidden: Boolean(job.map) || !Number.isFinite(share),
-    value: Number.isFinite(share) ? share : 0,
-  });
+  drawBar(find(".bar", card), job, share);
   drawMap(card, job);
   if (job.calls) drawProgram(card, job, job.calls);
   const facts = Object.entries(job.calls ? listCallFacts(job, job.calls, isOpen(job)) : listSearchFacts(job));
@@ -140,10 +141,10 @@ export function drawJob(card, job, canChange) {
   const owner = job.epoch ? "a tracker that is not connected" : "its submitter";
   const control = isOpen(job) && !job.managed ? ` · controlled by ${owner}` : "";
   const about = [
-    job.job,
     job.kind ?? job.kernel,
     job.submitter && `from ${job.submitter}`,
     job.keeper && `kept by ${job.keeper}`,
+    job.uncollected && `to collect it: zlb wait ${job.job}`,
   ];
   show(find(".about", card), about.filter(Boolean).join(" · ") + control);
   const link = Object.assign(find(".items-link", card), {
@@ -152,6 +153,29 @@ export function drawJob(card, job, canChange) {
   });
   show(link, job.calls?.failed ? "Show failures" : "Show items");
   bindButtons(card, job, canChange);
+}
+
+/**
+ * The script of a command is zlb itself, which says nothing.
+ * @param {Job} job
+ */
+function describeTitle({ job, name, kind, calls }) {
+  const isUnnamedCommand = calls && kind === "commands" && name === `${calls.script}: ${calls.function}`;
+  return isUnnamedCommand ? calls.function : name || job;
+}
+
+/**
+ * @param {HTMLElement} bar
+ * @param {Job} job
+ * @param {number} share of the items that have ended, including the failed ones
+ */
+function drawBar(bar, job, share) {
+  bar.hidden = Boolean(job.map) || !Number.isFinite(share);
+  if (bar.hidden) return;
+  const failed = (job.calls?.failed ?? 0) / Number(job.size);
+  bar.ariaValueNow = String(Math.floor(100 * share));
+  find(".succeeded", bar).style.width = `${100 * (share - failed)}%`;
+  find(".failures", bar).style.width = `${100 * failed}%`;
 }
 
 /** @param {Job} job */

@@ -8,7 +8,7 @@ import { chart, find, findInput, show, table } from "./widgets.js";
  * @typedef {object} Snapshot
  * @property {{node: string, name: string, state: string, idle_reason: string, slots: ?number, speed: ?number,
  *   trust: ?number, version: ?string, browser: boolean, load_history: number[], endpoint: ?string, cpu: ?number,
- *   memory_used: ?number, memory_total: ?number, call_speed: ?number, host: ?string,
+ *   memory_used: ?number, memory_total: ?number, call_speed: ?number, title: string,
  *   gpus: {name: string, used: number}[]}[]} peers
  * @property {import("./jobs.js").Job[]} jobs
  * @property {{node: string, name: string, program: string, running: number, done: number, failed: number,
@@ -61,25 +61,20 @@ function drawSummary({ peers, jobs, throughput, call_throughput }) {
   chart(find("#throughput"), speeds);
 }
 
-/** @param {{name: string, host: ?string}} peer */
-function namePeer({ name, host }) {
-  return host ? `${name} (${host})` : name;
-}
-
 /** @param {Snapshot} snapshot */
 function drawPeers({ peers }) {
   const wanted = findInput("#filter").value.trim().toLowerCase();
   const rows = peers.filter((peer) =>
-    `${namePeer(peer)} ${peer.state} ${peer.idle_reason} ${peer.version}`.toLowerCase().includes(wanted),
+    `${peer.title} ${peer.state} ${peer.idle_reason} ${peer.version}`.toLowerCase().includes(wanted),
   );
   const devices = rows.flatMap((peer) => peer.gpus.map((gpu) => ({ ...peer, gpu })));
   table(find("#gpus"), "GPUs", devices, [
-    { title: "Peer", value: namePeer, style: "peer" },
+    { title: "Peer", value: (peer) => peer.title, style: "peer" },
     { title: "GPU", value: ({ gpu }) => gpu.name, style: "clip", hint: ({ gpu }) => gpu.name },
     { title: "Taken by calls", value: ({ gpu }) => format.percent(gpu.used), style: "number" },
   ]);
   table(find("#peers"), "Peers", rows, [
-    { title: "Peer", value: namePeer, style: "peer", hint: (peer) => peer.endpoint ?? "" },
+    { title: "Peer", value: (peer) => peer.title, style: "peer", hint: (peer) => peer.endpoint ?? "" },
     {
       title: "State",
       value: (peer) => peer.state + (peer.idle_reason && ` · ${peer.idle_reason}`),
@@ -101,7 +96,9 @@ function drawPeers({ peers }) {
       style: "muted clip",
     },
   ]);
-  show(find("#trust-note"), rows.some((peer) => peer.trust !== null) ? TRUST_NOTE : "");
+  const hasTrust = rows.some((peer) => peer.trust !== null);
+  find("#peers").classList.toggle("without-trust", !hasTrust);
+  show(find("#trust-note"), hasTrust ? TRUST_NOTE : "");
 }
 
 /** @param {Snapshot} snapshot */

@@ -1,5 +1,6 @@
-// The part of a job's card that only programs have: the last traceback, and a timeline of calls by peer.
+// The part of a job's card that only programs have: a failure, and a timeline of calls by peer.
 
+import { request } from "./connection.js";
 import * as format from "./format.js";
 import { find, resize, show, tint } from "./widgets.js";
 
@@ -11,6 +12,8 @@ import { find, resize, show, tint } from "./widgets.js";
 
 /** Python's markers under a line of code point nowhere once lines wrap. */
 export const CARET_LINES = /^ +[~^]+\n/gm;
+const STDERR_LINES = 8;
+const ITEM_RETRY_MS = 5000;
 const COLUMNS_MIN = 20;
 /** The share of a lane's height that even one call gets. */
 const HEIGHT_MIN = 0.2;
@@ -38,9 +41,7 @@ export function listCallFacts(job, calls, isRunning) {
  * @param {Calls} calls
  */
 export function drawProgram(card, job, calls) {
-  find(".failure", card).hidden = !calls.traceback;
-  show(find(".failure figcaption", card), `Last failure${calls.error_peer ? `, on ${calls.error_peer}` : ""}`);
-  show(find(".failure pre", card), calls.traceback.replace(CARET_LINES, ""));
+  drawFailure(find(".failure", card), job, calls);
   find(".timeline", card).hidden = !calls.timeline.length;
   const columns = Math.max(COLUMNS_MIN, Math.floor(job.elapsed_s / calls.column_s) + 1);
   const peak = Math.max(1, ...calls.timeline.flatMap((lane) => lane.calls));
@@ -58,6 +59,34 @@ export function drawProgram(card, job, calls) {
   const caption = `Calls that ended in each ${period}, up to ${format.count(peak)}${calls.failed ? "; failures in red" : ""}`;
   show(find(".timeline figcaption", card), caption);
   show(find(".axis .end", card), format.duration(columns * calls.column_s));
+}
+
+/**
+ * All viewers get a function's traceback, or the cause of a command's failure. Its item and stderr need the token.
+ * @param {HTMLElement} figure
+ * @param {import("./jobs.js").Job} job
+ * @param {Calls} calls
+ */
+async function drawFailure(figure, job, calls) {
+  /** @type {(caption: string, peer: ?string, text: string) => void} */
+  const fill = (caption, peer, text) => {
+    figure.hidden = !text;
+    show(find("figcaption", figure), peer ? `${caption}, on ${peer}` : caption);
+    show(find("pre", figure), text);
+  };
+  const hasItem = job.kind === "commands" && job.managed && calls.failed > 0;
+  if (!hasItem) figure.dataset.read = "";
+  if (!figure.dataset.read) fill("Last failure", calls.error_peer, calls.traceback.replace(CARET_LINES, ""));
+  const isDue = Date.now() >= Number(figure.dataset.retryAt ?? 0);
+  if (!hasItem || figure.dataset.read === job.status || !isDue) return;
+  figure.dataset.retryAt = String(Date.now() + ITEM_RETRY_MS);
+  // After a refusal the cause stays, and the job's own page explains the refusal.
+  const page = await request(`api/jobs/${encodeURIComponent(job.job)}/items?show=failed`).catch(() => undefined);
+  const first = page?.items[0];
+  if (!first) return;
+  figure.dataset.read = job.status;
+  const stderr = first.stderr.trimEnd().split("\n").slice(-STDERR_LINES);
+  fill("First failure", first.peer_name, [`${first.item}: ${first.error}`, ...stderr].join("\n"));
 }
 
 /**
