@@ -90,7 +90,7 @@ def test_peers(call: Call, tracked: Any, seen: list[PeerSeen]) -> None:
     tracked.work("j-1")
     endpoint, load = Endpoint("tcp://127.0.0.1:7001"), Load(90 * SECOND, 4e6, 3, 2)
     silent = call("peers").stdout.splitlines()[1]
-    assert re.fullmatch(r"p-3f  2      -     -     no answer   0\.\d+ s +tcp://127.0.0.1:7001  j-1", silent)
+    assert re.fullmatch(r"p-3f  2      no answer   0\.\d+ s +tcp://127.0.0.1:7001  j-1", silent)
     seen.append(PeerSeen(endpoint, NodeId("p-3f"), 2 * MS, True, 5, load))
     head, peer = call("peers").stdout.splitlines()
     assert re.split("  +", head) == [

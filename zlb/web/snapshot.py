@@ -394,13 +394,14 @@ class SnapshotBuilder:
 
     def _log_program(self, old: Row | None, job: Row) -> None:
         calls, status = job["calls"], job["status"]
+        title = job["job"] if job["kind"] == "commands" else job["name"]  # a command may fill many lines
         is_history = old is None and status not in OPEN and not calls["traceback"]
         if calls["failed"] and not (is_history or (old and old["calls"]["failed"])):
             error = summarize_traceback(calls["traceback"])[:LOGGED_ERROR_CHARACTERS]
-            self._log("bad", f"{job['name']}: first failure: {error}".removesuffix(": "))
+            self._log("bad", f"{title}: first failure: {error}".removesuffix(": "))
         is_notable = status != "complete" or job["elapsed_s"] >= LOGGED_MAP_S
         if old and old["status"] in OPEN and status not in OPEN and is_notable:
-            self._log("bad" if calls["failed"] else LEVELS.get(status, "info"), f"{job['name']}: {status}")
+            self._log("bad" if calls["failed"] else LEVELS.get(status, "info"), f"{title}: {status}")
 
     def _forget_old(self, seen: Observation) -> None:
         over = {job: picture for job, picture in self._pictures.items() if job not in seen.jobs}

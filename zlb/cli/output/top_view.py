@@ -109,7 +109,7 @@ def draw(
         searches = ["", _line(f"cannot list jobs: {humanize.text(str(jobs))}", "red")]
         room -= 2
     elif jobs := jobs[-max(1, height // 3) :]:
-        searches = ["", _draw_searches(jobs)]
+        searches = ["", _draw_searches(jobs, width)]
         room -= 2 + len(jobs)
     peers_min = min(len(seen.peers) + len(seen.dead), room // 3)
     running, ended = _draw_runs(_choose_runs(seen, listed), width, room - peers_min)
@@ -215,14 +215,16 @@ def _draw_peers(seen: Observation, names: Names, width: int, room: int) -> list[
 # -- jobs
 
 
-def _draw_searches(jobs: Sequence[JobLine]) -> Table:
+def _draw_searches(jobs: Sequence[JobLine], width: int) -> Table:
     from rich.progress_bar import ProgressBar
 
     rows = []
     for line in jobs:
         figures = humanize.share(line.done, line.size), humanize.number(line.hits)
         date = tables.format_date(line.submitted_wall_ns) if line.submitted_wall_ns else ""
-        texts = humanize.shorten(line.coordinator), date, humanize.text(line.name)
+        name = _line(humanize.text(line.name))
+        name.truncate(width // 4)
+        texts = humanize.shorten(line.coordinator), date, name.plain
         rows.append((line.job, *figures, *(text or tables.NOTHING for text in texts)))
     head, rows = tables.drop_empty_columns(("SEARCH", "DONE", "HITS", "MACHINE", "SUBMITTED", "NAME"), rows)
     table = _make_table(head[0], "", *head[1:])
