@@ -68,7 +68,9 @@ def test_words_of_a_list(root: Path, environment: dict[str, str], tmp_path: Path
         assert run(root, environment, "search_words.py", str(words), wanted) == [word]
 
 
-def test_every_example_is_tested(root: Path) -> None:
-    # eight above, hashcash.sh, those of test_example_*.py and test_clusters.py,
-    # the unit in tests/cli/test_service.py, and crc32 in tests/kernels/test_kernel_manual.py
-    assert len(list((root / "examples").iterdir())) == 15
+def test_every_example_is_listed_and_named_by_a_test(root: Path, project_files: list[Path]) -> None:
+    names = {path.parts[1] for path in project_files if path.parts[0] == "examples"} - {"README.md"}
+    listing = (root / "examples/README.md").read_text()
+    tests = "".join(path.read_text() for path in root.glob("tests/**/test_*.py"))
+    assert not [name for name in names if f"]({name})" not in listing]
+    assert not [name for name in names if name not in tests]

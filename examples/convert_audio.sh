@@ -1,0 +1,9 @@
+#!/bin/sh
+# Convert a folder of WAV files to FLAC, on all cores or on your grid: examples/convert_audio.sh FOLDER
+#
+# Each file travels to a machine that has `flac`, and its result comes back. Run the script again, and the checkpoint
+# makes it convert only new, changed and failed files. `zlb logs FOLDER/flac.db --failed` shows what went wrong.
+set -e
+cd "${1:?name a folder of WAV files}"
+
+zlb run --send {} --return {.}.flac --checkpoint flac.db 'flac --silent --best {}' ::: ./*.wav
