@@ -82,7 +82,7 @@ def build(extra: str, lock: IO[str]) -> None:
     BUILDING.touch()
     for old in VENV.glob("zlb-setup*.cfg"):
         old.unlink()
-    what = f"what it needs to {extra}, 1 GB in all" if extra else "the packages it needs, 400 MB"
+    what = f"the extra {extra!r}, up to 1 GB in all" if extra else "the packages it needs, 400 MB"
     say(f"installing zlb and {what}: a minute or two")
     target = f"{ROOT}[{extra}]" if extra else f"{ROOT}"
     pip = [PYTHON, "-I", "-m", "pip", "--quiet", "--disable-pip-version-check", "--no-input"]

@@ -12,7 +12,7 @@ from zlb.cli import main
 from zlb.core import limits
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "examples/README.md"])
 LINK = re.compile(r"\]\((?!\w+:)([^)#\s]*)(?:#([^)\s]*))?\)")
 SOURCE_PATH = re.compile(r"`((?:zlb|tests|bin|bench|docs|examples)/[\w/.-]+)[` ]")
 UNITS = {"": 1, "KiB": 2**10, "MiB": 2**20, "GiB": 2**30}
@@ -51,11 +51,6 @@ def test_every_page_is_within_two_clicks_of_the_readme() -> None:
     assert direct.union(*map(linked_pages, direct)) == set(PAGES)
 
 
-def test_every_command_is_listed() -> None:
-    listed = (ROOT / "docs/reference/cli.md").read_text().split("\n## ", 1)[0]
-    assert not [name for section in main.SECTIONS.values() for name in section if f"`{name}`" not in listed]
-
-
 def test_documented_options_exist() -> None:
     text = "".join(page.read_text() for page in PAGES if page.parent.name in {"guides", "reference"})
     snippets = " ".join(re.findall(r"`((?:--|zlb[ -])[^`\n]*)`", text))
@@ -64,8 +59,7 @@ def test_documented_options_exist() -> None:
 
 def test_every_public_name_is_in_the_api_reference() -> None:
     text = (ROOT / "docs/reference/python-api.md").read_text()
-    assert not [name for name in zlb.__all__ if f"zlb.{name}" not in text]
-    assert not [name for name in vars(zlb.Grid) if not name.startswith("_") and f"`{name}" not in text]
+    assert not [name for name in zlb.__all__ if f"* [`zlb.{name}`]" not in text]
 
 
 def test_documented_limits_equal_the_constants() -> None:

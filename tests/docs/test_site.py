@@ -1,0 +1,59 @@
+"""The pages that `bin/docs` hands to Sphinx. `bin/check` builds the site itself."""
+
+from pathlib import Path
+
+from markdown_it import MarkdownIt
+
+from docs.site.api_reference import expand_entries, link_docstring
+from docs.site.build import SiteSource
+from docs.site.command_reference import describe_commands, escape
+from zlb.cli.main import SECTIONS
+
+
+def read_site(root: Path, files: dict[str, str]) -> SiteSource:
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    source = SiteSource(root)
+    source.read_manual()
+    return source
+
+
+def test_links_out_of_docs_stay_in_the_site(tmp_path: Path) -> None:
+    kept = " `f[0](x)` [web](https://example.org) [here](#top)"
+    links = "[a](../NEWS.md#new) [`b`](../examples/b.py) [c](../examples/) ![d](d.png)"
+    files = {"NEWS.md": "", "examples/b.py": "print(42)", "examples/README.md": "", "docs/d.png": ""}
+    source = read_site(tmp_path, files | {"docs/index.md": links + kept})
+    rewritten = "[a](/NEWS.md#new) [`b`](/examples/b.py.md) [c](/examples/README.md) ![d](/d.png)"
+    assert source.pages["index.md"] == rewritten + kept
+    assert "print(42)" in source.listings["examples/b.py.md"]
+
+
+def test_each_page_is_in_the_navigation_once(tmp_path: Path) -> None:
+    index = "# Manual\n## Start\n[first\n  step](a.md) [again](a.md)\n"
+    source = read_site(tmp_path, {"docs/index.md": index, "docs/a.md": "", "docs/new.md": ""})
+    source.add_navigation()
+    assert ":caption: Start\n\nFirst step <a.md>\n```" in source.pages["index.md"]
+    assert ":caption: More\n\nnew.md\n```" in source.pages["index.md"]
+
+
+def test_every_command_has_a_page_with_its_subcommands() -> None:
+    pages = dict(describe_commands())
+    assert list(pages) == [name for section in SECTIONS.values() for name in section]
+    assert "\n## zlb grid join\n" in pages["grid"]
+    assert "`-h, --help`\n: " in pages["run"]
+    assert "\b" not in "".join(pages.values())
+
+
+def test_help_text_is_not_markup() -> None:
+    assert MarkdownIt().renderInline(escape("0:2**32 or 2**8 <b>")) == "0:2**32 or 2**8 &lt;b&gt;"
+
+
+def test_an_api_entry_selects_members() -> None:
+    assert "autoclass:: zlb.Grid\n   :members: \n" in expand_entries("* [`zlb.Grid`](a.py)")
+    assert "zlb.Job()\n   :members: wait, join\n" in expand_entries("* [`zlb.Job`](a.py): `wait`,\n  `join`")
+    assert ":members:" not in expand_entries("* [`zlb.File`](a.py): no methods")
+
+
+def test_docstrings_link_to_names_and_pages() -> None:
+    assert link_docstring("`zlb.Job` (docs/guides/jobs.md)") == ":py:obj:`zlb.Job` (:doc:`/guides/jobs`)"
