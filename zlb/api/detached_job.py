@@ -20,7 +20,9 @@ from zlb.search.job import Job, Progress
 
 
 class DetachedJob(Job):
-    """Iterate over its results in order, or ask for its `result`. Both collect its output files too.
+    """The `zlb.Job` of a detached map. Iterate over its results in order, or ask for its `result`.
+
+    Waiting for it also writes the output files. Loading the results warns about variables that differed in a worker.
 
     Results can be read again, also by a later program on this machine: `zlb.Grid().job(id)`. Methods raise
     `zlb.Unreachable` if the keeper does not answer, except those that wait anyway.
@@ -101,6 +103,7 @@ class DetachedJob(Job):
         return self._read_summary().is_open
 
     def done(self) -> bool:
+        """Return whether the job has ended."""
         return not self.running()
 
     @property

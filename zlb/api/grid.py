@@ -61,28 +61,30 @@ log = logging.getLogger("zlb")
 
 
 class Grid(Executor):
-    """Machines that work for you: this one's cores, or the peers at `where` and those that these know.
+    """A `concurrent.futures.Executor` that runs calls on the grid that this machine has joined, or else on its cores.
 
-    It is a `concurrent.futures.Executor`. `Grid()` uses up to `max_workers` processes of this machine, one per core
-    unless told otherwise; `Grid(4)` is short for `Grid(max_workers=4)`. They are started when there is work, and need
-    no `if __name__ == "__main__"`. `Grid("tcp://lab:7001")` uses peers that run functions signed with the key in
-    `state_dir` (see `zlb-peer --functions-from`). Close a grid by `with` or `shutdown`; a forgotten one ends with the
-    program, after what was submitted is done.
+    Workers start when there is work, and need no `if __name__ == "__main__"`. Leaving a `with` or `async with` block,
+    or the program, waits for the submitted calls. An exception or Ctrl-C cancels them, including running ones.
 
-    With peers, `max_workers` limits how many calls run at once. Each worker process first calls
-    `initializer(*initargs)`, and is replaced after `max_tasks_per_child` calls. `requirements` are packages to install
-    for the workers: a list, a requirements file, or "auto" for those that this program imports. Every call finds
-    the files and directories `files` at the same relative paths as this program does. `env` sets environment
-    variables in the workers: a list of names, for this program's values, or a dict. No others are sent to peers.
-
-    When the peers are gone, calls wait `wait` seconds for them: by default 30, and without limit in a map with a
-    checkpoint.
-
-    With `volunteers`, calls also go to members with the worker role and to guests. These see the code and the data,
-    and their results are plain data, never pickles. See `options` for how to check them.
-
-    With an `engine`, such as a `ProcessPoolExecutor`, a Dask client, `ray.init()` or the address of a cluster
-    (`"dask:tcp://HOST:8786"`, `"ray:auto"`), all work runs there.
+    Args:
+        where: Endpoints of peers or trackers, such as `"tcp://lab:7001"`. The peers that they know are used too.
+        max_workers: Use this many local processes; `Grid(4)` is short for it. With endpoints, run at most this many
+            calls at once.
+        state_dir: The directory of the key that signs your functions (docs/guides/operations.md).
+        engine: Run all work on another executor, a Dask client, `ray.init()` or the address of a cluster, such as
+            `"dask:tcp://HOST:8786"` (docs/reference/cli.md). Started calls cannot be stopped or limited there.
+        initializer: A function that each new worker calls first. If it raises, calls fail with `zlb.WorkerLost`.
+        initargs: The arguments of `initializer`.
+        max_tasks_per_child: Replace a worker after this many calls.
+        requirements: Packages to install for the workers: a list, a requirements file, or `"auto"` for those that
+            this program imports.
+        files: Files and directories that every call finds at the same relative paths as this program does.
+        volunteers: Also use guests and members with the worker role. They see the code and the data, and results
+            must be plain data (docs/guides/checking.md).
+        wait: How many seconds calls wait for peers that are gone: by default 30, and without limit (`math.inf`) in a
+            map with a checkpoint. If it is given, they also wait for the first peer.
+        env: Environment variables for the workers: a list of names, which get your current values, or a dict, in
+            which `None` unsets one. No others are sent to other machines.
     """
 
     _runs_commands = False
@@ -144,12 +146,12 @@ class Grid(Executor):
     @overload
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]: ...
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
-        """Run `fn(*args, **kwargs)` in another process. All keywords are for `fn`: ours are those of `options`.
+        """Run `fn(*args, **kwargs)` in another process, and return a `zlb.Future`.
 
-        A future among the arguments is replaced by its result; the call waits for that without taking a slot.
+        `fn` is a callable or the name of a `zlb.task`. It gets all keywords; set zlb's own with `options`. A future
+        among the arguments is replaced by its result, and the call waits for that without taking a slot.
 
-        `fn` may be a named task, or its name: see `zlb.task`. Raises `TypeError` if the function or an argument cannot
-        be sent there, `RuntimeError` after `shutdown`.
+        Raise `TypeError` if the function or an argument cannot be pickled, and `RuntimeError` after `shutdown`.
         """
         self._check_process()
         if (task := find_name(fn)) is not None:
@@ -228,24 +230,28 @@ class Grid(Executor):
         detach: bool = False,
         keeper: str | None = None,
     ) -> Results[Any] | TaskJob | DetachedJob:
-        """Call `fn` for each item, as `map` does, in other processes.
+        """Call `fn` for each item in other processes, and return an iterator over the results.
 
-        The input is read as results are taken, `buffersize` calls ahead, by default a few thousand. The result has a
-        length if the input has one. `costs` says how long each call takes compared with the others: long ones start
-        first. With `ordered=False` results come as soon as they are there. Short calls travel together,
-        at least `chunksize` of them. Raises `TimeoutError` `timeout` seconds after the call of `map`.
-        With `return_exceptions`, the exception of a call takes the place of its result and the map goes on.
-        `progress` draws a bar on stderr or in a notebook. If it is a text, that replaces the function's name.
+        The iterator has a length if the input has one. For a `zlb.task`, the result is a `zlb.Job` of values instead.
 
-        The file `checkpoint` stores each result as it arrives, and a later run computes only those that it lacks. If
-        `fn` or what it uses has changed, `if_changed` says whether to raise `ZlbError`, to restart or to reuse them.
-        With a `version`, you vouch for the code: only that text and the arguments are compared.
-        `key` is called here with the arguments of each call, and its value identifies the item in their place.
-
-        With `detach`, all of the input goes to a `keeper`, which runs the map in this program's place: by default
-        another machine that stays on, or without a grid a background process. `map` then returns a `DetachedJob`.
-
-        Calls of a named task become a job: iterate over its results, or find it again by its `id` if it is at trackers.
+        Args:
+            timeout: Raise `TimeoutError` this many seconds after the call of `map`.
+            chunksize: A hint to send at least this many short calls together.
+            buffersize: How many items are read ahead of the results: by default a few thousand, or 64 MiB.
+            costs: The relative duration of each call. Long ones start first.
+            ordered: If false, yield the results in completion order.
+            return_exceptions: Yield a call's exception in place of its result, and go on.
+            checkpoint: A file that stores each result as it arrives. A later run computes only the missing ones
+                (docs/guides/overnight.md).
+            if_changed: What to do with the checkpoint if `fn` or what it uses has changed: `"error"` raises
+                `zlb.ZlbError`, `"restart"` computes all results again, and `"reuse"` keeps them.
+            progress: Draw a bar on stderr or in a notebook. A string replaces the function's name in it.
+            version: A string that the checkpoint compares instead of the code.
+            key: A function of a call's arguments, whose value identifies the item in the checkpoint. The contents of
+                `zlb.File` arguments still count, and a change to this function counts as a change to the code.
+            detach: Hand the whole input to a keeper, which runs the map in this program's place, and return a
+                `zlb.DetachedJob` (docs/guides/jobs.md).
+            keeper: The keeper's name. The default is a machine that stays on, or without a grid a background process.
         """
         self._check_process()
         shape = chunksize, buffersize, costs, ordered, return_exceptions
@@ -375,13 +381,21 @@ class Grid(Executor):
         gpus: float | None = None,
         labels: Iterable[str] | str | None = None,
     ) -> Grid:
-        """Return the same grid with other rules for calls: `grid.options(timeout=60).submit(fit, x)`.
+        """Return a view of this grid with other options for calls: `grid.options(timeout=60).submit(fit, x)`.
 
-        A call gets `timeout` seconds, and `memory` bytes more than its process has. When its process dies, it is run
-        again up to `retries` times, by default 2. Calls of higher `priority` (0 to 9, by default 5) start first. With
-        `verify="quorum:2"` two machines have to agree on each result; `"spot:0.05"` repeats that share of the calls of
-        volunteers on trusted machines. A call gets `gpus` devices of its own, or that share of one, and runs only on
-        machines that have all `labels`. What is not given stays as it is.
+        An option that is not given keeps its value.
+
+        Args:
+            timeout: The time limit of each call, in seconds.
+            retries: How often a call is run again after its process has died. The default is 2.
+            priority: From 0 to 9, by default 5. Calls with a higher one start first.
+            memory: The bytes that a call reserves, and may use beyond what its process already has.
+            verify: With `"quorum:2"`, two machines must agree on each result. `"spot:0.05"` repeats that share of the
+                volunteers' calls on trusted machines. `"none"` checks nothing (docs/guides/checking.md).
+            cores: The slots that a call reserves.
+            outputs: Glob patterns of the files to bring back from a call (docs/guides/overnight.md).
+            gpus: The number of devices that a call gets, or its share of one (docs/guides/gpus.md).
+            labels: Run only on machines that have all of these labels.
         """
         grid = copy.copy(self)
         grid._options = self._options.change(
@@ -400,7 +414,7 @@ class Grid(Executor):
         return grid
 
     def joblib(self) -> AbstractContextManager[object]:
-        """Meanwhile joblib runs its calls here, and so does scikit-learn: `with grid.joblib(): search.fit(X, y)`.
+        """Make this grid the backend of joblib and scikit-learn: `with grid.joblib(): search.fit(X, y)`.
 
         Raise `ImportError` if joblib is not installed.
         """
@@ -414,7 +428,7 @@ class Grid(Executor):
         return config
 
     def count_slots(self) -> int:
-        """Return how many calls run at once. For a grid elsewhere this finds out who is there."""
+        """Return how many calls can run at once. This connects to the peers, if there are any."""
         self._check_process()
         return self._calls.discover_slots()
 
@@ -436,7 +450,7 @@ class Grid(Executor):
         checkpoint: str | Path | None = None,
         **params: object,
     ) -> Job:
-        """Find integers that a kernel takes for hits: `grid.search("sha256", range(2**32), difficulty=24)`.
+        """Start a search, and return its `zlb.Job`: `grid.search("sha256", range(2**32), difficulty=24)`.
 
         `kernel` is the name of an installed one, or a function that `zlb.kernel` has made one.
 
@@ -484,7 +498,7 @@ class Grid(Executor):
         return look_up_job(os.fspath(id), Path(self._state_dir or default_state_dir()), self._find_target)
 
     def peers(self) -> list[PeerInfo]:
-        """Ask the peers of this grid how busy they are. Without any the list describes this machine."""
+        """Return a named tuple `(name, endpoint, slots, load_s)` for each peer, or else for this machine."""
         from zlb.peer.listing import list_peers
 
         return list_peers(self._find_target())
@@ -493,7 +507,7 @@ class Grid(Executor):
         """Return the feed of that name, to follow or to publish: `for value in grid.feed("temperature")`.
 
         `peers` are endpoints of nodes that know it, such as `tcp://HOST:PORT`. Without any it is one of this grid, or
-        of this machine.
+        of this machine. A feed is iterable, and has `publish(value)` and `close()` (docs/guides/feeds.md).
         """
         from zlb.feeds.feed import Feed, FeedOptions
 
@@ -501,7 +515,7 @@ class Grid(Executor):
         return Feed(FeedOptions(name, tuple(map(parse_endpoint, peers)) or self._where, state_dir=state_dir))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Take no more calls. Those that were submitted are done first, or cancelled if they have not begun."""
+        """Accept no more calls. `cancel_futures` cancels those that have not started; `wait` waits for the rest."""
         self._shut_down(wait, cancel_futures, cancel_running=False)
 
     def _shut_down(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:

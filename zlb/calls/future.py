@@ -18,7 +18,10 @@ T = TypeVar("T")
 
 
 class Future(futures.Future[T]):
-    """The result of one call. `output` is what the call printed, the last 64 KiB; `where` says which machine ran it."""
+    """An awaitable `concurrent.futures.Future` for one call.
+
+    `output` holds the last 64 KiB that the call printed, and `where` names the peer that ran it.
+    """
 
     remote_result: object = None
     """While this exists, the peer keeps a large result for later calls: see `result_origins.py`."""

@@ -41,7 +41,7 @@ class RemoteProtocolError(Exception):
 
 
 class ZlbError(Exception):
-    """An error that a person can mend. Its text is one line; `exit_code` is that of the command."""
+    """The base class of zlb's own exceptions. Its message is one line, and a command exits with its `exit_code`."""
 
     def __init__(self, text: str, exit_code: "ExitCode") -> None:
         super().__init__(text)

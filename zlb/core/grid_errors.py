@@ -11,7 +11,7 @@ from zlb.core.errors import ExitCode, ZlbError
 
 
 class Unreachable(ZlbError, ConnectionError):
-    """No peer or tracker answers; the text says which were asked."""
+    """A `ConnectionError`: no peer or tracker answers. The message says which were asked."""
 
     __module__ = "zlb"
 
@@ -20,7 +20,7 @@ class Unreachable(ZlbError, ConnectionError):
 
 
 class Refused(ZlbError, PermissionError):
-    """The peers that answer do not do that for us; the text says what would change it."""
+    """A `PermissionError`: no peer accepts your work. The message says why (docs/guides/troubleshooting.md)."""
 
     __module__ = "zlb"
 
@@ -29,7 +29,10 @@ class Refused(ZlbError, PermissionError):
 
 
 class WorkerLost(ZlbError, BrokenExecutor):
-    """The processes that ran a call died with it, as often as it may be retried. The grid goes on."""
+    """A `BrokenExecutor`: a call's process died on every attempt, or the call lost too many machines.
+
+    The grid remains usable.
+    """
 
     __module__ = "zlb"
 
@@ -38,7 +41,7 @@ class WorkerLost(ZlbError, BrokenExecutor):
 
 
 class JobFailed(ZlbError):
-    """No peer could do the job, or part of it; the text has the last reason.
+    """A job failed or does not exist, or a named task raised an exception. The text has the last reason.
 
     `reason` is the text without the name of a call that could not be run, and otherwise the whole text.
     """

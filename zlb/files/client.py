@@ -43,7 +43,7 @@ READ_AHEAD_FRESH_NS = SECOND
 
 
 class FileClient:
-    """The files at `address`, `zlb://HOST[:PORT]`. Paths are relative to the directory that is shared there.
+    """A client and context manager for the server at `zlb://HOST[:PORT]`. Paths are relative to its directory.
 
     May be used from any thread, and after a fork. Raises `OSError` as the functions of `os` do, `NoFileServer` when no
     server answers for `patience_ns`. `state_dir` holds this machine's keys.
@@ -84,7 +84,10 @@ class FileClient:
         return _attributes(self._ask(files.Lookup(_encode(path)), path))
 
     def list(self, path: Path, after: bytes = b"") -> Iterator[NamedFile]:
-        """Return the entries of a directory whose names come after `after`, sorted by name, without temporary files."""
+        """Return the entries of a directory whose names come after `after`, sorted by name, without temporary files.
+
+        Each has a `name` and `attributes`.
+        """
         return (entry for entry in self._list_all(path, after) if not files.is_partial(entry.name))
 
     def _list_all(self, path: Path, after: bytes = b"") -> Iterator[NamedFile]:

@@ -50,6 +50,9 @@ def get(
 ) -> None:
     """Copy a remote file or directory to `target`, or into it if it is a directory.
 
+    `path` is bytes, and `target` a `Path`. It calls `on_progress(done, size)`, and `on_skip(path, error)` for each
+    entry that is not copied. The error is None for a link, pipe or device.
+
     A directory that the same copy created earlier is updated instead, unless `into`. Raises `OSError`, or `ZlbError`
     (USAGE) if the target lies inside the source, or is a device or pipe.
     """

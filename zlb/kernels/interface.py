@@ -17,7 +17,10 @@ class KernelError(ValueError):
 
 
 class Hit(NamedTuple):
-    """An integer that solves the puzzle, and the digest that proves it."""
+    """An integer `n` that solves the puzzle, and the `digest` that proves it.
+
+    In a search of a word list, `n` is the line number, and the hit also has a `word`.
+    """
 
     n: int
     digest: bytes

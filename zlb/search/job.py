@@ -67,6 +67,7 @@ threading._register_atexit(_finish_all)  # type: ignore[attr-defined]  # atexit 
 class Job:
     """A search: iterate over its hits as they are found, await it, or ask for its `result`.
 
+    Both `for` and `async for` yield each `zlb.Hit`. The attribute `id` is the job's id.
     It goes on until it has ended, also after its grid was closed. At trackers it also outlives this program.
     """
 
@@ -103,7 +104,7 @@ class Job:
             return wait_interruptibly(partial(self._changed.wait_for, lambda: not self.running()), timeout)
 
     def on_end(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once the job has ended, in another thread; at once if it has."""
+        """Call `callback()` once the job has ended, in another thread; at once if it has."""
         with self._changed:
             if self.running():
                 self._callbacks.append(callback)
@@ -120,16 +121,16 @@ class Job:
         self._thread.join()
 
     def join(self) -> None:
-        """Wait until the job has ended, and all that is called back."""
+        """Wait until the job has ended and its callbacks have returned."""
         self._thread.join()
 
     def progress(self) -> Progress:
-        """Return how far the job is."""
+        """Return an object with `done`, `size`, `hits`, `per_s`, `elapsed_s` and `left_s`."""
         return self._progress
 
     @property
     def outcome(self) -> str:
-        """How it ended: `found`, `exhausted`, `complete`, `cancelled`, `timeout` or `failed`; empty while it runs."""
+        """One of `found`, `exhausted`, `complete`, `cancelled`, `timeout` or `failed`; empty while it runs."""
         return "" if self._ended is None else self._ended.outcome
 
     def __iter__(self) -> Iterator[Hit]:

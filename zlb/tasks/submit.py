@@ -73,8 +73,9 @@ def run_tasks(
 ) -> int:
     """Run `tasks` on the peers at `peers`, and return how many have no result: 0 unless `stop` was requested.
 
-    `on_event` gets a `TaskEnded` for each, in the order they end. Without `explore` only these peers are given tasks,
-    which they share with others. Raise `ZlbError` (UNREACHABLE) when no peer answers.
+    `on_event` gets a `TaskEnded` for each, in the order they end, and should ignore other events. Without `explore`
+    only these peers are given tasks, which they share with others.
+    Raise `ZlbError` (UNREACHABLE) when no peer answers.
     """
     for task in tasks:
         if max(task.search.stop - task.search.start, task.cost_ns) > COUNT_MAX:
