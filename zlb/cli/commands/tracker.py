@@ -133,8 +133,8 @@ def _serve(given: dict[str, Any], entry: NodeEntry | None) -> None:
         journal.on_event(event)
 
     if given["data"] is None:
-        given["data"] = given["state_dir"] / DEFAULT_DATA
-        given["bootstrap"] |= not Store.is_at(given["data"])
+        data = given["state_dir"] / DEFAULT_DATA
+        given |= {"data": data, "bootstrap": given["bootstrap"] or not Store.is_at(data)}
     if given["insecure"]:
         require_no_grid(given["state_dir"])
     founders, members = _choose_founders(given)
