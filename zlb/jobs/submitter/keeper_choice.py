@@ -13,7 +13,7 @@ from zlb.core.ids import NodeId, find_machine
 from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.folder import FORMAT
-from zlb.membership.grid_membership import find_grid
+from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     from zlb.jobs.job_peers import JobPeers
 
 log = logging.getLogger("zlb")
+
+FOREIGN_KEEPER = "%s is not one of the owner's machines, and acts with your rights until the job has ended"
 
 
 class KeeperChoice(NamedTuple):
@@ -92,7 +94,21 @@ def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
     chosen = _choose_unnamed(offers) if name is None else _find_named(offers, name, this)
     if chosen is None:
         return local
+    if name is not None and not offers.ranks[chosen].is_owners:
+        check_claimed_name(grid, name, NamedMachine.from_node(chosen, offers.all[chosen].host))
     return local._replace(host=offers.name(chosen), node=chosen, offer=offers.all[chosen])
+
+
+def check_claimed_name(grid: GridMembership, name: str, keeper: NamedMachine) -> None:
+    """A colleague's machine may claim the name of one that is switched off. Only the owner's list can show that."""
+    from zlb.membership.grid_owner import list_members
+
+    if grid.is_owner:
+        current = [member for member in list_members(grid) if not member.is_revoked]
+        members = [NamedMachine(fingerprint_of(one.curve), one.name, one.host) for one in current]
+        resolve_machine(name, [keeper, *members])
+    elif name != keeper.full_name:
+        log.warning(FOREIGN_KEEPER, keeper.full_name)
 
 
 def _choose_unnamed(offers: _Offers) -> NodeId | None:
@@ -107,8 +123,7 @@ def _choose_unnamed(offers: _Offers) -> NodeId | None:
     if not offers.ranks[node].stays_on:
         log.warning("%s may not stay on, and the job waits while its keeper is off", offers.name(node))
     if not offers.ranks[node].is_owners:
-        text = "%s is not one of the owner's machines, and acts with your rights until the job has ended"
-        log.warning(text, offers.name(node))
+        log.warning(FOREIGN_KEEPER, offers.name(node))
     return node
 
 
