@@ -23,8 +23,6 @@ from zlb.calls.engines.dask_tasks import is_disk_shuffle, run_shuffle_here
 from zlb.calls.future import Future
 from zlb.calls.input_files import CommonFiles, read_patterns
 from zlb.calls.map.input_reader import MapInput
-from zlb.calls.map.map_calls import MapCalls, pack_map
-from zlb.calls.map.result_iterator import Results
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.pickled_calls import name_of, warn_once
 from zlb.calls.packing.resources import call_depth, cores_here
@@ -46,6 +44,8 @@ if TYPE_CHECKING:
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
     from zlb.calls.map.checkpoint.map_keys import MapCode
     from zlb.calls.map.journal import Journal
+    from zlb.calls.map.map_calls import MapCalls
+    from zlb.calls.map.result_iterator import Results
     from zlb.calls.named_tasks import NamedTask
     from zlb.calls.stored.packer import DetachedMap
     from zlb.feeds.feed import Feed
@@ -265,6 +265,8 @@ class Grid(Executor):
         return self._map_detached(fn, given) if detach else self._map_attached(fn, given)
 
     def _map_attached(self, fn: Callable[..., Any], given: MapArguments) -> Results[Any]:
+        from zlb.calls.map.map_calls import pack_map
+
         options = self._options if self._options.verify is None else self._add_check()
         given, order = given.prepare()
         if given.checkpoint is not None and options.wait is None:  # it is meant to last, and peers may reboot
@@ -330,6 +332,8 @@ class Grid(Executor):
 
     def _make_map(self, *arguments: Any) -> MapCalls:
         """`CommandGrid` has its own kind."""
+        from zlb.calls.map.map_calls import MapCalls
+
         return MapCalls(*arguments)
 
     def _map_task(

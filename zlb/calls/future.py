@@ -6,6 +6,7 @@ import logging
 import threading
 from collections.abc import Callable, Generator
 from concurrent import futures
+from concurrent.futures._base import FINISHED
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -93,6 +94,8 @@ class Future(futures.Future[T]):
             self._failure.dismiss()
 
     def result(self, timeout: float | None = None) -> T:
+        if self._value is not None and self._state == FINISHED:  # final, so it needs no lock
+            return self._value[0]
         try:
             self.exception(timeout)
             return super().result()

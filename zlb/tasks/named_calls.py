@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.client.call_queue import DEFAULT_OPTIONS, Options
-from zlb.core.events import JobEnded
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
 from zlb.membership.grid_target import GridTarget
@@ -55,6 +54,7 @@ def start_task(
 ) -> TaskJob:
     """Call a task with each row of arguments. Raise what `check_call` does."""
     from zlb.calls.named_tasks import Arguments, load_task, pack_iterables
+    from zlb.core.events import JobEnded
     from zlb.search.grid_search import make_request, start_job
     from zlb.search.job import TaskJob
 

@@ -140,11 +140,12 @@ def pack_spec(
     arguments: PackedArguments | None = None,
 ) -> CallSpec:
     """Take a snapshot of the function and the program."""
-    places = queue.program.places
+    tracker = queue.program
+    places = tracker.places
     packed, files = queue.functions.pack(function, places)
     program = queue.capture(packed, arguments)
-    if queue.program.places is not places:  # now it is known which objects the function shares with modules
-        packed, files = queue.functions.pack(function, queue.program.places)
+    if tracker.places is not places:  # now it is known which objects the function shares with modules
+        packed, files = queue.functions.pack(function, tracker.places)
         program = queue.capture(packed, arguments)
     if options.outputs:
         files = CallFiles(outputs=options.outputs).merge(files)
@@ -396,8 +397,10 @@ class Call(ABC):
         self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: PeerAnswer | None = None
     ) -> None:
         """Decide what follows a batch. An `error` is a failure in this process, and `answer` its results as data."""
-        attempt = _record_attempt(batch, end, answer)
-        has_returned = attempt is not None and attempt.outcome is RETURNED
+        has_returned = _has_returned(batch, end, answer)
+        attempt = None
+        if not has_returned or self._spec.options.measures_memory:  # only a journal records a success
+            attempt = _record_attempt(batch, end, answer)
         is_repeated = not (has_returned or error) and self._should_repeat(batch, end, attempt)
         if attempt is not None:
             self._queue.attempts.add(batch, attempt, is_repeated and self.state is SENT)
@@ -537,12 +540,21 @@ def _has_results(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
     return type(end) is Returned and not (end.interrupted or batch.expired)
 
 
+def _has_returned(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> bool:
+    """Return whether all calls of an attempt have succeeded."""
+    if type(end) is not Returned or batch.expired or (answer and answer.errors):
+        return False
+    return not (end.failed or end.interrupted or end.load_failed or end.store_failed)
+
+
 def _record_attempt(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> AttemptRecord | None:
     """Return how an attempt has ended; None if no call has started."""
     duration_ns = batch.ran_ns
     if type(end) is Returned:
         duration_ns = end.busy_ns or duration_ns
-        if batch.expired:
+        if _has_returned(batch, end, answer):
+            outcome, cause = RETURNED, ""
+        elif batch.expired:
             outcome, cause = TIMED_OUT, "a timeout"
         elif end.load_failed:
             return None
@@ -550,10 +562,8 @@ def _record_attempt(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> A
             outcome, cause = RAISED, "a full temporary directory"
         elif answer and answer.errors:
             outcome, cause = RAISED, format_error(answer.errors[max(answer.errors)])
-        elif end.failed or end.interrupted:
-            outcome, cause = RAISED, summarize_traceback(end.last_error)
         else:
-            outcome, cause = RETURNED, ""
+            outcome, cause = RAISED, summarize_traceback(end.last_error)
     elif type(end) is Died:
         if batch.expired:
             outcome, cause = TIMED_OUT, "a timeout"

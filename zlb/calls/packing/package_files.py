@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import json
 import logging
 import os
 import sys
@@ -11,7 +10,6 @@ from collections.abc import Container, Iterator, Mapping
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from pathlib import Path
 from typing import NamedTuple
-from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 from zlb.calls.worker.imports import describe_platform
 from zlb.calls.worker.installed import is_installed
@@ -107,6 +105,7 @@ def pack_files(files: tuple[PackageFile, ...]) -> tuple[bytes, bytes]:
 
 def _read_metadata(member: Path) -> dict[str, bytes]:
     """Return the metadata files of the editable install that a file belongs to, if there is one."""
+    import json
     from importlib import metadata
 
     for package in metadata.distributions():
@@ -125,6 +124,8 @@ def zip_files(files: Mapping[str, bytes], executables: Container[str] = (), plat
     `platform` becomes the archive's comment: compiled files work only there.
     """
     directories = {f"{parent}/" for name in files for parent in Path(name).parents} - {"./"}
+    from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo  # most scripts have no modules
+
     packed = io.BytesIO()
     with ZipFile(packed, "w", ZIP_DEFLATED) as archive:
         archive.comment = platform.encode()

@@ -6,7 +6,6 @@ and back afterwards. Variables that the initializer only reads are not among the
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Iterable, Mapping
 from functools import partial
 from types import FunctionType
@@ -31,6 +30,8 @@ class InitializedState:
         self, initializer: partial[object], functions: list[FunctionType], classes: Iterable[type]
     ) -> None:
         """Call the initializer and note what it sets. `functions` and `classes` came with it by value."""
+        import inspect  # it would add a tenth to the start of every worker
+
         main = inspect.unwrap(initializer.func)
         main = getattr(main, "__func__", main)
         if isinstance(main, FunctionType):

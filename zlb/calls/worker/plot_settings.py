@@ -25,9 +25,10 @@ class PlotSettingsReader:
         self._settings: PlotSettings = {}
 
     def read(self) -> PlotSettings:
-        matplotlib = sys.modules.get("matplotlib")
+        if (matplotlib := sys.modules.get("matplotlib")) is None:
+            return self._settings
         parameters = getattr(matplotlib, "rcParams", None)
-        if matplotlib is None or not isinstance(parameters, dict):
+        if not isinstance(parameters, dict):
             return self._settings
         # The methods of `dict` do not choose a backend, as those of `RcParams` would.
         if not dict.__eq__(parameters, self._seen):

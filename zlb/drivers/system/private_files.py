@@ -7,10 +7,12 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.drivers.system.raw_files import O_BINARY
+
+if TYPE_CHECKING:  # it would add a tenth to the start of a worker
+    from pathlib import Path
 
 if sys.platform == "win32":
     from zlb.drivers.system import windows_acl
@@ -41,6 +43,7 @@ def temporary_secret(content: bytes) -> Iterator[str]:
             file.flush()
             yield f"/proc/self/fd/{file.fileno()}"
     else:
+        from pathlib import Path
         from tempfile import TemporaryDirectory
 
         with TemporaryDirectory(prefix="zlb-") as directory:
