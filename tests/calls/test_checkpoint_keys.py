@@ -73,10 +73,15 @@ def test_the_contents_of_files_still_count(tmp_path, monkeypatch):
     assert runs == [True, False, True]
 
 
-def test_equal_keys_and_keys_that_cannot_be_compared_are_reported(grid, caplog):
-    list(grid.map(str, [1, 2, -1, -2], checkpoint="c.db", key=abs))
-    assert caplog.text.count("have the same key") == 1 and "calls 0 and 2" in caplog.text
-    list(grid.map(str, [1], checkpoint="d.db", key=lambda item: (n for n in [item])))
+def test_only_equal_items_may_share_a_key(grid, caplog):
+    assert list(grid.map(str, [1, 1], checkpoint="c.db", key=abs)) == ["1", "1"]
+    assert not caplog.text
+    with pytest.raises(ValueError, match="calls 0 and 2 have different arguments but the same key"):
+        list(grid.map(str, [1, 2, -1], checkpoint="c.db", key=abs))
+
+
+def test_keys_that_cannot_be_compared_are_reported(grid, caplog):
+    list(grid.map(str, [1, 2], checkpoint="d.db", key=lambda item: (n for n in [item])))
     assert "calls are not stored" in caplog.text
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 
 from zlb.calls.program.digests import ArgumentWalk, Cache, ValueWalk
 
@@ -21,13 +19,13 @@ class ItemKeys:
         self._key = key
         self._key_cache = Cache()
         self._argument_cache = Cache()
-        self._numbers: dict[bytes, int] | None = {}
-        """The first call with each key. None after the warning about a duplicate."""
+        self._first_calls: dict[bytes, tuple[int, bytes]] = {}
+        """By key: the number of the first call that has it, and the digest of its arguments."""
 
     def list_keys(self, number: int, row: Sequence[object]) -> list[Sequence[object]]:
         """Return the row that stands for a call's arguments: its key, and its files, whose contents always count.
 
-        Raise what the user's function raises.
+        Raise what the user's function raises, and `ValueError` if other arguments have had the same key.
         """
         try:
             identity = [KEY, self._key(*row)]
@@ -36,22 +34,25 @@ class ItemKeys:
         try:
             arguments = ArgumentWalk.digest_row(row, self._argument_cache)
         except RecursionError:  # one reason to give a key
-            pass
+            values = b"call %d" % number
         except Exception:  # noqa: BLE001 - a missing file or a failed future, which the checkpoint reports
             return [row]
         else:
+            values = arguments.values
             identity += sorted({file for file, _ in arguments.files}, key=lambda file: file.name)
-        self._check_unique(number, identity)
+        self._check_unique(number, identity, values)
         return [identity]
 
-    def _check_unique(self, number: int, identity: Sequence[object]) -> None:
-        if self._numbers is None or len(self._numbers) >= CHECKED_MAX:
-            return
-        first = number
-        with suppress(Exception):  # the checkpoint reports a key that cannot be compared
+    def _check_unique(self, number: int, identity: Sequence[object], values: bytes) -> None:
+        try:
             digest = ValueWalk.digest_row(identity, self._key_cache)
-            first = self._numbers.setdefault(digest.key, number)
-        if first != number:
-            self._numbers = None
-            text = "calls %d and %d have the same key, so a later run may give one the result of the other"
-            logging.getLogger("zlb").warning(text, first, number)
+        except Exception:  # noqa: BLE001 - the checkpoint reports a key that cannot be compared
+            return
+        if len(self._first_calls) < CHECKED_MAX and not digest.opaque:
+            self._first_calls.setdefault(digest.key, (number, values))
+        first, first_values = self._first_calls.get(digest.key, (number, values))
+        if first_values != values:
+            raise ValueError(
+                f"calls {first} and {number} have different arguments but the same key, so one could get the "
+                "result of the other: let key= return all that tells them apart"
+            )
