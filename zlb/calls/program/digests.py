@@ -95,6 +95,9 @@ class _NamedModule(NamedTuple):
 class ValueWalk(ValueEncoder):
     """Encodes values. The globals that their code can reach are collected in `parts`, so that a change can be named."""
 
+    _annotators: tuple[str, ...] = ("__annotate__", "__annotate_func__")
+    """Since Python 3.14 a class may have these functions, whose closures hold its line number."""
+
     def __init__(self, cache: Cache | None = None, move: Move | None = None) -> None:
         super().__init__()
         self.parts: dict[str, bytes] = {}
@@ -256,6 +259,8 @@ class ValueWalk(ValueEncoder):
             if not _is_behaviour(key, value) and _is_wrapped_method(value):
                 self._wrapped_methods[name_variable(kind.__module__, f"{kind.__qualname__}.{key}")] = value
         attributes = {key: value for key, value in vars(kind).items() if _is_behaviour(key, value)}
+        for key in self._annotators:
+            attributes.pop(key, None)
         return self._encode_all(name, (type(kind), kind.__bases__, attributes))
 
     def _encode_function(self, function: FunctionType) -> bytes:
@@ -393,9 +398,6 @@ def _relocate(text: str, move: Move | None) -> str:
 
 def _is_behaviour(name: str, value: object) -> bool:
     """Return whether a class attribute can affect a result. Other special ones hold line numbers, caches and ids."""
-    # Its closure holds all of those. Checkpoints that were written on Python 3.14 have it in their digests.
-    if name in ("__annotate__", "__annotate_func__") and sys.version_info >= (3, 15):
-        return False
     if name.startswith("__") and name.endswith("__"):
         return isinstance(value, FunctionType | staticmethod | classmethod) or name.endswith("_fields__")
     return name not in _GENERATED

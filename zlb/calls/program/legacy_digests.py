@@ -1,4 +1,4 @@
-"""The digests of release 0.3.0, by which the results in its checkpoints are found. They must stay as they are."""
+"""The digests of earlier releases, by which the results in their checkpoints are found. They must not change."""
 
 from __future__ import annotations
 
@@ -15,8 +15,14 @@ from zlb.calls.worker.library_values import is_stateless
 from zlb.calls.worker.value_encoder import take_descriptor_apart
 
 
-class LegacyWalk(ValueWalk):
-    """`opaque` also lists what that release left out although it can affect a result."""
+class AnnotatedWalk(ValueWalk):
+    """The walk of release 0.4.0. It differs only on Python 3.14, where moving an annotated class is a change."""
+
+    _annotators = ()
+
+
+class LegacyWalk(AnnotatedWalk):
+    """The walk of release 0.3.0. `opaque` also lists what it left out although it can affect a result."""
 
     def _encode_sequence(self, values: tuple[Any, ...] | list[Any]) -> bytes:
         return self._encode_all(type(values).__name__, values)

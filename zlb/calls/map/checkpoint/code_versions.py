@@ -31,7 +31,7 @@ from zlb.calls.program.digests import (
     ValueWalk,
     digest_files,
 )
-from zlb.calls.program.legacy_digests import LegacyWalk
+from zlb.calls.program.legacy_digests import AnnotatedWalk, LegacyWalk
 from zlb.calls.program.module_state import list_changed_variables
 from zlb.calls.program.own_code import digest_code, digest_sources
 from zlb.calls.worker.installed import is_installed
@@ -44,7 +44,17 @@ ORDER, CONTENTS = "the order of a dict", "the contents of common files"
 """Parts whose change is only reported. The second is also the salt of all keys: files that all calls read count as
 arguments, so the results of other contents are kept, but not found."""
 VERSION = "version="
-WALKS: dict[str, type[ValueWalk]] = {"0.3.0": LegacyWalk, "code": ValueWalk, "arguments": ArgumentWalk}
+WALKS: dict[str, type[ValueWalk]] = {
+    "0.3.0": LegacyWalk,
+    "code": ValueWalk,
+    "code on 3.14": ValueWalk,
+    "arguments": ArgumentWalk,
+}
+CODE_WALK = "code"
+"""The name under which today's `ValueWalk` is stored."""
+if sys.version_info[:2] == (3, 14):
+    WALKS["code"] = AnnotatedWalk
+    CODE_WALK = "code on 3.14"
 
 log = logging.getLogger("zlb")
 
@@ -133,7 +143,7 @@ class CurrentCode:
     def __init__(self, code: Mapping[str, object], version: str | None, path: str | os.PathLike[str]) -> None:
         self._code, self._is_vouched = {**code, VERSION: version}, version is not None
         self.form = KeyForm(
-            "arguments" if self._is_vouched else "code", _find_folder(), os.path.realpath(path)
+            "arguments" if self._is_vouched else CODE_WALK, _find_folder(), os.path.realpath(path)
         )
         self._walks: dict[tuple[type[ValueWalk], Move | None], ValueWalk] = {}
         self.walk = self._walk_code(ValueWalk, None)
@@ -176,7 +186,7 @@ class CurrentCode:
     def _list_changes(self, version: CodeVersion) -> list[str]:
         """A part comes or goes only with a change to another, or because a module has been imported meanwhile."""
         form, known = version.forms[-1], version.parts
-        kind = LegacyWalk if WALKS[form.walk] is LegacyWalk else ValueWalk
+        kind = ValueWalk if WALKS[form.walk] is ArgumentWalk else WALKS[form.walk]
         changes = []
         for move in {None, form.find_move(self.form)}:
             parts = self._list_parts(self._walk_code(kind, move))
