@@ -259,12 +259,15 @@ def test_a_write_that_leaves_the_times_unchanged_is_noticed(monkeypatch):
 
 
 @slow
-def test_a_calls_own_version_of_a_common_file_does_not_stay():
+def test_a_calls_own_version_of_a_common_file_does_not_stay(caplog):
     old = write("rate", b"1")
     with zlb.Grid(1, files=["rate"]) as grid:
+        assert grid.submit(Path.read_text, old).result() == "1"
+        assert "hides" not in caplog.text
         Path("sub").mkdir()
         os.chdir("sub")
-        assert grid.submit(Path.read_text, write("rate", b"2")).result() == "2"
+        assert grid.submit(Path.read_text, write("rate", b"22")).result() == "22"
+        assert "own rate hides a different file" in caplog.text
         os.chdir("..")
         assert grid.submit(Path(old).read_text).result() == "1"
 

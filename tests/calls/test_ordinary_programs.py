@@ -371,6 +371,16 @@ def test_volunteers_get_changes_but_no_secret_that_an_import_has_read(
     assert rate == 2
 
 
+@pytest.mark.parametrize("volunteers", [False, True])
+def test_a_detached_map_with_volunteers_holds_only_changes(make_program, tmp_path, volunteers):
+    source = "KEY, RATE = os.urandom(8), 1"
+    program = make_program(source, "config.RATE = v", "config.KEY, config.RATE", is_before_zlb=True)
+    with zlb.Grid(1, volunteers=volunteers, state_dir=tmp_path) as grid:
+        [(key, rate)] = grid.map(program.script.call, [0], detach=True).result(120)
+    assert rate == 2
+    assert (key == program.script.call(0)[0]) != volunteers
+
+
 @pytest.mark.parametrize("is_before_zlb", [False, True])
 def test_what_an_import_writes_into_another_module_is_a_change_once_zlb_is_imported(
     peers, make_program, is_before_zlb

@@ -52,7 +52,8 @@ HEAD_STEP = 128 * 1024
 """A long pickle is cut at a multiple of this, so calls that differ only in their last arguments share the head."""
 
 NO_FILE = ", where your files are not: pass them as zlb.File(path)"
-ADVICE = {ModuleNotFoundError: ": install it there", FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
+NO_MODULE = ": install it there, or if it is your own, import it in your program"
+ADVICE = {ModuleNotFoundError: NO_MODULE, FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
 """What to do about exceptions that calls raise on peers only."""
 NOT_SENT = (
     "this file exists here, but a call with files or outputs sees only its own: pass it as zlb.File(path)"

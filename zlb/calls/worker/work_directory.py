@@ -99,8 +99,19 @@ class WorkDirectory:
             sys.path.insert(sys.path.index(""), self._home)
         own, self.patterns, self.rules = _read_manifest(sources)
         self._own = {entry.name for entry, _ in own if entry.blob or entry.name not in self._common}
+        self._report_hidden(entry for entry, _ in own)
         self._fill(own)
         running.list_discarded = self._list_lost
+
+    def _report_hidden(self, own: Iterable[FileEntry]) -> None:
+        for entry in own:
+            if entry.blob and entry.name in self._common:
+                common, _ = self._common[entry.name]
+                if (common.size, common.mtime_ns) != (entry.size, entry.mtime_ns):
+                    text = (
+                        f"a call's own {entry.name} hides a different file of that name which all calls get"
+                    )
+                    notices.add(text, "hidden common file")
 
     def isolate(self, call: Callable[..., Any]) -> Callable[..., Any]:
         """Return `call` for a batch of several, each of which must find the directory as the first one does."""
