@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,6 +17,14 @@ pytest_plugins = ["tests.support.processes", "tests.support.nodes"]
 # No deadline: speed is measured in bench/. Derandomised: a test that fails fails again.
 hypothesis.settings.register_profile("zlb", deadline=None, derandomize=True, database=None)
 hypothesis.settings.load_profile("zlb")
+
+
+@pytest.fixture(autouse=True)
+def report_unread_failures() -> Iterator[None]:
+    """Otherwise the garbage collector logs them in some later test, which may expect an empty log."""
+    yield
+    if module := sys.modules.get("zlb.calls.unread_failures"):
+        module._report_all()
 
 
 @pytest.fixture(scope="session", autouse=True)

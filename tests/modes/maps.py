@@ -45,6 +45,9 @@ FEATURES = {
         "from helper import TABLE, get\nTABLE['x'] = 7",
         "TABLE = {'y': EDITION}\n\n\ndef get():\n    return sorted(TABLE.items())",
     ),
+    "large table": Feature(
+        "helper.TABLE[:2]", "import helper\nhelper.TABLE[0] = 7", "TABLE = [EDITION] * 250_000"
+    ),
     "eval": Feature(
         "cut()", "from helper import cut", "CUT = EDITION\n\n\ndef cut():\n    return eval('CUT')"
     ),
@@ -118,6 +121,26 @@ with zlb.Grid({grid}) as grid:
         for result in results:
             show(result)
 """
+WITH_POOL = """\
+action, *items = sys.argv[1:]
+with zlb.Pool({grid}) as pool:
+    paths = [{wrap}(item) for item in items]
+    getters = {call}
+    if action == "run":
+        for get in getters:
+            try:
+                show(get())
+            except Exception as error:
+                show(error)
+    pool.close()
+    pool.join()
+"""
+POOL_METHODS = {
+    "imap": "[pool.imap({}, paths).next] * len(paths)",
+    "apply_async": "[pool.apply_async({}, [path]).get for path in paths]",
+    "starmap": "[iter(pool.starmap({}, zip(paths))).__next__] * len(paths)",
+}
+"""Each expression has a function for every item, which returns its result."""
 
 
 @dataclass(frozen=True)
@@ -136,6 +159,10 @@ class Map(Work):
     """Whether the program ignores the results."""
     waits_first: bool = flag(0.4)
     """Whether `zlb wait` collects a detached map before the program asks for the results."""
+    has_key: bool = flag(0.3)
+    """Whether calls get a second argument that differs in every run, and that `key=` leaves out."""
+    pool_method: str = choice("", *POOL_METHODS, rate=0.6)
+    """That of `zlb.Pool`, which then takes the place of `Grid.map`."""
 
     halt = ""
     retries = False
@@ -162,6 +189,12 @@ class Map(Work):
             return False
         if self.is_unread and self.checkpoint:
             return False
+        if self.has_key and not self.checkpoint:
+            return False
+        if self.pool_method and (self.checkpoint or self.body.outputs):
+            return False
+        if self.pool_method == "starmap" and self.failure:
+            return False  # it raises the first exception, and returns no results
         return self.visits or self.failure != "busy"
 
     def list_files(self, disk: Path) -> dict[str, str]:
@@ -202,15 +235,17 @@ class Map(Work):
         if self.body.outputs:
             view = f"grid.options(outputs={self.body.outputs[0]!r})"
         arguments = ["functools.partial(work)" if self.is_partial else "work", "paths"]
+        if self.has_key:
+            arguments += ["[os.urandom(4)] * len(paths)", "key=lambda path, run: path"]
         if not self.is_unread:
             arguments += ["return_exceptions=True", "detach=action == 'submit'"]
         if self.checkpoint:
             arguments.append("checkpoint='c.db'")
-        main = WITH_ZLB.format(
-            grid=", ".join(grid),
-            wrap="zlb.File" if self.declares_files else "Path",
-            call=f"{view}.map({', '.join(arguments)})",
-        )
+        template, call = WITH_ZLB, f"{view}.map({', '.join(arguments)})"
+        if self.pool_method:
+            template, call = WITH_POOL, POOL_METHODS[self.pool_method].format(arguments[0])
+        wrap = "zlb.File" if self.declares_files else "Path"
+        main = template.format(grid=", ".join(grid), wrap=wrap, call=call)
         return self._make_definitions("import zlb") + main
 
     def _make_definitions(self, import_zlb: str) -> str:
@@ -226,7 +261,7 @@ class Map(Work):
             *imports,
             "class Rejected(Exception):\n    pass" if result_class else "Rejected = LookupError",
             result_class,
-            "def work(path):\n" + indent(self._make_function(make_result), "    "),
+            "def work(path, run=None):\n" + indent(self._make_function(make_result), "    "),
             SHOW.format(check=check),
         ]
         return "\n".join(part for part in parts if part)
