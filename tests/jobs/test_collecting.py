@@ -4,7 +4,7 @@ import re
 import shutil
 import signal
 import time
-from contextlib import closing
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -85,16 +85,25 @@ def test_runner_stores_what_has_arrived_before_it_exits_with_its_peer(desk, monk
             Path("second").touch()
             time.sleep(600)
 
+    @contextmanager
+    def run_as_child(folder):
+        yield
+        runners.append(start_child_runner(folder))
+
     runners = []
-    monkeypatch.setattr(
-        "zlb.jobs.submitter.submission.start_runner",
-        lambda folder: runners.append(start_child_runner(folder)),
-    )
+    monkeypatch.setattr("zlb.jobs.submitter.submission.prepare_runner", lambda folder: folder)
+    monkeypatch.setattr("zlb.jobs.submitter.submission.holding", run_as_child)
     with zlb.Grid(1) as grid:
         job = grid.map(work, range(2), detach=True)
     wait_until(Path("second").exists)
     runners[0].communicate()
     assert [item["number"] for item in desk("logs", job.id, "--json").events] == [0]
+
+
+def test_submission_that_fails_leaves_no_runner(desk):
+    with zlb.Grid(1) as grid, pytest.raises(ZeroDivisionError):
+        grid.map(abs, (1 / number for number in (1, 0)), detach=True)
+    assert not desk.list_runners()
 
 
 def test_wait_and_retry_name_an_input_that_the_user_has_changed_since(desk):

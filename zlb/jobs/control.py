@@ -9,7 +9,8 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -128,9 +129,32 @@ def start_child_runner(folder: JobFolder) -> subprocess.Popen[bytes]:
 
 def start_runner(folder: JobFolder) -> None:
     """Start a runner that outlives this process. It exits at once if the job has one. Raise `OSError`."""
-    threading.Thread(
-        target=_start(folder, [], subprocess.DEVNULL).wait, name="zlb-reaper", daemon=True
-    ).start()
+    _reap(_start(folder, [], subprocess.DEVNULL))
+
+
+def prepare_runner(folder: JobFolder) -> subprocess.Popen[bytes]:
+    """Start a runner that loads its modules while the job is being stored. Pass it to `holding`. Raise `OSError`."""
+    return _start(folder, ["--held"], subprocess.PIPE)
+
+
+@contextmanager
+def holding(runner: subprocess.Popen[bytes]) -> Iterator[None]:
+    """Let a prepared runner begin after the block, or end it if the block raises."""
+    assert runner.stdin is not None
+    try:
+        yield
+    except BaseException:
+        runner.kill()
+        runner.communicate()
+        raise
+    # Closing alone is not enough, because the program may have forked meanwhile.
+    with suppress(OSError), runner.stdin:  # if it has crashed, the job's status says that nothing runs it
+        runner.stdin.write(b"\n")
+    _reap(runner)
+
+
+def _reap(runner: subprocess.Popen[bytes]) -> None:
+    threading.Thread(target=runner.wait, name="zlb-reaper", daemon=True).start()
 
 
 def _start(folder: JobFolder, options: list[str], stdin: int) -> subprocess.Popen[bytes]:

@@ -192,8 +192,9 @@ class JobFolder:
             time.sleep(LOCK_RETRY_S)  # `has_runner` holds the lock for a moment
         return claimed
 
-    def has_runner(self) -> bool:
-        claimed = self.claim(LOCK_RETRY_S)
+    def has_runner(self, patience_s: float = LOCK_RETRY_S) -> bool:
+        """Return False as soon as no process runs the job, or else True after `patience_s`."""
+        claimed = self.claim(patience_s)
         if claimed is not None:
             claimed.close()
         return claimed is None

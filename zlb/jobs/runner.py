@@ -1,7 +1,8 @@
-"""The process that runs a detached job in its submitter's place: `python -m zlb.jobs.runner FOLDER [--with-parent]`.
+"""The process that runs a detached job in its submitter's place: `python -m zlb.jobs.runner FOLDER [OPTION]`.
 
 It replays the stored map, without the items that have ended, and exits. It may be killed at any time: the next runner
 goes on after the last commit. With `--with-parent` it exits when its stdin closes, so that it ends with its peer.
+With `--held` it first waits for a byte there, which its submitter sends once the job is stored.
 
 Peers of earlier releases start this module too, so it keeps its name.
 """
@@ -85,4 +86,6 @@ def _exit_with_parent() -> None:
 if __name__ == "__main__":
     if "--with-parent" in sys.argv:
         threading.Thread(target=_exit_with_parent, daemon=True).start()
+    if "--held" in sys.argv:
+        os.read(0, 1)
     run_job(JobFolder(Path(sys.argv[1])))

@@ -247,13 +247,24 @@ def _read_all(iterables: tuple[Iterable[Any], ...]) -> list[tuple[Any, ...]]:
 
 
 def _is_plain(value: Any) -> bool:
+    """A short tuple may contain tuples, as the row of a command does. Their items count towards its length."""
+    if type(value) is not tuple:
+        return _is_small(value)
+    if len(value) > SHORT_TUPLE:
+        return False
+    items: list[Any] = []
+    for item in value:
+        if type(item) is tuple:
+            items += item[: SHORT_TUPLE + 1]
+        else:
+            items.append(item)
+    return len(items) <= SHORT_TUPLE and all(map(_is_small, items))
+
+
+def _is_small(value: Any) -> bool:
     kind = type(value)
     if kind is str or kind is bytes:
         return len(value) <= SHORT_TEXT
-    if kind is tuple:
-        return len(value) <= SHORT_TUPLE and all(
-            type(item) is not tuple and _is_plain(item) for item in value
-        )
     return kind in SCALARS or kind is Shared
 
 

@@ -23,7 +23,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable, WorkerLost
 from zlb.core.ids import Endpoint
-from zlb.core.job_phase import Failed, Waiting
+from zlb.core.job_phase import Failed, Running, Waiting
 from zlb.core.limits import RUNNER_CRASHES_MAX
 from zlb.core.timers import NEVER, Backoff
 from zlb.drivers.system.durable_files import move_into_place, sync_file, sync_folder
@@ -153,7 +153,10 @@ class Collection:
             if left_s <= 0:
                 raise TimeoutError(f"{self._folder.job} has not ended yet")
             pause_s = min(pause_s, left_s)
-        time.sleep(pause_s)
+        if isinstance(self.summary.phase, Running) and not self._record.keeper:
+            self._folder.has_runner(pause_s)  # which returns as soon as the job has ended
+        else:
+            time.sleep(pause_s)
 
     # -- the keeper
 

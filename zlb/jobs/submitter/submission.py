@@ -6,7 +6,7 @@ import logging
 import os
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -26,7 +26,7 @@ from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import find_machine
 from zlb.core.job_summary import JobSummary
 from zlb.jobs import keeper_disk
-from zlb.jobs.control import sign_grant, start_runner, store_environment
+from zlb.jobs.control import holding, prepare_runner, sign_grant, store_environment
 from zlb.jobs.folder import FORMAT, JobFolder, JobRecord, list_folders
 from zlb.jobs.recorder import describe_new_job
 from zlb.jobs.submitter.checkpoint_jobs import collect_for_writing
@@ -121,8 +121,9 @@ class Submission:
             store_environment(self.folder)
             self._has_begun = True
             room = self._link.submit(keeper_disk.begin_job).result()
+            runner = nullcontext() if self.keeper.node else holding(prepare_runner(self.folder))
         upload = JobUpload(self._link, room, self._explain_errors)
-        with closing(Collected(self.folder, is_new=True)) as collected:
+        with runner, closing(Collected(self.folder, is_new=True)) as collected:
             ledger = SubmissionLedger(collected, os.getcwd())
             packer = MapPacker(detached.request, upload.append, self._store_format, ledger)
             store = partial(self._store, detached, collected, packer, upload)
@@ -135,9 +136,6 @@ class Submission:
             else:
                 with self._reuse_lost_job(detached, packer):
                     store()
-        if not self.keeper.node:
-            with self._explain_errors():
-                start_runner(self.folder)
 
     def follow_start(self) -> JobStart:
         """Start the job on its keeper, and log what keeps it from running."""
