@@ -93,6 +93,10 @@ class Scenario:
         if isinstance(work, Map):
             if work.waits_first and not mode.is_detached:
                 return False
+            if work.pool_method and mode.is_detached:
+                return False
+            if (work.pool_method or work.has_key) and mode.by_previous_release:
+                return False
             has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread
             if has_effects_here and (mode.is_detached or mode.by_previous_release):
                 return False  # the oracle has one program, which is there while the calls run
