@@ -1,8 +1,11 @@
 """Module names that checkpoints hold, or that other releases import, are a stored format and must not move."""
 
 import importlib
+import pickle
 
 import pytest
+
+import zlb
 
 PINNED = [
     # In the digests of checkpoints, in stored results, and in the pickles of functions that mention them.
@@ -16,6 +19,11 @@ PINNED = [
     "zlb.calls.commands.execution:_load",
     "zlb.calls.commands.execution:CommandFailed",
     "zlb.calls.commands.execution:CommandNotFound",
+    # In the folders of detached jobs, and in what submitters and peers of 0.4.0 exchange.
+    "zlb.calls.commands.execution:_load_new",
+    "zlb.calls.commands.execution:ItemSettings",
+    "zlb.calls.commands.execution:CommandCode",
+    "zlb.calls.commands.shared_directory:check_proof",
     # Called on a cluster's workers by whichever release connects.
     "zlb.calls.engine_connection:_require_version",
 ]
@@ -26,3 +34,9 @@ def test_pickled_name_keeps_its_module(pinned):
     module, name = pinned.split(":")
     found = getattr(importlib.import_module(module), name)
     assert (found.__module__, found.__qualname__) == (module, name)
+
+
+def test_stored_file_keeps_the_keys_of_earlier_releases():
+    file = zlb.File(__file__, writable=True)
+    assert list(file.__reduce__()[2]) == ["path", "writable", "_absolute", "name"]
+    assert vars(pickle.loads(pickle.dumps(file))) == vars(file)

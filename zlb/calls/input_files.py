@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from hashlib import sha256
 from pathlib import Path, PurePath
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 from zlb.calls.packing.blobs import Blob, intern
@@ -95,9 +95,22 @@ class File(os.PathLike[str]):
 
     def __reduce__(self) -> tuple[object, ...]:
         if (found := getattr(_pickling, "found", None)) is None:
-            return object.__new__, (File,), vars(self)
+            # Journals store this and other releases load it, so the keys are a format.
+            state = {
+                "path": self.path,
+                "writable": self.writable,
+                "_absolute": self._absolute,
+                "name": self.name,
+            }
+            return object.__new__, (File,), state
         found.append(self)
         return Path, (self.name,)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        self.path = state["path"]
+        self.writable = state["writable"]
+        self._absolute = state["_absolute"]
+        self.name = state["name"]
 
 
 def find_renewed(
