@@ -6,6 +6,7 @@ import pickle
 from concurrent.futures import Future
 from contextlib import closing
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -25,23 +26,24 @@ from zlb.calls.stored.formats import (
 )
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable
-from zlb.core.job_phase import Failed, Waiting
+from zlb.core.job_phase import Failed, Paused, Waiting
 from zlb.core.limits import FAILURE_GROUPS_MAX, JOURNAL_TEXT_BYTES_MAX
 from zlb.drivers.curve import own_curve_key
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import control_job, sign_grant
-from zlb.jobs.folder import JobControl, JobFolder, JobRecord
+from zlb.jobs.folder import JobControl, JobFolder, JobRecord, prune_records
 from zlb.jobs.keeper.service import KeeperService
-from zlb.jobs.recorder import describe_new_job
+from zlb.jobs.recorder import describe_new_job, record_detached
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.collection import Collection
 from zlb.jobs.submitter.keeper_link import KeeperLink
+from zlb.jobs.views.lookup import KeptRun
 from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
 from zlb.membership.signing_key import own_key
 from zlb.protocols.calls.attempts import CRASHED, RAISED, AttemptRecord
 from zlb.protocols.jobs.access import hide_items
 from zlb.protocols.membership.admission import sign_payload
-from zlb.wire.job_messages import ControlRun
+from zlb.wire.job_messages import ControlRun, JobReply
 from zlb.wire.membership_messages import Revocation
 
 KEEPER_KEY = b"k" * 32
@@ -272,3 +274,28 @@ def test_job_without_a_runner_says_whether_it_lacks_room(folder, monkeypatch):
     assert folder.read_summary().phase == Waiting("runner")
     monkeypatch.setattr("zlb.jobs.folder.KEEPER_FREE_BYTES_MIN", 1 << 62)
     assert folder.read_summary().phase == Waiting("room")
+
+
+@pytest.mark.parametrize("is_collected_here", [False, True])
+def test_pruning_spares_collected_results(folder, monkeypatch, is_collected_here):
+    monkeypatch.setattr("zlb.jobs.folder.JOB_RECORDS_MAX", 0)
+    folder.change_control(lambda _: JobControl(is_released=True))
+    if is_collected_here:
+        Collected(folder, is_new=True).close()
+    prune_records(folder.state_dir)
+    assert folder.exists() == is_collected_here
+
+
+def test_no_item_starts_once_another_program_has_filled_the_disk(folder, monkeypatch):
+    monkeypatch.setattr(folder, "is_disk_full", lambda: True)
+    calls = Mock(is_paused=False)
+    record_detached(folder, Journal(folder.read_summary()), calls, has_room=lambda: True)
+    calls.set_paused.assert_called_once_with(True)
+
+
+@pytest.mark.parametrize(("phase", "is_resumed"), [(Waiting("runner"), True), (Paused(), False)])
+def test_keeper_is_woken_only_for_a_job_that_lacks_its_runner(folder, phase, is_resumed):
+    reply = JobReply(1, jobs=(folder.read_summary().in_phase(phase),))
+    peers = Mock(**{"discover.return_value": ["p-1"], "ask.return_value": reply})
+    KeptRun(Mock(peers=peers), folder).wake()
+    assert (peers.ask.call_args.args[1] == ControlRun(folder.job, "resume")) == is_resumed

@@ -20,7 +20,7 @@ from zlb.core.job_phase import (
 from zlb.core.job_summary import JobSummary, RunningItem
 from zlb.protocols.jobs import life
 from zlb.protocols.jobs.choice import SHARES_KEY, Rank, choose_best, explain_refusals
-from zlb.protocols.jobs.collecting import Conclusion, Holdings, conclude
+from zlb.protocols.jobs.collecting import Conclusion, Holdings, ItemEnd, conclude, replaces
 from zlb.wire.job_messages import KeeperOffer
 
 
@@ -46,6 +46,11 @@ def test_full_disk_shows_although_the_runner_cannot_write_that(phase, shows_item
     current = life.find_current(written, life.JobControl(), has_runner=True, has_room=False)
     assert current.phase == Waiting("room")
     assert bool(current.running) == shows_items
+
+
+def test_a_failure_counts_once_in_each_round():
+    assert not replaces(ItemEnd(0, has_failed=True), ItemEnd(0, has_failed=True))
+    assert replaces(ItemEnd(1, has_failed=True), ItemEnd(0, has_failed=True))
 
 
 def test_only_the_submitters_retry_renews_the_grant():
