@@ -76,7 +76,7 @@ greet ::: p
 --workdir reads 'cat {}' ::: s1_1.fq.gz
 -j1 --halt now,fail=1 'echo {}; echo {} > ran{}; exit {}' ::: 0 3 4
 -j1 --halt soon,success=1 'echo {}; exit {}' ::: 1 0 2
--v --bar ::: 'sort a.txt > sorted' 'echo a'
+-v --bar ::: 'echo $KMER' 'sort a.txt > sorted'
 --dry-run 'xz -k {} > {.}.out' ::: a.log 'b c.log'
 """.strip().splitlines()
 REFUSED = {

@@ -45,6 +45,14 @@ def test_a_resumed_item_keeps_its_host_and_times(near):
     assert [row[-1] for row in read_log()] == ["Command", "echo b", "echo a", "echo c"]
 
 
+def test_equal_items_keep_their_own_times_when_they_are_resumed():
+    words = "-kj1", "--checkpoint", "db", "--joblog", "log", "sleep 0.{#}; :", ":::", "a", "a"
+    zlb_run(*words)
+    before = read_log()
+    zlb_run(*words)
+    assert read_log() == before
+
+
 def test_each_wait_writes_the_log_of_a_detached_job(directory):
     words = "-k", "--checkpoint", "db", "--joblog", "log", "exit", ":::", "0"
     zlb_run(*words)

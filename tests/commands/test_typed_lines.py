@@ -33,7 +33,7 @@ parallel < jobs
 parallel -I @ ::: show echo ::: 'a  b'
 parallel --header : show {name} {1} < sheet
 parallel --header : show {flag} ::: flag ' "a"'
-parallel -I @ show @ {} {1} {3} {.} {#} ::: a.b
+parallel -I @ show @ {} {0} {1} {3} {.} {#} ::: a.b
 parallel -I {} show {1} ::: a
 parallel sh -c "'show {} x'" ::: a
 parallel sh -c '"show {} x" | rev' ::: a
@@ -81,6 +81,7 @@ ADVICE = [
         "--quote",
         "--quote sh -c 'wc -l {} > n; cat n' <<< ids",
     ),
+    ("xargs sh -c 'true; show $0' <<< a", "--quote", "--quote sh -c 'true; show $0' <<< a"),
     ("xargs -n1 show 'a b' < ids", "--quote", "--quote -n1 show 'a b' < ids"),
     ("parallel -n1 show 'a b' < ids", "as one word", "-n1 'show a b' < ids"),
     ("parallel -L1 show < jobs", "write -N", "-N1 show < jobs"),

@@ -49,12 +49,14 @@ class DirectoryChoice:
         require_directory: RequireDirectory | None,
         has_volunteers: bool,
         cores: int | None,
+        items_are_commands: bool,
     ) -> None:
         self.environment: Shared[dict[str, str]] | None = None
         """What travels with each item from now on."""
         self._plan = plan
         self._require_directory = require_directory
         self._has_volunteers = has_volunteers
+        self._items_are_commands = items_are_commands
         self._assigned = THREAD_VARIABLES if cores else ()
         self._access: DirectoryAccess | None = None
         self._has_isolated_items = False
@@ -82,6 +84,8 @@ class DirectoryChoice:
     def _explain_need(self, item: Item, values: Sequence[str]) -> str:
         if self._plan.line.workdir:
             return "they have a --workdir"
+        if self._items_are_commands:  # the variables that they name would not travel elsewhere
+            return "the items are command lines"
         paths = self._find_paths(item, values)
         if not paths:
             return ""

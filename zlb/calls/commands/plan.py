@@ -134,7 +134,7 @@ class CommandPlan:
         for name in self._variables:
             if name in ("PARALLEL_SEQ", "PARALLEL_JOBSLOT", "PARALLEL_PID", "PARALLEL_TMP"):
                 raise ValueError(f"${name} is not set by zlb: use {{#}} for the item's number, or mktemp")
-        if re.search(r"(?<!\$)\{0\}", line.text):
+        if re.search(r"(?<!\$)\{0\}", line.text) and "{0}" not in line.syntax.literals:
             log.warning("{0} is text here, unlike in GNU parallel: write {} for the item")
         if line.shell:
             _check_shell(line.shell)

@@ -83,7 +83,11 @@ class CommandRows:
         self._plan, self._items, self._options = run
         self._is_remote = require_directory is not None
         self._directories = DirectoryChoice(
-            run.plan, require_directory, run.options.volunteers, run.options.cores
+            run.plan,
+            require_directory,
+            run.options.volunteers,
+            run.options.cores,
+            run.options.items_are_commands,
         )
         self.pending: dict[int, Item] = {}
         """The items that were read, by the number of their call. The consumer removes them."""
