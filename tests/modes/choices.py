@@ -5,9 +5,14 @@ from collections.abc import Iterator
 from random import Random
 
 
-def choice(simplest, *others, rate: float = 0.3):
-    """Declare a field that takes one of `others` with the probability `rate`. Repeat a value to favour it."""
-    return dataclasses.field(default=simplest, metadata={"others": others, "rate": rate})
+def choice(simplest, *others, rate: float = 0.3, is_addition: bool = False):
+    """Declare a field that takes one of `others` with the probability `rate`. Repeat a value to favour it.
+
+    An addition has a generator of its own, so that the fixed seeds keep their other choices.
+    """
+    return dataclasses.field(
+        default=simplest, metadata={"others": others, "rate": rate, "is_addition": is_addition}
+    )
 
 
 def flag(rate: float = 0.3):
@@ -21,8 +26,11 @@ def list_choices(kind) -> list[dataclasses.Field]:
 def draw_changes(kind, rng: Random) -> Iterator[dict]:
     """Yield a change for each field that is to differ from its simplest value."""
     for field in list_choices(kind):
-        if rng.random() < field.metadata["rate"]:
-            yield {field.name: rng.choice(field.metadata["others"])}
+        source = rng
+        if field.metadata["is_addition"]:
+            source = Random(f"{field.name} {hash(rng.getstate()[1])}")
+        if source.random() < field.metadata["rate"]:
+            yield {field.name: source.choice(field.metadata["others"])}
 
 
 def list_changes(value) -> dict:

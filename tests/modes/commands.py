@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.modes.choices import choice, flag
+from tests.modes.outcomes import JOB_LOG
 from tests.modes.work import Body, Work
 
 BODIES = {
@@ -62,6 +63,9 @@ class Commands(Work):
     harmless: str = choice("", *HARMLESS, rate=0.06)
     mistake: str = choice("", "label", "input", rate=0.02)
     """What `--detach` must report before its user leaves."""
+    job_log: bool = choice(False, True, rate=0.2, is_addition=True)
+    style: str = choice("", "no command", "-a", "-n1", "--verbose", "-I", rate=0.25, is_addition=True)
+    """Another way to type the same work."""
 
     @property
     def body(self) -> Body:
@@ -75,6 +79,7 @@ class Commands(Work):
     def needs_directory(self) -> bool:
         """Whether it names a path that it does not send, or asks for the submitter's directory."""
         names_path = self.body.reads_item or self.folder not in ("here", "below")
+        names_path = names_path or self.style == "no command"
         return self.files == "workdir" or (names_path and not self.declares_files)
 
     def is_valid(self) -> bool:
@@ -89,10 +94,15 @@ class Commands(Work):
             return False
         if self.mistake == "input" and not self.declares_files:
             return False
+        if self.style == "no command" and (self.declares_files or self.tag):
+            return False
+        if self.style in ("no command", "-a", "-n1") and self.source not in (":::", "stdin"):
+            return False
         return self.visits or self.failure != "busy"
 
     def suits_previous_release(self) -> bool:
         has_new_option = self.harmless or self.slots not in ("-j1", "-j2") or self.source == "table of tabs"
+        has_new_option = has_new_option or self.job_log or self.style
         return not (has_new_option or self.mistake or self.body_name in ("scratch", "fallback"))
 
     def list_files(self, disk: Path) -> dict[str, str]:
@@ -108,12 +118,17 @@ class Commands(Work):
     def list_programs(self, disk: Path) -> dict[str, str]:
         """Return the files that describe the work, and change with it."""
         items = self.list_items(disk)
-        if self.source == "::::":
+        if self.source == "::::" or self.style == "-a":
             return {"list": "".join(f"{item}\n" for item in items)}
         if self.source.startswith("table"):
             quoted = [item.replace('"', '""') for item in items]
             return {"list": "path\tsize\n" + "".join(f'"{item}"\t1\n' for item in quoted)}
         return {}
+
+    def _list_typed_items(self, disk: Path) -> list[str]:
+        if self.style == "no command":
+            return [self.make_shell_line(disk, index) for index in range(self.count)]
+        return self.list_items(disk)
 
     def make_key(self, index: int) -> str:
         return str(index + 1)
@@ -138,12 +153,16 @@ class Commands(Work):
 
     def make_words(self, disk: Path, *more: str) -> tuple[list[str], str]:
         """Return the command line with further options, and its stdin."""
-        words = ["-k", self.slots, *more, *self._list_options(), self.make_template()]
-        items = self.list_items(disk)
+        words = ["-k", self.slots, *more, *self._list_options()]
+        if self.style != "no command":
+            words.append(self.make_template())
+        items = self._list_typed_items(disk)
         if self.mistake == "input":
             items[-1] = "mistyped.txt"
         stdin = ""
-        if self.source == ":::" or self.mistake:
+        if self.style == "-a" and not self.mistake:
+            words = ["-a", "list", *words]
+        elif self.source == ":::" or self.mistake:
             words += [":::", *items]
         elif self.source == "stdin":
             stdin = "".join(f"{item}\n" for item in items)
@@ -153,6 +172,8 @@ class Commands(Work):
             words = [re.sub(r"\{([./]*)\}", r"{1\1}", word) for word in words]
             separator = ["--colsep", r"\t"] if self.source == "table" else []
             words = ["--header", ":", *separator, *words, "::::", "list"]
+        if self.style == "-I":
+            words = ["-I", "@@", *(word if word in items else word.replace("{}", "@@") for word in words)]
         return ["zlb", "run", *words], stdin
 
     def _list_options(self) -> list[str]:
@@ -170,6 +191,8 @@ class Commands(Work):
             (self.tag, ["--tag"]),
             (self.retries, ["--retries", "2"]),
             (self.halt, ["--halt", self.halt]),
+            (self.style in ("-n1", "--verbose"), [self.style]),
+            (self.job_log and self.edition != "draft", ["--joblog", JOB_LOG]),
             (self.harmless, [self.harmless]),
             (self.mistake == "label", ["--label", "mistyped"]),
         ):

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from tests.modes.commands import Commands
 from tests.modes.maps import Map
-from tests.modes.outcomes import Outcome
+from tests.modes.outcomes import JOB_LOG, Outcome
 from tests.modes.player import Player
 
 FAILED = 6
@@ -49,20 +49,25 @@ class Oracle(Player):
 
     def _run_commands(self) -> Outcome:
         outputs = []
+        log = "Seq Exitval\n"
         counts = {"success": 0, "fail": 0}
         for index in range(self.work.count):
             if index in self._succeeded:
-                outputs.append(self._succeeded[index])
+                output, code = self._succeeded[index], 0
             else:
-                outputs.append(self._run_command(index))
+                output, code = self._run_command(index)
+            outputs.append(output)
+            log += f"{index + 1} {code}\n"
             counts["success" if index in self._succeeded else "fail"] += 1
             if any(self.work.halt.endswith(f",{kind}={count}") for kind, count in counts.items()):
                 if "success" in self.work.halt:
                     counts["fail"] = 0
                 break
+        if self.work.job_log:
+            self.write_files({JOB_LOG: log})
         return self.observe(FAILED if counts["fail"] else 0, "".join(outputs))
 
-    def _run_command(self, index: int) -> str:
+    def _run_command(self, index: int) -> tuple[str, int]:
         words = ["bash", "-c", self.work.make_shell_line(self.lab.disk, index)]
         process = self.lab.run(words, self.terminal)
         if process.code and self.work.retries:
@@ -73,7 +78,7 @@ class Oracle(Player):
             output = "".join(f"{item}\t{line}" for line in output.splitlines(keepends=True))
         if process.code == 0:
             self._succeeded[index] = output
-        return output
+        return output, process.code
 
     def _run_loop(self) -> Outcome:
         assert isinstance(self.work, Map)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+JOB_LOG = "job.tsv"
 NOT_RESULTS = re.compile(r"c\.db|__pycache__|/program\.py$")
 """The checkpoint, and what differs between the oracle's program and zlb's."""
 USERS_WORDS = re.compile(r"STAGE|model\.bin|\bsorted\b|all\.log|helper|report|\b[a-e]\.txt|\bref\b|\blast\b")
@@ -52,7 +53,10 @@ def read_files(disk: Path) -> dict[str, str]:
     for path in sorted(disk.rglob("*")):
         if path.is_file() and not NOT_RESULTS.search(str(path)):
             mark = "(executable) " if os.stat(path).st_mode & 0o100 else ""
-            files[str(path.relative_to(disk))] = mark + path.read_text(errors="replace")
+            text = path.read_text(errors="replace")
+            if path.name == JOB_LOG:  # only the numbers and exit values are the same everywhere
+                text = re.sub(r"(?:\t[^\t\n]*){5}\t([^\t\n]*).*", r" \1", text)
+            files[str(path.relative_to(disk))] = mark + text
     return files
 
 
