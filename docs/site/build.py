@@ -86,7 +86,7 @@ class SiteSource:
         if path.suffix in IMAGE_SUFFIXES:
             self.images[name] = path
             return name
-        self.listings[f"{name}.md"] = f"---\norphan: true\n---\n# {name}\n\n{make_listing(path)}"
+        self.listings[f"{name}.md"] = f"---\norphan: true\n---\n# {path.name}\n\n{make_listing(path)}"
         return f"{name}.md"
 
 

@@ -38,8 +38,9 @@ class MarkdownHelp(click.HelpFormatter):
 
 
 def escape(text: str) -> str:
-    """Return help text as one line in which nothing is markup."""
-    return re.sub(r"[\\`*_<>\[\]{}&#|]", r"\\\g<0>", " ".join(text.split()))
+    """Return help text as one line of Markdown, in which only options are marked up."""
+    line = re.sub(r"[\\`*_<>\[\]{}&#|]", r"\\\g<0>", " ".join(text.split()))
+    return re.sub(r"(?<![^ (])--[a-z][a-z0-9-]*", r"`\g<0>`", line)
 
 
 def list_commands() -> str:

@@ -24,6 +24,7 @@ html_static_path = ["site.css"]
 html_css_files = ["site.css"]
 html_copy_source = False
 html_show_copyright = False
+html_show_search_summary = False  # a page that is opened as a file cannot fetch the others
 html_use_index = False
 
 

@@ -47,6 +47,7 @@ def test_every_command_has_a_page_with_its_subcommands() -> None:
 
 def test_help_text_is_not_markup() -> None:
     assert MarkdownIt().renderInline(escape("0:2**32 or 2**8 <b>")) == "0:2**32 or 2**8 &lt;b&gt;"
+    assert escape("with --dry-run.") == "with `--dry-run`."
 
 
 def test_an_api_entry_selects_members() -> None:
