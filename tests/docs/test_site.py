@@ -27,6 +27,12 @@ def test_links_out_of_docs_stay_in_the_site(tmp_path: Path) -> None:
     rewritten = "[a](/NEWS.md#new) [`b`](/examples/b.py.md) [c](/examples/README.md) ![d](/d.png)"
     assert source.pages["index.md"] == rewritten + kept
     assert "print(42)" in source.listings["examples/b.py.md"]
+    assert source.images == {"d.png": tmp_path / "docs/d.png"}
+
+
+def test_a_linked_directory_shows_its_files(tmp_path: Path) -> None:
+    source = read_site(tmp_path, {"README.md": "[a](plugin)", "plugin/a.py": "print(42)"})
+    assert "print(42)" in source.listings["plugin.md"]
 
 
 def test_each_page_is_in_the_navigation_once(tmp_path: Path) -> None:
