@@ -110,7 +110,13 @@ def test_a_peer_runs_calls_in_the_submitters_version_of_python(start_peer, tmp_p
     make_wheel(wheels, "apple", "1")
     for name, value in configure_uv(wheels, tmp_path / "cache").items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{OTHER_PYTHON.parent}")
+    slow_python = wheels / "python3.12"
+    slow_python.write_text(f'#!/bin/sh\nmkdir "$0.seen" && sleep 6\nexec {OTHER_PYTHON} "$@"\n')
+    slow_python.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{wheels}:{os.environ['PATH']}")
+    monkeypatch.setattr("zlb.calls.runners.peer_runner.RELAYED_S", 0)
+    # Otherwise the peer of our own machine would use our interpreter.
+    monkeypatch.setattr("zlb.calls.runners.peer_runner._store_environment", lambda state_dir: None)
     endpoint = start_peer("--slots", "1").endpoint
 
     # This process claims the other version. Functions that are pickled by name are the same in both.

@@ -10,8 +10,8 @@ from zlb.wire.call_messages import FETCHING_PYTHON
 
 SUPPORTED = re.compile(r"3\.(1[1-9]|[2-9][0-9])")
 """The versions on which the worker's code runs."""
-SILENT_S = 5.0
-"""Finding an installed interpreter takes less than this. Until then, a request is left unanswered."""
+SILENT_S = 2.0
+"""A request stays unanswered this long, which usually finds an installed interpreter. Submitters wait for 5 s."""
 RECHECK_S = 60.0
 """After this time a request repeats the search, because the owner may have installed or removed an interpreter."""
 CAUSE_CHARACTERS_MAX = 300

@@ -86,6 +86,7 @@ from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, RunSigner
 from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.protocols.membership.permissions import GridRole
 from zlb.wire.call_messages import (
+    FETCHING_PYTHON,
     PEER_LEFT,
     BlobPiece,
     CallBatch,
@@ -110,6 +111,8 @@ LINK_S_MIN = 0.1
 """The least wait for further peers when slots are counted."""
 REFUSED_S = 0.5
 """How long other peers may still accept after a refusal."""
+FETCH_S = 120.0
+"""How long the first peer may take to install our version of Python."""
 RELAYED_S = 10.0
 """How much longer to wait while peers behind a relay are being dialled."""
 
@@ -346,11 +349,17 @@ class PeerRunner(Runner):
             deadline = time.monotonic() + RELAYED_S
             while not self._accepted and self._node.calls.is_discovering() and time.monotonic() < deadline:
                 self._answered.wait(REFUSED_S)
+            if self._is_python_awaited():
+                log.warning("calls are waiting for %s", self._refusals[False])
+                self._answered.wait_for(lambda: not self._is_python_awaited(), FETCH_S)
             if self._accepted:
                 return
         if self._refusals:
             raise Refused(self._refusals.get(True) or self._refusals[False])
         raise Unreachable(str(NobodyAnswers("peer", endpoints)))
+
+    def _is_python_awaited(self) -> bool:
+        return not self._accepted and self._refusals.get(False, "").endswith(FETCHING_PYTHON)
 
     # -- sending
 
