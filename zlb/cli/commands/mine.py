@@ -17,7 +17,7 @@ from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.options.payout_address import PayoutAddressType
 from zlb.cli.options.puzzle_types import HexType
-from zlb.cli.options.search_request import select_target
+from zlb.cli.options.reachable_peers import select_target
 from zlb.core.limits import SECOND
 from zlb.drivers.system.this_process import hide_argument
 from zlb.kernels.hashes.bitcoin import HEADER_BYTES

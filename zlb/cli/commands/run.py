@@ -377,7 +377,7 @@ def _explain_change(checkpoint: Path | None) -> Iterator[None]:
 
 
 def _choose_target(ctx: click.Context) -> GridTarget:
-    from zlb.cli.options.search_request import select_target
+    from zlb.cli.options.reachable_peers import select_target
 
     flags = ctx.params
     typed = {name for name in flags if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE}

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
+
+import click
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.core.ids import Endpoint
+from zlb.membership.grid_target import GridTarget, find_grid_peers
 
 Function = Callable[..., Any]
 
@@ -42,8 +46,33 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
     if peers:
         return peers
     from zlb.drivers.running_nodes import select_endpoints, wait_for_running
-    from zlb.membership.grid_target import find_grid_peers
 
     state_dir = shared.chosen_state_dir()
     running = select_endpoints(wait_for_running(state_dir), "peer")
     return find_grid_peers(state_dir) or running or (Endpoint(types.DEFAULT_PEER),)
+
+
+def select_target(
+    state_dir: Path,
+    local: int | None,
+    peer: tuple[Endpoint, ...],
+    tracker: tuple[Endpoint, ...],
+    typed: set[str],
+    engine: object = None,
+) -> GridTarget:
+    """The command line wins over the environment. Within that the order is: local, engine, trackers, peers.
+
+    An `engine` is still an address in the result.
+    """
+    typed = {"local", "engine", "peer", "tracker"} & typed
+    if len(typed) > 1:
+        first, second, *_ = sorted(typed)
+        raise click.UsageError(f"--{first} and --{second} cannot be combined")
+    target = GridTarget(state_dir, types.ONE_PER_CORE, is_named=True)
+    if local is not None and typed <= {"local"}:
+        return target._replace(slots=local)
+    if engine is not None and typed <= {"engine"}:
+        return target._replace(engine=engine)
+    if tracker and "peer" not in typed:
+        return target._replace(trackers=tracker)
+    return target._replace(peers=peer, is_named=bool(peer))

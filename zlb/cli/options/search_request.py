@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import click
 
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
 from zlb.cli.options.kernel_params import merge_params
+from zlb.cli.options.reachable_peers import select_target
 from zlb.cli.options.submit_options import SubmitFlags
-from zlb.cli.options.types import ONE_PER_CORE
 from zlb.core import humanize
 from zlb.core.config import Method, Scheme
-from zlb.core.ids import Endpoint
 from zlb.core.limits import TEXT_BYTES_MAX
 from zlb.core.range_syntax import merge
 from zlb.core.work import StopRule
@@ -45,31 +42,6 @@ _TRACKER_FLAGS = ("detach", "priority", "deadline")
 
 def choose_target(flags: SubmitFlags) -> GridTarget:
     return select_target(flags.state_dir, flags.local, flags.peer, flags.tracker, flags.typed, flags.engine)
-
-
-def select_target(
-    state_dir: Path,
-    local: int | None,
-    peer: tuple[Endpoint, ...],
-    tracker: tuple[Endpoint, ...],
-    typed: set[str],
-    engine: object = None,
-) -> GridTarget:
-    """The command line wins over the environment. Within that the order is: local, engine, trackers, peers.
-
-    An `engine` is still an address in the result.
-    """
-    typed = {"local", "engine", "peer", "tracker"} & typed
-    if len(typed) > 1:
-        raise click.UsageError(f"{_join_options(sorted(typed)[:2])} cannot be combined")
-    target = GridTarget(state_dir, ONE_PER_CORE, is_named=True)
-    if local is not None and typed <= {"local"}:
-        return target._replace(slots=local)
-    if engine is not None and typed <= {"engine"}:
-        return target._replace(engine=engine)
-    if tracker and "peer" not in typed:
-        return target._replace(trackers=tracker)
-    return target._replace(peers=peer, is_named=bool(peer))
 
 
 def needs_tracker(flags: SubmitFlags) -> bool:
