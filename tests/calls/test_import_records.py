@@ -48,3 +48,14 @@ def test_an_import_hashes_an_array_of_any_size_but_reads_no_large_mapped_file(tm
     assert encoder.summarize(np.zeros(999)).size > 999
     with pytest.raises(TooLarge):
         encoder.summarize(np.memmap(tmp_path / "table", mode="w+", shape=999))
+
+
+@pytest.mark.slow
+def test_a_first_call_imports_nothing_for_maps_and_leaves_the_collector_on():
+    script = """import gc, sys, zlb
+assert zlb.Grid(1).submit(gc.isenabled).result() and gc.isenabled()
+assert "zlb.calls.map.map_calls" not in sys.modules
+gc.disable()
+assert zlb.Pool and not gc.isenabled()
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)

@@ -249,6 +249,7 @@ class Grid(Executor):
             version: A string that the checkpoint compares instead of the code.
             key: A function of a call's arguments, whose value identifies the item in the checkpoint. The contents of
                 `zlb.File` arguments still count, and a change to this function counts as a change to the code.
+                Different items of one map with equal keys raise `ValueError`.
             detach: Hand the whole input to a keeper, which runs the map in this program's place, and return a
                 `zlb.DetachedJob` (docs/guides/jobs.md).
             keeper: The keeper's name. The default is a machine that stays on, or without a grid a background process.

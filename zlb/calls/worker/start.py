@@ -1,10 +1,12 @@
 """Entry point of a worker process. It is run by path, because its interpreter need not have zlb installed."""
 
+import gc
 import os
 import sys
 
 
 def main() -> None:
+    gc.disable()  # modules make many objects and hardly any garbage
     if "zlb" not in sys.modules:
         from importlib.util import module_from_spec, spec_from_file_location
 
@@ -17,6 +19,8 @@ def main() -> None:
     from zlb.calls.worker.own_files import ReplacementGuard
 
     sys.meta_path.insert(0, ReplacementGuard())
+    gc.freeze()
+    gc.enable()
     serve(sys.argv[1:])
     os._exit(0)  # without waiting for threads that calls have left behind
 

@@ -11,7 +11,6 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import BinaryIO
 
 from zlb.drivers.system.errors import os_error
@@ -49,10 +48,10 @@ def file_type(status: os.stat_result) -> int:
     return stat.S_IFMT(status.st_mode)
 
 
-def file_system_id(path: Path) -> int:
+def file_system_id(path: os.PathLike[str]) -> int:
     """Return the id of the file system that holds `path`: on Windows, the volume serial number."""
     if sys.platform == "win32":
-        return path.stat().st_dev
+        return os.stat(path).st_dev
     return os.statvfs(path).f_fsid
 
 
