@@ -31,7 +31,7 @@ Levels = tuple[str, ...]
 """What is open, the innermost last: quotes, parentheses, a comment or a here-document. The first is empty."""
 
 
-class Token(NamedTuple):
+class ShellToken(NamedTuple):
     """A word or an operator."""
 
     source: str
@@ -64,7 +64,7 @@ def list_quotes(marked: str) -> list[str]:
     return quotes
 
 
-def list_tokens(line: str) -> Iterator[Token]:
+def list_tokens(line: str) -> Iterator[ShellToken]:
     """Leave out comments and arithmetic. A here-document counts as code, since it may be for an interpreter."""
     mask = "".join(map(_mask, _scan(line)))
     mask = _ARITHMETIC_COMMAND.sub(lambda found: " " * len(found[0]), mask)
@@ -73,7 +73,7 @@ def list_tokens(line: str) -> Iterator[Token]:
         source = line[found.start() : found.end()]
         kept = [character for character, role in zip(source, found[0], strict=True) if role != _QUOTING]
         unquoted = found[0].replace(_QUOTED, "").replace(_QUOTING, "")
-        yield Token(source, bool(found[1]), "".join(kept), unquoted)
+        yield ShellToken(source, bool(found[1]), "".join(kept), unquoted)
 
 
 def _mask(span: _Span) -> str:
