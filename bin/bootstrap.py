@@ -80,7 +80,10 @@ def build(extra: str, lock: IO[str]) -> None:
     if not is_whole():
         make_venv(lock)
     BUILDING.touch()
+    stamps = {stamp(""), stamp(extra)}
     for old in VENV.glob("zlb-setup*.cfg"):
+        if old.read_bytes() == setup:  # another extra that is up to date stays installed
+            stamps.add(old)
         old.unlink()
     what = f"the extra {extra!r}, up to 1 GB in all" if extra else "the packages it needs, 400 MB"
     say(f"installing zlb and {what}: a minute or two")
@@ -93,8 +96,8 @@ def build(extra: str, lock: IO[str]) -> None:
     # Where Python may keep no bytecode (PYTHONDONTWRITEBYTECODE), each command would compile zlb again: 0.2 s.
     run([PYTHON, "-I", "-m", "compileall", "-q", ROOT / "zlb"], lock)
     PLACE.write_bytes(here())
-    for name in {"", extra}:
-        stamp(name).write_bytes(setup)
+    for path in stamps:
+        path.write_bytes(setup)
     say(f"ready after {time.monotonic() - began:.0f} s")
 
 

@@ -223,3 +223,14 @@ def test_two_first_calls_at_once(first_calls: list[subprocess.Popen[str]], clone
     assert said.count("making .venv (first call only)") == said.count("ready after") == 1
     assert said.count("\n") <= 4
     assert not (clone / ".venv.old").exists()
+
+
+def test_installing_one_extra_keeps_the_others_that_are_up_to_date(root: Path, tmp_path: Path) -> None:
+    shutil.copytree(root / "bin", tmp_path / "bin")
+    (tmp_path / "setup.cfg").write_text("current")
+    furnish(tmp_path)
+    (tmp_path / ".venv/zlb-setup-test.cfg").write_text("current")
+    (tmp_path / ".venv/zlb-setup-web.cfg").write_text("outdated")
+    subprocess.run([sys.executable, tmp_path / "bin/bootstrap.py", "docs"], check=True)
+    stamps = {path.name for path in tmp_path.glob(".venv/zlb-setup-*")}
+    assert stamps == {"zlb-setup-docs.cfg", "zlb-setup-test.cfg"}
