@@ -166,6 +166,12 @@ def test_open_jobs_come_first_and_only_the_failed_share_is_red() -> None:
     assert sum(segment.text.count("━") for segment in segments if str(segment.style) == "red") == 1
 
 
+@pytest.mark.parametrize(("state", "shown"), [("running", "70/100"), ("cancelled", "40/100")])
+def test_a_report_counts_only_while_it_agrees_with_the_record(state: str, shown: str) -> None:
+    seen = observe([IDLE], programs=list_jobs(make_status(job="r-1", done=70)))
+    assert shown in "".join(as_lines(seen, [], {"r-1": WatchedRun(list_command("r-1", state=state))}))
+
+
 def test_a_failed_command_shows_its_item_and_stderr_as_text(tmp_path, monkeypatch) -> None:
     opened = MagicMock()
     catalog = opened().__enter__()

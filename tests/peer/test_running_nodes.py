@@ -48,6 +48,13 @@ def test_a_node_counts_only_while_it_runs_and_only_on_its_host(tmp_path, monkeyp
         assert not list_running(tmp_path)
 
 
+def test_two_lone_trackers_are_not_taken_for_one_cluster(tmp_path):
+    with NodeEntry(tmp_path, "tracker") as first, NodeEntry(tmp_path, "tracker") as second:
+        first.publish(TRACKER)
+        second.publish(PEER)
+        assert select_endpoints(list_running(tmp_path), "tracker") == (TRACKER,)
+
+
 def test_a_starting_node_is_waited_for_but_not_forever(tmp_path, monkeypatch):
     with NodeEntry(tmp_path, "peer") as entry:
         monkeypatch.setattr(os, "getpid", lambda: 0)
