@@ -5,6 +5,7 @@ import json
 import os
 from zipfile import ZipFile
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
@@ -13,9 +14,20 @@ from tests.support.offline_grid import DAY_S, OfflineGrid
 from zlb.cli.main import zlb
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
+from zlb.drivers.curve import new_curve_key
 from zlb.hosts import adding
 from zlb.hosts.destinations import check_destination, read_destinations
-from zlb.hosts.dialogue import NO_INVITATION, UnreleasedJob
+from zlb.hosts.dialogue import (
+    NO_INVITATION,
+    AgentReady,
+    HostApplication,
+    HostDone,
+    HostFailure,
+    HostHello,
+    UnreleasedJob,
+    UnreleasedJobs,
+)
+from zlb.hosts.remote.bootstrap import MARK
 from zlb.hosts.removing import is_collected
 from zlb.hosts.ssh import REMOTE_COMMAND
 from zlb.hosts.wheel import build_wheel
@@ -61,6 +73,11 @@ def lab1(offline):
         offline.owner, AddedHost("me@box", "lab1", "lab1", key, member.read_membership().expires_s, where)
     )
     return member
+
+
+def say(*messages):
+    """Return a script that answers as a host."""
+    return "\n".join(f"echo '{MARK}{msgspec.json.encode(message).decode()}'" for message in messages)
 
 
 def admit(offline, member, **changes):
@@ -174,9 +191,33 @@ def test_an_unreachable_host_is_revoked_only_by_force(offline, lab1, grid):
 
 
 def test_remove_does_not_touch_another_host_behind_the_same_name(lab1, grid, ssh):
-    ssh("""echo 'zlb-host: {"type": "HostHello", "host": "lab9"}'; echo 'zlb-host: {"type": "HostDone"}'""")
+    ssh(say(HostHello("lab9"), HostDone()))
     result = grid("remove", "lab1")
     assert result.exit_code == 6 and "leads to lab9" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("curve", "jobs", "why"),
+    [(bytes(32), [], "another member"), (b"", [UnreleasedJob("r-W5MWEC", True, 0)], "uncollected results")],
+)
+def test_remove_spares_another_member_and_a_keeper(curve, jobs, why, lab1, grid, ssh):
+    ssh(say(HostHello("lab1"), UnreleasedJobs(curve, jobs), HostDone()))
+    result = grid("remove", "lab1")
+    assert result.exit_code == 6 and why in result.stderr
+
+
+def test_a_failed_start_revokes_only_a_new_member(offline, lab1, grid, ssh, tmp_path):
+    new = replace(lab1, state_dir=tmp_path / "new", curve=new_curve_key())
+    for host in (lab1, new):
+        application = HostApplication(host.curve.public, host.make_request(NO_INVITATION))
+        ssh(say(HostHello("lab1"), AgentReady("3.99"), application, HostFailure("no room")))
+        result = grid("add", "lab1")
+        assert (
+            result.exit_code == 6 and "no room" in result.stderr and "functions need Python" in result.stderr
+        )
+    assert [one.curve for one in grid_owner.list_members(offline.owner) if one.is_revoked] == [
+        new.curve.public
+    ]
 
 
 def test_the_ended_job_of_another_submitter_counts_as_uncollected(tmp_path):

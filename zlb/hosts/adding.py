@@ -175,15 +175,16 @@ class HostAddition:
     def _record(self, visit: HostVisit, host: AddedHost) -> None:
         """Store the host. The same destination may have led to another member before."""
         store_host(self._grid, host)
+        rules = self._grid.make_keys().rules
         for former in read_hosts(self._grid):
-            if former.destination != host.destination or former.curve == host.curve:
+            is_revoked = rules.is_revoked(former.curve)
+            is_replaced = former.destination == host.destination or (is_revoked and former.host == host.host)
+            if former.curve == host.curve or not is_replaced:
                 continue
-            if former.host == host.host:  # it has lost its keys, or they were revoked
-                grid_owner.revoke(self._grid, former.name)
-                forget_host(self._grid, former)
-            else:
-                text = f"this name led to {former.host} before, which is still a member"
-                visit.report.notes.append(f"{text}: zlb grid remove --force {former.name} revokes it")
+            forget_host(self._grid, former)
+            if not is_revoked:  # it may have lost its keys, or be another machine that still keeps jobs
+                text = f"this name led to the member {former.name} before"
+                visit.report.notes.append(f"{text}: if that is gone, run zlb grid revoke {former.name}")
 
     def _list_addresses(self) -> PeerAddresses:
         remote = [one for one in self._grid.record.addresses if not endpoints.is_local(one)]

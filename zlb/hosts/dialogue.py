@@ -115,6 +115,8 @@ class UnreleasedJob(Struct):
 
 
 class UnreleasedJobs(HostMessage):
+    curve: bytes
+    """The key of the member that keeps them; empty if it has left the grid."""
     jobs: list[UnreleasedJob]
 
 

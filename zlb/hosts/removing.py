@@ -77,6 +77,8 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
     visit.session.send(HostOrder("remove", name_grid(grid.record.grid)))
     message = visit.session.receive(UnreleasedJobs, HostDone)
     if isinstance(message, UnreleasedJobs):
+        if message.curve not in (b"", host.curve):
+            raise ZlbError(f"ssh now leads to another member than {host.name}", ExitCode.FAILED)
         jobs = ", ".join(held.job for held in message.jobs if not is_collected(grid.state_dir, held))
         if jobs and not force:
             why = f"it keeps uncollected results of {jobs}: run zlb wait where they were submitted, or zlb forget"
@@ -86,6 +88,8 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
         visit.session.receive(HostDone)
         if jobs:
             visit.report.notes.append(f"the uncollected results of {jobs} are lost")
+    else:
+        visit.report.notes.append("nothing was installed there any more")
     visit.report.outcome = "removed"
 
 

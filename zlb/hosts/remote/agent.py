@@ -89,7 +89,7 @@ class HostAgent:
             if is_first:
                 started.outcome = "added"
             send(started)
-        except (ZlbError, OSError):
+        except BaseException:
             if is_first:
                 self._undo_first_add()
             raise
@@ -106,7 +106,9 @@ class HostAgent:
             send(SetupNote("its former peer runs again"))
 
     def remove(self) -> None:
-        ask(dialogue.UnreleasedJobs(list_unreleased_jobs(self._state_dir)), bool)
+        grid = find_grid(self._state_dir)
+        curve = b"" if grid is None else grid.curve.public
+        ask(dialogue.UnreleasedJobs(curve, list_unreleased_jobs(self._state_dir)), bool)
         self._peer.stop()
         if self._state_dir.is_symlink():
             send(SetupNote(f"{self._state_dir.resolve()} was there before zlb grid add, and stays"))
@@ -234,7 +236,7 @@ class HostAgent:
             link.unlink(missing_ok=True)
             link.symlink_to(Path(sys.prefix).name)
             link.replace(self._folder / "current")
-        except (ZlbError, OSError):
+        except BaseException:
             self._peer.stop()
             raise
 

@@ -34,6 +34,7 @@ MARK = "zlb-host: "
 """Precedes each message of a host, because the start-up files of its shell may print anything."""
 AGENT = "-I", "-m", "zlb.hosts.remote.agent"
 SHARED = ".shared"
+UV_VENV = "venv", "--no-project", "--allow-existing"
 
 
 class SetupFailed(Exception):
@@ -186,7 +187,7 @@ class HostFolder:
     def _find_uv(self) -> Path:
         """Use the host's uv, or get one from pip, or from the owner. Many systems have Python without pip."""
         for uv in (self._current / "bin/uv", Path("uv"), Path.home() / ".local/bin/uv"):
-            if not try_command(uv, "--version"):
+            if not try_command(uv, *UV_VENV, "--no-python-downloads", "--help"):  # an old one refuses these
                 return uv
         send("SetupStep", text="fetching uv")
         options = "--quiet", "--no-cache-dir", "--retries=1", "--only-binary=:all:", "--target", self._scratch
@@ -204,7 +205,7 @@ class HostFolder:
 
     def _create_environment(self, uv: Path, environment: Path) -> None:
         """Prefer the owner's version of Python, installed or else downloaded, to any other that zlb supports."""
-        create = "venv", "--no-project", "--allow-existing", environment, "--python"
+        create = *UV_VENV, environment, "--python"
         wanted, supported = self._order["python"], self._order["requires_python"]
         if not self._try_uv(uv, *create, wanted, "--no-python-downloads"):
             return

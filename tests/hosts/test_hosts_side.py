@@ -1,0 +1,126 @@
+"""What `zlb grid add` and `remove` do on a host, without SSH and without a real peer."""
+
+import ast
+import io
+import sys
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support.offline_grid import OfflineGrid
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.hosts import adding, dialogue
+from zlb.hosts.remote import agent, bootstrap
+from zlb.membership import grid_owner
+from zlb.membership.grid_membership import find_grid, leave_grid
+
+
+class PretendedHost:
+    """A host whose questions go straight to the owner. Its usual state directory is that of the member "usual"."""
+
+    def __init__(self, folder, monkeypatch):
+        self.offline = OfflineGrid(folder, monkeypatch)
+        self.folder = folder / f"lab1-{dialogue.name_grid(self.offline.owner.record.grid)}"
+        self.folder.mkdir()
+        self.peer = Mock(service_obstacle="", restart="boot")
+        self._monkeypatch = monkeypatch
+        monkeypatch.setenv("HOME", str(folder))
+        monkeypatch.setenv("ZLB_STATE_DIR", str(folder / "usual"))
+        monkeypatch.setattr(agent, "LastingPeer", lambda *_: self.peer)
+        monkeypatch.setattr(agent, "ask", self._answer)
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO()))
+
+    def run(self, action, options=None):
+        """Return its membership afterwards."""
+        self._options = options
+        self._monkeypatch.setattr(sys, "argv", ["agent", action, str(self.folder)])
+        agent.main()
+        return find_grid(self.folder / "state")
+
+    def _answer(self, message, _):
+        owner = self.offline.owner
+        if isinstance(message, dialogue.AgentReady):
+            owner.unite_revocations()
+            return adding._make_terms(owner, self._options)
+        if isinstance(message, dialogue.HostApplication):
+            return grid_owner.admit_own(owner, message.curve, message.request)[1]
+        return True
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    return PretendedHost(tmp_path, monkeypatch)
+
+
+def test_a_host_keeps_its_keys_until_they_are_revoked(host):
+    first = host.run("add")
+    assert first.read_membership().is_own and first.record.trust_owner
+    assert host.run("add").curve == first.curve
+    host.offline.revoke(first.record.name)
+    again = host.run("add")
+    assert again.curve != first.curve and again.make_keys().rules.is_revoked(first.curve.public)
+
+
+def test_a_failure_deletes_a_new_state_and_keeps_an_earlier_one_with_its_options(host):
+    failure = ZlbError("the port is in use", ExitCode.FAILED)
+    host.peer.start.side_effect = [failure, None, failure, None]
+    with pytest.raises(SystemExit):
+        host.run("add")
+    assert not list(host.folder.iterdir())
+    member = host.run("add", ("--slots", "2"))
+    with pytest.raises(SystemExit):
+        host.run("add", ("--slots", "3"))
+    assert host.run("restore").curve == member.curve
+    host.peer.start.assert_called_with(("--slots", "2"))
+
+
+def test_a_host_that_joined_by_hand_stays_that_member_and_keeps_its_directory(host):
+    usual = host.offline.join("usual", host.offline.invite(is_own=True))
+    assert host.run("add").curve == usual.curve
+    host.run("remove")
+    assert find_grid(usual.state_dir) is None and (usual.state_dir / "key.pem").exists()
+
+
+def test_a_directory_that_has_moved_on_to_another_grid_is_left_alone(host):
+    usual = host.offline.join("usual", host.offline.invite(is_own=True))
+    host.run("add")
+    leave_grid(usual.state_dir)
+    other = grid_owner.create_grid(usual.state_dir, "tcp://*:7401", None, "other", False)
+    host.run("remove")
+    assert find_grid(usual.state_dir) == other
+
+
+@pytest.mark.parametrize("is_own", [True, False], ids=["another host in a shared home", "a colleague"])
+def test_other_memberships_are_not_taken_over(is_own, host, monkeypatch):
+    usual = host.offline.join("usual", host.offline.invite(is_own=is_own))
+    if is_own:
+        monkeypatch.setattr("socket.gethostname", lambda: "another-host")
+    assert host.run("add").curve != usual.curve
+
+
+def test_a_missing_or_truncated_file_is_damage(tmp_path):
+    info = tmp_path / "lib/python3/site-packages/a-1.dist-info"
+    info.mkdir(parents=True)
+    (info / "RECORD").write_text("a.py,,4\na-1.dist-info/RECORD,,\n")
+    assert not bootstrap.is_intact(tmp_path)
+    for text, is_intact in (("", False), ("pass", True)):
+        (info.parent / "a.py").write_text(text)
+        assert bootstrap.is_intact(tmp_path) == is_intact
+
+
+def test_the_shared_files_go_with_the_last_host_of_a_home(tmp_path):
+    root = tmp_path / "zlb-hosts"
+    for name in ("lab1", "lab2", bootstrap.SHARED):
+        (root / name).mkdir(parents=True)
+    bootstrap.HostFolder(root / "lab1", {}).delete()
+    assert (root / bootstrap.SHARED).exists()
+    bootstrap.HostFolder(root / "lab2", {}).delete()
+    assert not root.exists()
+
+
+def test_the_bootstrap_program_has_old_syntax_and_only_standard_imports():
+    nodes = list(ast.walk(ast.parse(Path(bootstrap.__file__).read_text(), feature_version=(3, 6))))
+    modules = {node.module for node in nodes if isinstance(node, ast.ImportFrom)}
+    modules |= {node.names[0].name for node in nodes if isinstance(node, ast.Import)}
+    assert modules <= sys.stdlib_module_names - {"__future__"}
