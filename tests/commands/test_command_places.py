@@ -302,6 +302,22 @@ def test_programs_are_found_on_the_submitters_path_and_then_on_the_peers(near, d
     assert ended.out == "a\n" and "basename is not on your PATH there" in ended.err
 
 
+@pytest.mark.parametrize(("entry", "name"), [("bin", "basename"), ("bin", "mine"), ("~/sub/bin", "basename")])
+def test_path_entries_mean_what_they_do_in_bash(near, directory, monkeypatch, entry, name):
+    program = Path("sub/bin", name)
+    program.parent.mkdir(parents=True)
+    program.write_text("#!/bin/sh\necho mine")
+    program.chmod(0o755)
+    monkeypatch.setenv("HOME", str(directory))
+    monkeypatch.setenv("PATH", f"{entry}:{os.environ['PATH']}")
+    words = "--workdir", "sub", name, ":::", "a"
+    (item,) = zlb_run(*near.option, "--json", *words).items
+    assert (item["stdout"], item["peer"]) == ("mine\n", near.node)
+    assert zlb_run("--local", "--checkpoint", "run.db", *words).out == "mine\n"
+    program.write_text("#!/bin/sh\necho edited")
+    assert f"the script {name}" in zlb_run("--local", "--checkpoint", "run.db", *words).err
+
+
 @pytest.mark.parametrize(
     ("words", "announcement"),
     [

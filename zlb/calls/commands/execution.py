@@ -22,7 +22,12 @@ from typing import Any, NamedTuple
 from zlb.calls.commands.capture import Output, OutputCapture, OutputTooLarge, StreamRules
 from zlb.calls.commands.old_peers import translate
 from zlb.calls.commands.settings import DISCARDED, CommandSettings
-from zlb.calls.commands.variables import adopt_environment, choose_additions, report_differences
+from zlb.calls.commands.variables import (
+    adopt_environment,
+    choose_additions,
+    report_differences,
+    resolve_search_path,
+)
 from zlb.calls.worker import call_files
 from zlb.calls.worker.command_errors import CommandFailed, CommandNotFound
 from zlb.calls.worker.host_variables import is_at_home
@@ -137,8 +142,8 @@ class ShellCommand:
         self._settings: CommandSettings | None = None
         self._submitter_path = ""
         """The submitter's PATH, if some items may bring its environment."""
-        self._launches: dict[bool, _Launch] = {}
-        """By whether an item does."""
+        self._launches: dict[str, _Launch] = {}
+        """By `ItemSettings.directory`. All items with one directory bring the same environment."""
 
     @classmethod
     def create(
@@ -165,7 +170,7 @@ class ShellCommand:
         self._code = CommandCode(*state["code"])
         self._settings = CommandSettings(**state["settings"])
         self._submitter_path = state.get("path", "")
-        path = os.get_exec_path(os.environ | choose_additions(self._settings))
+        path = [resolve_search_path(os.environ | choose_additions(self._settings), "")]
         if self._submitter_path:
             path.append(self._submitter_path)
         self._find_programs(os.pathsep.join(path))
@@ -178,7 +183,7 @@ class ShellCommand:
             raise CommandFailed(call.problem, None, b"", b"")
         settings = self._settings or _OLD_RULES
         code = call.settings.code or self._code
-        launch = self._find_launch(call.environment)
+        launch = self._find_launch(call)
         if call.returns:
             _note_redirections(code, call.values)
         is_isolated = settings.is_isolated and not call.settings.directory
@@ -203,32 +208,34 @@ class ShellCommand:
             raise CommandFailed(failure, ending.exit_code, *result)
         return result
 
-    def _find_launch(self, submitted: Mapping[str, str] | None) -> _Launch:
+    def _find_launch(self, call: CommandCall) -> _Launch:
         """Raise `CommandNotFound`."""
-        has_environment = submitted is not None
-        if has_environment not in self._launches:
-            self._launches[has_environment] = self._prepare_launch(submitted)
-        return self._launches[has_environment]
+        directory = call.settings.directory
+        if directory not in self._launches:
+            self._launches[directory] = self._prepare_launch(call.environment, directory)
+        return self._launches[directory]
 
-    def _prepare_launch(self, submitted: Mapping[str, str] | None) -> _Launch:
+    def _prepare_launch(self, submitted: Mapping[str, str] | None, directory: str) -> _Launch:
         settings = self._settings
         if settings is None:
             return _Launch()
         if submitted is None or is_at_home():
             additions = choose_additions(settings)
             report_differences(settings, os.environ)
-            return _Launch(*self._find_programs(additions.get("PATH")), additions)
+            path = resolve_search_path(os.environ | additions, directory)
+            return _Launch(*self._find_programs(path), additions)
         environment = adopt_environment(settings, submitted)
         report_differences(settings, environment)
-        path = os.get_exec_path(environment)
-        if self._program and not shutil.which(self._program, path=os.pathsep.join(path)):
+        path = resolve_search_path(environment, directory)
+        if self._program and not shutil.which(self._program, path=path):
             notices.add(
                 f"{self._program} is not on your PATH there, so that machine's own PATH follows yours"
             )
-            environment["PATH"] = os.pathsep.join(path + os.get_exec_path())
-        return _Launch(*self._find_programs(environment.get("PATH")), environment=environment)
+            environment["PATH"] = os.pathsep.join(os.get_exec_path(environment) + os.get_exec_path())
+            path = resolve_search_path(environment, directory)
+        return _Launch(*self._find_programs(path), environment=environment)
 
-    def _find_programs(self, path: str | None) -> tuple[str, str]:
+    def _find_programs(self, path: str) -> tuple[str, str]:
         """Return `_Launch.shell` and `_Launch.executable`. Raise `CommandNotFound`."""
         assert self._settings is not None
         if self._program:

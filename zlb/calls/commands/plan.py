@@ -27,6 +27,7 @@ from zlb.calls.commands.references import (
 from zlb.calls.commands.settings import IMPLIED_VARIABLES, CommandSettings
 from zlb.calls.commands.template import BASH_WORDS, CommandTemplate
 from zlb.calls.commands.transfers import Transfers, is_moved, place_values
+from zlb.calls.commands.variables import resolve_search_path
 from zlb.calls.input_files import OutputPatterns
 from zlb.calls.packing.file_memory import hash_file
 from zlb.calls.packing.resources import WORKER_VARIABLES
@@ -198,7 +199,9 @@ class CommandPlan:
         )
         code = self._variants[self._width].code
         program = self._find_needed_program() if is_remote or code.words else ""
-        path = os.environ.get("PATH", "") if shares_variables and self.may_use_directory else ""
+        path = ""
+        if shares_variables and self.may_use_directory:
+            path = resolve_search_path(os.environ | self._forced, self.directory)
         return ShellCommand.create(self.command.text, code, program, settings, path)
 
     def _find_needed_program(self) -> str:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from zlb.calls.commands.placeholders import Item
 from zlb.calls.commands.shell_syntax import list_tokens
 from zlb.calls.commands.template import CommandTemplate
+from zlb.calls.commands.variables import resolve_search_path
 
 MACHINE_VARIABLE = re.compile(
     r"HOME|USER|LOGNAME|HOST(NAME)?|SHELL|SHLVL|(OLD)?PWD|PATH|LD_LIBRARY_PATH|TMP(DIR)?|TEMP|TERM|DISPLAY"
@@ -222,7 +223,7 @@ def list_scripts(template: CommandTemplate, directory: str) -> dict[str, str]:
             continue
         path = os.path.join(directory, word.text)
         if word.is_command and "/" not in word.text:
-            path = shutil.which(word.text) or ""
+            path = shutil.which(word.text, path=resolve_search_path(os.environ, directory)) or ""
             is_program = bool(path) and _has_interpreter(path)
         else:
             is_run = _INTERPRETER.fullmatch(os.path.basename(word.after)) or _SCRIPT_NAME.fullmatch(path)

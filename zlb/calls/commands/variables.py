@@ -40,6 +40,16 @@ def adopt_environment(settings: CommandSettings, submitted: Mapping[str, str]) -
     return variables | dict(settings.forced_variables)
 
 
+def resolve_search_path(variables: Mapping[str, str], directory: str) -> str:
+    """Return `PATH` as bash reads it in `directory`, with entries such as `node_modules/.bin` or `~/bin` resolved."""
+    folders = []
+    for entry in os.get_exec_path(variables):
+        if entry.partition("/")[0] == "~" and "HOME" in variables:
+            entry = variables["HOME"] + entry[1:]
+        folders.append(os.path.join(directory, entry or os.curdir))
+    return os.pathsep.join(folders)
+
+
 def report_differences(settings: CommandSettings, used: Mapping[str, str]) -> None:
     """Warn of each variable that a command names, and that has another value than on the submitter."""
     assigned = list_assigned_variables()
