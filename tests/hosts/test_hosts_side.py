@@ -13,6 +13,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.hosts import adding, dialogue
 from zlb.hosts.remote import agent, bootstrap
 from zlb.membership import grid_owner
+from zlb.membership.added_hosts import AddedHost, store_host
 from zlb.membership.grid_membership import find_grid, leave_grid
 
 
@@ -97,6 +98,21 @@ def test_other_memberships_are_not_taken_over(is_own, host, monkeypatch):
     if is_own:
         monkeypatch.setattr("socket.gethostname", lambda: "another-host")
     assert host.run("add").curve != usual.curve
+
+
+def test_a_membership_in_a_shared_home_is_taken_over_only_once(host):
+    usual = host.offline.join("usual", host.offline.invite(is_own=True))
+    store_host(host.offline.owner, AddedHost("lab2", "lab2", "usual", usual.curve.public, 0, ()))
+    assert host.run("add").curve != usual.curve
+
+
+def test_a_healthy_peer_is_restarted_only_for_new_options_or_a_new_environment(host, monkeypatch):
+    starts = []
+    for environment, options in (("a", ("-v",)), ("a", None), ("a", ()), ("b", None)):
+        monkeypatch.setattr(sys, "prefix", str(host.folder / environment))
+        host.run("add", options)
+        starts.append(host.peer.start.call_count)
+    assert starts == [1, 1, 2, 3]
 
 
 def test_a_missing_or_truncated_file_is_damage(tmp_path):

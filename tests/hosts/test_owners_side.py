@@ -3,6 +3,7 @@
 import io
 import json
 import os
+from unittest.mock import Mock
 from zipfile import ZipFile
 
 import msgspec
@@ -15,7 +16,7 @@ from zlb.cli.main import zlb
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
 from zlb.drivers.curve import new_curve_key
-from zlb.hosts import adding
+from zlb.hosts import adding, removing
 from zlb.hosts.destinations import check_destination, read_destinations
 from zlb.hosts.dialogue import (
     NO_INVITATION,
@@ -222,6 +223,19 @@ def test_a_failed_start_revokes_only_a_new_member(offline, lab1, grid, ssh, tmp_
 
 def test_the_ended_job_of_another_submitter_counts_as_uncollected(tmp_path):
     assert not is_collected(tmp_path, UnreleasedJob("r-W5MWEC", is_open=False, retries=0))
+
+
+def test_an_own_job_is_collected_only_if_it_has_ended_and_its_last_round_is_here(tmp_path, monkeypatch):
+    folder = Mock()
+    folder.read_summary().retries = 1
+    monkeypatch.setattr(removing.JobFolder, "locate", lambda *_: folder)
+    monkeypatch.setattr(removing, "is_uncollected", lambda _: False)
+    job = UnreleasedJob("r-W5MWEC", is_open=False, retries=1)
+    assert is_collected(tmp_path, job)
+    assert not is_collected(tmp_path, replace(job, is_open=True))
+    assert not is_collected(tmp_path, replace(job, retries=2))
+    monkeypatch.setattr(removing, "is_uncollected", lambda _: True)
+    assert not is_collected(tmp_path, job)
 
 
 def test_the_list_of_hosts_belongs_to_one_grid_and_has_a_version(offline, lab1):
