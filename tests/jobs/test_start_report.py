@@ -26,7 +26,7 @@ def seen(running=(), succeeded=(), failed=()):
 CASES = {
     "both run": ([seen([HERE, THERE])], JobStart.STARTED),
     "the other is slower": ([seen([THERE], succeeded=[HERE])], JobStart.STARTED),
-    "the other lacks the program": ([seen([HERE, THERE]), seen([HERE])], JobStart.ONLY_HERE),
+    "the other lacks the program": ([seen([HERE, THERE])] * 20 + [seen([HERE])], JobStart.ONLY_HERE),
     "the other fails": ([seen(succeeded=[HERE], failed=[THERE])], JobStart.ONLY_HERE),
     "keeper of 0.4.0": ([seen([""])], JobStart.STARTED),
     "no machine fits": ([FIRST.in_phase(Waiting("machine", "no GPU"))], JobStart.UNCONFIRMED),

@@ -16,6 +16,8 @@ from zlb.jobs.submitter.job_warnings import show_warnings
 FOLLOW_S = 10.0
 RUNNING_S = 0.5
 """An item counts as started once it has run this long. A missing program or package shows earlier."""
+RUNNING_ELSEWHERE_S = 3.0
+"""The same if the submitter may leave. A peer's item counts as running while its worker is still starting."""
 POLL_S = 0.03
 
 log = logging.getLogger("zlb")
@@ -34,13 +36,14 @@ class JobStart(Enum):
 def follow_start(read_summary: Callable[[], JobSummary], leaving: str | None = None) -> JobStart:
     """Log what keeps the job from running. `leaving` is this machine's fingerprint, if another one keeps the job."""
     deadline = time.monotonic() + FOLLOW_S
+    running_s = RUNNING_S if leaving is None else RUNNING_ELSEWHERE_S
     first_seen: dict[tuple[int, str], float] = {}
     while True:
         summary = read_summary()
         now = time.monotonic()
         attempts = [(item.number, item.peer) for item in summary.running]
         first_seen = {attempt: first_seen.get(attempt, now) for attempt in attempts}
-        lasting = [peer for (_, peer), since in first_seen.items() if now - since >= RUNNING_S]
+        lasting = [peer for (_, peer), since in first_seen.items() if now - since >= running_s]
         start = _judge(summary, lasting, leaving)
         if now >= deadline or _is_settled(summary, start, leaving):
             break
@@ -50,7 +53,7 @@ def follow_start(read_summary: Callable[[], JobSummary], leaving: str | None = N
 
 
 def _judge(summary: JobSummary, lasting: list[str], leaving: str | None) -> JobStart:
-    """`lasting` are the peers of the items that have run for `RUNNING_S`."""
+    """`lasting` are the peers of the items that have run long enough to count as started."""
     if not summary.is_open:
         return JobStart.ENDED
     progress = summary.progress
