@@ -84,13 +84,28 @@ def churn(rows):
     yield "Even extreme churn costs little more than 1 %."
 
 
-def cheats(rows):
-    groups = {
+def group_cheats(rows):
+    return {
         "Skips 10 % or more": Rows(row for row in rows if (row.formula or 0) >= 0.1),
         "Skips 2 %": rows.where(lie="skips a tenth of a fifth"),
         "Only withholds hits": rows.where(lie="withholds hits"),
     }
+
+
+def cheats_behind_a_hub(rows):
+    groups = {"Invents hits": rows.where(lie="invents hits")} | group_cheats(rows)
     for label, group in groups.items():
+        methods = [group.where(method=method) for method in ("none", "shares", "spot", "quorum")]
+        unchecked, *checked = (f"{sum(some.column('accused')):.0f}" for some in methods)
+        yield line(label, f"{unchecked} of {sum(methods[0].column('cheats')):.0f}", *checked)
+    assert not any(rows.column("honest_accused"))
+    yield "no honest peer is accused either"
+
+
+def cheats(all_rows):
+    yield from cheats_behind_a_hub(all_rows.where(behind_hub="True"))
+    rows = all_rows.where(behind_hub="False")
+    for label, group in group_cheats(rows).items():
         methods = group.where(method="shares"), group.where(method="spot")
         yield line(
             label,
@@ -157,14 +172,17 @@ def thresholds(rows):
     yield "The links between the halves decide, per machine, and not the diameter."
 
 
-def trust(rows):
+def trust(all_rows):
+    rows = all_rows.where(topology="complete")
     for policy in dict.fromkeys(rows.column("policy")):
-        yield line(f"`{policy}`", *(f"{rows.one(policy=policy, load=load).wrong:.3f}" for load in (0.3, 0.7)))
+        shown = [rows.one(policy=policy, load=load) for load in (0.3, 0.7)]
+        shown.append(all_rows.one(policy=policy, load=0.7, topology="hubs"))
+        yield line(f"`{policy}`", *(f"{row.wrong:.3f}" for row in shown))
     for load in (0.3, 0.5, 0.7):
         random, *trusting, default = (rows.where(load=load)[index].wrong for index in (0, 1, 3, 2))
         assert default > random
         assert max(trusting) < 1.15 * 16 * 4 / (20 * load * 300), "16 honest peers, 4 forgers, 300 task times"
-    yield "A peer that fails fast looks idle and attracts work. With `+trust` it fools each honest peer about once."
+    yield "A peer that fails fast looks idle and attracts work. With `+trust` it fools each submitting peer about once."
 
 
 def experts(rows):
