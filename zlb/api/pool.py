@@ -82,6 +82,19 @@ class Pool:
 
     At most `processes` calls run at once; by default, as many as there are slots. `where` is an endpoint or a list of
     them, and `Pool("tcp://lab:7001")` is short for it. Other keywords are those of `Grid`.
+
+    Asynchronous results have the same methods as those of `multiprocessing`, and raise `multiprocessing.TimeoutError`.
+    The rest of this text lists the differences.
+
+    Workers start when there is work. A call whose worker dies is retried, and then fails with `zlb.WorkerLost`. Short
+    calls are batched whatever the `chunksize`, and a failure affects only its own item. `maxtasksperchild` counts
+    calls, not chunks.
+
+    A `multiprocessing.Lock`, `Queue`, `Value` or `Array` cannot be sent, not even in `initargs`. What cannot be pickled
+    raises `TypeError`. Exceptions of callbacks, and those that nobody retrieves, are logged.
+
+    After `terminate()` or the end of a `with` block, results that were not ready raise `CancelledError` instead of
+    blocking. The end of the main thread terminates the pool too, so first join the threads that use it.
     """
 
     def __init__(

@@ -7,6 +7,10 @@ directory in `format.json` (see `directory_versions`). Data without a version is
 Raise a version only if older readers would misread or lose data, or drop a field that restricts access. Keep reading
 all earlier versions, and migrate with one `replace_file` or one transaction, so that a crash leaves either the old data
 or the new.
+
+SQLite databases (tracker logs, mining ledgers, checkpoints of maps) have their version in `user_version`, and tracker
+snapshots in the field `format`. Certificates have it in the field `certificate`, invitations in the prefix `zlb1:`, and
+the directories of `serve-names` in the last byte of each sector. Caches have none.
 """
 
 from typing import NamedTuple

@@ -13,6 +13,9 @@ The node decides which connection belongs to which neighbour and when it ends (`
 table. Nothing here blocks: a message that cannot be sent is lost and counted, as any message may be lost. Each incoming
 message is decoded, then checked by `link_guard`, and only then yielded; an invalid one is counted and answered, never
 raised. Large messages go in paced fragments (`wire.bulk_lane`). See docs/protocol.md, "Links".
+
+Floods get back-pressure. A socket that one link keeps full is read a tenth of the time. A rate limit would cost as much
+to enforce as the messages cost to handle.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Creates and binds the ZeroMQ sockets of a bus, with the options and error messages that all of them share."""
+"""Creates and binds the ZeroMQ sockets of a bus, with the options and error messages that all of them share.
+
+ZeroMQ's routing ids and heartbeats are not used. libzmq 4.3.5 aborts when a heartbeat meets a duplicate routing id or a
+full queue.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Reads users' files and stdin up to a limit. `zlb.core.text_input` decodes what is read."""
+"""Reads users' files and stdin up to a limit. `zlb.core.text_input` decodes what is read.
+
+Certificates, recorded runs and histories are refused at the first invalid line, even on an endless pipe, or after
+100,000 consecutive blank lines. Any line is a valid word, so a piped word list is read up to its size limit.
+"""
 
 from __future__ import annotations
 

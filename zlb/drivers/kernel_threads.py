@@ -1,4 +1,8 @@
-"""Threads that search with kernels. Each performs one run at a time, without the interpreter lock while it hashes."""
+"""Threads that search with kernels. Each performs one run at a time, without the interpreter lock while it hashes.
+
+`--max-cpu` sleeps between slices. cgroups need privileges, and a thread stopped by a signal keeps its locks. Calls run
+in processes, which SIGSTOP can stop safely.
+"""
 
 from __future__ import annotations
 

@@ -156,6 +156,10 @@ class FileClient:
         """Open a file as the built-in `open` does, with the same modes; `text` is for `io.TextIOWrapper`.
 
         With `w` and `x`, the old content stays until the first `flush` or `close`, and if the writer fails before.
+
+        A file with hard links or in a read-only directory is staged on the client and then copied in place, so a
+        failure during that copy can leave mixed content. Modes `a` and `r+`, `open_raw` and
+        `zlb.files.posix.ProcessFiles` always write in place.
         """
         kind, updating = mode.replace("b", "").replace("t", "").replace("+", ""), "+" in mode
         if kind not in ("r", "w", "a", "x") or len(mode) != len(set(mode)):

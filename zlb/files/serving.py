@@ -1,4 +1,8 @@
-"""Runs file servers: connects their nodes with a bus, and with a directory on disk."""
+"""Runs file servers: connects their nodes with a bus, and with a directory on disk.
+
+The server is stateless, with caches. Open files and read-ahead give it the speed of a stateful server, and a restart
+loses nothing. The price is no locks, and that an open file does not survive its removal.
+"""
 
 from __future__ import annotations
 

@@ -10,6 +10,8 @@ So all results are known before the search. `spin` keeps a core busy during that
     fail    these integers raise an error, which loses the earlier integers of their slice
     hang    these integers block until they are stopped
     crash   these integers kill the peer (exit code 70) if it has ZLB_MAY_CRASH=1, and otherwise fail
+
+Multiples of `every`, or the integers in `hits`, are hits.
 """
 
 from __future__ import annotations

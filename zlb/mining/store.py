@@ -4,6 +4,9 @@ A block and its effect on the balances are saved in one transaction. Only the wi
 blocks are looked up by height. Other processes may read while a miner writes.
 
 Ledgers that are no longer in use, such as those of deleted test chains, are moved to `earlier/` and never deleted.
+
+A chain is identified by its block at height 1. When the node's chain changes, the ledger is set aside with a warning,
+until that chain returns. A change while mining gives exit code 6.
 """
 
 from __future__ import annotations

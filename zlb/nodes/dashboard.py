@@ -1,4 +1,10 @@
-"""The node of `zlb web` and `zlb top`: an observer that polls for status, and hosts browser volunteers."""
+"""The node of `zlb web` and `zlb top`: an observer that polls for status, and hosts browser volunteers.
+
+Each browser has a worker core on the server, so the lease protocol has one implementation. Coordinators see each
+browser by name.
+
+The dashboard does not listen on the bus. Submitters would take it for a peer and wait for its work.
+"""
 
 from __future__ import annotations
 

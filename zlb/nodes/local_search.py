@@ -1,4 +1,8 @@
-"""A node that coordinates one job and searches it, too, for jobs within one process: it has no links."""
+"""A node that coordinates one job and searches it, too, for jobs within one process: it has no links.
+
+A local search uses the same coordinator and worker, because a thread loop would duplicate splitting, stopping,
+reporting and certificates.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,8 @@ is in the network. Small messages overtake them, a retry of a waiting message is
 
 Messages of one kind keep their order, and kinds take turns. Nothing is retransmitted: if a connection breaks, the
 messages it was carrying are lost, as any message may be. The bus and the simulator both run this code.
+
+Bulk data shares the link's connection. A second one would still fill the router's queue ahead of heartbeats.
 """
 
 from __future__ import annotations

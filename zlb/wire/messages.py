@@ -1,4 +1,7 @@
-"""Messages about links, load and leases. docs/protocol.md explains them under the same names."""
+"""Messages about links, load and leases. docs/protocol.md explains them under the same names.
+
+Spans are sent as start and count, because MessagePack cannot encode 2^64.
+"""
 
 from __future__ import annotations
 

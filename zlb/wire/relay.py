@@ -3,6 +3,9 @@
 A circuit is the byte stream of an ordinary CURVE connection between its ends, so the relay can drop it, but cannot
 read, change or replay it. The ends control the flow; the relay closes a circuit that exceeds its window.
 No machine gets more than half of the relay's circuits and buffers, or of the circuits that a target can have.
+
+Relays forward bytes, not messages, so roles are checked as on any link and zlb needs no cryptography of its own. The
+price is that relayed data is encrypted twice.
 """
 
 from __future__ import annotations

@@ -7,6 +7,8 @@ doubles the latency of a call but costs no more work, and needs no cancelling of
 A difference between two answers proves nothing, since the call may measure time or draw random numbers. So a dispute
 goes to arbitration: the call runs on a trusted peer, or else on this machine, and that answer counts. If a volunteer
 has contradicted it, the call runs there once more. Only two equal trusted runs get the volunteer banned.
+
+Verified results must be equal, because a tolerance would let a forger choose the last digits.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 `Capacity` frees a device when its call ends, but GPU libraries keep their memory until their process exits. So the pool
 counts processes as well: the shares of all workers on a device, idle or dying, never exceed it. For the same
 reason, other processes of the account are locked out of a device for as long as a worker is on it.
+
+Workers are reused because a new process for each call would import the GPU library and load the model every time.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Local workers inherit all of this. A peer and the runner of a detached job were 
 shell, and would run another `python3` with other variables. So the submitter writes what it has to a private file in
 its state directory. Only the file's name travels: a peer with the same state directory and host name starts the run's
 workers from it, and any other peer finds nothing.
+
+The environment is not sent in a message, because that would pass through the keeper of a detached job, and so would the
+secrets in it.
 """
 
 from __future__ import annotations

@@ -132,6 +132,12 @@ def publish(command: str | None, every: int, file: Path | None, **given: Any) ->
     """Publish values under NAME until Ctrl-C: lines of stdin, unless --command or --file is given.
 
     A follower that joins later gets the latest value at once.
+
+    The last line of stdin is still served after EOF. A publisher that stops spends up to 1.5 s delivering its last
+    value. Followers keep that value and wait.
+
+    --file waits until the file has been unchanged for 0.5 s. On Linux it also waits for your own writer to close the
+    file, except for a sensor or log that keeps it open. --command 'cat FILE' samples a file in any state.
     """
     _check_input(command, file)
     from zlb.drivers.dns import show_own
@@ -192,6 +198,13 @@ def serve(
 
     Start it on several machines with the same --command or --file. Without either, it pushes what zlb feed publish
     publishes on this machine.
+
+    A value's version comes from the clock or the file's modification time. A server whose source fails or lags gets
+    values from the others. If versions go down, as with a restored file, followers still get the current value within
+    seconds.
+
+    If all servers fail, remote followers wait for one to return at its old endpoint. Restart the followers if you
+    switch between publish and serve.
     """
     _check_input(command, file)
     from zlb.drivers.dns import show_own
@@ -268,7 +281,11 @@ def serve(
 def follow(
     ctx: click.Context, /, every: int, poll: str, once: bool, command: str | None, **given: Any
 ) -> None:
-    """Print each new value of the feed NAME until Ctrl-C, and serve the feed to others meanwhile."""
+    """Print each new value of the feed NAME until Ctrl-C, and serve the feed to others meanwhile.
+
+    The command of --exec has ZLB_FEED and ZLB_VERSION set. While it runs, only the latest value is kept. With --once,
+    its exit code is passed on.
+    """
     from zlb.feeds.feed import FeedFollower
 
     render = feed_outputs.as_json if given["json"] else feed_outputs.as_lines

@@ -53,7 +53,15 @@ Examples:
 
 @shared.group("files", epilog=EPILOG)
 def files() -> None:
-    """Share a directory, and use the files of other machines: zlb://HOST/path."""
+    """Share a directory, and use the files of other machines: zlb://HOST/path.
+
+    get and put report and skip unreadable files, and the exit code is then 6. New files and directories get their
+    source's permissions, less the umask and set-id bits; existing ones keep their own. An abandoned get leaves a
+    .zlb-*.part file.
+
+    Directory copies skip files of equal size and modification time. Repeating a command that created its target
+    directory updates that directory. Any other existing directory is copied into, as with cp -r.
+    """
 
 
 @files.command("serve")
@@ -72,6 +80,9 @@ def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **giv
     """Share the directory DIR until Ctrl-C: DIR/a.csv is zlb://HOST/a.csv.
 
     Clients cannot leave DIR. Symbolic links are listed, but not followed.
+
+    --quota counts the apparent size of files, and writes beyond it fail with EDQUOT. A killed writer leaves a
+    .zlb-*.part file, which counts too. The server removes it after seven days.
     """
     from zlb.files.serving import serve_directory
 
@@ -109,6 +120,9 @@ def serve_names(address: str, quiet: bool, **given: Any) -> None:
     """Run a directory server for the `zlb files serve-blocks` at ZLB://HOST:PORT, until Ctrl-C.
 
     Clients transfer data directly, so they must be able to reach that address. This server stores nothing itself.
+
+    Either server may be restarted, but only one directory server may modify a tree. A crash during a rename can leave
+    both names. Unreferenced files are removed at the next start.
     """
     from zlb.files.address import parse_address
     from zlb.files.serving import serve_names

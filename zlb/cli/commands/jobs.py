@@ -309,7 +309,10 @@ def cancel(job: str | None, tracker: Endpoints, json: bool) -> None:
 @_job_argument(open_only=True, required=False)
 @shared.tracker_question_options(AT, "The job as a JSON object.")
 def pause(job: str | None, tracker: Endpoints, json: bool) -> None:
-    """Pause a job, by default the only open one, until zlb resume."""
+    """Pause a job, by default the only open one, until zlb resume.
+
+    Calls and commands that have started still finish.
+    """
     control(job, "pause", json)
 
 
@@ -326,7 +329,10 @@ def resume(job: str | None, tracker: Endpoints, json: bool) -> None:
 @click.argument("priority", type=types.NumberType(0, PRIORITY_MAX), metavar="N")
 @shared.tracker_question_options(AT, "The job as a JSON object.")
 def priority(job: str, priority: int, tracker: Endpoints, json: bool) -> None:
-    """Change a job's priority, from 0 to 9. Higher priorities run first."""
+    """Change a job's priority, from 0 to 9. Higher priorities run first.
+
+    Only searches have a priority. Maps and commands share the slots equally.
+    """
     with open_catalog() as catalog:
         handle = catalog.find(job, "steer")
         handle.prioritise(priority)
@@ -351,7 +357,12 @@ def priority(job: str, priority: int, tracker: Endpoints, json: bool) -> None:
 def credit(
     jobs: tuple[str, ...], reward: int | None, mining: bool, settle: bool, tracker: Endpoints, json: bool
 ) -> None:
-    """Show what each peer has contributed to some or all jobs, and what mining volunteers are owed and were paid."""
+    """Show what each peer has contributed to some or all jobs, and what mining volunteers are owed and were paid.
+
+    --reward only calculates the amounts, and pays nobody.
+
+    A negative amount owed is an advance: if the operator's remainder of a block is dust, the largest payout gets it.
+    """
     from zlb.cli.output import tables
     from zlb.cli.output.mining_credit import explain_mining_credit, mining_credit_lines
     from zlb.mining.store import read_reports, settle_pool

@@ -151,6 +151,17 @@ def mine(ctx: click.Context, /, **given: Any) -> None:
     """Mine Bitcoin blocks for a node and pay peers in the coinbase, or work for a Stratum pool.
 
     Each accepted block is a line on stdout: its height, a tab, and its hash. CPUs earn nothing on the main network.
+
+    The pool client supports fractional difficulty, version rolling (BIP 310) and mining.set_extranonce. It follows
+    client.reconnect on the same host only. It exits if every pool refuses the login or has an untrusted certificate.
+
+    With --serve, a miner may suggest its first difficulty. Hardware with a minimum difficulty, such as a Bitaxe, is
+    credited at that minimum. Stale, duplicate and low-difficulty shares are rejected with the codes 21, 22 and 23, but
+    still submitted if they are valid blocks. A coinbase of 255 bytes fits two to four payouts, so payees take turns.
+
+    In the password of --rpc, percent-encode / ? # [ ] %. A node's rpcwhitelist needs getblockchaininfo,
+    getblocktemplate, submitblock, getblockhash, getbestblockhash and getblockheader, and on regtest and signet also
+    getrawmempool and gettxoutsetinfo.
     """
     typed = _find_typed(ctx)
     if ctx.invoked_subcommand is not None:
@@ -183,7 +194,12 @@ def mine(ctx: click.Context, /, **given: Any) -> None:
 @_target_options
 @click.pass_context
 def grind(ctx: click.Context, /, header: bytes, **_: Any) -> None:
-    """Find a nonce for HEADER and print the solved header, as a signet miner's --grind-cmd."""
+    """Find a nonce for HEADER and print the solved header, as a signet miner's --grind-cmd.
+
+    Run Bitcoin Core's contrib/signet/miner with --grind-cmd='zlb mine grind'. Do not use its calibrate command, which
+    would time zlb's start-up. Choose its --nbits from the sha256d rate of zlb bench, at 2^32 hashes per unit of
+    difficulty.
+    """
     from zlb.mining.grind import grind_header
 
     with stop_on_signals() as stop:

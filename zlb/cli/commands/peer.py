@@ -201,6 +201,12 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
 
     It logs jobs, connections and errors until you press Ctrl-C. Without --listen, --peer and --tracker, it links with
     the running peers and the tracker of the same state directory.
+
+    Outside a grid, searches do not find a peer that has one of those options, --idle-only or --quiet-hours: name it
+    with --peer. The trackers of a cluster of several must be named too.
+
+    A grid member has only one public endpoint. A second peer without options listens on loopback, and one with options
+    exits with code 7 unless they include --listen '127.0.0.1:*'.
     """
     from zlb.drivers.system.this_process import hide_argument
 

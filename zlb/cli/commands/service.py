@@ -47,6 +47,9 @@ def install(ctx: click.Context, /, **given: Any) -> None:
     It takes the options of zlb peer; run it again to change them. An invitation is used at once and is not stored.
     On a grid member, --trust-owner, --functions-from and --sandbox replace all saved options of that kind. Without
     them the saved ones stay, unless you pass --remember.
+
+    The peer keeps this terminal's ZLB_* options, and on Linux and macOS its PATH. If it fails within 5 s, the exit code
+    is 6.
     """
     from zlb.membership.grid_membership import find_grid
     from zlb.membership.peer_settings import TRUST_OPTIONS, read_settings, remember_settings

@@ -162,6 +162,10 @@ def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **
 
     With --topology direct, messages take no CPU time, and above 100 peers all timers are scaled by N/100, so that a
     virtual hour takes minutes. Use --topology invitation to see how large a real grid can be.
+
+    Round-trip times have a sigma of 0.5, and no messages are lost. The slowdowns of --disturbed cost 3.6 % of capacity.
+    With --churn seti, sessions last Weibull(0.393, 2.964 h) and absences lognormal(-0.586, 2.444) h, and departures are
+    unannounced. A job that is unfinished after three times --hours gives exit code 6.
     """
     if given["topology"] == "direct" and (given["reachable"] or given["measure_cpu"]):
         raise click.UsageError("--reachable and --measure-cpu need --topology invitation")

@@ -104,6 +104,11 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
 
     Its jobs outlive the submitter. Without options it is a cluster of one, which the peers and searches of the same
     state directory find. A cluster of three tolerates the loss of one. The commands below administer a running cluster.
+
+    --new-cluster-from is refused while the old cluster could still form a majority, and may be repeated at later
+    starts. The member's id and endpoint come from --id and --listen, not from the backup. zlb wait and zlb.Job go on,
+    and deliver each hit once. They fail if the backup lacks their job, or if it now ends without a hit that they have
+    delivered.
     """
     if ctx.invoked_subcommand is not None:
         said = [name for name in given if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]

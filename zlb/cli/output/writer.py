@@ -1,4 +1,9 @@
-"""Writes output from a thread of its own, so that a stopped terminal, a slow pipe or a full disk blocks no caller."""
+"""Writes output from a thread of its own, so that a stopped terminal, a slow pipe or a full disk blocks no caller.
+
+Non-blocking mode would need no thread, but it would also affect the shell.
+
+If the log of a peer or tracker stalls, 1,000 lines are buffered, and later ones are dropped and counted.
+"""
 
 from __future__ import annotations
 

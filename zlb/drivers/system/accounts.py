@@ -1,4 +1,8 @@
-"""Asks the kernel which account is behind a listener on this machine. Loopback is shared by all accounts."""
+"""Asks the kernel which account is behind a listener on this machine. Loopback is shared by all accounts.
+
+A secret file would shut out peers with another home directory, and a signature could be relayed over the unencrypted
+links outside a grid.
+"""
 
 from __future__ import annotations
 

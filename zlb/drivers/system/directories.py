@@ -1,4 +1,7 @@
-"""Where each system keeps a user's state and caches."""
+"""Where each system keeps a user's state and caches.
+
+The platformdirs package is not used, because it would slow every command's start to replace a dozen lines.
+"""
 
 import os
 import sys

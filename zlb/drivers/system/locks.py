@@ -1,6 +1,8 @@
 """Exclusive locks between processes. The system releases them when their holder dies.
 
 On POSIX they are flock(2) locks, as in every release, so old and new versions exclude each other.
+
+The filelock package is not used, because it cannot lock directories and files that hold data.
 """
 
 from __future__ import annotations

@@ -6,4 +6,7 @@ depend on the integer hoisted out of the loop. So zlb needs no C compiler and no
 Compiled code only proposes candidates, and hashlib confirms them; `loop_proof.py` checks that it misses none. Read
 `search.py` first, then `search_loop.py`; `early_reject.py` and `bit_slices.py` are optional shortcuts, and
 `registry.py` says how to add a hash.
+
+Hash loops use LLVM directly. numba adds start-up time and memory, reorders additions, and compiles only for the host
+CPU, which prevents testing other variants.
 """

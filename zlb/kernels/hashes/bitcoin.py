@@ -7,6 +7,13 @@ most the target. nBits is that target in a compact form, which Bitcoin Core read
 If 2^32 nonces are not enough, BIP 320 lets the miner change 16 bits of the version, too. These are in the first of the
 header's two blocks. Headers that differ only there have the same message schedule for the second block, so hashing
 several versions with one nonce is faster than hashing as many nonces.
+
+Header versions are folded into the integer, so that no other layer needs a second coordinate. Four versions share a
+message schedule; more would gain nothing with SHA instructions.
+
+With `shared = min(versions, 4)`, the integer `n` has the version `n // shared // 232 * shared + n % shared` and the
+nonce `n // shared % 232`. `--lowest` finds the smallest `n`, which need not have the smallest nonce. The number of
+ranges times the number of four-version groups is limited to 65,536.
 """
 
 from msgspec import Struct

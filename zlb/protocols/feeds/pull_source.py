@@ -1,4 +1,7 @@
-"""How a node of a pull tree serves others: it keeps the newest update, and answers polls of a few children."""
+"""How a node of a pull tree serves others: it keeps the newest update, and answers polls of a few children.
+
+Each follower of a feed chooses its own children, so concurrent joins need no lock. Placement ignores network distance.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A sink of a pushed feed: it asks any server, and takes updates from the one that serves it."""
+"""A sink of a pushed feed: it asks any server, and takes updates from the one that serves it.
+
+Followers connect to every replicated server, so failover works behind NAT and needs no handshake.
+"""
 
 from __future__ import annotations
 

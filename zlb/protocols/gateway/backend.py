@@ -1,4 +1,8 @@
-"""What a gateway knows of one server: its work, its speed, and whether it fails."""
+"""What a gateway knows of one server: its work, its speed, and whether it fails.
+
+A backend is avoided after three unanswered requests in a row, and only while others answer. Comparing latencies misses
+a hung backend on a site with a slow route, and without the conditions any impatient client could eject backends.
+"""
 
 from __future__ import annotations
 

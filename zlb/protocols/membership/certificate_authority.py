@@ -1,4 +1,7 @@
-"""The owner of a grid: invites machines, and issues, renews and revokes their certificates."""
+"""The owner of a grid: invites machines, and issues, renews and revokes their certificates.
+
+An expired member is not renewed, or forgotten machines would never lose access.
+"""
 
 from __future__ import annotations
 

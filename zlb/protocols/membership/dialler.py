@@ -1,4 +1,8 @@
-"""The endpoints that a node dials: why, how many for each reason, and with what backoff."""
+"""The endpoints that a node dials: why, how many for each reason, and with what backoff.
+
+Lost peers are redialled with backoff for ten minutes, and those named by `--peer` indefinitely. One extra dial every 10
+to 60 s heals partitions.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 Balances are sums over those of our blocks that are in the node's best chain. A crash, a repeated submission or a
 reorganisation can only change which blocks those are, so nothing is lost or paid twice.
+
+Balances are derived in this way because no update can be atomic with the node's acceptance of a block.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Validates Bitcoin addresses (Base58Check, BIP 173, BIP 350), so that peers need no library to check their payout."""
+"""Validates Bitcoin addresses (Base58Check, BIP 173, BIP 350), so that peers need no library to check their payout.
+
+The miner builds addresses and coinbases with btclib, and so each implementation checks the other.
+"""
 
 from __future__ import annotations
 

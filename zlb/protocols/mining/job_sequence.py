@@ -2,6 +2,8 @@
 
 New work does not cancel the running jobs but drains them: peers stop at once, and what they have hashed still arrives,
 is verified and earns credit. Evidence about a peer carries over from job to job.
+
+Mining jobs are not subleased, because a parent could report its subworker's hashes as its own.
 """
 
 from __future__ import annotations

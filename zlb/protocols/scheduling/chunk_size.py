@@ -3,6 +3,9 @@
 Weighted factoring (Hummel, Schonberg and Flynn 1992; adaptive, as AWF-C): a slot gets `left * rate / power / x`, where
 `power` is the rate of all slots together. Work is compared in time, never in integers: machines differ, and a start-up
 measurement is only a first guess (turbo, heat, other tenants), so the rate is re-estimated from every report.
+
+A worker's first lease lasts 50 ms, or is one integer if its rate is unknown. Sizes then double, up to 10 s and to a
+third of its share of the remainder (*factoring*), so unequal machines finish together.
 """
 
 from __future__ import annotations

@@ -9,6 +9,14 @@ a hit counts once our own hash confirms it, and the `supervisor` checks the rest
 
 A job at a tracker outlives its coordinators. Each has an epoch and begins with the checkpoints of the one before it. It
 tells a worker that a report is kept only when the report is in the tracker's log.
+
+A ban for kernel failures ends when the worker restarts, and one for cheating ends with the job.
+
+Work inherited from a failed coordinator has no planted samples. It counts only if its peer passes ten consecutive
+checks and searches at least as much under checks. Otherwise one message could complete a job.
+
+Failing integers are isolated and retried elsewhere. Three workers failing on them fail the job, while three consecutive
+failures ban a worker. One bad input thus bans nobody.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Chooses which integers the next worker gets: spot checks first, then its share of the pool.
 
 When the pool is empty, stragglers give back what they have not begun, or another worker searches the same integers.
+
+Speculative execution would waste work on every wrong guess. So a lease is duplicated only if its worker is silent, or
+an idle worker could have finished it 64 times.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""Creates the first state of a cluster: an empty registry, or what one tracker of an earlier cluster has saved."""
+"""Creates the first state of a cluster: an empty registry, or what one tracker of an earlier cluster has saved.
+
+When most logs are lost, the survivor does not take over by itself. It may lack accepted jobs, and only a restore gives
+the cluster the new id by which peers and clients notice.
+
+Recovery creates a new cluster, because the old majority may merely be partitioned. It advances epochs and roster
+versions by 10^9 to pass any lost entries.
+"""
 
 from __future__ import annotations
 

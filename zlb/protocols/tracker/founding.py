@@ -11,6 +11,9 @@ cluster has formed, that is, until it knows the cluster id.
   joins a formed cluster that accepts it.
 
 `raft.admission` keeps founders that have lost their logs from forming a second cluster.
+
+Members are identified by name, because endpoints change. A mistyped host name can then cost a link, but cannot change
+the majority.
 """
 
 from __future__ import annotations

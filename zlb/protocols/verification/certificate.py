@@ -5,6 +5,9 @@ signature over the exact bytes of all lines before it. There is one way to write
 that `encode` would have written differently, so that no two readers of a file can understand two different things.
 
 Nothing here knows about keys: the encoder is given a function that signs, and the caller checks signatures.
+
+A certificate's pattern derives from the job, so the signer cannot choose a lucky one afterwards. Its width does not, or
+slow peers would report almost no shares. At trackers the requester signs, because a job may have had many coordinators.
 """
 
 from __future__ import annotations

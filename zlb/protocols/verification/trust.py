@@ -3,6 +3,10 @@
 `correct` counts results that passed a check against those that failed one, `timely` leases that were finished against
 those that ran out. A failed check weighs as much as twenty that passed. A stranger starts with little trust, so that a
 new name is worth no more than an honest past.
+
+Trust is local to a coordinator. Shared reputations would have to be trusted in turn.
+
+A new peer has 0.05, and 0.95 after 60 correct results. Below 0.02 a peer is excluded from later jobs.
 """
 
 from __future__ import annotations
