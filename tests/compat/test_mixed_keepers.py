@@ -88,3 +88,11 @@ def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_submitter
     peer.end(signal.SIGTERM)
     lab.start_keeper(CURRENT)
     finish(lab.install_submitter(CURRENT), job, words)
+
+
+def test_a_job_keeps_its_name_on_an_old_keeper(lab):
+    lab.start_keeper(FIRST_WITH_JOBS)
+    submitter = lab.install_submitter(CURRENT)
+    submitter.run("run", "--detach", "--keeper", "lab", "--name", "nightly", "echo", ":::", "a")
+    assert submitter.run("wait", "nightly").out == "a\n"
+    assert "nightly" in submitter.run("jobs").out

@@ -147,7 +147,7 @@ class JobFolder:
         except (FileNotFoundError, msgspec.MsgspecError):  # not written yet, or lost in a power failure
             summary = record.first_summary
         if record.is_detached:
-            summary = self.add_local_warnings(summary)
+            summary = self.add_local_facts(summary)
         if record.keeper:
             return summary
         if record.is_detached:
@@ -170,10 +170,11 @@ class JobFolder:
         if merged != known:
             self._write(WARNINGS, msgspec.json.encode(merged), is_durable=True)
 
-    def add_local_warnings(self, summary: JobSummary) -> JobSummary:
-        """Return a keeper's summary with the warnings that only the submitter knows."""
+    def add_local_facts(self, summary: JobSummary) -> JobSummary:
+        """Return a keeper's summary with the submitter's warnings, and the name, which a keeper of 0.4.0 drops."""
         merged = dict.fromkeys([*summary.warnings, *self.read_warnings()])
-        return replace(summary, warnings=tuple(merged)[:JOB_WARNINGS_MAX])
+        name = self.read_record().first_summary.name
+        return replace(summary, name=name, warnings=tuple(merged)[:JOB_WARNINGS_MAX])
 
     def is_disk_full(self) -> bool:
         """Return whether a keeper may store nothing more here."""

@@ -10,6 +10,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
@@ -102,7 +104,8 @@ class RunFinder:
         for record, run in records:
             job = run.summary.job
             if run.is_stale and job in kept:
-                run = run._replace(summary=kept[job], is_stale=False)
+                named = replace(kept[job], name=run.summary.name)  # a keeper of 0.4.0 drops the name
+                run = run._replace(summary=named, is_stale=False)
             elif run.is_stale and run.summary.is_open:
                 run = self._describe_missing(run, record.keeper in answering)
             found[job] = run
@@ -229,7 +232,7 @@ class KeptRun(PeerRun):
             return self._folder.read_summary()
         summary = super().read_summary()
         self._folder.write_summary(summary)
-        return self._folder.add_local_warnings(summary)
+        return self._folder.add_local_facts(summary)
 
     def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
         if self._folder.find_journal().exists():  # it was copied when the job was released
