@@ -5,9 +5,11 @@ import os
 import pickle
 from concurrent.futures import Future
 from contextlib import closing
+from dataclasses import dataclass
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+import cloudpickle
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -24,6 +26,7 @@ from zlb.calls.stored.formats import (
     SubmittedItem,
     encode_frame,
 )
+from zlb.calls.stored.receiver import ResultReceiver
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.job_phase import Failed, Paused, Waiting
@@ -299,3 +302,14 @@ def test_keeper_is_woken_only_for_a_job_that_lacks_its_runner(folder, phase, is_
     peers = Mock(**{"discover.return_value": ["p-1"], "ask.return_value": reply})
     KeptRun(Mock(peers=peers), folder).wake()
     assert (peers.ask.call_args.args[1] == ControlRun(folder.job, "resume")) == is_resumed
+
+
+@pytest.mark.parametrize("qualname", ["Trial", "Study.Trial"])
+def test_results_of_format_1_get_the_scripts_top_level_classes(tmp_path, monkeypatch, qualname):
+    earlier = dataclass(type("Trial", (), {"__module__": "__main__", "__qualname__": qualname}))
+    kept = KeptResults([0], form="values", results=cloudpickle.dumps(([earlier()], {}, {})))
+    earlier.__qualname__ = "Trial"  # as in a copy
+    own = type("Trial", (), {})
+    monkeypatch.setattr("__main__.Trial", own, raising=False)
+    (result,) = ResultReceiver(Destination(str(tmp_path), 0, lists_classes=False), tmp_path).load(kept).values
+    assert isinstance(result, own) == (qualname == "Trial")

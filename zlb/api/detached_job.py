@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 from zlb.api.catalog.catalog import Catalog
@@ -37,6 +38,18 @@ class DetachedJob(Job):
         self.keeper: str = first.keeper
         """The host name of the machine that keeps it."""
         self._total = first.progress.total or 0
+
+    @classmethod
+    def find(cls, state_dir: Path, job: str) -> DetachedJob:
+        """Raise `JobFailed` unless this machine has submitted a map with that id."""
+        folder = JobFolder.locate(state_dir, job)
+        if not folder.is_collected_here():
+            raise JobFailed(
+                f"{job} is not a detached job that was submitted with the state directory {state_dir}"
+            )
+        if folder.read_record().first_summary.kind != "map":
+            raise JobFailed(f"{job} runs commands: collect it with zlb wait {job}")
+        return cls(folder)
 
     def __len__(self) -> int:
         return self._total

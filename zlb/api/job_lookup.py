@@ -32,11 +32,6 @@ def look_up_job(text: str, state_dir: Path, find_target: Callable[[], GridTarget
 def _open_detached(handle: RunHandle, state_dir: Path) -> Job:
     from zlb.api.detached_job import DetachedJob
 
-    job, folder = handle.job, handle.collectable
-    if folder is None:
-        raise JobFailed(
-            f"{job} is not a detached job that was submitted with the state directory {state_dir}"
-        )
-    if folder.read_record().first_summary.kind != "map":
-        raise JobFailed(f"{job} runs commands: collect it with zlb wait {job}")
-    return DetachedJob(folder)
+    if handle.collectable is None:
+        raise JobFailed(f"{handle.job} is not a detached job of the state directory {state_dir}")
+    return DetachedJob.find(state_dir, handle.job)

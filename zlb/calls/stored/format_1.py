@@ -13,10 +13,12 @@ import json
 import operator
 import pickle
 import pkgutil
+import re
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
+from types import FunctionType
 from typing import IO, Any
 
 import msgspec
@@ -28,6 +30,7 @@ from zlb.calls.commands.placeholders import PlaceholderSyntax
 from zlb.calls.map.checkpoint.journal_tables import open_journal_file, open_to_read
 from zlb.calls.map.checkpoint.result_keys import InputFile, ResultKey
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
+from zlb.calls.packing import script_classes
 from zlb.calls.program.worker_reports import Expectations
 from zlb.calls.stored import formats
 from zlb.calls.stored.file_names import JOURNAL, PLANS, ROWS
@@ -295,6 +298,21 @@ def delete_deliveries(folder: Path) -> None:
         raise OSError(f"{folder / JOURNAL} cannot be written: {error}") from None
 
 
+def name_classes(results: bytes | memoryview) -> dict[str, str]:
+    """Return `Destination.classes` for results that have just been loaded with copies of the script's classes."""
+    return {
+        class_id: f"__main__:{copy.__name__}"
+        for class_id, copy in list(script_classes.copies.items())
+        if copy.__module__ == "__main__" and not _is_nested(copy) and re.search(class_id.encode(), results)
+    }
+
+
+def _is_nested(copy: type) -> bool:
+    """Only an enum keeps its qualified name in a pickle. For other classes it shows in their methods."""
+    methods = [value for value in vars(copy).values() if isinstance(value, FunctionType)]
+    return "." in copy.__qualname__ or any(f".{copy.__name__}." in method.__qualname__ for method in methods)
+
+
 # -- the submitter's copy
 
 
@@ -371,6 +389,7 @@ def _convert_note(old: _Note) -> SubmissionNote:
         old.is_verified,
         old.keeps_failed_outputs,
         old.expected,
+        lists_classes=False,
     )
     return SubmissionNote(
         destination,

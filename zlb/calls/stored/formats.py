@@ -192,6 +192,8 @@ class Destination(Record):
     """The patterns that all items share."""
     classes: dict[str, str] = {}
     """The names of the program's classes that have travelled by value, by the ids that they have in pickles."""
+    lists_classes: bool = True
+    """False in format 1, whose results themselves have to tell the names."""
 
 
 class SubmissionNote(Record):

@@ -118,6 +118,19 @@ class ResultReceiver:
 
     def load(self, kept: KeptResults) -> Unpacked:
         """Return the values and errors. This loads pickles, and so may import the program's modules."""
+        unpacked = self._unpack(kept)
+        if self.destination.lists_classes:
+            return unpacked
+        from zlb.calls.stored.format_1 import name_classes
+
+        names = name_classes(self._open(kept))
+        if names.keys() <= self.destination.classes.keys():
+            return unpacked
+        self.destination.classes.update(names)
+        script_classes.expect(names)
+        return self._unpack(kept)
+
+    def _unpack(self, kept: KeptResults) -> Unpacked:
         if kept.form != "values":
             self._listen()
             return MapDelivery(len(kept.numbers), self._open_packed(kept), kept.peer).unpack(warns=False)
