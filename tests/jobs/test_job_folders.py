@@ -40,7 +40,7 @@ from zlb.jobs.recorder import describe_new_job, record_detached
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.collection import Collection
 from zlb.jobs.submitter.keeper_link import KeeperLink
-from zlb.jobs.views.lookup import KeptRun
+from zlb.jobs.views.lookup import KeptRunView
 from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
 from zlb.membership.signing_key import own_key
 from zlb.protocols.calls.attempts import CRASHED, RAISED, AttemptRecord
@@ -300,7 +300,7 @@ def test_no_item_starts_once_another_program_has_filled_the_disk(folder, monkeyp
 def test_keeper_is_woken_only_for_a_job_that_lacks_its_runner(folder, phase, is_resumed):
     reply = JobReply(1, jobs=(folder.read_summary().in_phase(phase),))
     peers = Mock(**{"discover.return_value": ["p-1"], "ask.return_value": reply})
-    KeptRun(Mock(peers=peers), folder).wake()
+    KeptRunView(Mock(peers=peers), folder).wake()
     assert (peers.ask.call_args.args[1] == ControlRun(folder.job, "resume")) == is_resumed
 
 

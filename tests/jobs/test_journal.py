@@ -27,7 +27,7 @@ from zlb.core.job_summary import Attempt
 from zlb.jobs import folder, recorder
 from zlb.jobs.control import control_job
 from zlb.jobs.folder import JobControl, JobFolder, JobRecord, list_folders
-from zlb.jobs.views.local_run import CheckpointRun
+from zlb.jobs.views.local_run import CheckpointRunView
 
 pytestmark = pytest.mark.slow
 FAILS_ON_B = "echo out {}; test {} != b || { printf 'bad \\033[31m{}\\n' >&2; exit 3; }"
@@ -65,12 +65,12 @@ def test_killed_run_keeps_its_journal_and_a_later_run_supersedes_failures(desk, 
     words = "-j1", "--checkpoint", "night.db", command, ":::", "1", "2"
     process, record = start_run(desk, spawn, *words)
     wait_until(lambda: [item.item for item in record.read_summary().running] == ["2"])
-    wait_until(lambda: CheckpointRun(Path("night.db"), desk.state_dir).read_attempts(0, "failed"))
+    wait_until(lambda: CheckpointRunView(Path("night.db"), desk.state_dir).read_attempts(0, "failed"))
     assert "in use by another program" in desk("run", *words, code=2).err
     assert desk.status("night.db")["status"] == "running"
     process.end(signal.SIGKILL)
     assert desk.status(record.job)["detail"] == "its program ended early"
-    assert CheckpointRun(Path("night.db"), Path("elsewhere")).read_summary().state == "failed"
+    assert CheckpointRunView(Path("night.db"), Path("elsewhere")).read_summary().state == "failed"
     Path("../fixed").touch()
     desk("run", *words)
     assert desk("logs", "night.db", "--failed").out == ""

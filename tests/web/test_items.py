@@ -11,7 +11,7 @@ from zlb.calls.map.checkpoint import journal_tables
 from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt, open_journal_file
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, PageQuery, RunningItem
-from zlb.jobs.views.local_run import CheckpointRun
+from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.web import items
 from zlb.web.grid_link import TrackerPoll
 from zlb.web.items import PAGE_ITEMS, ItemsForm, read_items
@@ -50,7 +50,7 @@ def run(tmp_path_factory):
         writer.add(db, [NewAttempt(attempt, b"", None) for attempt in attempts])
         writer.save_summary(db, SUMMARY)
         db.commit()
-    return CheckpointRun(path, path.parent)
+    return CheckpointRunView(path, path.parent)
 
 
 @pytest.mark.parametrize("search_s", [0, 60])

@@ -31,7 +31,7 @@ from zlb.core.grid_errors import Unreachable
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.jobs.control import explain_revocation
 from zlb.jobs.folder import list_jobs_of
-from zlb.jobs.views.local_run import CheckpointRun
+from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.jobs.views.lookup import ListedRun, RunFinder
 from zlb.search.search_notes import SearchNotes
 from zlb.wire.job_messages import NO_SUCH_JOB
@@ -158,7 +158,7 @@ class Catalog:
             return self.open_run(jobs[-1].job)
         if detached := find_uncollected(self._state_dir, path):  # the file knows nothing of it yet
             return self.open_run(detached.job)
-        return RunHandle(os.fspath(path), CheckpointRun(path, self._state_dir))
+        return RunHandle(os.fspath(path), CheckpointRunView(path, self._state_dir))
 
 
 def _find_age(entry: CatalogEntry) -> int:

@@ -168,9 +168,11 @@ class KeeperService:
                 case AskToKeep():
                     return JobReply(number, offer=self._make_offer(ask))
                 case ReadAttempts():
-                    from zlb.jobs.views.local_run import FolderRun
+                    from zlb.jobs.views.local_run import FolderRunView
 
-                    page = FolderRun(self._open(event, ask.job)).read_attempts(ask.after, ask.only, ask.query)
+                    page = FolderRunView(self._open(event, ask.job)).read_attempts(
+                        ask.after, ask.only, ask.query
+                    )
                     return JobReply(number, attempts=tuple(page))
                 case ControlRun():
                     self._control(self._open(event, ask.job), ask)

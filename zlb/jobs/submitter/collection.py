@@ -199,10 +199,10 @@ class Collection:
             return
         self._start_runner_at = time.monotonic() + RUNNER_START_S
         if self._record.keeper:
-            from zlb.jobs.views.lookup import KeptRun, RunFinder
+            from zlb.jobs.views.lookup import KeptRunView, RunFinder
 
             with closing(RunFinder(self._folder.state_dir, self._list_endpoints())) as finder:
-                KeptRun(finder, self._folder).wake()
+                KeptRunView(finder, self._folder).wake()
             return
         if self._runner_starts >= RUNNER_CRASHES_MAX:
             text = f"the runner of {self._folder.job} keeps crashing: see {self._folder.path}/log"

@@ -141,12 +141,12 @@ class Submission:
         """Start the job on its keeper, and log what keeps it from running."""
         if not self.keeper.node:
             return follow_start(self.folder.read_summary)
-        from zlb.jobs.views.lookup import KeptRun, RunFinder
+        from zlb.jobs.views.lookup import KeptRunView, RunFinder
 
         job = self.folder.job
         try:
             with closing(RunFinder(self._target.state_dir, self._target.endpoints)) as finder:
-                run = KeptRun(finder, self.folder)
+                run = KeptRunView(finder, self.folder)
                 run.wake()
                 return follow_start(run.read_summary, self.keeper.submitter)
         except ZlbError as error:

@@ -33,7 +33,7 @@ class RunView(Protocol):
     def control(self, action: JobAction) -> None: ...
 
 
-class FolderRun:
+class FolderRunView:
     """A job that runs, or has run, in a process of this machine."""
 
     def __init__(self, folder: JobFolder) -> None:
@@ -57,7 +57,7 @@ class FolderRun:
             start_runner(self._folder)
 
 
-class CheckpointRun:
+class CheckpointRunView:
     """A checkpoint file: the state of its latest run, and the attempts of all its runs."""
 
     folder: JobFolder | None = None

@@ -20,7 +20,7 @@ from zlb.core.job_phase import Failed, Waiting
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
 from zlb.jobs.folder import JOB_ID, JobFolder, JobRecord, list_folders
-from zlb.jobs.views.local_run import FolderRun, RunView
+from zlb.jobs.views.local_run import FolderRunView, RunView
 from zlb.membership.grid_target import find_target
 from zlb.nodes.program_board import ProgramBoard
 from zlb.wire.job_messages import (
@@ -130,7 +130,7 @@ class RunFinder:
         assert run.folder is not None
         if keeper_answers:
             try:
-                return run._replace(summary=KeptRun(self, run.folder).read_summary(), is_stale=False)
+                return run._replace(summary=KeptRunView(self, run.folder).read_summary(), is_stale=False)
             except Unreachable:
                 pass
             except ZlbError:
@@ -145,14 +145,14 @@ class RunFinder:
         if JOB_ID.fullmatch(job) and (folder := JobFolder.locate(self._state_dir, job)).exists():
             record = folder.read_record()
             self._remember(record)
-            return KeptRun(self, folder) if record.keeper else FolderRun(folder)
+            return KeptRunView(self, folder) if record.keeper else FolderRunView(folder)
         replies = self._ask_all(job)
         for node, reply in replies.items():
             if any(summary.job == job for summary in reply.jobs):
-                return PeerRun(self, job, node)
+                return PeerRunView(self, job, node)
         for program in _list_programs(replies):
             if program.summary.job == job:
-                return ProgramRun(self, job, program.peer)
+                return ProgramRunView(self, job, program.peer)
         where = "on this machine or its peers" if replies else "on this machine, and no peer answers"
         raise ZlbError(f"{job}: {NO_SUCH_JOB} {where}", ExitCode.FAILED)
 
@@ -183,7 +183,7 @@ def _list_programs(replies: dict[NodeId, JobReply]) -> list[_Reported]:
     return [_Reported(job.summarize(), job.line.coordinator, peer_of[job.line.coordinator]) for job in jobs]
 
 
-class PeerRun:
+class PeerRunView:
     """A job whose folder is on the machine of the peer `node`."""
 
     folder: JobFolder | None = None
@@ -207,7 +207,7 @@ class PeerRun:
         self._ask(ControlRun(self._job, action))
 
 
-class KeptRun(PeerRun):
+class KeptRunView(PeerRunView):
     """A job that this machine has submitted to another."""
 
     def __init__(self, finder: RunFinder, folder: JobFolder) -> None:
@@ -236,7 +236,7 @@ class KeptRun(PeerRun):
 
     def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
         if self._folder.find_journal().exists():  # it was copied when the job was released
-            return FolderRun(self._folder).read_attempts(after, only, query)
+            return FolderRunView(self._folder).read_attempts(after, only, query)
         return super().read_attempts(after, only, query)
 
     def control(self, action: JobAction) -> None:
@@ -271,10 +271,10 @@ class KeptRun(PeerRun):
         forget_copy(self._folder)
 
 
-class ProgramRun(PeerRun):
+class ProgramRunView(PeerRunView):
     """A map of a program on another machine, which only reports its progress to the peer `node`.
 
-    That peer passes orders on. The journal is out of reach, or a peer on its machine would have made it a `PeerRun`.
+    That peer passes orders on. The journal is out of reach, or a peer on its machine would give a `PeerRunView`.
     """
 
     def read_summary(self) -> JobSummary:
