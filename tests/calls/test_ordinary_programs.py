@@ -9,6 +9,7 @@ import re
 import socket
 import sys
 from types import ModuleType
+from unittest import mock
 
 import pytest
 
@@ -509,3 +510,23 @@ def test_a_default_argument_that_changes_between_calls_causes_a_warning(make_pro
             grid.submit(program.script.call, 0).result()
             program.run("config.rate.__defaults__[0]['a'] = 1")
     assert "config.rate with the default arguments" in caplog.text
+
+
+def test_two_grids_follow_one_variable(make_program):
+    program = make_program("RATE = 1", "config.RATE = v", "config.RATE")
+    with zlb.Grid(1) as first, zlb.Grid(1) as second:
+        for grid, rate in ((first, 2), (second, 3), (first, 2)):
+            program.change(rate)
+            assert grid.submit(program.script.call, 0).result() == rate
+
+
+@pytest.mark.parametrize("size", [1, 1 << 20])
+def test_a_change_survives_an_interrupted_submit(make_program, size):
+    program = make_program(f"TABLE = bytearray({size})", "config.TABLE[0] = v", "config.TABLE[0]")
+    interrupt = mock.patch.object(watched_modules, "Comparison", side_effect=KeyboardInterrupt)
+    with zlb.Grid(1) as grid:
+        for value in (2, 3):
+            program.change(value)
+            with interrupt, pytest.raises(KeyboardInterrupt):
+                grid.submit(program.script.call, 0)
+            assert grid.submit(program.script.call, 0).result() == value

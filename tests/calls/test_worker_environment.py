@@ -8,7 +8,8 @@ import pytest
 import zlb
 from zlb.calls.packing import pickled_calls
 from zlb.calls.program.environment import NamedVariables
-from zlb.calls.program.worker_reports import VARIABLES_MAX, WorkerReports
+from zlb.calls.program.worker_reports import VARIABLES_MAX, Expectations, LateReports, WorkerReports
+from zlb.calls.worker.reports import digest_text
 
 
 @pytest.fixture(autouse=True)
@@ -61,3 +62,12 @@ def test_a_worker_cannot_report_variables_without_bound():
     reports = WorkerReports(NamedVariables())
     reports.receive({f"$INVENTED_{number}": "digest" for number in range(VARIABLES_MAX + 1)}, "a peer")
     assert len(reports.environment) == VARIABLES_MAX
+
+
+@pytest.mark.parametrize("read", ["then", "now"])
+def test_a_detached_map_is_compared_with_the_environment_of_its_submission(monkeypatch, caplog, read):
+    monkeypatch.setenv("LAB_RATE", "then")
+    expected = Expectations.freeze(WorkerReports(NamedVariables()), {})
+    monkeypatch.setenv("LAB_RATE", "now")
+    LateReports(expected).receive({"$LAB_RATE": digest_text(read)}, "a peer")
+    assert ("LAB_RATE" in caplog.text) == (read == "now")

@@ -166,6 +166,7 @@ class ModuleWatcher:
         with watched_modules.lock:
             modules = self.modules.values()
             if self._list_versions() != self._versions or not all(map(operator.call, self._checks)):
+                self._checks = [lambda: False]  # in case Ctrl-C interrupts the update
                 watched_modules.update_modules(modules)
                 self._checks = self._list_checks()
             for module in modules:

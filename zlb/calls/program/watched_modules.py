@@ -105,6 +105,8 @@ class WatchedModule:
         """The variables whose baselines may include the program's changes, with the size up to which to offer each."""
         self._read_record(nodes if self.imported else [])
         self._values = dict.fromkeys(self._baseline, object())
+        self._changes: dict[Variable, object] = {}
+        """Each stays until it has been compared, because Ctrl-C may interrupt that."""
         self._fingerprints: dict[Variable, object] = {}
         """Of the values that can be modified. For a large one this is only its length."""
         self._pickler = _Fingerprinter(())
@@ -142,26 +144,27 @@ class WatchedModule:
             if known.baseline:
                 self._baseline[variable] = known.baseline
             self.version += 1
+            self._changes.pop(variable, None)
 
     def find_changes(self) -> dict[Variable, object]:
         """Return the variables that were assigned, modified or deleted since the last time."""
-        earlier = self._values
-        self._values = {
+        values = {
             (self.name, owner, name): value
             for owner, members in self._namespaces.items()
             for name, value in list(members.items())
         }
-        changes = {}
-        for variable in self._values | earlier:
-            value = self._values.get(variable, UNDEFINED)
-            if value is earlier.get(variable, UNDEFINED) and self._has_same_fingerprint(variable):
+        for variable in values | self._values | self._changes:
+            value = values.get(variable, UNDEFINED)
+            is_same = value is self._values.get(variable, UNDEFINED) and variable not in self._changes
+            if is_same and self._has_same_fingerprint(variable):
                 continue
             self._fingerprints.pop(variable, None)
             self.large.fingerprints.pop(variable, None)
             if is_variable(variable, value):
-                changes[variable] = value
+                self._changes[variable] = value
                 self._remember(variable, value)
-        return changes
+        self._values = values
+        return self._changes
 
     def _remember(self, variable: Variable, value: object) -> None:
         if is_data(value) or _has_state(value, self.name):
@@ -189,11 +192,12 @@ class WatchedModule:
     def _is_large_modified(self, variable: Variable) -> bool:
         """The fingerprint is much faster than the summary, but may also differ for equal contents."""
         known, earlier = self.comparisons[variable], self.large.fingerprints[variable]
-        if earlier is not None:
-            self.large.fingerprints[variable] = self._take_fingerprint(known.value)
-            if self.large.fingerprints[variable] == earlier:
-                return False
-        return VariableEncoder(variable, _find_all_homes()).summarize(known.value) != known.summary
+        fingerprint = earlier and self._take_fingerprint(known.value)
+        if fingerprint and fingerprint == earlier:
+            return False
+        is_modified = VariableEncoder(variable, _find_all_homes()).summarize(known.value) != known.summary
+        self.large.fingerprints[variable] = UNDEFINED if is_modified else fingerprint
+        return is_modified
 
     def add_to(self, graph: ObjectGraph) -> list[Callable[[], bool]]:
         """Return tests that, together with the graph's, pass as long as `find_changes` would find nothing."""
