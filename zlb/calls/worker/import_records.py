@@ -44,7 +44,7 @@ class _LiveHomes(dict[int, Variable]):
                 self[number] = variable
 
 
-class _Running:
+class _Initializing:
     """A stand-in for the True in a spec's `_initializing`. Python drops it when the module's code has ended."""
 
 
@@ -71,7 +71,7 @@ class ImportRecords:
         for name, module in modules.items():
             spec: Any = module.__spec__
             if getattr(spec, "_initializing", False):
-                spec._initializing = _Running()
+                spec._initializing = _Initializing()
                 weakref.finalize(spec._initializing, self._record, name, module, {}, True)
             elif name not in running:  # as in a reload; a partial record would make the rest look changed
                 self._record(name, module, {}, is_limited=True)

@@ -272,7 +272,8 @@ class VariableEncoder(ValueEncoder):
 def _is_in_own_memory(view: memoryview) -> bool:
     """Return whether a buffer belongs to `bytes`, a `bytearray` or a NumPy array, so that hashing it is quick."""
     owner: Any = view.obj
-    while isinstance(owner, getattr(sys.modules.get("numpy"), "ndarray", ())):
+    array_type: Any = getattr(sys.modules.get("numpy"), "ndarray", ())
+    while isinstance(owner, array_type):
         owner = owner.base
     return owner is None or type(owner) in (bytes, bytearray)
 
