@@ -14,6 +14,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode
 
 if TYPE_CHECKING:
+    from zlb.core.call_progress import CallProgress
     from zlb.core.job_summary import JobSummary
     from zlb.jobs.folder import JobFolder
     from zlb.jobs.submitter.collection import Collection
@@ -31,7 +32,7 @@ def collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadlin
             and ctx.params["progress"] != "none"
             and (collection.summary.is_open or collection.summary.kind == "commands")
         )
-        bar = ProgressBar(lambda: collection.summary.progress) if shows_bar else None
+        bar = ProgressBar(lambda: find_shown_progress(collection.summary)) if shows_bar else None
         try:
             if collection.summary.kind == "commands":
                 return _print_commands(ctx, folder, collection, waits, deadline, bar)
@@ -45,6 +46,13 @@ def collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadlin
         if not ctx.params["quiet"]:
             shared.complain(ctx, f"in Python, zlb.Grid().job({folder.job!r}).result() returns the results")
         return conclude(ctx, collection.summary)
+
+
+def find_shown_progress(summary: JobSummary) -> CallProgress:
+    """Until its runner reports, a retried job has the final progress of its last round, which would end the bar."""
+    if summary.is_open:
+        return replace(summary.progress, state="running")
+    return summary.progress
 
 
 def _print_commands(
