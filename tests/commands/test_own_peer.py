@@ -90,3 +90,11 @@ def test_the_file_is_private_and_the_next_program_deletes_an_abandoned_one(tmp_p
     first.close()
     second.close()
     assert modes == {tmp_path / first.name: 0o600, tmp_path / second.name: 0o600}
+
+
+def test_a_file_that_another_program_has_yet_to_lock_is_kept(tmp_path):
+    first = EnvironmentFile(tmp_path)
+    first.close()
+    (tmp_path / first.name).touch()
+    EnvironmentFile(tmp_path).close()
+    assert (tmp_path / first.name).exists()

@@ -1,0 +1,36 @@
+"""Whose value a variable has, where the submitter and the peer differ."""
+
+import subprocess
+
+from zlb.calls.commands.old_peers import translate
+from zlb.calls.commands.settings import CommandSettings
+from zlb.calls.commands.variables import adopt_environment
+from zlb.calls.pool.submitter_environment import SubmitterEnvironment
+
+
+def test_a_peer_that_lacks_the_submitters_locale_keeps_its_own(monkeypatch):
+    notices = set()
+    monkeypatch.setattr("zlb.calls.commands.variables.notices", notices)
+    monkeypatch.setenv("LANG", "C")
+    assert adopt_environment(CommandSettings(language="xx_XX"), {"LANG": "xx_XX"})["LANG"] == "C"
+    assert "xx_XX is missing" in notices.pop()
+
+
+def test_a_named_variable_that_the_submitter_lacks_is_the_peers(monkeypatch):
+    monkeypatch.setenv("SCRATCH", "/fast")
+    settings = CommandSettings(named_variables=(("SCRATCH", None),))
+    assert adopt_environment(settings, {})["SCRATCH"] == "/fast"
+
+
+def test_an_old_peer_gets_only_the_variables_that_it_lacks(monkeypatch):
+    monkeypatch.setenv("OF_BOTH", "peer")
+    settings = CommandSettings(named_variables=(("OF_BOTH", "mine"), ("OF_MINE", "mine")))
+    words = [word for (word,) in translate("echo $OF_BOTH $OF_MINE", False, settings)]
+    assert subprocess.check_output(words) == b"peer mine\n"
+
+
+def test_the_submitters_choice_of_gpus_holds_on_its_own_peer(monkeypatch):
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "1")
+    submitter = SubmitterEnvironment.capture()
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0,1")
+    assert submitter.list_worker_variables()["CUDA_VISIBLE_DEVICES"] == "1"
