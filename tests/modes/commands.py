@@ -51,6 +51,8 @@ HARMLESS = (
 class Commands(Work):
     """A `zlb run`."""
 
+    own_cat: bool = choice(False, True, rate=0.3, is_addition=True)
+    """Whether a relative entry of `PATH` leads to another `cat`. It is drawn first, to keep the command plain."""
     body_name: str = choice("print", *BODIES, "edit", "log", "sort", rate=1)
     files: str = choice("", "sent", "sent", "sent", "sent", "workdir", rate=0.75)
     """`sent` uses `--send` and `--return`. Without a value, zlb chooses the directory."""
@@ -90,6 +92,9 @@ class Commands(Work):
             return False
         if not self.body.reads_item and (self.declares_files or self.failure == "bad input"):
             return False
+        is_plain_cat = self.body_name == "print" and not (self.visits or self.setting or self.failure)
+        if self.own_cat and not (is_plain_cat and self.needs_directory):
+            return False
         if self.tag and self.source.startswith("table"):
             return False
         if self.mistake == "input" and not self.declares_files:
@@ -102,7 +107,7 @@ class Commands(Work):
 
     def suits_previous_release(self) -> bool:
         has_new_option = self.harmless or self.slots not in ("-j1", "-j2") or self.source == "table of tabs"
-        has_new_option = has_new_option or self.job_log or self.style
+        has_new_option = has_new_option or self.job_log or self.style or self.own_cat
         return not (has_new_option or self.mistake or self.body_name in ("scratch", "fallback"))
 
     def list_files(self, disk: Path) -> dict[str, str]:

@@ -33,6 +33,7 @@ while [ -e "{control}/hold-$1" ]; do sleep 0.05; done
     "bin/stage": "printenv STAGE || echo unset",
     "bin/flavour": "echo system",
     "activated/bin/flavour": "echo activated",
+    "own/cat": 'echo own; exec /bin/cat "$@"',
 }
 
 

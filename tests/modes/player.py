@@ -1,7 +1,10 @@
 """The order of a scenario's steps, which is the same for the oracle and for zlb."""
 
+import os
 from dataclasses import replace
+from pathlib import Path
 
+from tests.modes.commands import Commands
 from tests.modes.machines import Lab
 from tests.modes.outcomes import Outcome, read_files
 from tests.modes.scenario import Scenario
@@ -17,6 +20,8 @@ class Player:
         """As it is now: the morning may change it."""
         self.morning = scenario.morning
         self.terminal = lab.open_terminal()
+        if isinstance(self.work, Commands) and self.work.own_cat:
+            self.terminal.path += (Path(os.path.relpath(lab.root / "own", lab.project)),)
 
     def play(self) -> list[Outcome]:
         self.write_files(self.work.list_files(self.lab.disk))
