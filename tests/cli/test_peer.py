@@ -260,6 +260,7 @@ def test_a_peer_that_nobody_knows_says_how_to_use_it(call: Call, serve: FakeServ
         "for other computers: zlb grid create\n"
     )
     assert call("peer", "--listen", "ipc://a", "--json").stderr == ""
+    assert "with zlb submit …" in call("peer").stderr
 
 
 def test_verbose_also_timestamps_stderr(call: Call, serve: FakeServe) -> None:

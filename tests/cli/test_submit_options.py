@@ -301,6 +301,7 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
         ("-d 9 --progress loud", "'loud' is not one of"),
         ("-d 9 --such-an-option", "No such option"),
         ("-d 9 surplus", "unexpected extra argument"),
+        ("xz {} ::: a b", "run COMMAND ::: ITEM"),
     ],
 )
 def test_usage_errors(submit: Call, grid: Any, arguments: str, error: str) -> None:

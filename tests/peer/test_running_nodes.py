@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 import pytest
 from click.testing import CliRunner
 
-from tests.support.processes import Peer, Tracker, free_endpoints
+from tests.support.processes import Peer, Process, Tracker, free_endpoints
 from zlb.cli.commands.peer_port import run_beside_others
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.main import zlb as cli
@@ -147,6 +147,16 @@ def test_commands_of_a_peer_that_outlives_its_terminal_still_get_sighup():
         assert not stop.requested
 
 
+def test_a_second_tracker_names_the_first(tmp_path, monkeypatch):
+    refuse = MagicMock(side_effect=EndpointInUse("in use", TRACKER))
+    monkeypatch.setattr("zlb.tracker.run_tracker.run_tracker", refuse)
+    monkeypatch.setattr("zlb.drivers.process_setup.prepare_process", lambda: None)
+    with NodeEntry(tmp_path, "tracker") as first:
+        first.publish(TRACKER)
+        answer = CliRunner().invoke(cli, ["tracker", "--listen", TRACKER, "--state-dir", str(tmp_path)])
+    assert answer.exit_code == 7 and f"running already, as process {os.getpid()}" in answer.stderr
+
+
 @pytest.mark.slow
 def test_the_executables_form_a_system_and_killed_ones_do_not_count(spawn, submit, tmp_path):
     more = {"ZLB_STATE_DIR": str(tmp_path), "ZLB_NICE": "0", "ZLB_SLOTS": "1"}
@@ -161,6 +171,9 @@ def test_the_executables_form_a_system_and_killed_ones_do_not_count(spawn, submi
     assert answer.integers == [828028] and "found 2 peers and a tracker" in answer.err
     assert "and a tracker" not in submit("-d", "20", "--local", "1", more=more).err
     assert submit("-d", "20", "--detach", more=more).out.startswith("j-")
+    search = spawn(Process, "zlb.cli.commands.submit", "-d", "60", "--range", ":1Ti", "--json", more=more)
+    search.wait_for_event("accepted")
+    assert search.end(signal.SIGINT) == 130 and search.wait_for_event("done")["status"] == "cancelled"
     for process in (early, late, tracker):
         process.end(signal.SIGKILL)
     assert not list_running(tmp_path)

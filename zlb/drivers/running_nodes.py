@@ -64,6 +64,10 @@ class NodeEntry:
         if self._file is not None:
             release_claimed(self._file)
 
+    @property
+    def takes_searches(self) -> bool:
+        return self._node.takes_searches
+
     def publish(self, endpoint: Endpoint) -> None:
         try:
             self._file = self._file or self._claim()

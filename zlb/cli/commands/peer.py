@@ -398,9 +398,10 @@ def serve(
     entry = entry or _list_peer(given)
     options = replace(options, finds_local_nodes=not _is_wired_by_hand(given))
     is_alone = not (options.grid or options.peers or options.trackers or options.insecure)
+    is_found = entry is not None and entry.takes_searches
     is_silent = given["quiet"] or given["json"]
     with (
-        PeerLog(given["json"], given["quiet"], given["verbose"], is_alone) as journal,
+        PeerLog(given["json"], given["quiet"], given["verbose"], is_alone, is_found) as journal,
         shared.log_lines(journal.say, is_silent),
         State(state_dir, options.trackers, options.lending.share) as state,
         outlive_terminal() if _is_own_machine(options.grid) else nullcontext(False) as is_lasting,
@@ -424,9 +425,11 @@ def _is_own_machine(grid: GridMembership | None) -> bool:
 class PeerLog(EventLog):
     """A peer's life. One that `is_alone` when it starts also says how others find it."""
 
-    def __init__(self, as_json: bool, quiet: bool, verbose: bool, is_alone: bool) -> None:
+    def __init__(self, as_json: bool, quiet: bool, verbose: bool, is_alone: bool, is_found: bool) -> None:
         super().__init__(as_json, quiet, verbose)
         self._is_alone = is_alone
+        self._is_found = is_found
+        """Whether a search that names no peer uses this one."""
         self._machine = ""
         """The name of this machine in its grid."""
 
@@ -442,7 +445,8 @@ class PeerLog(EventLog):
                 line = f"{event.node} listening on {event.endpoint}, {slots}"
                 self.write("listening", line, node=event.node, endpoint=event.endpoint, slots=event.slots)
                 if self._is_alone and not (self.as_json or self.quiet):
-                    use, share = suggest("submit", "--peer", event.endpoint), suggest("grid", "create")
+                    target = () if self._is_found else ("--peer", event.endpoint)
+                    use, share = suggest("submit", *target), suggest("grid", "create")
                     self.say(
                         f"waiting for work; submit from this computer with {use} …; for other computers: {share}"
                     )

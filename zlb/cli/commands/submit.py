@@ -12,6 +12,7 @@ import click
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import search_request
+from zlb.cli.options.invocation import suggest
 from zlb.cli.options.submit_options import SubmitFlags
 from zlb.cli.output.odds import warn_of_bad_odds
 from zlb.core import humanize
@@ -54,8 +55,26 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 timeout, 5 unreachable, 6 fa
 """
 
 
-@shared.command(
-    "submit", epilog=EPILOG, common=("--range", "--difficulty", "--digest", "--algo", "--prefix", "--all")
+class SubmitCommand(shared.CliCommand):
+    """A command that takes no arguments, and points to `zlb run` if it gets some: batch systems submit scripts."""
+
+    allow_extra_args = True
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        extra = super().parse_args(ctx, args)
+        if extra and not ctx.resilient_parsing:
+            ctx.fail(
+                f"unexpected extra argument {extra[0]!r}. This command searches for hashes; "
+                f"to run a command for each item: {suggest('run')} COMMAND ::: ITEM..."
+            )
+        return extra
+
+
+@click.command(
+    "submit",
+    cls=SubmitCommand,
+    epilog=EPILOG,
+    common=("--range", "--difficulty", "--digest", "--algo", "--prefix", "--all"),
 )
 @SubmitFlags.declare
 @click.pass_context
@@ -163,7 +182,10 @@ def _search(request: SearchRequest, flags: SubmitFlags) -> ExitCode:
             return _show_direct(cast("DirectSearch", search), flags.output)
         from zlb.cli.commands import tracked_job
 
-        return tracked_job.submit(cast("TrackedSearch", search), flags.output, flags.detach)
+        # A tracker that merely happens to run here must not change what Ctrl-C does.
+        return tracked_job.submit(
+            cast("TrackedSearch", search), flags.output, flags.detach, survives_interrupt=bool(flags.tracker)
+        )
 
 
 def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode:

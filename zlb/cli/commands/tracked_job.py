@@ -20,8 +20,8 @@ from zlb.tracker import tracker_client
 _EXIT_CODES = {INTERRUPTED: ExitCode.INTERRUPTED, TIMEOUT: ExitCode.TIMEOUT}
 
 
-def submit(search: TrackedSearch, output: OutputOptions, detach: bool) -> ExitCode:
-    """A timeout or a closed stdout cancels the job. After Ctrl-C it continues."""
+def submit(search: TrackedSearch, output: OutputOptions, detach: bool, survives_interrupt: bool) -> ExitCode:
+    """A timeout or a closed stdout cancels the job. So does Ctrl-C, unless it `survives_interrupt`."""
     request, job, target = search.request, search.request.job.id, search.request.target
     with State(target.state_dir, target.trackers) as state, open_report(request, output) as report:
         with _leave_on_signals(search, report):
@@ -41,7 +41,8 @@ def submit(search: TrackedSearch, output: OutputOptions, detach: bool) -> ExitCo
                     report.inform(f"to get the certificate: {fetch}")
                 return ExitCode.SUCCESS
             ended = search.follow(report.on_event)
-            if ended is None and search.left == INTERRUPTED and report.screen.failure is None:
+            is_interrupted = ended is None and search.left == INTERRUPTED and report.screen.failure is None
+            if is_interrupted and survives_interrupt:
                 return _leave(search, report)
             ended = ended or _cancel(search, report)
         return report.finish(search, ended)

@@ -16,10 +16,10 @@ from zlb.cli.options.command import option
 from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.output.event_log import EventLog
 from zlb.core import endpoints, humanize
-from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.errors import EndpointInUse, ExitCode, ZlbError
 from zlb.core.events import Event, NeighbourLost, NeighbourUp, Notice, RoleChanged
 from zlb.core.ids import Endpoint, NodeId
-from zlb.drivers.running_nodes import NodeEntry
+from zlb.drivers.running_nodes import NodeEntry, list_running
 
 if TYPE_CHECKING:
     from zlb.core.replica import Configuration
@@ -169,6 +169,12 @@ def _serve(given: dict[str, Any], entry: NodeEntry | None) -> None:
             then = "upgrade zlb on this machine"
             why = f"its log was written by a version of zlb that this one cannot read: {then}"
             raise ZlbError(why, ExitCode.FAILED) from None
+        except EndpointInUse as error:
+            for node in list_running(given["state_dir"]):
+                if node.kind == "tracker" and node.endpoint == given["listen"]:
+                    why = f"{node.endpoint} is in use: your tracker is running already, as process {node.pid}"
+                    raise ZlbError(why, error.exit_code) from None
+            raise
         journal.bye()
 
 
