@@ -229,15 +229,16 @@ def test_a_ban_outlasts_any_number_of_right_answers_until_it_is_lifted(referee, 
     def open_later():
         return Referee(State(tmp_path), ME, bool, print)
 
+    eve, old = f"eve.{'a' * 16}.p-1", f"old.{'b' * 16}.p-1"
     for _ in range(1000):
-        referee.credit("eve.key.p-1")
-    list(map(Check(referee, 1, 1).open_poll().add, (say("eve.key.p-1", 0), say("lab", 1), say("lab", 1))))
+        referee.credit(eve)
+    list(map(Check(referee, 1, 1).open_poll().add, (say(eve, 0), say("lab", 1), say("lab", 1))))
     referee.close()
     with State(tmp_path) as state:
-        state.save([STRANGER.add_failure().to_standing("old.key2.p-1")])
-    assert open_later().banned == {"key", "key2"} and len(run("bans").stdout.splitlines()) == 3
-    assert [run("unban", name).exit_code for name in ("eve", "eve", "old.key2.p-1")] == [0, 2, 0]
-    assert not open_later().banned and open_later().is_on_probation("eve.key.p-1")
+        state.save([STRANGER.add_failure().to_standing(old)])
+    assert open_later().banned == {"a" * 16, "b" * 16} and len(run("bans").stdout.splitlines()) == 3
+    assert [run("unban", name).exit_code for name in ("eve", "eve", old)] == [0, 2, 0]
+    assert not open_later().banned and open_later().is_on_probation(eve)
 
 
 def test_verify_is_parsed():

@@ -8,6 +8,7 @@ from msgspec import Struct, field
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import find_machine
+from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.state_dir import State
 from zlb.membership.grid_files import change_record, read_record
 from zlb.protocols.verification.trust import STRANGER, read_standing
@@ -51,12 +52,13 @@ def save_ban(state_dir: Path, ban: Ban) -> None:
 
 
 def lift_ban(state_dir: Path, name: str) -> Ban:
-    """Make a newcomer of the machine with that name or node id. Raise `ZlbError` unless exactly one is banned."""
-    found = [ban for ban in list_bans(state_dir).values() if name in (ban.node, ban.node.partition(".")[0])]
-    if len(found) != 1:
-        problem = "several banned machines are" if found else "no banned machine is"
-        raise ZlbError(f"{problem} called {name}: give a PEER from zlb grid bans", ExitCode.USAGE)
-    machine = find_machine(found[0].node)
+    """Make a newcomer of the machine that a user calls `name`. Raise `ZlbError` unless exactly one is banned."""
+    bans, hosts = list_bans(state_dir), _list_hosts(state_dir)
+    banned = [NamedMachine.from_node(ban.node, hosts.get(key, "")) for key, ban in bans.items()]
+    found = resolve_machine(name, banned)
+    if found is None:
+        raise ZlbError(f"no banned machine is called {name}: give a PEER from zlb grid bans", ExitCode.USAGE)
+    machine = found.fingerprint
 
     def remove(record: BanRecord | None) -> BanRecord:
         return BanRecord(
@@ -67,4 +69,16 @@ def lift_ban(state_dir: Path, name: str) -> Ban:
     with State(state_dir) as state:
         nodes = [standing.node for standing in state.standings() if find_machine(standing.node) == machine]
         state.save([STRANGER.to_standing(node) for node in nodes])
-    return found[0]
+    return bans[machine]
+
+
+def _list_hosts(state_dir: Path) -> dict[str, str]:
+    """Return the members' host names by fingerprint. Only the grid's owner knows them."""
+    from zlb.membership.grid_membership import find_grid
+    from zlb.membership.grid_owner import list_members
+    from zlb.protocols.membership.admission import fingerprint_of
+
+    grid = find_grid(state_dir)
+    if grid is None or not grid.is_owner:
+        return {}
+    return {fingerprint_of(member.curve): member.host for member in list_members(grid)}

@@ -19,6 +19,7 @@ OTTER = name_node("brave-otter-2", bytes(32), "p-3f")
             "no peer answers at tcp://10.0.0.1:7401",
         ),
         ("p-3f.local joined example.org.uk", "p-3f.local joined example.org.uk"),
+        ("cannot read run.characterization.csv", "cannot read run.characterization.csv"),
     ],
 )
 def test_only_what_people_need_is_left(text: str, short: str) -> None:

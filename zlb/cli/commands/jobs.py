@@ -83,7 +83,7 @@ def jobs(ctx: click.Context, open: bool, tracker: Endpoints, json: bool) -> None
                 and entry.line.detail
                 and not (entry.is_tracked or entry.is_stale)
             ):
-                click.echo(f"{entry.job}: {humanize.text(entry.line.detail)}", err=True)
+                click.echo(f"{entry.job}: {humanize.text(humanize.shorten(entry.line.detail))}", err=True)
     else:
         click.echo("no open jobs" if open else "no jobs", err=True)
     for silence in silences:

@@ -100,7 +100,8 @@ def tasks(
         elif isinstance(event, EndpointSilent):
             click.echo(f"no answer at {event.endpoint} yet; still trying", err=True)
         elif isinstance(event, FalseResult):
-            click.echo(f"{event.node} returned a false result; its tasks are repeated elsewhere", err=True)
+            name = humanize.shorten(event.node)
+            click.echo(f"{name} returned a false result; its tasks are repeated elsewhere", err=True)
         elif isinstance(event, Notice):
             click.echo(f"warning: {event.text}", err=True)
 

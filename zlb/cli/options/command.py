@@ -125,7 +125,7 @@ class CliCommand(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         _open_standard_streams()
         if logging.lastResort is not None:  # prints the warnings that are logged outside `log_lines`
-            logging.lastResort.setFormatter(logging.Formatter("zlb: %(message)s"))
+            logging.lastResort.setFormatter(_ShortNames("zlb: %(message)s"))
         if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:  # as `zlb.cli.start` leaves it
             signal.signal(signal.SIGINT, signal.default_int_handler)
         with _exit_codes(ctx):
@@ -387,6 +387,13 @@ def log_lines(say: Callable[[str], None], warnings_only: bool) -> Iterator[None]
     finally:
         log.removeHandler(handler)
         log.setLevel(former)
+
+
+class _ShortNames(logging.Formatter):
+    """A formatter that shows machines by their names instead of their node ids."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        return humanize.shorten(super().format(record))
 
 
 class _Lines(logging.Handler):

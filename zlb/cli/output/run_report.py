@@ -103,7 +103,8 @@ class RunReport:
         # The line names the command already, and calls are numbered from 0 but items from 1.
         error = ending.error.replace(f"call {outcome.number} of {self._display.name}", "the command")
         number = outcome.number + 1
-        self._failures.append((number, f"{self._display.show(item, number)}: {error}{where}"))
+        reason = humanize.shorten(error + where)
+        self._failures.append((number, f"{self._display.show(item, number)}: {reason}"))
 
     def finish(self, repeated: int, lost_ns: int, is_interrupted: bool) -> ExitCode:
         if self._job_log:

@@ -27,8 +27,9 @@ def list_status_lines(entry: CatalogEntry, is_collectable: bool) -> list[str]:
         status += ", not collected"
     age = humanize.seconds(max(0, now_ns - progress.began_wall_ns) / SECOND)
     by = f" by {summary.submitter}" if summary.submitter else ""
+    title = progress.name if summary.kind == "commands" else line.name
     rows = [
-        ("job", f"{job}, {line.name}"),
+        ("job", f"{job}, {title}"),
         ("status", status),
         ("done", ", ".join([progress.describe_count(), *progress.list_facts()])),
         ("age", f"{age}, submitted {format_submitted(line)}{by}"),
@@ -47,7 +48,7 @@ def list_status_lines(entry: CatalogEntry, is_collectable: bool) -> list[str]:
     rows += _label_first("failed", [_describe_failures(group) for group in summary.failures])
     rows += _label_first("warning", summary.warnings)
     rows += _label_first("next", _list_hints(summary, entry.is_uncollected, is_collectable))
-    return [f"{label:7} {humanize.text(text)}" for label, text in rows]
+    return [f"{label:7} {humanize.text(humanize.shorten(text))}" for label, text in rows]
 
 
 def _describe_failures(group: FailureGroup) -> str:
@@ -72,7 +73,7 @@ def _label_first(label: str, texts: Sequence[str]) -> list[tuple[str, str]]:
 
 def list_attempt_lines(attempt: Attempt, first_number: int, is_superseded: bool) -> list[str]:
     """Return a heading, and below it the end of the attempt's output."""
-    verdict = attempt.message or attempt.cause or "ok"
+    verdict = humanize.shorten(attempt.message or attempt.cause or "ok")
     if attempt.cause and attempt.outcome not in ("raised", "returned", CANCELLED):
         verdict = f"{attempt.outcome}: {verdict}"
     facts = [

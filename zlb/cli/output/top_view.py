@@ -279,7 +279,8 @@ def _describe_progress(run: WatchedRun) -> str:
     summary = _get_summary(run)
     is_lost = summary.progress.state == "running" and not summary.is_open
     facts = [] if is_lost else summary.progress.list_facts()
-    return humanize.text(", ".join(filter(None, [summary.progress.describe_count(), *facts, summary.detail])))
+    detail = humanize.shorten(summary.detail)
+    return humanize.text(", ".join(filter(None, [summary.progress.describe_count(), *facts, detail])))
 
 
 def _list_failure(run: WatchedRun, lines_max: int = 1000) -> list[str]:
@@ -300,11 +301,11 @@ def _list_failure(run: WatchedRun, lines_max: int = 1000) -> list[str]:
         lines = [summarize_traceback(error)]
     else:
         lines = [f"last failure{_locate(peer)}:", *_shorten_traceback(error, lines_max)]
-    return list(map(humanize.text, lines))
+    return [humanize.text(humanize.shorten(line)) for line in lines]
 
 
 def _locate(peer: str) -> str:
-    return f", on {humanize.shorten(peer)}" if peer else ""
+    return f", on {peer}" if peer else ""
 
 
 def _shorten_traceback(traceback: str, lines_max: int) -> list[str]:
