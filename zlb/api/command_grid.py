@@ -44,7 +44,10 @@ log = logging.getLogger("zlb")
 
 
 class CommandGrid(Grid):
-    """`on_live_output` takes the lines of commands that print as they go. Raises `ValueError`."""
+    """The grid of one `zlb run`.
+
+    `on_live_output` takes the lines of commands that print as they go. Raises `ValueError`.
+    """
 
     _runs_commands = True
 
@@ -60,7 +63,8 @@ class CommandGrid(Grid):
             volunteers=options.volunteers,
             wait=options.wait,
         )
-        self._run, self._on_live_output = run, on_live_output
+        self._run = run
+        self._on_live_output = on_live_output
         self._given_target = target
         self._name = name
         self._rows = CommandRows(run, None)
@@ -93,9 +97,8 @@ class CommandGrid(Grid):
         """Run the commands, and yield each item as it ends. Raise `ZlbError`."""
         needs_peers = self._needs_peers()
         if needs_peers and self._run.options.checkpoint and self._options.wait is None:
-            self._options = self._options._replace(
-                wait=math.inf
-            )  # as for any checkpoint, but also for a first peer
+            # Wait as with any checkpoint, but also for a first peer.
+            self._options = self._options._replace(wait=math.inf)
         self._calls.count_slots()  # starts the runner, on which the function depends
         if self._options.verify is not None:
             try:
@@ -179,13 +182,13 @@ class CommandGrid(Grid):
     def _needs_peers(self) -> bool:
         """Return whether there is a grid, and this machine lacks the labels, GPUs, cores or memory of a command."""
         target = self._find_target()
-        return bool(target.endpoints or target.engine) and not fits_here(
-            self._options.resources, target.slots
-        )
+        has_grid = bool(target.endpoints or target.engine)
+        return has_grid and not fits_here(self._options.resources, target.slots)
 
     def _choose_shell(self) -> None:
         """Finish a checkpoint of release 0.3.0 in sh, in which it was begun. bash's `echo` prints differently."""
-        plan, path = self._run.plan, self._run.options.checkpoint
+        plan = self._run.plan
+        path = self._run.options.checkpoint
         if path is None or plan.shell or plan.command.words or not path.exists():
             return
         from zlb.calls.map.checkpoint.code_versions import CurrentCode

@@ -17,7 +17,7 @@ log = logging.getLogger("zlb")
 
 
 class MapArguments(NamedTuple):
-    """See `Grid.map`. The methods raise `TypeError` and `ValueError`."""
+    """The arguments of `Grid.map`. The methods raise `TypeError` and `ValueError`."""
 
     iterables: tuple[Iterable[Any], ...]
     timeout: float | None = None

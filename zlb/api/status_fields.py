@@ -141,9 +141,14 @@ def attempt_fields(attempt: Attempt, first_number: int, earlier: Sequence[Attemp
     from zlb.core.job_summary import CANCELLED
 
     item = {"event": "item", "number": attempt.number + first_number, "item": attempt.item}
-    state = "succeeded" if not attempt.cause else "failed" if attempt.is_last else "retrying"
     if attempt.outcome == CANCELLED:
         state = CANCELLED
+    elif not attempt.cause:
+        state = "succeeded"
+    elif attempt.is_last:
+        state = "failed"
+    else:
+        state = "retrying"
     return (
         item
         | {"status": state}

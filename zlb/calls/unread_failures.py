@@ -27,6 +27,8 @@ _dropped_futures: Counter[tuple[str, type]] = Counter()
 
 
 class _Failures(NamedTuple):
+    """The failed calls of one batch."""
+
     calls: int
     load_first: Callable[[], BaseException]
     """Results stay pickled for as long as possible."""

@@ -184,9 +184,9 @@ class TrackedHandle(JobHandle):
                     raise ZlbError(f"{error}; the time is up", ExitCode.TIMEOUT) from None
                 if str(error) != said:
                     said = str(error)
-                    way_out = f" If it is gone for good: zlb forget {self.job}" * self._notes.has_open(
-                        self.job
-                    )
+                    way_out = ""
+                    if self._notes.has_open(self.job):
+                        way_out = f" If it is gone for good: zlb forget {self.job}"
                     say(f"{error}. Waiting for it.{way_out}")
             # Not for the first request: a short timeout must not make healthy trackers look silent.
             trackers.unwanted = lambda: _has_passed(deadline)

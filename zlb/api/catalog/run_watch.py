@@ -37,9 +37,11 @@ class RunWatch:
     def __init__(self, state_dir: Path, peers: tuple[Endpoint, ...]) -> None:
         self.runs: Mapping[str, WatchedRun] = {}
         self.problem = ""
-        self._state_dir, self._peers = state_dir, peers
+        self._state_dir = state_dir
+        self._peers = peers
         self._reported: frozenset[str] = frozenset()
-        self._has_answer, self._is_closed = threading.Event(), threading.Event()
+        self._has_answer = threading.Event()
+        self._is_closed = threading.Event()
         self._thread = threading.Thread(target=self._repeat, name="runs", daemon=True)
 
     def __enter__(self) -> Self:
@@ -73,7 +75,8 @@ class RunWatch:
         }
 
     def _read_failure(self, catalog: Catalog, entry: CatalogEntry) -> Attempt | None:
-        summary, known = entry.summary, self.runs.get(entry.job)
+        summary = entry.summary
+        known = self.runs.get(entry.job)
         if summary is None or summary.kind != "commands" or not summary.progress.failed or entry.is_stale:
             return None
         if known and known.failure and known.entry.summary == summary:

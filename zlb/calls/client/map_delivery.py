@@ -20,7 +20,10 @@ class Unpacked(NamedTuple):
 
 
 class MapDelivery(NamedTuple):
-    """`results` stay packed for as long as possible. An exception applies to all the calls."""
+    """The outcome of consecutive calls.
+
+    `results` stay packed for as long as possible. An exception applies to all the calls.
+    """
 
     calls: int
     results: bytes | Blob | BaseException | Unpacked

@@ -49,7 +49,8 @@ def _find_logger(name: str) -> logging.Logger:
 
 def _write(stream: int, data: bytes) -> None:
     """Write to `sys.stdout` (1) or `sys.stderr` (2), as the call would have done here."""
-    file, text = sys.stdout if stream == 1 else sys.stderr, data.decode(errors="replace")
+    file = sys.stdout if stream == 1 else sys.stderr
+    text = data.decode(errors="replace")
     with suppress(OSError, ValueError, AttributeError):  # the stream is closed or None, so it has no reader
         if hasattr(file, "isatty") and file.isatty():  # carriage returns stay, for progress bars
             text = "\r".join(map(escape_controls, text.split("\r")))

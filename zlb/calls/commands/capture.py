@@ -31,10 +31,12 @@ Output = bytes | str
 
 
 class OutputTooLarge(Exception):
-    """Its text is for the user."""
+    """The error for a command that prints more than its limit. Its text is for the user."""
 
 
 class StreamRules(NamedTuple):
+    """The rules for what a command prints."""
+
     bytes_max: int
     """With 0 there is no limit, and all stays in memory."""
     tag: bytes | None
@@ -43,7 +45,7 @@ class StreamRules(NamedTuple):
 
 
 class _Stream:
-    """stdout (1) or stderr (2)."""
+    """A command's stdout (1) or stderr (2)."""
 
     def __init__(self, number: int, rules: StreamRules) -> None:
         self._number = number
@@ -109,10 +111,11 @@ class _Stream:
 
 
 class OutputCapture:
-    """Reads a process's stdout and stderr. On exit it kills the process if that still runs."""
+    """A reader of a process's stdout and stderr. On exit it kills the process if that still runs."""
 
     def __init__(self, process: subprocess.Popen[bytes], rules: StreamRules) -> None:
-        self._process, self._pipes = process, ChildPipes(process)
+        self._process = process
+        self._pipes = ChildPipes(process)
         self._streams = _Stream(1, rules), _Stream(2, rules)
 
     def read(self, timeout_s: float | None) -> None:

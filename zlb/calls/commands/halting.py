@@ -16,6 +16,8 @@ _SHORT_FORMS = {"0": "never", "1": "soon,fail=1", "2": "now,fail=1"}
 
 
 class HaltRule(NamedTuple):
+    """The value of `--halt`: when a run ends early."""
+
     kills: bool
     """Whether running commands are killed, or may finish."""
     counts_failures: bool
@@ -38,12 +40,16 @@ def parse_halt(text: str) -> HaltRule | None:
 
 
 class HaltingCalls(MapCalls):
-    """It decides in the thread that ends a call, before the slot is filled again. No call waits in a busy slot."""
+    """A map that ends early by a `HaltRule`.
+
+    It decides in the thread that ends a call, before the slot is filled again. No call waits in a busy slot.
+    """
 
     def __init__(self, rule: HaltRule, jobs: int | None, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._jobs = jobs or math.inf
-        self._rule, self._left = rule, rule.count_limit(self.source.size or 0)
+        self._rule = rule
+        self._left = rule.count_limit(self.source.size or 0)
         self._counting = threading.Lock()
         self.has_halted = False
         self.buffer.is_alone = self.buffer.skips_cancelled = True

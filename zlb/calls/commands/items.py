@@ -43,7 +43,9 @@ class ItemList(NamedTuple):
 
     @property
     def name(self) -> str:
-        return "the list after ':::'" if self.path is None else "<stdin>" if self.path == STDIN else self.path
+        if self.path is None:
+            return "the list after ':::'"
+        return "<stdin>" if self.path == STDIN else self.path
 
 
 class ItemFormat(NamedTuple):
@@ -66,7 +68,8 @@ def split_words(words: Sequence[str], paths: Sequence[str] = ()) -> tuple[list[s
     starts = [index for index, word in enumerate(words) if word in SEPARATORS]
     lists = [ItemList(path=path) for path in paths]
     for start, end in zip(starts, [*starts[1:], len(words)], strict=False):
-        separator, values = words[start], tuple(words[start + 1 : end])
+        separator = words[start]
+        values = tuple(words[start + 1 : end])
         is_linked = separator.endswith("+")
         if is_linked and not lists:
             raise ValueError(f"{separator} needs a list before it")
@@ -104,7 +107,8 @@ class ItemProduct:
     """Every combination of one row from each list, made when it is needed."""
 
     def __init__(self, lists: Sequence[Sequence[Item]], group_size: int) -> None:
-        self._lists, self._group_size = lists, group_size
+        self._lists = lists
+        self._group_size = group_size
 
     def __iter__(self) -> Iterator[Item]:
         rows = self._lists[0] if len(self._lists) == 1 else map(_join, product(*self._lists))
@@ -255,7 +259,12 @@ def _check_rows(rows: NumberedRows, width: int, source: str, skips: bool) -> Ite
 
 def read_separator(text: str) -> str | Callable[[str], list[str]]:
     """Return the one character that `--colsep` stands for, or else what splits at it. Raise `ValueError`."""
-    character = "\t" if text == r"\t" else text[1:] if re.fullmatch(r"\\\W", text) else text
+    if text == r"\t":
+        character = "\t"
+    elif re.fullmatch(r"\\\W", text):
+        character = text[1:]
+    else:
+        character = text
     if len(character) == 1 and character not in '"\r\n':
         return character
     try:
@@ -325,7 +334,8 @@ def _read_stream(descriptor: int, name: str, is_exact: bool) -> Iterable[str]:
         return chunk
 
     threading.Thread(target=read, name="zlb-items", daemon=True).start()
-    early, deadline = list[bytes](), time.monotonic() + PATIENCE_S
+    early = list[bytes]()
+    deadline = time.monotonic() + PATIENCE_S
     try:
         while len(early) < COUNTED_CHUNKS_MAX:
             if not (chunk := take(max(0, deadline - time.monotonic()))):

@@ -20,6 +20,8 @@ _OTHER_PLUS = re.compile(
 
 
 class PlaceholderSyntax(NamedTuple):
+    """The options that decide what counts as a placeholder."""
+
     whole: str = "{}"
     """What stands for the whole item."""
     names: tuple[str, ...] = ()
@@ -61,7 +63,8 @@ class Field(NamedTuple):
     def read(self, item: Item, number: int) -> str:
         if self.source is None:
             return str(number)
-        value, cut = item[self.source], self.cut
+        value = item[self.source]
+        cut = self.cut
         if not cut:
             return value
         if cut[0] in "%#":
@@ -82,7 +85,8 @@ class Template:
         """The text before each field, and after the last."""
         self.needed_width = 0
         """If it exceeds `width`, the placeholders for the missing values stand for nothing."""
-        pattern, end = syntax.compile(), 0
+        pattern = syntax.compile()
+        end = 0
         _refuse_unsupported(text, pattern.sub(" ", text), syntax)
         for found in pattern.finditer(text):
             self.pieces[-1] += text[end : found.start()]
@@ -94,7 +98,8 @@ class Template:
         self.pieces[-1] += text[end:]
 
     def _list_fields(self, found: re.Match[str], syntax: PlaceholderSyntax, width: int) -> Iterator[Field]:
-        column, cut = found["column"], found["cut"] or ""
+        column = found["column"]
+        cut = found["cut"] or ""
         if found[0] == "{%}":
             raise ValueError("{%} is not supported, because slots are spread over machines: use {#}")
         if not (syntax.has_plus or re.fullmatch(f"{_CUTS}|", cut)):

@@ -60,7 +60,9 @@ class DirectoryRunner(Runner):
     ) -> None:
         self.remote: Any = None
         """Set by `attach`."""
-        self._feed, self._start_local, self._is_limited = feed, start_local, is_limited
+        self._feed = feed
+        self._start_local = start_local
+        self._is_limited = is_limited
         self._local: Runner | None = None
         self._feeding = threading.RLock()
         """Held while the remote runner takes a batch, so that the local one never does so at the same time."""
@@ -165,8 +167,9 @@ class DirectoryRunner(Runner):
                     deadline = min(deadline, time.monotonic() + OTHER_PROOFS_S)
             in_time = list(answers)
         self._probes.clear()
-        for probe in probes if len(in_time) < len(peers) else ():
-            self.remote.stop(probe)
+        if len(in_time) < len(peers):
+            for probe in probes:
+                self.remote.stop(probe)
         return in_time
 
     def _move_here(self, start_local: Callable[[NextBatch], Runner]) -> None:

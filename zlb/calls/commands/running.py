@@ -96,7 +96,8 @@ class CommandRows:
         """Of the items that cannot run at all, such as those whose input is missing."""
 
     def make_function(self) -> ShellCommand:
-        plan, options = self._plan, self._options
+        plan = self._plan
+        options = self._options
         is_temporary = plan.line.workdir == TEMPORARY
         settings = CommandSettings(
             is_isolated=(self._is_remote or is_temporary) and not plan.transfers.is_used,
@@ -156,7 +157,8 @@ class _Counted:
     """Rows whose number is known before they are made."""
 
     def __init__(self, rows: Iterator[tuple[Any, ...]], size: int) -> None:
-        self._rows, self._size = rows, size
+        self._rows = rows
+        self._size = size
 
     def __iter__(self) -> Iterator[tuple[Any, ...]]:
         return self._rows

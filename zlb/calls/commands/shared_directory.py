@@ -20,11 +20,14 @@ TOKEN_PREFIX = ".zlb-run-"
 
 
 class DirectoryNotShared(Exception):
-    pass
+    """The error of a worker that does not see the submitter's directory."""
 
 
 class DirectoryProof(NamedTuple):
-    """Unpickling it gives `path`, or raises. So a call that has it among its arguments moves on to another peer."""
+    """The evidence by which a worker recognises the submitter's directory.
+
+    Unpickling it gives `path`, or raises. So a call that has it among its arguments moves on to another peer.
+    """
 
     path: str
     token: str

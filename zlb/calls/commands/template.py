@@ -92,7 +92,9 @@ class CommandTemplate(Template):
 
     def find_problem(self, values: Sequence[str]) -> str:
         """bash evaluates a variable in arithmetic as an expression, in which a subscript can run commands."""
-        for value, quote in zip(values, self._quotes, strict=True) if self._evaluates else ():
+        if not self._evaluates:
+            return ""
+        for value, quote in zip(values, self._quotes, strict=True):
             if quote == ARITHMETIC and not re.fullmatch(r"-?[0-9]+", value):
                 return f"{value!r} is not an integer, and is used in $((…))"
             if _SUBSCRIPT_WITH_CODE.search(value):

@@ -48,7 +48,8 @@ ADAPTIVE_BACKLOG_MIN = 100
 """Batches that may wait in an adaptive cluster, or one per slot if that is more. It grows only for tasks that it has,
 but later calls of higher priority cannot overtake these."""
 
-_variables, _variables_lock = ModuleVariables(), threading.Lock()
+_variables = ModuleVariables()
+_variables_lock = threading.Lock()
 _thread = threading.local()
 """Has the `loader` of one thread of an engine."""
 
@@ -85,7 +86,7 @@ def _describe(error: BaseException) -> str:
 
 
 class EngineRuns(RunExecutor):
-    """Performs searches of a node on an engine."""
+    """An executor that performs the searches of a node on an engine."""
 
     def __init__(self, engine: Any) -> None:
         super().__init__()
@@ -141,7 +142,7 @@ class EngineRuns(RunExecutor):
 
 
 class EngineRunner(Runner):
-    """Gives batches of calls to an engine, one for each of its workers.
+    """A runner that gives batches of calls to an engine, one for each of its workers.
 
     Unless `slots` is given, a thread follows the size of a cluster. It cannot be asked from `kick`, which also runs in
     the engine's own threads. Batches with files, and all with `runs_commands`, go through `engine_host`.
@@ -151,8 +152,11 @@ class EngineRunner(Runner):
 
     def __init__(self, engine: Any, slots: int | None, feed: NextBatch, runs_commands: bool = False) -> None:
         self._slots = slots or count_workers(engine)
-        self._engine, self._feed, self._limit = engine, feed, slots
-        self._run, self._runs_commands = uuid.uuid4().hex, runs_commands
+        self._engine = engine
+        self._feed = feed
+        self._limit = slots
+        self._run = uuid.uuid4().hex
+        self._runs_commands = runs_commands
         self._running: dict[Batch, Any] = {}
         """The future of each batch; None while it is being submitted."""
         self._numbers = itertools.count()
@@ -200,7 +204,8 @@ class EngineRunner(Runner):
         in an adaptive cluster.
         """
         is_cluster = isinstance(self._engine, Cluster)
-        wanted, ahead = self.slots, self.slots
+        wanted = self.slots
+        ahead = self.slots
         if is_cluster and self._limit:
             ahead = 0
         elif is_cluster and self._engine.is_adaptive:
@@ -209,7 +214,10 @@ class EngineRunner(Runner):
         while True:
             with self._feed_lock:
                 free = wanted - len(self._running)
-                if free + ahead <= 0 or not (batch := self._feed(0 if free > 0 else PREFETCHED_CALL_NS_MAX)):
+                if free + ahead <= 0:
+                    return
+                batch = self._feed(0 if free > 0 else PREFETCHED_CALL_NS_MAX)
+                if not batch:
                     return
                 self._running[batch], batch.started = None, True
             try:
@@ -266,7 +274,8 @@ class EngineRunner(Runner):
                 batch.end(NotRun(_describe(error)))
         else:
             if isinstance(result, HostedEnd):
-                batch.expired, batch.where = result.expired, result.where
+                batch.expired = result.expired
+                batch.where = result.where
                 batch.end(result.unpack())
             else:
                 batch.end(Returned(result[0], result[1], interrupted=False))

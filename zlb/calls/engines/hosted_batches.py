@@ -50,6 +50,8 @@ class HostedBatch(NamedTuple):
 
 
 class HostedEnd(NamedTuple):
+    """The end of a batch, as an engine's worker returns it."""
+
     end: BatchEnd
     expired: bool
     where: str
@@ -118,7 +120,8 @@ class _Host:
                 self._runner.stop(batch)
         container = b""
         if isinstance(end, Returned) and isinstance(end.results, Blob):
-            container, end = end.results.to_bytes(), end._replace(results=b"")
+            container = end.results.to_bytes()
+            end = end._replace(results=b"")
         return HostedEnd(end, batch.expired, socket.gethostname(), container)
 
     def rest(self) -> None:

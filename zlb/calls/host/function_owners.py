@@ -23,7 +23,9 @@ PYTHON = CURRENT.python
 
 
 class FunctionOwners:
-    """Whose functions run here: signed with this user's own keys, or with keys of these `fingerprints`.
+    """The policy for whose functions run here.
+
+    They are signed with this user's own keys, or with keys of these `fingerprints`.
 
     Our user's keys are in `state_dirs`, of which the first is the peer's.
     With a `refusal`, which says why, nobody's do. With a `confinement`, those
@@ -42,9 +44,11 @@ class FunctionOwners:
         is_owners_machine: bool = False,
     ) -> None:
         self._is_owners_machine = is_owners_machine
-        self._rules, self._trusts_owner = rules, trusts_owner
+        self._rules = rules
+        self._trusts_owner = trusts_owner
         self.confinement = confinement
-        self._state_dirs, self._refusal = state_dirs, refusal
+        self._state_dirs = state_dirs
+        self._refusal = refusal
         self._listed = frozenset(fingerprints)
         self._own_keys: set[bytes] = set()
         self._other_pythons = OtherPythons()
@@ -85,7 +89,8 @@ class FunctionOwners:
 
     def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
         """See `protocols.calls.peer.CheckOpening`. Only an accepted submitter can make us fetch an interpreter."""
-        key, grant = request.submitter_key, request.grant
+        key = request.submitter_key
+        grant = request.grant
         if grant and grant.keeper != request.key:
             return "the job's grant is for another keeper"
         if grant and (why := self.explain_void_grant(grant, time.time_ns())):
@@ -154,8 +159,6 @@ class FunctionOwners:
 
 
 def _explain_mismatch(python: str) -> str:
-    return (
-        ""
-        if python in ("", PYTHON)
-        else f"it has Python {PYTHON}, and the functions come from Python {python}"
-    )
+    if python in ("", PYTHON):
+        return ""
+    return f"it has Python {PYTHON}, and the functions come from Python {python}"

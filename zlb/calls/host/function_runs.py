@@ -23,7 +23,7 @@ from zlb.wire.call_messages import NotRun, Recalled
 
 
 class FunctionRuns(RunExecutor):
-    """Performs the runs of a node: Python functions in up to `slots` child processes, everything else by `kernels`."""
+    """The executor of a node's runs: Python functions in up to `slots` child processes, all else by `kernels`."""
 
     def __init__(
         self, kernels: Workers, slots: int, owners: FunctionOwners, lending: LendingPolicy = DEFAULT_LENDING
@@ -31,7 +31,9 @@ class FunctionRuns(RunExecutor):
         super().__init__()
         self.kernels = kernels
         kernels.wake = lambda: self.wake()  # noqa: PLW0108 - `wake` is set later
-        self._slots, self._owners, self._lending = slots, owners, lending
+        self._slots = slots
+        self._owners = owners
+        self._lending = lending
         self._batches: dict[RunId, tuple[WorkerGroup, Batch]] = {}
         self._named_tasks = WorkerGroup(confinement=owners.confinement)
         """Tasks are not signed, so a peer with a sandbox confines all of them."""

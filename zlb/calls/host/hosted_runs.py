@@ -54,6 +54,8 @@ from zlb.wire.call_messages import (
 
 @dataclass
 class _RunResources:
+    """The workers, blobs and batches that a peer holds for one run."""
+
     group: WorkerGroup
     program: Program = NO_PROGRAM
     blobs: dict[int, Blob] = field(default_factory=dict)
@@ -67,7 +69,10 @@ class _RunResources:
 
 
 class HostedRuns:
-    """`handle` runs in the reactor's thread. The `_on` methods may also run in the pool's."""
+    """The runs whose calls this peer executes.
+
+    `handle` runs in the reactor's thread. The `_on` methods may also run in the pool's.
+    """
 
     def __init__(
         self,
@@ -82,7 +87,9 @@ class HostedRuns:
         peer.capacity.devices.is_available = self._device_locks.is_available
         self._owners = owners
         peer.calls.is_confined = lambda key: owners.find_confinement(key) is not None
-        self._peer, self._get_pool, self._reactor = peer, get_pool, reactor
+        self._peer = peer
+        self._get_pool = get_pool
+        self._reactor = reactor
         machine = f"{identify_machine()} {find_scratch_parent()}"
         peer.calls.machine = derive_token(machine.encode(errors="replace"))
         peer.calls.has_disk_room = _has_disk_room
@@ -91,7 +98,8 @@ class HostedRuns:
         self._is_due = False
 
     def handle(self, event: HostEvent) -> None:
-        pool, number = self._get_pool(), event.run
+        pool = self._get_pool()
+        number = event.run
         if (run := self._runs.get(number)) is None:
             expect_large_messages()
             if pool.collect_descriptor is not None:
@@ -102,8 +110,9 @@ class HostedRuns:
                 if run.group.submitter is None and event.python != PYTHON:
                     run.group.python_version = event.python
                 batches = [self._make_batch(number, run, *pair) for pair in event.batches]
-                for batch in filter(None, batches) if event.devices else ():
-                    batch.devices = event.devices.get(batch.number, ())
+                if event.devices:
+                    for batch in filter(None, batches):
+                        batch.devices = event.devices.get(batch.number, ())
                 pool.submit(run.group, filter(None, batches))
             case UpdateBlobs(_, BlobCached() as wanted):
                 self._look_up(number, run, wanted)
@@ -178,7 +187,9 @@ class HostedRuns:
         on_end = partial(self._on_end, number, run.batches)
         arguments = PackedArguments(head, sent.tail, buffers)
         batch = Batch(run.program, function, arguments, on_end, sent.memory, sent.timeout_ns, sent.cost_ns)
-        batch.number, batch.cores, batch.files = sent.number, sent.cores, files
+        batch.number = sent.number
+        batch.cores = sent.cores
+        batch.files = files
         batch.gpus = sent.gpus
         if sent.measures_memory:
             batch.measures_memory = True

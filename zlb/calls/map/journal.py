@@ -97,7 +97,7 @@ def read_exception(value: Any, error: BaseException | None) -> Ending:
 
 
 class Journal:
-    """`summary` describes the job at its start. Any thread may use it."""
+    """The record of a map's attempts. `summary` describes the job at its start. Any thread may use it."""
 
     def __init__(
         self,
@@ -108,7 +108,9 @@ class Journal:
     ) -> None:
         self._last_attempts = last_attempts
         """Gets the last attempt of each call by its number, before the result is delivered. Its owner empties it."""
-        self._summary, self._note_item, self._read_ending = summary, note_item, read_ending
+        self._summary = summary
+        self._note_item = note_item
+        self._read_ending = read_ending
         self._tally: CallTally | None = None
         self._list_batches: ListRunning = tuple
         self.phase: JobPhase = Running()
@@ -152,7 +154,8 @@ class Journal:
             self._pending.append(NewAttempt(entry, b"", None))
             self._running_since.pop(number, None)
         with self._lock:
-            repeated, lost_ns = self._summary.repeated + count, self._summary.lost_ns + attempt.duration_ns
+            repeated = self._summary.repeated + count
+            lost_ns = self._summary.lost_ns + attempt.duration_ns
             self._summary = replace(self._summary, repeated=repeated, lost_ns=lost_ns)
 
     def add_cancelled(self) -> None:
@@ -253,7 +256,8 @@ class Journal:
 
     def _list_running(self) -> tuple[RunningItem, ...]:
         """A call counts as running from when it was first seen so. The longest-running ones come first."""
-        now, known = time.time_ns(), self._running_since
+        now = time.time_ns()
+        known = self._running_since
         batches = dict(self._list_batches())
         printed = {number: _read_output(batch) for number, batch in batches.items()}
         self._running_since = {number: known.get(number, now) for number in printed}
@@ -336,6 +340,8 @@ def _keep_tail(data: bytes, size: int = JOURNAL_TEXT_BYTES_MAX) -> str:
 
 
 class _ShortRepr(reprlib.Repr):
+    """A `repr` of limited length, for the text of an item."""
+
     def __init__(self) -> None:
         super().__init__()
         self.maxstring = self.maxother = 200
@@ -359,6 +365,8 @@ _short = _ShortRepr()
 
 
 class _SmallFile(io.BytesIO):
+    """A buffer that raises `OverflowError` when arguments are too large for the journal."""
+
     def write(self, data: Any) -> int:
         if self.tell() + memoryview(data).nbytes > JOURNAL_ARGUMENTS_BYTES_MAX:
             raise OverflowError

@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class _Raised(NamedTuple):
-    """Stands among results for what a call has raised."""
+    """The exception of a call, in its place among the results."""
 
     error: BaseException
     number: int
@@ -48,7 +48,9 @@ class Results(Iterator[T]):
     def __init__(
         self, mapping: MapBuffer, deadline: float | None, order: list[int] | None, return_exceptions: bool
     ) -> None:
-        self._mapping, self._order, self._deadline = mapping, order, deadline
+        self._mapping = mapping
+        self._order = order
+        self._deadline = deadline
         self._return_exceptions = return_exceptions
         self._values: list[Any] = []
         """Those that have arrived, the next one last, so that none is kept once it was taken."""
@@ -109,7 +111,8 @@ class Results(Iterator[T]):
 
     def _wait(self) -> tuple[int, MapDelivery] | None:
         try:
-            order, number = self._order or (), self._number
+            order = self._order or ()
+            number = self._number
             number = order[number] if number < len(order) else number
             found = self._mapping.wait(number, self._deadline)
         except BaseException:

@@ -27,7 +27,8 @@ class ExpectedOutputs:
         self, patterns: Sequence[str], directory: str, name: str, is_map: bool = False, began_wall_ns: int = 0
     ) -> None:
         self._missing = [pattern for pattern in patterns if is_map or (name, pattern) not in _matched]
-        self._directory, self._name = directory, name
+        self._directory = directory
+        self._name = name
         self._began_ns = (began_wall_ns or time.time_ns()) - FINE_NS
         self._has_succeeded = False
         self._writers: dict[str, int] = {}

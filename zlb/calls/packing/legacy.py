@@ -43,7 +43,8 @@ MARGIN_BYTES = 1024
 """Room in a message for everything but results and output."""
 COST_NS = 100 * MS
 
-_pack, _read = msgspec.msgpack.encode, msgspec.msgpack.decode
+_pack = msgspec.msgpack.encode
+_read = msgspec.msgpack.decode
 _manifests: WeakKeyDictionary[Blob, bytes] = WeakKeyDictionary()
 
 # -- the submitter
@@ -85,7 +86,8 @@ def read_end(event: TaskEnded, batch: Batch) -> BatchEnd:
         known: dict[str, BatchEnd] = {CANCELLED: INTERRUPTED_END, LOST: PEER_LOST}
         return known.get(event.error, NotRun(f"{event.worker}: {event.error}"))
     end = _read(event.value, type=CallsEnded)
-    batch.output, batch.expired = end.output, end.expired
+    batch.output = end.output
+    batch.expired = end.expired
     if isinstance(end, ProcessDied):
         return Died(end.how, end.peak_bytes, end.memory_bytes)
     return Returned(bytes(event.data or end.results), event.busy_ns, end.interrupted)
@@ -113,10 +115,8 @@ def read_task(
     modules = {1: data.pop()} if calls.has_modules else {}
     code, rows = (data.pop(0) if part is None else Blob(part) for part in (calls.function, calls.arguments))
     function = PackedFunction(hash(calls.function or calls.data[0]), (code,))
-    program, arguments = (
-        Program(RunSetup(modules=tuple(modules)), modules),
-        PackedArguments((rows,), b"", tuple(data)),
-    )
+    program = Program(RunSetup(modules=tuple(modules)), modules)
+    arguments = PackedArguments((rows,), b"", tuple(data))
     return Batch(program, function, arguments, on_end, calls.memory, calls.timeout_ns), (
         signed.key,
         *modules.values(),
@@ -132,7 +132,8 @@ def write_end(batch: Batch, end: BatchEnd) -> Called | WorkFailed:
         )
     results, busy_ns, interrupted, *_ = INTERRUPTED_END if isinstance(end, Recalled) else end
     assert isinstance(results, bytes)
-    size, flags = len(results), (batch.output, interrupted, batch.expired)
+    size = len(results)
+    flags = (batch.output, interrupted, batch.expired)
     if size > TASK_DATA_BYTES_MAX:
         return WorkFailed(f"its results take {size:,} bytes, at most {TASK_DATA_BYTES_MAX:,} can be sent")
     if size + len(batch.output) <= TASK_VALUE_BYTES_MAX - MARGIN_BYTES:

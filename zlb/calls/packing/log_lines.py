@@ -19,13 +19,15 @@ _BLANK = vars(logging.makeLogRecord({}))
 
 
 class ReceivedRecord(NamedTuple):
+    """A log record from a worker."""
+
     record: logging.LogRecord
     handled: list[str]
     """The loggers whose handlers in the worker have had it."""
 
 
 class LogReader:
-    """Separates records from other output, and joins their pieces. Several threads may use it."""
+    """A parser that separates records from other output, and joins their pieces. Several threads may use it."""
 
     def __init__(self) -> None:
         self._pieces: dict[bytes, bytearray] = {}

@@ -55,6 +55,8 @@ class _Row(msgspec.Struct, array_like=True):
 
 
 class _Output(NamedTuple):
+    """An output file, and where its bytes are in the container."""
+
     row: _Row
     content: slice
 
@@ -104,7 +106,9 @@ def write_outputs(
     results = Blob(container) if isinstance(container, bytes) else container
     parts, outputs = _read_container(results)
     drafts: dict[Path, tuple[Path, _Row]] = {}
-    names, extended, spooled = [], [], []
+    names = []
+    extended = []
+    spooled = []
     try:
         for output in outputs:
             row = output.row
@@ -118,7 +122,8 @@ def write_outputs(
             draft = name_draft(target)
             drafts[draft] = target, row
             _write_draft(results, output, draft, target)
-        for draft, (target, row) in drafts.items() if is_wanted() else ():
+        wanted_drafts = drafts.items() if is_wanted() else ()
+        for draft, (target, row) in wanted_drafts:
             if spool and SPOOLED_NAME.fullmatch(row.name):
                 spool.add(draft, target)
                 spooled.append(
@@ -216,10 +221,8 @@ def _append(draft: Path, target: Path, row: _Row, late: LateDelivery | None) -> 
 def _put_failed(draft: Path, target: Path, may_be_repeated: bool) -> str:
     """Store a file of a failed call, but replace only what another failure has left. Return the suffix it needed."""
     is_taken = os.path.lexists(target) and not recall((FAILED_SUFFIX, sign_file(target.lstat())))
-    if (
-        is_taken and may_be_repeated and _is_same_version(draft, target)
-    ):  # an interrupted try has put it there
-        is_taken = False
+    if is_taken and may_be_repeated and _is_same_version(draft, target):
+        is_taken = False  # an interrupted try has put it there
     suffix = FAILED_SUFFIX if is_taken else ""
     target = target.with_name(target.name + suffix)
     move_into_place(draft, target)

@@ -16,6 +16,8 @@ _UNDEFINED = re.compile(r"'(\w+)' is not defined")
 
 
 class _Part(NamedTuple):
+    """An attribute, item or variable of a value, with its name for messages."""
+
     label: str
     value: object
     advice: str = ""
@@ -44,7 +46,9 @@ def _find_culprit(
     """Return the way from an unpicklable value to the cause; None if it only leads back to a value that was `seen`."""
     seen[id(value)] = value
     leads_back = False
-    for part in _list_parts(value) if depth else ():
+    if not depth:
+        return []
+    for part in _list_parts(value):
         if id(part.value) in seen:
             leads_back = True
         elif not can_travel(part.value):
@@ -78,9 +82,10 @@ def _list_parts(value: object) -> Iterator[_Part]:
     for name, part in getattr(value, "__dict__", {}).items():
         if name != "_abc_impl":  # cloudpickle leaves it out
             yield _Part(f"attribute {name}", part)
-    for name, slot in vars(type(value)).items() if hasattr(type(value), "__slots__") else ():
-        if isinstance(slot, MemberDescriptorType) and hasattr(value, name):
-            yield _Part(f"attribute {name}", getattr(value, name))
+    if hasattr(type(value), "__slots__"):
+        for name, slot in vars(type(value)).items():
+            if isinstance(slot, MemberDescriptorType) and hasattr(value, name):
+                yield _Part(f"attribute {name}", getattr(value, name))
     yield _Part("the class", type(value))
 
 

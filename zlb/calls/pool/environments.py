@@ -50,7 +50,7 @@ class InstallFailed(Exception):
 
 
 class RunEnvironment:
-    """Prepares an environment in the background, and keeps it in the cache until `close`.
+    """The Python environment of a run. It is prepared in the background, and stays in the cache until `close`.
 
     `version` is a minor version of Python other than this process's, such as "3.12". If it is empty, the
     environment extends that of `submitter`, or else of this process.
@@ -68,7 +68,9 @@ class RunEnvironment:
         """The interpreter's path, empty if the base satisfies the requirements; or `InstallFailed`."""
         self.paths: list[str] = []
         """What a sandbox must show for `python`. They are not read from the environment, which a wheel can change."""
-        self._requirements, self._version, self._sandbox = sorted(requirements), version, sandbox
+        self._requirements = sorted(requirements)
+        self._version = version
+        self._sandbox = sandbox
         self._closed = threading.Event()
         self._installer: subprocess.Popen[bytes] | None = None
         self._thread = threading.Thread(target=self._run, name="zlb-environment", daemon=True)
@@ -88,7 +90,8 @@ class RunEnvironment:
         except Exception as error:  # noqa: BLE001 - calls wait for the future
             if not self.python.done():  # else only the final eviction failed, which the next run repeats
                 wanted = [f"Python {self._version}"] * bool(self._version) + self._requirements
-                names, more = ", ".join(wanted[:3]), len(wanted) - 3
+                names = ", ".join(wanted[:3])
+                more = len(wanted) - 3
                 names = _shorten(names, 100) + (f" and {more} more" if more > 0 else "")
                 cause = _shorten(self._hide_urls(str(error)), limits.INSTALL_ERROR_CHARACTERS_MAX)
                 self.python.set_exception(InstallFailed(f"cannot install {names}: {cause}"))
@@ -107,20 +110,23 @@ class RunEnvironment:
         if getattr(sys, "frozen", False):
             raise InstallFailed("a packaged program cannot add packages")
         self._requirements = list(read_requirements(self._requirements))  # they may come from the network
-        for requirement in self._requirements if self._sandbox else ():
-            if re.search(r"[@/\\$]", requirement):
-                raise InstallFailed(
-                    "a sandboxed peer installs only wheels from its own index, not URLs or paths"
-                )
+        if self._sandbox:
+            for requirement in self._requirements:
+                if re.search(r"[@/\\$]", requirement):
+                    raise InstallFailed(
+                        "a sandboxed peer installs only wheels from its own index, not URLs or paths"
+                    )
         if self._version:
             import cloudpickle
 
-            base, versions = self._find_interpreter(), f"{self._version} {cloudpickle.__version__}"
+            base = self._find_interpreter()
+            versions = f"{self._version} {cloudpickle.__version__}"
         elif self._is_satisfied():
             self.python.set_result("")
             return
         else:
-            base, versions = self._base.find_python(), f"{self._base.python_version} {sys.version}"
+            base = self._base.find_python()
+            versions = f"{self._base.python_version} {sys.version}"
         identity = repr((base, versions, self._requirements)).encode() + b" confined" * bool(self._sandbox)
         key = hashlib.sha256(identity).hexdigest()[:16]  # Windows paths must stay short
         with use_environment(cache_directory(), key, partial(self._build, base)) as directory:

@@ -18,6 +18,8 @@ CAUSE_CHARACTERS_MAX = 300
 
 
 class OtherPythons:
+    """A peer's searches for interpreters of other minor versions."""
+
     def __init__(self) -> None:
         self._searches: dict[str, tuple[RunEnvironment, float]] = {}
         """By version: the latest search, and when it began."""

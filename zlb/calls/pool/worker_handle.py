@@ -107,7 +107,8 @@ class WorkerHandle(WorkerProcess):
         if setup.fixes_hashes:
             environment[SEED_VARIABLE] = "0"
         super().__init__(command, {**environment, **variables, MARK_VARIABLE: make_mark(scratch)}, umask)
-        self.generation, self._cores = setup.generation, cores
+        self.generation = setup.generation
+        self._cores = cores
         self.batches: deque[Batch] = deque()
         """The running one first."""
         self.since = time.monotonic_ns()

@@ -69,14 +69,21 @@ RECOVERY_S = 0.5
 """The pause after an unexpected error, so that a lasting one does not occupy a core."""
 
 log = logging.getLogger("zlb")
-_get_batches, _get_queue = attrgetter("batches"), attrgetter("queue")
+_get_batches = attrgetter("batches")
+_get_queue = attrgetter("queue")
 
 
 class WorkerPool:
-    """Workers keep to the nice value and CPU share of `lending`, and end after `idle_ns` without work."""
+    """A pool of worker processes.
+
+    They keep to the nice value and CPU share of `lending`, and end after `idle_ns` without work.
+    """
 
     def __init__(self, slots: int, lending: LendingPolicy = UNRESTRICTED, idle_ns: int = NEVER) -> None:
-        self.slots, self._nice, self._share, self._idle_ns = slots, lending.nice, lending.share, idle_ns
+        self.slots = slots
+        self._nice = lending.nice
+        self._share = lending.share
+        self._idle_ns = idle_ns
         self._lock = threading.RLock()
         self._groups: dict[WorkerGroup, None] = {}
         self._workers: dict[WorkerHandle, WorkerGroup] = {}

@@ -72,7 +72,7 @@ class LocalRunner(Runner):
 
 
 class SpareRunner:
-    """Repeats the samples of spot checks on this machine, when a grid has no trusted peer for them."""
+    """A runner that repeats the samples of spot checks on this machine, when a grid has no trusted peer for them."""
 
     def __init__(self) -> None:
         self._waiting: deque[Batch] = deque()

@@ -143,7 +143,7 @@ class Delegation(NamedTuple):
 
 
 class PeerRunner(Runner):
-    """Uses the peers at `endpoints` and those that they know, with the key in `state_dir`.
+    """A runner that uses the peers at `endpoints` and those that they know, with the key in `state_dir`.
 
     Raise `Unreachable` if none answers within `patience_s` or `wait_s`, `Refused` if none runs our functions.
     """
@@ -213,7 +213,8 @@ class PeerRunner(Runner):
 
     def _prepare(self, feed: NextBatch, on_output: OnOutput) -> None:
         """Set up what tracks batches and their data. The simulator uses this too, without sockets."""
-        self._feed, self._on_output = feed, on_output
+        self._feed = feed
+        self._on_output = on_output
         self._failure = ""
         self._is_kicked = False
         self._awaits_peers = False
@@ -375,11 +376,13 @@ class PeerRunner(Runner):
             return None
         number = batch.number = next(self._numbers)
         self._batches[number] = batch
-        (key, code), (head, tail, buffers) = batch.function, batch.arguments
+        key, code = batch.function
+        head, tail, buffers = batch.arguments
         if self._node.uses_volunteers:
             batch.program = ask_for_data(batch.program, for_volunteers=True)
         program = batch.program
-        blobs, setup_blobs = code + head + buffers + batch.files, program.blobs.values()
+        blobs = code + head + buffers + batch.files
+        setup_blobs = program.blobs.values()
         for blob in (*blobs, *setup_blobs):
             if blob.id not in self._watched:
                 self._watched[blob.id] = weakref.ref(blob, partial(self._release, blob.id))
@@ -527,9 +530,10 @@ class PeerRunner(Runner):
                 self._refusals = {
                     kind: text for kind, text in self._refusals.items() if not text.startswith(f"{node}: ")
                 }
-            for kind in self._refusals.keys() - self._warned if self._accepted else ():
-                self._warned.add(kind)
-                log.warning("no functions run on %s", self._refusals[kind])
+            if self._accepted:
+                for kind in self._refusals.keys() - self._warned:
+                    self._warned.add(kind)
+                    log.warning("no functions run on %s", self._refusals[kind])
             self._answered_at = time.monotonic()
             self._answered.notify_all()
 
@@ -545,9 +549,12 @@ class PeerRunner(Runner):
             self._reactor.call(give_up)
 
     def _on_ended(self, event: AttemptEnded) -> None:
-        node, ended = event.node, event.ended
-        batch, outcome = self._batches.pop(ended.number), ended.outcome
-        batch.where, batch.expired = node, ended.expired
+        node = event.node
+        ended = event.ended
+        batch = self._batches.pop(ended.number)
+        outcome = ended.outcome
+        batch.where = node
+        batch.expired = ended.expired
         batch.started_at = event.started_at
         batch.ran_ns = event.ran_ns
         batch.devices = ended.devices
@@ -566,7 +573,8 @@ class PeerRunner(Runner):
             else:
                 results = Blob(data) if isinstance(data, memoryview) else data
                 if type(outcome) is FinishedWithData or node in self._return_data:
-                    batch.data, results = DataResults(results), b""
+                    batch.data = DataResults(results)
+                    results = b""
                 elif isinstance(packed, int) and isinstance(results, Blob) and not batch.eligibility:
                     self._note_result(node, packed, results)
                 batch.end(Returned.from_message(outcome, results))

@@ -34,21 +34,30 @@ class Writing(IntEnum):
 
 
 class OutputFile:
-    """`file` is a path, or a descriptor. `row` describes it to the submitter."""
+    """A file that travels with a call's result.
+
+    `file` is a path, or a descriptor. `row` describes it to the submitter.
+    """
 
     def __init__(self, file: str | int, size: int, row: tuple[object, ...]) -> None:
-        self.file, self._size, self.row = file, size, row
+        self.file = file
+        self._size = size
+        self.row = row
 
     def __len__(self) -> int:
         return self._size
 
 
 class Opened(NamedTuple):
+    """The way in which a call has opened a file."""
+
     writing: Writing
     is_written: bool
 
 
 class RunningCall:
+    """The files and measurements of the call that this worker is running."""
+
     def __init__(self) -> None:
         self.work_path = ""
         """Is removed with the worker."""

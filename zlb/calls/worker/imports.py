@@ -144,7 +144,7 @@ def _is_newer_than_cache(spec: ModuleSpec) -> bool:
 
 
 class _ImportedLoader(SourceFileLoader):
-    """Runs the given source or code, whatever the file and its bytecode cache hold by now."""
+    """A loader that runs the given source or code, whatever the file and its bytecode cache hold by now."""
 
     def __init__(self, name: str, path: str, imported: bytes | CodeType) -> None:
         super().__init__(name, path)

@@ -53,6 +53,8 @@ Calls = tuple[Any, Sequence[Sequence[Any]], dict[str, Any]]
 
 
 class _ClassState(NamedTuple):
+    """The state of a class from a pickle, and the function that applies it."""
+
     set_state: Callable[[type, Any], object]
     state: tuple[dict[str, Any], object]
 
@@ -194,14 +196,15 @@ class _Function(_Loaded):
 
 
 class CallLoader:
-    """For each batch, call `load_function` and then `load_calls`.
+    """A worker's loader of functions and arguments. For each batch, call `load_function` and then `load_calls`.
 
     In another program's process, such as an engine's, `owns_process` is False and `__main__` stays as it is. Such a
     process may be the submitter itself: `is_original` tells its own classes by cloudpickle's name, to leave them alone.
     """
 
     def __init__(self, owns_process: bool = True, is_original: Callable[[str], bool] | None = None) -> None:
-        self.owns_process, self.is_original = owns_process, is_original
+        self.owns_process = owns_process
+        self.is_original = is_original
         self.initialized = InitializedState()
         self.copies: WeakValueDictionary[int, Any] = WeakValueDictionary()
         """Functions and classes that came by value, by id."""
@@ -321,7 +324,8 @@ class CallLoader:
     def _restore(self, function: _Function | None) -> None:
         """Undo what other functions and arguments have done to the classes and globals of a function."""
         self._is_disturbed = False
-        for kind, state in (self._initial_classes | (function.classes if function else {})).items():
+        own_classes = function.classes if function else {}
+        for kind, state in (self._initial_classes | own_classes).items():
             self.apply_class_state(kind, state)
         if function is None or function.is_stale:
             return
@@ -368,7 +372,7 @@ def _list_helpers(functions: list[FunctionType]) -> dict[str, FunctionType]:
 
 
 class _Unpickler(pickle.Unpickler):
-    """Records a pickle's functions and classes in `loaded`, and applies the layers of the module's docstring."""
+    """An unpickler that records functions and classes in `loaded`, and applies the layers in the module's docstring."""
 
     def __init__(self, loaded: _Loaded, file: IO[bytes], is_nested: bool, **options: Any) -> None:
         super().__init__(file, **options)
@@ -389,7 +393,10 @@ class _Unpickler(pickle.Unpickler):
 
 
 class _CodeHooks(NamedTuple):
-    """Each method gets the function of cloudpickle that it replaces, and then its arguments."""
+    """The hooks for loading code.
+
+    Each method gets the function of cloudpickle that it replaces, and then its arguments.
+    """
 
     loaded: _Loaded
     is_nested: bool
@@ -405,7 +412,8 @@ class _CodeHooks(NamedTuple):
         return function
 
     def set_function_state(self, set_state: Callable[..., None], function: FunctionType, state: Any) -> None:
-        namespace, slots = function.__globals__, state[1]
+        namespace = function.__globals__
+        slots = state[1]
         taken: Mapping[str, object] = namespace if self.is_nested else {}
         if not self.is_nested and self.loaded.function and IS_MODULE in namespace:
             taken = self.loaded.function.variables.get(namespace["__name__"], {})
@@ -417,7 +425,8 @@ class _CodeHooks(NamedTuple):
 
     def make_class(self, make: Callable[..., type], *given: Any) -> type:
         """Make each class once: cloudpickle would make it for each reference, and its base would note all of them."""
-        loader, name = self.loaded.loader, given[-2]
+        loader = self.loaded.loader
+        name = given[-2]
         if (kind := loader.classes.get(name)) is None:
             kind = loader.classes[name] = make(*given)
             if not (loader.is_original and loader.is_original(name)):

@@ -70,6 +70,8 @@ def work_path(scratch: str, pid: int) -> str:
 
 
 class WorkerLoop:
+    """The main loop of a worker: it receives batches, runs them and replies."""
+
     def __init__(self, parent: ParentLink) -> None:
         self._parent = parent
         self._scratch, generation, path, self._uses_files, self._memory_kept, nice, is_confined = (
@@ -132,11 +134,14 @@ class WorkerLoop:
         piped: list[bytes | memoryview] = []
         if is_large and self._is_confined and not outputs:  # their size is known, so they need no file here
             piped += join_parts([results, *(large or ())])
-            flags, results, size = flags | IN_FILE, b"", sum(map(len, piped))
+            flags |= IN_FILE
+            results = b""
+            size = sum(map(len, piped))
         elif is_large:
             try:
                 size = _store(result_path(self._scratch, ticket), [results, *(large or ())], outputs)
-                flags, results = flags | IN_FILE | HAS_OUTPUTS * bool(outputs), b""
+                flags |= IN_FILE | HAS_OUTPUTS * bool(outputs)
+                results = b""
             except OSError as error:
                 with suppress(FileNotFoundError):
                     os.unlink(result_path(self._scratch, ticket))
@@ -189,7 +194,8 @@ class WorkerLoop:
         """
         values: list[Any] = []
         errors: dict[int, tuple[bytes, str]] = {}
-        flags, function = 0, None
+        flags = 0
+        function = None
         try:
             self._running = True
             if self._setup is not None:
@@ -199,7 +205,8 @@ class WorkerLoop:
             function = self._loader.load_function(key, code)
             self._began = time.perf_counter_ns()  # imports say nothing about the next call
             function, rows, keywords = self._loader.load_calls(*arguments)
-            call, read_clock = partial(function, **keywords) if keywords else function, time.monotonic
+            call = partial(function, **keywords) if keywords else function
+            read_clock = time.monotonic
             if self._directory and len(rows) > 1:
                 call = self._directory.isolate(call)
             if memory:

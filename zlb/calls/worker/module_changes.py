@@ -20,6 +20,8 @@ from zlb.calls.worker.snapshots import UNDEFINED
 
 
 class ModuleVariables:
+    """The submitter's changes to module variables, as this worker has applied them."""
+
     def __init__(self) -> None:
         self._changes: tuple[Change, ...] = ()
         self._applied: dict[Change, Binding | None] = {}
@@ -44,9 +46,8 @@ class ModuleVariables:
 
     def apply_at_once(self, modules: dict[str, bool], changes: tuple[Change, ...]) -> None:
         """For an engine's process, whose imports zlb does not see. See `ModuleChanges`."""
-        if missing := [
-            name for name, is_affected in modules.items() if is_affected and name not in sys.modules
-        ]:
+        missing = [name for name, is_affected in modules.items() if is_affected and name not in sys.modules]
+        if missing:
             with self.importing():
                 for name in missing:
                     with suppress(Exception):  # a call that needs the module will raise the same

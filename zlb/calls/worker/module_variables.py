@@ -59,7 +59,12 @@ def can_change_in_place(kind: type) -> bool:
 
 def _read_state(value: Any) -> tuple[list[Any], dict[str, Any]]:
     base: Any = next((base for base in _CONTAINERS if isinstance(value, base)), None)
-    items = [] if base is None else base.items(value) if issubclass(base, dict) else base.__iter__(value)
+    if base is None:
+        items = []
+    elif issubclass(base, dict):
+        items = base.items(value)
+    else:
+        items = base.__iter__(value)
     return list(items), dict(vars(value)) if type(value).__dictoffset__ else {}
 
 
@@ -81,7 +86,7 @@ def _write_state(value: Any, items: list[Any], attributes: dict[str, Any]) -> No
 
 
 class Binding:
-    """Gives a place the value from the submitter, and can take that back. `value` is what the place then holds."""
+    """A reversible assignment of the submitter's value to a place. `value` is what the place then holds."""
 
     def __init__(self, place: Place, value: object, is_in_place: bool) -> None:
         self.place = place
@@ -100,9 +105,10 @@ class Binding:
 
     def switch_on(self) -> None:
         self._swap_state()
-        for variable in () if self.place[1] else self.place[0]:
-            if variable[0] in sys.modules:
-                self._originals.setdefault(variable, read_variable(variable))
+        if not self.place[1]:
+            for variable in self.place[0]:
+                if variable[0] in sys.modules:
+                    self._originals.setdefault(variable, read_variable(variable))
         for variable, original in self._originals.items():
             if read_variable(variable) is original:
                 _write(variable, self.value)
@@ -158,9 +164,11 @@ class SharedObjects:
         """Return what the function gets for its copy, and whether that belongs to the process."""
         with suppress(Exception):  # a call that needs the module will raise the same
             import_module(place[0][0][0])
-        if id(own := read_place(place)) in self._initialized:
+        own = read_place(place)
+        if id(own) in self._initialized:
             return own, True
-        self.active.append(binding := Binding(place, copy, is_in_place=True))
+        binding = Binding(place, copy, is_in_place=True)
+        self.active.append(binding)
         binding.switch_on()
         return binding.value, False
 
@@ -201,8 +209,9 @@ shared_objects = SharedObjects()
 def find_owner(module: str, kind: str) -> Any:
     """Return the module or class that the first two parts of a `Variable` name; None if it does not exist."""
     owner = sys.modules.get(module)
-    for name in kind.split(".") if kind else ():
-        owner = getattr(owner, name, None)
+    if kind:
+        for name in kind.split("."):
+            owner = getattr(owner, name, None)
     return owner
 
 

@@ -17,6 +17,8 @@ _LENGTH_BYTES = 4
 
 
 class Offer(NamedTuple):
+    """The trailer of an offered variable, by which a worker decides whether it needs the value."""
+
     is_changed: bool
     """Whether the submitter has changed other fields than `digests` lists, which the worker must take."""
     kind: str

@@ -71,17 +71,22 @@ def _is_valid_path(path: str) -> bool:
 
 
 class WorkerProgram:
-    """`scratch` is the run's directory on this machine. `path` replaces `sys.path` unless it is empty."""
+    """A worker's copy of the program's state.
+
+    `scratch` is the run's directory on this machine. `path` replaces `sys.path` unless it is empty.
+    """
 
     def __init__(self, scratch: str, generation: int, path: Sequence[str], is_confined: bool) -> None:
-        self._scratch, self._is_confined = scratch, is_confined
+        self._scratch = scratch
+        self._is_confined = is_confined
         self._modules = os.path.join(scratch, f"modules-{generation}")
         self._directory = ""
         self._discarded = ""
         """The working directory, if it is deleted after the run and has been empty so far."""
         self.batch_ns = 0
         sys.path[:] = path or sys.path
-        self._finder, self._variables = ProgramFinder(self._modules), ModuleVariables()
+        self._finder = ProgramFinder(self._modules)
+        self._variables = ModuleVariables()
         self._changes: ModuleChanges = {}, ()
         self._finder.around_import = self._import_watched
         self._finder.libraries = dict.fromkeys(("logging", "matplotlib"), self._import_library)
@@ -105,10 +110,12 @@ class WorkerProgram:
             return
         fields = pickle.loads(open_source(pickled_settings))
         settings = Settings(**{name: fields[name] for name in Settings._fields if name in fields})
-        notices.are_understood, result_format.is_data = settings.takes_notices, settings.returns_data
+        notices.are_understood = settings.takes_notices
+        result_format.is_data = settings.returns_data
         is_same_machine = not self._is_confined and (is_at_home() or settings.machine == identify_machine())
         if is_same_machine and os.access(settings.directory, os.X_OK):
-            directory, self._discarded = settings.directory, ""
+            directory = settings.directory
+            self._discarded = ""
             sys.path[:] = dict.fromkeys((*settings.path, *sys.path))
         else:
             directory = self._discarded = os.path.join(self._scratch, "work")
@@ -120,11 +127,14 @@ class WorkerProgram:
         sys.argv[:] = settings.argv
         sys.setrecursionlimit(settings.recursion_limit)
         apply_settings(settings.numeric)
-        self._log_levels, self._plots.wanted = settings.log_levels, settings.plots
+        self._log_levels = settings.log_levels
+        self._plots.wanted = settings.plots
         self._configure_libraries()
         self._reporter.start(settings.report_to)
-        self._finder.watched, self._reports_modules = settings.variables[0], settings.reports_modules
-        self._finder.is_at_home, self._finder.own = directory == settings.directory, settings.own_modules
+        self._finder.watched = settings.variables[0]
+        self._reports_modules = settings.reports_modules
+        self._finder.is_at_home = directory == settings.directory
+        self._finder.own = settings.own_modules
         self._finder.compare_versions(settings.versions)
         for name in self._finder.own & sys.modules.keys():  # it may have been imported before it was sent
             self._finder.check_origin(name, getattr(sys.modules[name], "__file__", None) or self._modules)

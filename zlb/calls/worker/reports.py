@@ -34,6 +34,8 @@ def digest_text(value: str | None) -> str:
 
 
 class ValueReporter:
+    """The sender of one worker's reports."""
+
     def __init__(self) -> None:
         self._address = ""
         self._environment: dict[str, str] = {}
@@ -51,7 +53,8 @@ class ValueReporter:
         self._read.update(list_assigned_variables())
         sys.meta_path.insert(0, SourceReporter(self.send))
         kind: Any = type(os.environ)
-        get_item, iterate = kind.__getitem__, kind.__iter__
+        get_item = kind.__getitem__
+        iterate = kind.__iter__
 
         def watch_item(environ: object, key: Any) -> object:
             if isinstance(key, str | bytes) and key not in self._read:

@@ -66,7 +66,8 @@ _PARTS = {
 """Immutable wrappers, and what they hold."""
 _WRITING_NAMES = frozenset({"globals", "setattr", "delattr", "exec", "vars", "__dict__", "__globals__"})
 _C_METHODS = BuiltinFunctionType, WrapperDescriptorType
-_IMMUTABLE_TYPE, _HEAP_TYPE = 1 << 8, 1 << 9
+_IMMUTABLE_TYPE = 1 << 8
+_HEAP_TYPE = 1 << 9
 _GENERATOR_MAKERS = frozenset({"Random", "RandomState", "default_rng", "Generator"})
 _SEEDING_METHODS = frozenset({"seed", "setstate", "set_state"})
 GLOBAL_GENERATOR = "the global generator"
@@ -76,7 +77,7 @@ read_only_types: set[type] = set()
 
 
 class Scope(Protocol):
-    """Says which objects belong to the function's state. Objects are given by `id`."""
+    """The objects that belong to the function's state. They are given by `id`."""
 
     @property
     def copies(self) -> Container[int]:
@@ -91,7 +92,8 @@ class StateSnapshot:
     """The state that can be reached from `roots`."""
 
     def __init__(self, roots: Iterable[object], scope: Scope) -> None:
-        self._copies, self._kept = scope.copies, scope.kept
+        self._copies = scope.copies
+        self._kept = scope.kept
         self._namespaces: list[MappingProxyType[str, Any]] = []
         self._names: list[str] = []
         """The variables: one name for each entry of `_namespaces`."""
@@ -217,7 +219,7 @@ class StateSnapshot:
 
 
 class FingerprintPickler(pickle.Pickler):
-    """Pickles data only to compare it. Code and the process's own objects are represented by their ids."""
+    """A pickler whose output is only compared. Code and the process's own objects are represented by their ids."""
 
     def __init__(self, kept: Container[int]) -> None:
         if cloudpickle := sys.modules.get("cloudpickle"):
@@ -233,7 +235,9 @@ class FingerprintPickler(pickle.Pickler):
 
     def fingerprint(self, data: object) -> tuple[int, int] | None:
         """Return None if the data cannot be pickled."""
-        self._code, self._checksum, self.size = [], 0, 0
+        self._code = []
+        self._checksum = 0
+        self.size = 0
         try:
             self.dump(data)
         except Exception:  # noqa: BLE001 - it counts as modified
@@ -324,7 +328,9 @@ def inspect_code(code: CodeType) -> tuple[frozenset[str], frozenset[str], bool]:
     """Return the globals that code uses, those that it assigns, and whether it may assign any lasting variable."""
     import dis
 
-    used, assigned, writes = set(), set(), not _WRITING_NAMES.isdisjoint(code.co_names)
+    used = set()
+    assigned = set()
+    writes = not _WRITING_NAMES.isdisjoint(code.co_names)
     for step in dis.get_instructions(code):
         action, _, target = step.opname.partition("_")
         if target == "GLOBAL":
@@ -336,5 +342,7 @@ def inspect_code(code: CodeType) -> tuple[frozenset[str], frozenset[str], bool]:
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             inner = inspect_code(constant)
-            used, assigned, writes = used | inner[0], assigned | inner[1], writes or inner[2]
+            used = used | inner[0]
+            assigned = assigned | inner[1]
+            writes = writes or inner[2]
     return frozenset(used), frozenset(assigned), writes

@@ -21,6 +21,8 @@ SOURCES_MAX = 10_000
 
 
 class ImportedFile(NamedTuple):
+    """A source file that a worker has imported."""
+
     digest: str
     """Of its bytes. Empty if it was edited after the import, so that it equals no file."""
     path: str

@@ -46,6 +46,8 @@ _decode_summary = msgspec.msgpack.Decoder(JobSummary).decode
 
 
 class NewAttempt(NamedTuple):
+    """An attempt that has yet to be written to the journal."""
+
     attempt: Attempt
     key: bytes
     """Of its result in the checkpoint, if it has one."""
@@ -53,7 +55,7 @@ class NewAttempt(NamedTuple):
 
 
 class JournalWriter:
-    """Writes the part of one job, in the transactions of whoever has the file open."""
+    """The writer of one job's part. It works in the transactions of whoever has the file open."""
 
     def __init__(self, job: str) -> None:
         self._job = job
@@ -141,7 +143,8 @@ def read_attempts(
     db: sqlite3.Connection, job: str, after: int, only: str, query: PageQuery = WHOLE_PAGE
 ) -> list[Attempt]:
     """Return the next page of a job's attempts, or without `job` of all. `only` is an `AttemptFilter`."""
-    first, last = 1, 1 << 62
+    first = 1
+    last = 1 << 62
     if job:
         found = db.execute("SELECT first FROM jobs WHERE job = ?", [job]).fetchone()
         summary = read_summary(db, job)

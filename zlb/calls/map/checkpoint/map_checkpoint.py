@@ -98,10 +98,12 @@ class MapCheckpoint(MapKeys, ResultWriter):
         )
         found: list[StoredResult | None] = []
         for index, digest in enumerate(digests):
-            stored, matched = taken[index], digest
+            stored = taken[index]
+            matched = digest
             if digest and not stored and has_other_keys:
                 stored, matched = self._take_under_other_keys(choices[index])
-            found.append(result := self._load(stored, digest.key) if stored and digest else None)
+            result = self._load(stored, digest.key) if stored and digest else None
+            found.append(result)
             self._matched += stored is not None
             if digest and not result:
                 self._digests[first + index] = digest

@@ -64,7 +64,8 @@ class MapKeys:
     """
 
     def __init__(self, code: MapCode, path: str | os.PathLike[str]) -> None:
-        parts, hooks = code.parts, code.hooks
+        parts = code.parts
+        hooks = code.hooks
         self._hooks = hooks
         self._list_keys = hooks.list_keys if hooks else None
         if code.key is not None:

@@ -45,8 +45,9 @@ def list_records(path: Path) -> Iterator[dict[str, Any]]:
             record = _read_attempt(db, positions[key]) if key in positions else _describe(_UNKNOWN, None)
             yield record | {"number": number, "result": _load(b"".join(piece for (piece,) in data))}
         query = f"SELECT position FROM attempts WHERE position > ? AND {FAILED} AND superseded_at IS NULL"
-        for (position,) in _page(db, query) if is_journalled else ():
-            yield _read_attempt(db, position)
+        if is_journalled:
+            for (position,) in _page(db, query):
+                yield _read_attempt(db, position)
 
 
 def _page(db: sqlite3.Connection, query: str) -> Iterator[Any]:
@@ -86,7 +87,10 @@ def _describe(attempt: Attempt, arguments: bytes | None) -> dict[str, Any]:
 
 
 class _StandIn(SimpleNamespace):
-    """For a class of the script. `args` has what it was made from, such as a named tuple's values or an enum's."""
+    """A substitute for a class of the script.
+
+    `args` has what it was made from, such as a named tuple's values or an enum's.
+    """
 
     def __new__(cls, *args: object, **keywords: object) -> _StandIn:
         instance = super().__new__(cls)
@@ -115,6 +119,8 @@ class _StandIn(SimpleNamespace):
 
 
 class _LenientUnpickler(pickle.Unpickler):
+    """An unpickler that uses a `_StandIn` for each class that it cannot import."""
+
     def find_class(self, module: str, name: str) -> Any:
         try:
             return super().find_class(module, name)

@@ -81,6 +81,8 @@ log = logging.getLogger("zlb")
 
 
 class StoredRow(NamedTuple):
+    """A result that was read from a checkpoint."""
+
     row: int
     data: bytes
     outputs: Sequence[StoredOutput]
@@ -89,6 +91,8 @@ class StoredRow(NamedTuple):
 
 
 class NewRow(NamedTuple):
+    """A result that has yet to be written to a checkpoint."""
+
     number: int
     key: bytes
     data: bytes
@@ -103,14 +107,17 @@ _closed = threading.Condition()
 
 
 class ResultStore:
-    """All methods raise `ZlbError`. Changes take effect at `commit`. Several threads may use it.
+    """An open checkpoint file.
+
+    All methods raise `ZlbError`. Changes take effect at `commit`. Several threads may use it.
 
     A read-only store neither creates nor changes a file, and only its reading methods may be called.
     """
 
     def __init__(self, path: str | os.PathLike[str], is_read_only: bool = False) -> None:
         self.name = f"the checkpoint {os.fspath(path)}"
-        self.path, self.is_read_only = Path(path).resolve(), is_read_only
+        self.path = Path(path).resolve()
+        self.is_read_only = is_read_only
         self.hand_over: Callable[[], None] = lambda: None
         """Makes the owner close this store soon, because a newer map of this process wants the file."""
         self.versions: list[CodeVersion] = []
@@ -185,15 +192,17 @@ class ResultStore:
         (found,) = db.execute("PRAGMA user_version").fetchone()
         if not found and self.is_read_only:
             return
-        for statement in () if found else FORMAT_1_SCHEMA:
-            db.execute(statement)
+        if not found:
+            for statement in FORMAT_1_SCHEMA:
+                db.execute(statement)
         if found == FORMAT.version:
             versions = [CodeVersion.decode(*row) for row in db.execute("SELECT id, record FROM versions")]
         else:
             shared = [os.fsdecode(name) for (name,) in db.execute("SELECT name FROM shared_outputs")]
             versions = [CodeVersion.from_format_1(dict(db.execute("SELECT part, digest FROM code")), shared)]
             self.has_changes = True
-            for statement in [FORMAT_1_VIEW] if self.is_read_only else MIGRATION:
+            statements = [FORMAT_1_VIEW] if self.is_read_only else MIGRATION
+            for statement in statements:
                 db.execute(statement)
             if not self.is_read_only:
                 self.write_version(versions[0])
@@ -208,9 +217,10 @@ class ResultStore:
         self._version = number
         query = "SELECT tag, id FROM results WHERE tag NOT NULL AND version = ? ORDER BY tag, number, id"
         with self._using("read"):
-            for tag, row in self._db.execute(query, [number]) if number in self.counts else ():
-                self._tags.append(tag)
-                self._rows.append(row)
+            if number in self.counts:
+                for tag, row in self._db.execute(query, [number]):
+                    self._tags.append(tag)
+                    self._rows.append(row)
         self._taken = array("I", [0]) * len(self._tags)
 
     def write_version(self, version: CodeVersion) -> None:
@@ -238,7 +248,8 @@ class ResultStore:
 
     def _claim_row(self, key: bytes) -> int:
         """Return the id of the next unused row with the tag of `key`; 0 if there is none."""
-        tags, tag = self._tags, _tag(key)
+        tags = self._tags
+        tag = _tag(key)
         if (first := bisect_left(tags, tag)) == len(tags):
             return 0
         if (index := first + self._taken[first]) == len(tags) or tags[index] != tag:

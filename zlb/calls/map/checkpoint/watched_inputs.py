@@ -31,12 +31,10 @@ from zlb.calls.worker.reports import digest_text
 from zlb.core.humanize import escape_controls, list_some
 from zlb.core.limits import READ_FILE_BYTES_MAX
 
-PACKAGE, FILE, ENVIRONMENT, VARIABLE = (
-    "the package ",
-    "the file ",
-    "the environment variable ",
-    "the variable ",
-)
+PACKAGE = "the package "
+FILE = "the file "
+ENVIRONMENT = "the environment variable "
+VARIABLE = "the variable "
 REQUIREMENTS = "the requirements"
 DIFFERED = "differed in a worker"
 _OWN_DEPENDENCIES = WORKER_PACKAGES | {"pyzmq", "cryptography", "click", "rich"}
@@ -84,7 +82,7 @@ def find_changed_file(directory: str, records: Iterable[Sequence[str]], texts: S
 
 
 class WatchedInputs:
-    """Those of a function as a whole. `walk` has been through its code. Commands have no `reports`."""
+    """The watched inputs of a function as a whole. `walk` has been through its code. Commands have no `reports`."""
 
     def __init__(
         self,
@@ -94,7 +92,8 @@ class WatchedInputs:
         requirements: Sequence[str] = (),
     ) -> None:
         self._requirements = "\n".join(requirements)
-        self._walk, self._reports = walk, reports
+        self._walk = walk
+        self._reports = reports
         self._modules = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
         named = {text: os.path.abspath(text) for text in walk.texts if _sign_file(text)}
         own = os.path.realpath(checkpoint)
@@ -195,7 +194,8 @@ def _list_package_files(walk: ValueWalk) -> Iterator[tuple[str, str]]:
     """Yield the data files of the program's packages that calls use, and the code that they may import by name."""
     used = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
     script = getattr(sys.modules.get("__main__"), "__file__", None) or ""
-    for name in used | (list_own_names() if walk.imports_by_name else set()):
+    importable = list_own_names() if walk.imports_by_name else set()
+    for name in used | importable:
         if name != "__main__" and is_own(name) and (spec := find_module(name)):
             for file in find_files(spec, {}):
                 if (walk.imports_by_name or not file.is_code) and str(file.path) != os.path.abspath(script):

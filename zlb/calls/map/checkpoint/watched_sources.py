@@ -23,7 +23,7 @@ _code_digests: dict[str, str] = {}
 
 
 class SourceRecord(NamedTuple):
-    """Stored as a list. An empty digest equals no other."""
+    """The state of one source file, stored as a list. An empty digest equals no other."""
 
     content: str
     code: str
