@@ -116,7 +116,8 @@ class Grid(Executor):
         if max_workers is not None and max_workers <= 0:
             raise ValueError(f"max_workers must be greater than 0, not {max_workers}")
         self._where = tuple(parse_endpoint(endpoint) for endpoint in where)
-        self._worker_limit, self._state_dir = max_workers, state_dir
+        self._worker_limit = max_workers
+        self._state_dir = state_dir
         self._uses_volunteers = volunteers
         self._target: GridTarget | None = None
         variables = NamedVariables(env, self._runs_commands, volunteers)
@@ -483,7 +484,8 @@ class Grid(Executor):
                 raise ValueError("words cannot be combined with numbers, verify or name")
             from zlb.search.word_search import WordJob, start_word_search
 
-            hits, on_engine = choose_rule(until)[1], self._find_target().engine is not None
+            hits = choose_rule(until)[1]
+            on_engine = self._find_target().engine is not None
             return WordJob(
                 start_word_search(self, kernel, words, hits, rules.timeout, params, checkpoint, on_engine)
             )
@@ -667,12 +669,10 @@ def _track_program(
         requirements=packages,
     )
     common = None if files is None else CommonFiles(files)
-    return ProgramTracker(
-        setup,
-        None if initializer is None else partial(initializer, *initargs),
-        common if common and common.files else None,
-        variables,
-    )
+    initialize = None if initializer is None else partial(initializer, *initargs)
+    if common and not common.files:
+        common = None
+    return ProgramTracker(setup, initialize, common, variables)
 
 
 class _LazyTaskQueue:

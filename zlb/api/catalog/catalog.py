@@ -135,9 +135,8 @@ class Catalog:
                     raise
             else:
                 for silence in listing.silences:
-                    if (
-                        silence.may_hide_own and not silence.jobs
-                    ):  # other silences come up in their jobs' turn
+                    # Other silences come up in their jobs' turn.
+                    if silence.may_hide_own and not silence.jobs:
                         say(f"{silence.error}; its jobs are left out")
                 return awaited
             silence = next(silence for silence in listing.silences if silence.may_hide_own)
@@ -176,7 +175,8 @@ def _describe_listed(run: ListedRun) -> CatalogEntry:
 
 def _describe_silent_keeper(run: ListedRun) -> Silence:
     assert run.folder is not None
-    job, keeper = run.summary.job, humanize.text(run.summary.keeper)
+    job = run.summary.job
+    keeper = humanize.text(run.summary.keeper)
     text = explain_revocation(run.folder) or f"{keeper}, the keeper of {job}, does not answer"
     return Silence("keeper", Unreachable(text), may_hide_own=True, jobs=(job,))
 

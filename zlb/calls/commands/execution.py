@@ -156,7 +156,9 @@ class ShellCommand:
         return command
 
     def __reduce__(self) -> tuple[object, ...]:
-        text, code, settings = self.__qualname__, self._code, self._settings
+        text = self.__qualname__
+        code = self._code
+        settings = self._settings
         if settings is None:
             return load_command, (text, code.script, code.words, self._program)
         state = {"code": tuple(code), "settings": settings._asdict(), "path": self._submitter_path}
@@ -197,9 +199,8 @@ class ShellCommand:
         result: tuple[object, ...] = ending.output
         if settings.is_timed:
             result += (time.perf_counter() - began,)
-        if (
-            ending.exit_code and is_isolated and settings.keeps_files
-        ):  # the user has not asked for that directory
+        # With `keeps_files`, the user has not asked for the empty directory.
+        if ending.exit_code and is_isolated and settings.keeps_files:
             notices.add(FAILED_WITHOUT_FILES)
         failure = ending.failure or _check_returns(call.returns)
         if settings.keeps_files and not (failure or call.returns):

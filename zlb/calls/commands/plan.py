@@ -188,7 +188,8 @@ class CommandPlan:
                 log.warning(
                     "with --volunteers, variables are not sent: name %s in --env", ", ".join(withheld)
                 )
-            named, of_machine = [], []
+            named = []
+            of_machine = []
         settings = settings._replace(
             shell=self.shell,
             umask=self._umask,
@@ -214,7 +215,8 @@ class CommandPlan:
 
     def _divide_variables(self) -> tuple[list[tuple[str, str | None]], list[tuple[str, str]]]:
         """Return the `named_variables` and the `machine_variables` of `CommandSettings`."""
-        named, of_machine = [], []
+        named = []
+        of_machine = []
         for name, value in self._variables.items():
             if name in self._forced or (value is None and name in WORKER_VARIABLES):
                 continue

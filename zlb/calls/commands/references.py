@@ -133,7 +133,8 @@ def _expand(word: str) -> str:
     """Insert the variables that may hold a path. Each machine may have its own `$HOME` and `$TMPDIR`."""
 
     def read(found: re.Match[str]) -> str:
-        name, slash = found[1] or found[2], found[3]
+        name = found[1] or found[2]
+        slash = found[3]
         if name == "PWD":
             return f".{slash}"
         is_own = MACHINE_VARIABLE.fullmatch(name) and not (name == "HOME" and slash)
