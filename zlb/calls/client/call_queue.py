@@ -136,7 +136,7 @@ RULES: dict[str, tuple[type, float, float, str]] = {
 
 
 class Runner(ABC):
-    """Something that runs batches: child processes of this one, peers, or an engine."""
+    """An executor of batches: child processes of this one, peers, or an engine."""
 
     is_remote = False
     """Whether its workers need copies of the program's modules."""
@@ -186,7 +186,7 @@ class Runner(ABC):
 
 
 class BatchSource(Protocol):
-    """Something that gives batches to a runner."""
+    """A source of batches for a runner."""
 
     options: Options
 
@@ -204,7 +204,10 @@ class BatchSource(Protocol):
 
 
 class CallQueue:
-    """Gives calls to a runner, urgent ones first, else in turns. `start` makes the runner when there is work."""
+    """The calls that wait for a runner.
+
+    Urgent ones go first, and the others take turns. `start` makes the runner when there is work.
+    """
 
     def __init__(
         self, start: Callable[[NextBatch, OnOutput], Runner], program: ProgramTracker | None
@@ -212,11 +215,13 @@ class CallQueue:
         self._program = program
         """None if another process has packed all calls."""
         self.tallies = ProgramTallies()
-        self.functions, self.recent = FunctionCache(), RecentBlobs()
+        self.functions = FunctionCache()
+        self.recent = RecentBlobs()
         self.attempts = AttemptLog()
         self.durations_ns: dict[str, int] = {}
         """How long recent calls took, by the name of the function."""
-        self._start, self._pid = start, os.getpid()
+        self._start = start
+        self._pid = os.getpid()
         self._queues: tuple[deque[BatchSource], ...] = tuple(deque() for _ in range(PRIORITY_MAX + 1))
         self._side_queues: dict[tuple[int, Needs], deque[BatchSource]] = {}
         """By priority and needs. Entries are never removed, because another thread may be adding to one."""
@@ -345,8 +350,9 @@ class CallQueue:
                     work.cancel(cancel_running)
                 else:
                     work.finish_input(wait=False)
-            for work in left if wait else ():
-                work.finish_input(wait=True)
+            if wait:
+                for work in left:
+                    work.finish_input(wait=True)
             with self._lock:
                 while wait and self._open:
                     self._changed.wait(limit_wait())
@@ -361,7 +367,8 @@ class CallQueue:
             self._runner.close()
         if self._output_writer is not None:
             self._output_writer.close()
-        self.functions, self.recent = FunctionCache(), RecentBlobs()
+        self.functions = FunctionCache()
+        self.recent = RecentBlobs()
         was_live = _live.pop(self, False)
         if was_live and self.is_remote and (summary := self.attempts.describe()):
             logging.getLogger("zlb").warning("%s", summary)

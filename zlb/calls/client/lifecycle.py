@@ -85,10 +85,12 @@ NO_SNAPSHOTS: Mapping[int, ResultSnapshot] = MappingProxyType({})
 
 
 class DiskFull(JobFailed):
-    """This process has no room for output files or results."""
+    """The error that this process has no room for output files or results."""
 
 
 class CallState(Enum):
+    """The stage that a call has reached in the submitter."""
+
     WAITING = auto()
     """For the futures among its arguments. It takes no slot."""
     QUEUED = auto()
@@ -167,7 +169,10 @@ def may_prefetch(options: Options) -> bool:
 
 
 class Call(ABC):
-    """Subclasses say where a call queues and where its result goes. Their methods are called without a lock."""
+    """A call in the submitter, or several calls of a map that travel together.
+
+    Subclasses say where a call queues and where its result goes. Their methods are called without a lock.
+    """
 
     state = QUEUED
     history: History = ()
@@ -187,7 +192,10 @@ class Call(ABC):
     def __init__(
         self, queue: CallQueue, spec: CallSpec, arguments: PackedArguments, inputs: dict[int, Future[Any]]
     ) -> None:
-        self._queue, self._spec, self._arguments, self._inputs = queue, spec, arguments, inputs
+        self._queue = queue
+        self._spec = spec
+        self._arguments = arguments
+        self._inputs = inputs
         self._takes_files = bool(spec.options.spool or spec.options.hold_files)
         if spec.options.check:
             self._poll = spec.options.check.open_poll()
@@ -195,7 +203,8 @@ class Call(ABC):
     def add_files(self, files: CallFiles, directory: str) -> None:
         """Called before `start`. Outputs go to `directory`."""
         self._files = files.pack(directory, self._spec.options.keeps_failed_outputs)
-        self._patterns, self._directory = files.outputs, directory
+        self._patterns = files.outputs
+        self._directory = directory
         self._queue.recent.keep_files(self._files)
         if files.outputs:
             self._takes_files = True
@@ -294,8 +303,10 @@ class Call(ABC):
         if options.measures_memory:
             batch.measures_memory = True
         if poll := self._poll:
-            batch.program, batch.needs = ask_for_data(program), "verify="
-            batch.eligibility, batch.is_silent = poll.eligibility, bool(poll.answers)
+            batch.program = ask_for_data(program)
+            batch.needs = "verify="
+            batch.eligibility = poll.eligibility
+            batch.is_silent = bool(poll.answers)
         with self._queue.state_lock:
             if self.state is not QUEUED and self.state is not UNCONFIRMED:
                 return None
@@ -308,7 +319,12 @@ class Call(ABC):
             state, batch = self.state, self._batch
             if state is ENDED or state is INTERRUPTED or (state in (WITHDRAWN, ACCEPTED) and not running):
                 return
-            self.state = ENDED if batch is None else INTERRUPTED if running else WITHDRAWN
+            if batch is None:
+                self.state = ENDED
+            elif running:
+                self.state = INTERRUPTED
+            else:
+                self.state = WITHDRAWN
         if batch is None:
             self._release()
             self._on_cancelled()
@@ -361,7 +377,8 @@ class Call(ABC):
             results, self.outputs = options.hold_files(whole, has_failed)
             return results
         patterns = self._patterns if options.keeps_failed_outputs or not has_failed else ()
-        directory, is_verified = self._directory or os.getcwd(), self._poll is not None
+        directory = self._directory or os.getcwd()
+        is_verified = self._poll is not None
         results, self.outputs = write_outputs(
             container, directory, patterns, is_wanted, has_failed, options.spool, is_verified
         )
@@ -457,7 +474,12 @@ class Call(ABC):
         with self._queue.state_lock:
             state, self._batch, self.where = self.state, None, batch.where
             is_cancelled = state is INTERRUPTED or (state is WITHDRAWN and verdict is None)
-            self.state = ENDED if is_cancelled else UNCONFIRMED if verdict is None else ACCEPTED
+            if is_cancelled:
+                self.state = ENDED
+            elif verdict is None:
+                self.state = UNCONFIRMED
+            else:
+                self.state = ACCEPTED
         if is_cancelled:
             self._on_cancelled()
             self._release()
@@ -473,7 +495,8 @@ class Call(ABC):
             self._deliver(answer)
 
     def _deliver(self, answer: PeerAnswer) -> None:
-        check, error = self._spec.options.check, None
+        check = self._spec.options.check
+        error = None
         is_unchecked = bool(self._poll and self._poll.is_unchecked)
         if check and is_unchecked and check.referee.is_banned(answer.where):
             if self._move(ACCEPTED, UNCONFIRMED):
@@ -519,13 +542,14 @@ class Call(ABC):
 
 
 class _InputWatcher:
-    """Tells a call when all futures are done.
+    """A watcher that tells a call when all futures are done.
 
     A future never forgets its callbacks. So this lets go of the call, which would keep a whole chain of results alive.
     """
 
     def __init__(self, futures: Iterable[Future[Any]], call: Call) -> None:
-        self._left, self._calls = list(futures), [call]
+        self._left = list(futures)
+        self._calls = [call]
         self._wait_for_next()
 
     def _wait_for_next(self, _done: object = None) -> None:
@@ -568,7 +592,8 @@ def _record_attempt(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> A
         if batch.expired:
             outcome, cause = TIMED_OUT, "a timeout"
         else:
-            outcome, cause = MACHINE_LEFT if end.how.startswith(PEER_LEFT) else CRASHED, end.how
+            outcome = MACHINE_LEFT if end.how.startswith(PEER_LEFT) else CRASHED
+            cause = end.how
     else:
         return None
     devices = ",".join(batch.devices) if batch.devices else ""
@@ -607,7 +632,8 @@ def _describe_death(died: Died, batch: Batch) -> str:
     """Return how a process ended and what may have been the reason, in a line or a few."""
     if not died.memory_bytes:  # it was lost with its machine
         return f"by {died.how}"
-    peak, memory = died.peak_bytes / GIB, died.memory_bytes / GIB
+    peak = died.peak_bytes / GIB
+    memory = died.memory_bytes / GIB
     on = f" on {batch.where}" if batch.where else ""
     text = f"by {died.how}{on} with {peak:.1f} of {memory:.1f} GiB in use"
     if died.how == "SIGKILL" and peak > memory / 2:

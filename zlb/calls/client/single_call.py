@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class SingleCall(Call):
-    """Submits itself to `queue`. It is also a `BatchSource`."""
+    """The call of one `submit`. It adds itself to `queue`, and is also a `BatchSource`."""
 
     _tally: CallTally | None = None
     """None for local calls, whose tally nobody could see."""
@@ -36,11 +36,15 @@ class SingleCall(Call):
     ) -> None:
         self.options = options
         if not keywords and SCALARS.issuperset(map(type, row)):  # they hold no file
-            (arguments, inputs), files = pack_calls([row], keywords, ""), None
+            arguments, inputs = pack_calls([row], keywords, "")
+            files = None
         else:
             (arguments, inputs), files = collect_files(pack_calls, [row], keywords, name_of(function))
-        super().__init__(queue, spec := pack_spec(queue, options, function, arguments), arguments, inputs)
-        if files := spec.files.merge(files) if spec.files else files:
+        spec = pack_spec(queue, options, function, arguments)
+        super().__init__(queue, spec, arguments, inputs)
+        if spec.files:
+            files = spec.files.merge(files)
+        if files:
             self.add_files(files, os.getcwd())
             self._expected = ExpectedOutputs(options.outputs, self._directory, spec.name)
         if inputs:
@@ -86,7 +90,8 @@ class SingleCall(Call):
         try:
             values, errors = unpack_results(returned.results, batch.where)
         except BaseException as error:  # noqa: BLE001 - unpickling imports modules, which may even exit
-            values, errors = [], {0: error}
+            values = []
+            errors = {0: error}
         self._finish(values, errors, returned.busy_ns, returned.last_error)
 
     def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
@@ -94,7 +99,8 @@ class SingleCall(Call):
         self._finish(answer.values, answer.errors, answer.busy_ns, "")
 
     def _finish(self, values: list[Any], errors: dict[int, BaseException], busy_ns: int, trace: str) -> None:
-        durations, name = self._queue.durations_ns, self._spec.name
+        durations = self._queue.durations_ns
+        name = self._spec.name
         durations[name] = (durations.get(name, busy_ns) + busy_ns) // 2
         failure = errors.popitem()[1] if errors else None
         if self._tally:

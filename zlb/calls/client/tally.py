@@ -40,7 +40,7 @@ def format_error(error: BaseException) -> str:
 
 
 class _Timeline:
-    """Counts ended calls by peer and time. When the columns run out, each pair of them becomes one."""
+    """The counts of ended calls by peer and time. When the columns run out, each pair of them becomes one."""
 
     def __init__(self) -> None:
         self.column_ns = SECOND
@@ -75,12 +75,15 @@ class _Timeline:
 
 
 class CallTally:
-    """Counts the calls of one job. Any thread may use it."""
+    """The counts of one job's calls. Any thread may use it."""
 
     def __init__(
         self, name: str, total: int | None, number: int = 0, clock: Callable[[], int] = time.monotonic_ns
     ) -> None:
-        self.name, self.total, self.number, self._clock = name, total, number, clock
+        self.name = name
+        self.total = total
+        self.number = number
+        self._clock = clock
         self.state: CallsState = "running"
         self.job = ""
         self._kind: JobKind | None = "map"
@@ -159,7 +162,8 @@ class CallTally:
         with self._lock:
             is_running = self.state == "running"
             now = self._clock() if is_running else self.ended_at
-            computed, elapsed_ns = self._done - self._resumed, now - self._began_at
+            computed = self._done - self._resumed
+            elapsed_ns = now - self._began_at
             timeline = self._timeline.read(elapsed_ns)
             return CallProgress(
                 clip(self.name),
