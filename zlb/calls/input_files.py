@@ -48,7 +48,8 @@ class File(os.PathLike[str]):
     """
 
     def __init__(self, path: str | os.PathLike[str], *, writable: bool = False) -> None:
-        self.path, self.writable = os.fsdecode(path), writable
+        self.path = os.fsdecode(path)
+        self.writable = writable
         self._absolute = os.path.abspath(normalize(self.path))
         os.stat(self.path)
         relative = to_relative(self.path)
@@ -150,7 +151,7 @@ def open_placed(path: str, writable: bool = False) -> File:
 
 
 class OutputPatterns(NamedTuple):
-    """As an argument it declares output files of that one call, which receives the patterns."""
+    """An argument that declares the output files of that one call, which receives the patterns."""
 
     patterns: tuple[str, ...]
 
@@ -204,6 +205,8 @@ class CallFiles(NamedTuple):
 
 
 class _Origin(NamedTuple):
+    """The file or directory on this machine that a name in a call stands for."""
+
     path: str
     status: os.stat_result
 
@@ -233,7 +236,9 @@ class FileSnapshot:
         signature: Sequence[tuple[str, tuple[int, ...]]],
         writable: bool,
     ) -> None:
-        self._found, self.signature, self._writable = found, signature, writable
+        self._found = found
+        self.signature = signature
+        self._writable = writable
         self.is_settled = all(is_settled(status) for *_, status in found)
         """Else a change in the same tick of the file system's clock would leave the signature as it is."""
         self.entries: list[FileEntry] = []
@@ -245,7 +250,8 @@ class FileSnapshot:
         """Read the small files, open the large ones, and return this snapshot. Raise `OSError`."""
         with self._lock:
             if not self._is_loaded:
-                self.entries, self.blobs = [], []
+                self.entries = []
+                self.blobs = []
                 self._read()
                 self._is_loaded = True
         return self
@@ -265,7 +271,8 @@ class FileSnapshot:
                 small.append((entry, data := Path(path).read_bytes()))
                 if (size := size + len(data)) > READ_FILE_BYTES_MAX:
                     self._bundle(small, spool_bundle)
-                    small, size = [], 0
+                    small = []
+                    size = 0
         if small:
             self._bundle(small, intern)
 

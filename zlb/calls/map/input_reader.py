@@ -52,7 +52,8 @@ class PackedRow:
         try:
             (self.arguments, self.inputs), self.files = collect_files(pack_calls, [row], {}, name)
         except Exception as error:  # noqa: BLE001 - raised in place of the result
-            self.arguments, self.error = PackedArguments((), b"", ()), error
+            self.arguments = PackedArguments((), b"", ())
+            self.error = error
         self._measure()
 
     def _measure(self) -> None:
@@ -66,7 +67,10 @@ class PackedRow:
     def restore(cls, arguments: PackedArguments, files: CallFiles | None) -> PackedRow:
         """Return a row that another process has pickled."""
         row = cls.__new__(cls)
-        row.arguments, row.files, row.error, row.inputs = arguments, files, None, {}
+        row.arguments = arguments
+        row.files = files
+        row.error = None
+        row.inputs = {}
         row._measure()
         return row
 
@@ -87,7 +91,7 @@ Row = PlainRow | PackedRow
 
 
 class StoredResult(NamedTuple):
-    """Takes the place of a row whose result is in the checkpoint."""
+    """The substitute for a row whose result is in the checkpoint."""
 
     value: Any
     size: int
@@ -127,9 +131,11 @@ class MapInput:
         self._has_only_ranges = all(type(iterable) is range for iterable in iterables)
         self.has_only_scalars = True
         """Whether that holds for all rows so far."""
-        self._rows, self._name = zip(*iterables, strict=False), name
+        self._rows = zip(*iterables, strict=False)
+        self._name = name
         self._chunk: deque[PlainRow] = deque()
-        self._find_stored, self._count = find_stored, 0
+        self._find_stored = find_stored
+        self._count = 0
         self._step = 1 if find_stored else sys.maxsize
 
     def read(self, count_max: int) -> tuple[list[Row], int]:
@@ -172,13 +178,14 @@ class MapInput:
 
 
 class PackedInput(MapInput):
-    """`size` rows that are ready to be sent, as a keeper has them."""
+    """An input of `size` rows that are ready to be sent, as a keeper has them."""
 
     is_packed = True
 
     def __init__(self, rows: Iterator[Row], size: int) -> None:
         super().__init__((), "", None)
-        self._packed, self.size = rows, size
+        self._packed = rows
+        self.size = size
         self.is_collection = self.has_only_scalars = False
 
     def read(self, count_max: int) -> tuple[list[Row], int]:

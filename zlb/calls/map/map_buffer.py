@@ -59,6 +59,8 @@ class CallRows(NamedTuple):
 
 @dataclass(slots=True)
 class _WaitingRows:
+    """Consecutive rows that wait for a slot, and the number of the first."""
+
     first: int
     rows: deque[Row]
 
@@ -78,8 +80,12 @@ class MapBuffer:
         kick: Callable[[], None],
         stop: Callable[[], None],
     ) -> None:
-        self.size, self.ordered, self.tally = source.size, ordered, tally
-        self._input, self._kick, self._stop = source, kick, stop
+        self.size = source.size
+        self.ordered = ordered
+        self.tally = tally
+        self._input = source
+        self._kick = kick
+        self._stop = stop
         self._is_bounded = read_ahead is not None
         self._read_ahead: float = read_ahead or MAP_READ_AHEAD
         """Infinite after `read_rest`, when only the rows that wait are bounded."""
@@ -128,13 +134,12 @@ class MapBuffer:
     @property
     def backlog(self) -> int:
         """About how many calls have not been taken, including those not read yet."""
-        unread = (
-            0
-            if self._input_state != "open"
-            else MAP_READ_AHEAD
-            if self.size is None
-            else self.size - self._read
-        )
+        if self._input_state != "open":
+            unread = 0
+        elif self.size is None:
+            unread = MAP_READ_AHEAD
+        else:
+            unread = self.size - self._read
         return self._waiting_rows + max(0, unread)
 
     # -- for the runner
@@ -294,8 +299,12 @@ class MapBuffer:
         with self._changed:
             if self._input_state != "open":  # cancelled meanwhile
                 return
-            for kind, group in groupby(rows, type) if self.is_saving else [(tuple, iter(rows))]:
-                (self._add_stored if kind is StoredResult else self._add_waiting)(list(group))
+            groups = groupby(rows, type) if self.is_saving else [(tuple, iter(rows))]
+            for kind, group in groups:
+                if kind is StoredResult:
+                    self._add_stored(list(group))
+                else:
+                    self._add_waiting(list(group))
             self._waiting_bytes += size
             # A length may be wrong, so it ends the input only where the next row must not be read.
             if not rows or (self._read == self.size and self._count_room() <= 0):
@@ -318,7 +327,8 @@ class MapBuffer:
         self._waiting_rows += len(rows)
 
     def _add_stored(self, stored: list[Any]) -> None:
-        for group in [[hit] for hit in stored] if self.is_alone else [stored]:
+        groups = [[hit] for hit in stored] if self.is_alone else [stored]
+        for group in groups:
             results = Unpacked([hit.value for hit in group], {}, sum(hit.size for hit in group))
             self._out += len(group)
             self.deliver(self._read, MapDelivery(len(group), results, is_resumed=True))
@@ -379,7 +389,8 @@ class MapBuffer:
                 if self._save_error:
                     raise self._save_error
                 if (first := self._find(number)) is not None:
-                    found, was_full = self._results.pop(first), self._is_full()
+                    found = self._results.pop(first)
+                    was_full = self._is_full()
                     self._result_bytes -= found.size
                     self._taken += found.calls
                     if self.unread:

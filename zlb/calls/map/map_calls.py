@@ -56,7 +56,9 @@ class MapCalls:
         writer: ResultWriter | None = None,
         journal: Journal | None = None,
     ) -> None:
-        self.queue, self.spec, self.source = queue, spec, source
+        self.queue = queue
+        self.spec = spec
+        self.source = source
         options = self.options = spec.options
         self._writer = writer
         self.journal = journal
@@ -299,11 +301,17 @@ class _MapCall(Call):
             if program is not owner.spec.program:
                 owner.spec = owner.spec._replace(program=program)
         super().__init__(owner.queue, owner.spec, arguments, inputs)
-        self._owner, self._rows, self.count, self.history = owner, rows, len(rows.rows), history
+        self._owner = owner
+        self._rows = rows
+        self.count = len(rows.rows)
+        self.history = history
         owner.queue.recent.keep(self._arguments.buffers)
         self._directory = owner.directory
-        files = row.files if isinstance(row := rows.rows[0], PackedRow) else None
-        if files := owner.spec.files.merge(files) if owner.spec.files else files:
+        row = rows.rows[0]
+        files = row.files if isinstance(row, PackedRow) else None
+        if owner.spec.files:
+            files = owner.spec.files.merge(files)
+        if files:
             self.add_files(files, owner.directory)
 
     @property
@@ -332,7 +340,8 @@ class _MapCall(Call):
         self._owner.enqueue(self)
 
     def _describe(self) -> str:
-        journal, number = self._owner.journal, self._rows.first
+        journal = self._owner.journal
+        number = self._rows.first
         return f"call {journal.find_number(number) if journal else number} of {self._spec.name}"
 
     def _separate(self) -> None:
@@ -357,7 +366,8 @@ class _MapCall(Call):
         self._deliver_to_map(delivery, self.outputs)
 
     def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
-        count, errors = len(answer.values), answer.errors
+        count = len(answer.values)
+        errors = answer.errors
         self._account(count, answer.busy_ns)
         delivery = MapDelivery(
             count,
@@ -371,7 +381,8 @@ class _MapCall(Call):
 
     def _account(self, count: int, busy_ns: int) -> None:
         """Note how long the first `count` calls took, and put back the others."""
-        buffer, (first, rows) = self._owner.buffer, self._rows
+        buffer = self._owner.buffer
+        first, rows = self._rows
         if busy_ns:
             buffer.measure(busy_ns / count)
         if count < self.count:

@@ -102,7 +102,7 @@ class BatchTerms:
     is_silent = False
     """Whether an earlier attempt has shown the same output already."""
     on_tail: Callable[[int, bytes], None] | None = None
-    """Told each new one of these, under the lock of the worker pool."""
+    """Told each new `stdout_tail` (1) or `stderr_tail` (2), under the lock of the worker pool."""
 
 
 class BatchRecord:

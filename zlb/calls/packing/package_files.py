@@ -23,6 +23,8 @@ LIBRARY_FOLDERS = frozenset({".libs", ".dylibs"})
 
 
 class PackageFile(NamedTuple):
+    """A file of one of the program's packages."""
+
     name: str
     """Its name in an archive."""
     path: Path
@@ -84,10 +86,13 @@ def _walk(package: str, root: Path, with_data: bool) -> Iterator[PackageFile]:
 
 def pack_files(files: tuple[PackageFile, ...]) -> tuple[bytes, bytes]:
     """Return a ZIP file, and all its Python source. Warn about data files that exceed the limits."""
-    contents, room, count = {}, PACKAGE_DATA_BYTES_MAX, 0
+    contents = {}
+    room = PACKAGE_DATA_BYTES_MAX
+    count = 0
     for size, file in sorted((file.path.stat().st_size, file) for file in files):
         if not file.is_code:
-            room, count = room - size, count + 1
+            room -= size
+            count += 1
         if file.is_code or (room >= 0 and count <= DATA_FILES_MAX):
             contents[file.name] = file.path.read_bytes()
     if omitted := [file.name for file in files if file.name not in contents]:

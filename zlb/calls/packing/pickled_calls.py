@@ -71,6 +71,8 @@ report_receivers: WeakValueDictionary[str, Any] = WeakValueDictionary()
 
 
 class PackedFunction(NamedTuple):
+    """A pickled function."""
+
     key: int
     """Workers cache the function under it."""
     blobs: tuple[Blob, ...]
@@ -89,7 +91,7 @@ class PackedArguments(NamedTuple):
 
 
 class _FutureBuffer(bytearray):
-    """Keeps a place among the buffers. A future has two: for its result's large data, then for a pickle."""
+    """A placeholder among the buffers. A future has two: for its result's large data, then for a pickle."""
 
     future: Future[Any] | None = None
     """Set in the second."""
@@ -127,7 +129,7 @@ def _see_whether_importable(module: str) -> None:
 
 
 class _CacheDecorator:
-    """Does what `lru_cache(maxsize, typed)` does, and becomes that in another process: it has no name to look up."""
+    """A picklable `lru_cache(maxsize, typed)`. It becomes that in another process, as it has no name to look up."""
 
     def __init__(self, maxsize: int | None, typed: bool) -> None:
         self._parameters = maxsize, typed
@@ -164,6 +166,8 @@ def _may_import(module: str) -> bool:
 
 
 class _PlainPickler(pickle.Pickler):
+    """The standard pickler with zlb's reducers."""
+
     reducers: Reducers
     review: CopyReview
     reducer_override = _reduce_first
@@ -230,9 +234,8 @@ def _load_pickler() -> type[pickle.Pickler]:
 
 def _complete_class(kind: type, reduced: Any, classes: list[type]) -> None:
     """Note a class that travels by value in `classes`, and add to `reduced` what cloudpickle leaves out."""
-    with suppress(
-        TypeError, ValueError
-    ):  # it travels by its name, or a newer cloudpickle does it in another way
+    # Unpacking fails if it travels by its name, or if a newer cloudpickle reduces it in another way.
+    with suppress(TypeError, ValueError):
         _, (_, _, bases, attributes, *_, class_id, _), (state, _), *_ = reduced
         script_classes.sent[class_id] = kind
         classes.append(kind)
@@ -244,7 +247,7 @@ def _complete_class(kind: type, reduced: Any, classes: list[type]) -> None:
 
 
 class _ResultUnpickler(pickle.Unpickler):
-    """Reads what another process has pickled with its copies of our classes, and leaves these as they are here."""
+    """An unpickler for what another process has pickled with its copies of our classes. Ours stay as they are."""
 
     def __init__(self, packed: bytes | memoryview, buffers: Sequence[memoryview]) -> None:
         super().__init__(open_pickle(packed), buffers=buffers)
@@ -315,7 +318,8 @@ def pack(
         buffers.clear()
         pickler = _PlainPickler(plain := io.BytesIO(), 5, buffer_callback=stays_inside)
         pickler.dispatch_table = list_reducers()
-        pickler.reducers, pickler.review = reducers or {}, review
+        pickler.reducers = reducers or {}
+        pickler.review = review
         pickler.dump(value)
         packed = plain.getvalue()
         if not any(map(packed.__contains__, _by_value)) and not (places and _find_shared(pickler, places)):
@@ -327,7 +331,8 @@ def pack(
         buffers.clear()
         packed_by_value = io.BytesIO()
         by_value: Any = _load_pickler()(packed_by_value, 5, buffer_callback=stays_inside)
-        by_value.reducers, by_value.classes = reducers or {}, [] if classes is None else classes
+        by_value.reducers = reducers or {}
+        by_value.classes = [] if classes is None else classes
         by_value.review = review
         for part in shared:
             _dump_shared(by_value, packed_by_value, part, (places or {})[id(part)])
@@ -361,7 +366,8 @@ def _dump_shared(pickler: Any, file: io.BytesIO, part: object, place: Place) -> 
     file.seek(-1, os.SEEK_END)
     file.write(pickle.POP)  # instead of STOP
     memo = pickler.memo.copy()
-    copy_index, marked_index = memo[id(part)][0], memo[id(marked)][0]
+    copy_index = memo[id(part)][0]
+    marked_index = memo[id(marked)][0]
     pickler.memo = memo | {id(part): (marked_index, part), id(marked): (copy_index, marked)}
 
 
@@ -401,7 +407,7 @@ def _snapshot(buffers: list[pickle.PickleBuffer]) -> tuple[Blob, ...]:
 
 
 class _LongArgument:
-    """Stands for a long text or bytes: it is pickled like an array, whose content is kept apart from the rest."""
+    """A wrapper for a long text or bytes. It is pickled like an array, whose content is kept apart from the rest."""
 
     def __init__(self, value: str | bytes) -> None:
         self._value = value
@@ -494,7 +500,8 @@ def insert_results(
 
     Raise the exception of the first future that has failed.
     """
-    buffers, modules = list(arguments.buffers), set()
+    buffers = list(arguments.buffers)
+    modules = set()
     for index, future in futures.items():
         value = future.result()
         packed = (index in snapshots and snapshots[index].packed) or _pack_result(future, value)
@@ -526,7 +533,8 @@ def _pack_kept_result(value: object, remote: object) -> PackedResult:
     large = [memoryview(packed)] * is_large + [buffer.raw() for buffer in buffers]
     view = CallOnLoad(memoryview, place := pickle.PickleBuffer(bytearray(1)))
     pieces: list[bytes | memoryview] = []
-    parts, end = [], 0
+    parts = []
+    end = 0
     for part in large:
         start = end + -end % ALIGNMENT
         pieces += bytes(start - end), part

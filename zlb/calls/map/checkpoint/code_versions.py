@@ -74,6 +74,8 @@ class CodeChanged(ZlbError):
 
 
 class KeyForm(NamedTuple):
+    """The way in which a run has computed its keys."""
+
     walk: str
     """A key of `WALKS`."""
     folder: str = ""
@@ -84,7 +86,8 @@ class KeyForm(NamedTuple):
         """Return how the project has moved since. The same checkpoint for another project is no move."""
         if not self.folder or self.folder == today.folder:
             return None
-        new, old = Path(today.folder), Path(self.folder)
+        new = Path(today.folder)
+        old = Path(self.folder)
         while new.name == old.name and min(len(new.parts), len(old.parts)) > 2:
             new, old = new.parent, old.parent
         came_along = self.checkpoint == today.checkpoint.replace(str(new), str(old), 1) != today.checkpoint
@@ -93,7 +96,7 @@ class KeyForm(NamedTuple):
 
 @dataclass
 class CodeVersion:
-    """Digests are hexadecimal."""
+    """A version of a map's code, as a checkpoint stores it. Digests are hexadecimal."""
 
     number: int
     last_run: int = 0
@@ -138,10 +141,14 @@ class CodeVersion:
 
 
 class CurrentCode:
-    """`code` has everything that decides a result besides the arguments. With a `version`, only its files count."""
+    """The code of this run, to compare with stored versions.
+
+    `code` has everything that decides a result besides the arguments. With a `version`, only its files count.
+    """
 
     def __init__(self, code: Mapping[str, object], version: str | None, path: str | os.PathLike[str]) -> None:
-        self._code, self._is_vouched = {**code, VERSION: version}, version is not None
+        self._code = {**code, VERSION: version}
+        self._is_vouched = version is not None
         self.form = KeyForm(
             "arguments" if self._is_vouched else CODE_WALK, _find_folder(), os.path.realpath(path)
         )
@@ -185,7 +192,8 @@ class CurrentCode:
 
     def _list_changes(self, version: CodeVersion) -> list[str]:
         """A part comes or goes only with a change to another, or because a module has been imported meanwhile."""
-        form, known = version.forms[-1], version.parts
+        form = version.forms[-1]
+        known = version.parts
         kind = ValueWalk if WALKS[form.walk] is ArgumentWalk else WALKS[form.walk]
         changes = []
         for move in {None, form.find_move(self.form)}:
@@ -232,9 +240,8 @@ class CurrentCode:
             index = serious.index([])
             version = stored[index]
             self._report_doubts(version, changes[index], if_changed == "reuse", name)
-            kept = {
-                part: version.parts[part] for part in unreached[index]
-            }  # so that "restart" still sees them
+            # These keep their old digests, so that "restart" still sees the changes.
+            kept = {part: version.parts[part] for part in unreached[index]}
             if version.forms[-1] != self.form:
                 version.parts = {}
             version.parts |= self.parts | kept
@@ -268,7 +275,8 @@ class CurrentCode:
         self, version: CodeVersion, changes: Sequence[str], is_accepted: bool, name: str
     ) -> None:
         """Warn about what may make the results of a matching version stale."""
-        salt, is_legacy = self.parts[CONTENTS], WALKS[version.forms[-1].walk] is LegacyWalk
+        salt = self.parts[CONTENTS]
+        is_legacy = WALKS[version.forms[-1].walk] is LegacyWalk
         if CONTENTS not in changes and version.parts[CONTENTS] != salt:  # 0.3.0 did not find all the files
             version.salts.setdefault(salt, []).append(version.parts[CONTENTS])
         if is_accepted:
@@ -293,7 +301,7 @@ class CurrentCode:
 
 
 class RowKeys:
-    """Digests the arguments of calls."""
+    """The maker of the digests under which the results of calls are stored."""
 
     def __init__(self, version: CodeVersion, current: CurrentCode) -> None:
         salt = current.parts[CONTENTS]
@@ -319,7 +327,8 @@ class RowKeys:
     def list_others(self, rows: Iterable[Sequence[object]]) -> Iterator[RowDigest]:
         """Yield the digests under which earlier runs may have stored the result for any of these rows."""
         for index, row in enumerate(rows):
-            for kind, salt, move in self._ways if index else self._ways[1:]:
+            ways = self._ways if index else self._ways[1:]
+            for kind, salt, move in ways:
                 try:
                     digest = kind.digest_row(row, self._caches[kind, move], salt, move)
                 except Exception:  # noqa: BLE001 - then no run can have stored it in that way
