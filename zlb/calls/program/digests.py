@@ -54,7 +54,7 @@ Move = tuple[str, str]
 
 
 class RowDigest(NamedTuple):
-    """Of the arguments of one call."""
+    """The digest of the arguments of one call."""
 
     values: bytes
     order: bytes = b""
@@ -93,7 +93,7 @@ class _NamedModule(NamedTuple):
 
 
 class ValueWalk(ValueEncoder):
-    """Encodes values. The globals that their code can reach are collected in `parts`, so that a change can be named."""
+    """An encoder of values. `parts` collects the globals that their code can reach, so that a change can be named."""
 
     _annotators: tuple[str, ...] = ("__annotate__", "__annotate_func__")
     """Since Python 3.14 a class may have these functions, whose closures hold its line number."""
@@ -118,7 +118,8 @@ class ValueWalk(ValueEncoder):
         """The program's modules that functions import. This process need not have imported them."""
         self.imports_by_name = False
         """Whether code may import modules that it does not name."""
-        self._cache, self._move = cache, move
+        self._cache = cache
+        self._move = move
         self._pending: dict[str, object] = {}
         self._whole: set[str] = set()
         self._wrapped_methods: dict[str, object] = {}
@@ -286,7 +287,8 @@ class ValueWalk(ValueEncoder):
         )
 
     def _add_globals(self, function: FunctionType, module: str) -> None:
-        code, variables = function.__code__, function.__globals__
+        code = function.__code__
+        variables = function.__globals__
         names, attributes = list_names(code)
         for name in names:
             if name in variables or name in vars(builtins):
@@ -373,7 +375,7 @@ class ValueWalk(ValueEncoder):
 
 
 class ArgumentWalk(ValueWalk):
-    """For `map(version=...)`: the user vouches for the program's classes and named functions, which count by name."""
+    """The walk for `map(version=...)`: the user vouches for classes and named functions, which count by name."""
 
     def _encode_class(self, kind: type) -> bytes:
         return join(f"{kind.__module__}.{kind.__qualname__}", ())

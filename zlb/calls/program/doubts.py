@@ -28,6 +28,8 @@ LIBRARY_GENERATOR = "random", "", GLOBAL_GENERATOR
 
 
 class Doubt(NamedTuple):
+    """A warning about a variable, to be shown once calls can reach it."""
+
     topic: str
     text: str
     may_differ: bool = True
@@ -37,7 +39,7 @@ class Doubt(NamedTuple):
 
 
 class _ReachWalk(ValueWalk):
-    """Visits the same variables as a checkpoint does, without reading files or waiting for futures."""
+    """A walk over the variables that a checkpoint visits, without reading files or waiting for futures."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -62,12 +64,13 @@ class _ReachWalk(ValueWalk):
 
 
 class Doubts:
-    """Those of one grid. `list_modules` returns the watched ones. Several threads may use it."""
+    """The doubts of one grid. `list_modules` returns the watched modules. Several threads may use it."""
 
     def __init__(
         self, list_modules: Callable[[], Iterable[str]], on_warning: Callable[[str, Variable], None]
     ) -> None:
-        self._list_modules, self._on_warning = list_modules, on_warning
+        self._list_modules = list_modules
+        self._on_warning = on_warning
         self._pickles: deque[bytes] = deque(maxlen=PICKLES_MAX)
         """The starts of the latest functions and arguments that the walk has not seen."""
         self._walk = _ReachWalk()
@@ -128,8 +131,10 @@ class Doubts:
         for module in list(self._list_modules()):
             variables = read_variables(module)
             is_whole = "vars" in words and module.rpartition(".")[2] in words
-            for name in list(variables) if is_whole else words & variables.keys():
-                value, part = variables[name], name_variable(module, name)
+            names = list(variables) if is_whole else words & variables.keys()
+            for name in names:
+                value = variables[name]
+                part = name_variable(module, name)
                 is_copied = not (callable(value) or is_whole) and name in script and script[name] is value
                 is_special = name.startswith("__") or isinstance(value, ModuleType)
                 if not (is_copied or is_special or part in self._walk.parts):

@@ -25,6 +25,8 @@ _get_contents = operator.attrgetter("cell_contents")
 
 
 class FunctionCache:
+    """The pickles of functions, for reuse while the functions are unchanged."""
+
     def __init__(self) -> None:
         self._packed: dict[int, tuple[list[object], int, PackedFunction]] = {}
         """By the id of the code, which the references keep alive. Hashing code takes a microsecond."""

@@ -20,6 +20,8 @@ _BLOCKS = (ast.If, ast.Try, ast.ExceptHandler, ast.With, ast.For, ast.While, ast
 
 
 class Statement(NamedTuple):
+    """The names in one statement of a module."""
+
     bound: set[str]
     """The variables and class attributes that it assigns."""
     words: set[str]

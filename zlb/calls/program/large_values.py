@@ -21,7 +21,7 @@ CHECK_SHARE = 0.02
 
 
 class LargeValues:
-    """Those of one module. `is_modified` compares a variable with its state at the previous look."""
+    """The large values of a module. `is_modified` compares a variable with its state at the previous look."""
 
     def __init__(self, is_modified: Callable[[Variable], bool]) -> None:
         self._is_modified = is_modified

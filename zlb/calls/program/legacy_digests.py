@@ -28,7 +28,8 @@ class LegacyWalk(AnnotatedWalk):
         return self._encode_all(type(values).__name__, values)
 
     def _take_apart(self, value: Any) -> Iterable[object]:
-        kind, numpy = type(value), sys.modules.get("numpy")
+        kind = type(value)
+        numpy = sys.modules.get("numpy")
         if numpy and kind in (numpy.ndarray, numpy.memmap):
             data = value.tolist() if value.dtype.hasobject else value.ravel().view(numpy.uint8).data
             return value.dtype, value.shape, data

@@ -146,7 +146,8 @@ class ModuleWatcher:
 
     def extend(self, earlier: ModuleChanges) -> ModuleChanges:
         """Add to an earlier result of `capture` the changes of the modules that it did not watch, and later offers."""
-        (known, changes), (modules, present) = earlier, self.capture()
+        known, changes = earlier
+        modules, present = self.capture()
         sent = {variable for variables, _ in changes for variable in variables}
         unchanged = {variable for variable in self._offers if not self._comparisons[variable].is_changed}
         late = unchanged - sent
@@ -286,7 +287,8 @@ class ModuleWatcher:
         places: dict[int, Place] = {}
         entries: dict[str, tuple[Comparison, Keys]] = {}
         for known in self._comparisons.values():
-            variable, kind = known.variable, type(known.value)
+            variable = known.variable
+            kind = type(known.value)
             if known.doubt:
                 self._doubt(variable, known.doubt)
             elif known.shares_generator:

@@ -41,7 +41,7 @@ SCANNED_MAX = 1024
 
 
 class ProgramTracker:
-    """`setup` holds what stays the same for the whole run."""
+    """The state of the program that workers need. `setup` holds what stays the same for the whole run."""
 
     def __init__(
         self,
@@ -50,7 +50,9 @@ class ProgramTracker:
         files: CommonFiles | None,
         env: NamedVariables,
     ) -> None:
-        self.setup, self.initializer, self.files = setup, initializer, files
+        self.setup = setup
+        self.initializer = initializer
+        self.files = files
         self.env = env
         self._env_values: Values = {}
         self.reports = WorkerReports(env)
@@ -97,7 +99,8 @@ class ProgramTracker:
         """Return the program as it is now: the same object as before, unless something has changed."""
         with self._lock:
             if (code := see_program()) != self._code:
-                self._code, self._is_remote = code, is_remote
+                self._code = code
+                self._is_remote = is_remote
                 self._start_generation()
             if self.files and (blobs := self.files.pack()) != self._file_blobs:
                 self._file_blobs, self._state = blobs, None
@@ -191,7 +194,8 @@ class ProgramTracker:
             return self._complete(program._replace(blobs=kept), settings._replace(variables=variables))
 
     def _complete(self, program: Program, settings: Settings) -> Program:
-        pickled, modules = intern(pickle.dumps(settings._asdict())), self._modules.values()
+        pickled = intern(pickle.dumps(settings._asdict()))
+        modules = self._modules.values()
         setup = replace(program.setup, settings=pickled.id, modules=tuple(blob.id for blob in modules))
         blobs = program.blobs | {blob.id: blob for blob in (pickled, *modules)}
         return Program(setup, blobs, program.needs, self._watcher.releases)

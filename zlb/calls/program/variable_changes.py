@@ -79,7 +79,8 @@ class Comparison:
         is_recorded: bool,
         is_unseeded: bool,
     ) -> None:
-        self.variable, self.value = variable, value
+        self.variable = variable
+        self.value = value
         self.is_recorded, self._is_unseeded = is_recorded, is_unseeded
         """Whether the baseline is from the end of the import. If not, it may include the program's changes."""
         encoder = VariableEncoder(variable, homes)
@@ -233,7 +234,8 @@ class Comparison:
             return SAME
         values = list_fields(value) or {}
         own_fields = own if type(value) is dict else CallOnLoad(vars, own)
-        fields, is_same = {}, keys in self.kept and keys not in offered
+        fields = {}
+        is_same = keys in self.kept and keys not in offered
         for key, field in summary.fields.items():
             own_field = CallOnLoad(getitem, own_fields, key)
             change = self._make(values.get(key), field, (*keys, key), own_field, changed, offered)

@@ -85,7 +85,8 @@ class WatchedModule:
     """One import of a module, with the state of its variables as of the latest `update_modules`."""
 
     def __init__(self, name: str) -> None:
-        self.name, self.origin = name, identify_import(name)
+        self.name = name
+        self.origin = identify_import(name)
         variables = read_variables(name)
         source, self.imported = read_imported(variables["__spec__"], variables)
         self.imports = find_words(b" ".join([name.encode(), *IMPORT_LINE.findall(source)]))
@@ -191,7 +192,8 @@ class WatchedModule:
 
     def _is_large_modified(self, variable: Variable) -> bool:
         """The fingerprint is much faster than the summary, but may also differ for equal contents."""
-        known, earlier = self.comparisons[variable], self.large.fingerprints[variable]
+        known = self.comparisons[variable]
+        earlier = self.large.fingerprints[variable]
         fingerprint = earlier and self._take_fingerprint(known.value)
         if fingerprint and fingerprint == earlier:
             return False

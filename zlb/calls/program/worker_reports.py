@@ -18,7 +18,7 @@ VARIABLES_MAX = 1024
 
 
 class WorkerReports:
-    """Reports arrive in any thread that unpacks results."""
+    """The reports of one grid's workers. They arrive in any thread that unpacks results."""
 
     def __init__(self, env: NamedVariables) -> None:
         self.address = os.urandom(6).hex()
@@ -66,6 +66,8 @@ class WorkerReports:
 
 
 class ExpectedVariable(NamedTuple):
+    """The digest that workers should report for a variable."""
+
     name: str
     digest: str
     digest_with_env: str
