@@ -97,7 +97,8 @@ class CheckpointFeed:
         return rows
 
     def commit(self, summary: JobSummary) -> None:
-        version, reports = self._version, self._receiver.reports
+        version = self._version
+        reports = self._receiver.reports
         with self._store.writing() as db:
             self._journal.add(db, ())
             self._journal.save_summary(db, summary)

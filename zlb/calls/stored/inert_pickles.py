@@ -16,7 +16,7 @@ _WITHOUT_NOTICES = pickle.TUPLE3 + pickle.MEMOIZE + pickle.STOP
 
 
 class _InertType(type):
-    """Accepts all that a pickle does to a function, a class or an instance."""
+    """A metaclass that accepts all that a pickle does to a function, a class or an instance."""
 
     def __call__(cls, *arguments: object) -> _InertType:
         return cls
@@ -31,13 +31,18 @@ class _InertType(type):
 
 
 class _Inert(metaclass=_InertType):
-    """Stands for every object that is not a built-in value. It is a class, because a pickle may instantiate it."""
+    """The substitute for every object that is not a built-in value.
+
+    It is a class, because a pickle may instantiate it.
+    """
 
     def __new__(cls, *arguments: object, **keywords: object) -> Any:
         return cls
 
 
 class _InertUnpickler(pickle.Unpickler):
+    """An unpickler that imports nothing: every name becomes `_Inert`."""
+
     def find_class(self, module: str, name: str) -> type:
         return _Inert
 

@@ -149,7 +149,8 @@ class MapPacker:
 
     def describe_destination(self, began_wall_ns: int, spool: str) -> Destination:
         """Call this after `finish`."""
-        options, rules = self._request.options, self._request.rules
+        options = self._request.options
+        rules = self._request.rules
         local_classes = self._keys.local_classes.values() if self._keys else ()
         return Destination(
             self._directory,

@@ -95,7 +95,8 @@ class ResultReceiver:
     def _write_files(
         self, kept: KeptResults, container: Path, patterns: Sequence[str], late: LateDelivery
     ) -> DeliveredFiles:
-        destination, directory = self.destination, self.destination.directory
+        destination = self.destination
+        directory = self.destination.directory
         if not os.path.isdir(directory):
             raise OSError(f"its files belong in {directory}, so create that directory again")
         if kept.has_failed_files and not destination.keeps_failed_outputs:

@@ -41,7 +41,8 @@ from zlb.membership.grid_target import find_grid_peers
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_messages import JobGrant
 
-RECONNECT_S_MIN, RECONNECT_S_MAX = 2.0, 16.0
+RECONNECT_S_MIN = 2.0
+RECONNECT_S_MAX = 16.0
 LOOKUP_ROWS = 500
 
 log = logging.getLogger("zlb")
@@ -136,7 +137,8 @@ class Replay:
         return self._journal.phase != Waiting("room")
 
     def _run_map(self) -> None:
-        rules, before = self._rules, self._summary.progress
+        rules = self._rules
+        before = self._summary.progress
         assert before.total is not None
         spec = self._reader.read_spec()
         spec = spec._replace(options=self._complete_options(spec.options))
@@ -199,7 +201,8 @@ class Replay:
     def _connect(self, feed: NextBatch) -> Runner:
         from zlb.calls.runners.peer_runner import Delegation, PeerRunner
 
-        rules, supervisor = self._rules, self._supervisor
+        rules = self._rules
+        supervisor = self._supervisor
         endpoints = tuple(map(Endpoint, rules.endpoints or ())) or find_grid_peers(supervisor.state_dir)
         banned = frozenset([*rules.banned, *read_bans(self._folder)])
         python = self._reader.plan.python or PYTHON
