@@ -15,11 +15,15 @@ from zlb.calls.worker.snapshots import UNDEFINED, inspect_code, take_fingerprint
 
 
 class _Variables(NamedTuple):
+    """Some of the variables in a namespace."""
+
     namespace: dict[str, Any]
     names: set[str]
 
 
 class InitializedState:
+    """The globals and class attributes that the initializer has set."""
+
     def __init__(self) -> None:
         self._globals: dict[str, _Variables] = {}
         """By the name of the module."""

@@ -36,6 +36,8 @@ Homes = dict[int, Variable]
 
 
 class Summary(NamedTuple):
+    """The digest of a value, and those of its fields."""
+
     digest: bytes
     kind: str = ""
     """The type, if the value can be changed in place."""
@@ -72,7 +74,8 @@ def list_namespaces(module: str) -> list[tuple[str, Mapping[str, Any]]]:
     found: list[tuple[str, Mapping[str, Any]]] = [("", read_variables(module))]
     for owner, members in found:  # which grows by each class, for the classes nested in it
         for name, member in list(members.items()):
-            dotted, kind = f"{owner}.{name}".lstrip("."), type(member)
+            dotted = f"{owner}.{name}".lstrip(".")
+            kind = type(member)
             is_class = issubclass(kind, type) and not issubclass(kind, EnumType)
             has_attributes = kind is FunctionType and vars(member).keys() - {"__wrapped__"}
             is_defined_here = (is_class or has_attributes) and member.__module__ == module
@@ -147,7 +150,7 @@ def find_place(value: Any) -> tuple[str, str] | None:
 
 
 class VariableEncoder(ValueEncoder):
-    """Summarises one variable. With `is_limited` it may raise `TooLarge`."""
+    """An encoder that summarises one variable. With `is_limited` it may raise `TooLarge`."""
 
     def __init__(self, variable: Variable, homes: Homes, is_limited: bool = False) -> None:
         super().__init__()
@@ -158,7 +161,8 @@ class VariableEncoder(ValueEncoder):
         """Those that had to be read from a mapped file, or copied from a tensor."""
         self.references: Homes = {}
         """The homes that the summary depends on."""
-        self._variable, self._homes = variable, homes
+        self._variable = variable
+        self._homes = homes
         self._roots = _find_roots(variable[0])
         self._fields_left = FIELDS_MAX
         self._value: object = None
@@ -186,7 +190,9 @@ class VariableEncoder(ValueEncoder):
         return Summary(join(name + ascii(list(parts)), (part.digest for part in parts.values())), name, parts)
 
     def _summarize_whole(self, value: Any, kind: str, is_home: bool) -> Summary:
-        size, own_paths, generators = self._measure(), self._own_paths, self._generators
+        size = self._measure()
+        own_paths = self._own_paths
+        generators = self._generators
         if type(value) is bytes:
             self._count(0, len(value))
         digest = self._encode_contents(value) if is_home else self.encode(value)

@@ -18,7 +18,7 @@ PlotSettings = Mapping[str, bytes]
 
 
 class PlotSettingsReader:
-    """In the submitter. It runs at every `submit`, so it pickles only after a change."""
+    """The submitter's side. It runs at every `submit`, so it pickles only after a change."""
 
     def __init__(self) -> None:
         self._seen: dict[str, Any] = {}
@@ -53,7 +53,7 @@ def _dump(value: object) -> bytes:
 
 
 class PlotSettingsWriter:
-    """In a worker."""
+    """A worker's side, which applies the settings in `wanted`."""
 
     def __init__(self) -> None:
         self.wanted: PlotSettings = {}

@@ -47,7 +47,10 @@ _NOT_OPENED = Opened(Writing.UNKNOWN, False)
 
 
 class OutputRules(NamedTuple):
-    """Follows the manifest as a pickled dict, which workers of release 0.3.0 do not read."""
+    """The rules for a call's outputs.
+
+    They follow the manifest as a pickled dict, which workers of release 0.3.0 do not read.
+    """
 
     directory: str = ""
     """The submitter's. Empty if it is of release 0.3.0, and knows no details about outputs."""
@@ -57,6 +60,8 @@ class OutputRules(NamedTuple):
 
 
 class _Survey(NamedTuple):
+    """The entries of the working directory at one moment."""
+
     found: dict[str, os.stat_result]
     """All entries, each directory before its contents. Links are not followed."""
     written: dict[str, os.stat_result]
@@ -64,7 +69,10 @@ class _Survey(NamedTuple):
 
 
 class WorkDirectory:
-    """For each batch, call `enter`, then `collect` unless it was interrupted, and `leave` in any case."""
+    """A worker's private directory.
+
+    For each batch, call `enter`, then `collect` unless it was interrupted, and `leave` in any case.
+    """
 
     def __init__(self, path: str) -> None:
         self._top = os.path.realpath(path)
@@ -239,7 +247,8 @@ class WorkDirectory:
         return os.path.normpath(os.path.join(self._root, name))
 
     def _scan(self) -> _Survey:
-        survey, folders = _Survey({}, {}), list(_LEVELS)
+        survey = _Survey({}, {})
+        folders = list(_LEVELS)
         for folder in folders:
             path = os.path.join(self._root, folder)
             for name in os.listdir(path):
@@ -325,7 +334,8 @@ class WorkDirectory:
         row = name, status.st_mode & 0o777, status.st_mtime_ns
         if not self.rules.directory:
             return OutputFile(path, status.st_size, row)
-        writing, placed = _find_opened(path).writing, self._placed.get(name)
+        writing = _find_opened(path).writing
+        placed = self._placed.get(name)
         if placed is None:
             return OutputFile(path, status.st_size, (*row, writing))
         if writing is not Writing.REPLACED:
@@ -343,7 +353,8 @@ class WorkDirectory:
         self._survey = None
 
     def _restore(self, survey: _Survey) -> None:
-        files, folders = {}, {}
+        files = {}
+        folders = {}
         for name, status in reversed(survey.found.items()):  # the contents of a directory come first
             is_common = name in self._common and name not in self._own
             if is_common and name in self._folders and file_type(status) == stat.S_IFDIR:
@@ -370,7 +381,8 @@ def _read_manifest(
         return [], (), OutputRules()
     file = io.BytesIO(open_source(sources[0]))
     rows, patterns = pickle.load(file)
-    fields = pickle.loads(rest) if (rest := file.read()) else {}
+    rest = file.read()
+    fields = pickle.loads(rest) if rest else {}
     rules = OutputRules(**{name: fields[name] for name in OutputRules._fields if name in fields})
     return [(entry := FileEntry(*row), sources[entry.blob]) for row in rows], patterns, rules
 
