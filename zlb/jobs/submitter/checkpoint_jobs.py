@@ -64,10 +64,8 @@ def _collect(folder: JobFolder, checkpoint: Path) -> JobSummary | None:
 def _warn_of_unknown_job(checkpoint: Path, known: list[str]) -> None:
     """The checkpoint was copied or moved, or its job is in another state directory, or was forgotten."""
     latest = None
-    with (
-        suppress(ZlbError),
-        open_to_read(checkpoint) as db,
-    ):  # whoever opens it next reports why it cannot be read
+    # If it cannot be read, whoever opens it next reports why.
+    with suppress(ZlbError), open_to_read(checkpoint) as db:
         if db is not None and has_journal(db):
             latest = read_summary(db)
     if latest and latest.keeper and latest.is_open and latest.job not in known:

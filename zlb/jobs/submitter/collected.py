@@ -109,7 +109,8 @@ class Collected:
         self._db.execute("BEGIN IMMEDIATE")
         if self._read_version() < FORMAT.version:  # else another process has been faster
             migrate_collected(self._db, SCHEMA)
-            summary, note = self.folder.read_summary(), self.read_note()
+            summary = self.folder.read_summary()
+            note = self.read_note()
             if (
                 not summary.is_open
                 and self.count_holdings().ended >= summary.progress.done
@@ -139,9 +140,8 @@ class Collected:
         """Commands in a shared directory find it by an empty entry there, which `git clean -d` removes."""
         note = self.read_note()
         if note.token and not note.is_complete:
-            with suppress(
-                FileExistsError, FileNotFoundError, PermissionError
-            ):  # then its items say what is wrong
+            # If it cannot be made, the job's items say what is wrong.
+            with suppress(FileExistsError, FileNotFoundError, PermissionError):
                 os.mkdir(note.token)
 
     # -- items and deliveries
@@ -289,9 +289,8 @@ class Collected:
     def begin_append(self, number: int, round_number: int, path: Path, size: int) -> int:
         """Commit the size of a file before an item appends to it. Return what the first try has committed."""
         key = number, round_number, os.fsencode(path)
-        self._db.execute(
-            "UPDATE appends SET number = ?, round = ? WHERE number = -1 AND path = ?", key
-        )  # migrated
+        # An append that was migrated from format 1 has no item yet.
+        self._db.execute("UPDATE appends SET number = ?, round = ? WHERE number = -1 AND path = ?", key)
         self._db.execute("INSERT OR IGNORE INTO appends VALUES (?, ?, ?, ?)", (*key, size))
         self._db.commit()
         query = "SELECT size FROM appends WHERE number = ? AND round = ? AND path = ?"

@@ -40,7 +40,8 @@ from zlb.membership.bans import save_ban
 from zlb.membership.grid_target import find_grid_peers
 from zlb.protocols.jobs.collecting import Conclusion, ItemEnd, conclude, count_missing, replaces
 
-POLL_S_MIN, POLL_S_MAX = 0.05, 1.0
+POLL_S_MIN = 0.05
+POLL_S_MAX = 1.0
 RECONNECT_S = 5.0
 PAGE_S_MIN = 15.0
 """How long a keeper has for a page even if a deadline is nearer."""
@@ -175,7 +176,8 @@ class Collection:
 
     def _connect(self) -> KeeperLink:
         if self._link is None:
-            record, state_dir = self._record, self._folder.state_dir
+            record = self._record
+            state_dir = self._folder.state_dir
             if record.keeper:
                 calls = open_calls(record.keeper, self._list_endpoints(), state_dir)
                 self._link = open_link(

@@ -76,7 +76,8 @@ class _Offers:
 
 def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
     """`name` is a host name, or the name of a machine in the grid. Raise `ZlbError`."""
-    here, grid = read_host_name(), find_grid(target.state_dir)
+    here = read_host_name()
+    grid = find_grid(target.state_dir)
     this = NamedMachine(here, here, here)
     if grid is not None:
         this = NamedMachine(fingerprint_of(grid.curve.public), grid.record.name, here)

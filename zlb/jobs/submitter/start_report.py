@@ -79,7 +79,8 @@ def _is_settled(summary: JobSummary, start: JobStart, leaving: str | None) -> bo
 
 
 def _report(summary: JobSummary, start: JobStart) -> None:
-    job, phase = summary.job, summary.phase
+    job = summary.job
+    phase = summary.phase
     show_warnings(job, summary.warnings)
     for group in summary.failures:
         text = "%s of %s failed at once, such as %s: %s"

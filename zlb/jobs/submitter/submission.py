@@ -58,7 +58,8 @@ class Submission:
         """Whether the calls run on this machine's cores."""
         self._needs_peers = False
         self._token = ""
-        node, offer = self.keeper.node, self.keeper.offer
+        node = self.keeper.node
+        offer = self.keeper.offer
         if node and offer:
             calls = open_calls(find_machine(node), target.endpoints, target.state_dir)
             self._keeper_state_dir = offer.state_dir
@@ -197,7 +198,8 @@ class Submission:
             checkpoint=os.fspath(checkpoint.absolute()) if checkpoint else "",
             store_format=self._store_format,
         )
-        node, offer = self.keeper.node, self.keeper.offer
+        node = self.keeper.node
+        offer = self.keeper.offer
         if node and offer:
             control = JobControl(grant=sign_grant(self.folder, offer.key))
             self.folder.change_control(lambda _: control)
@@ -265,7 +267,8 @@ def _export_unfinished(folder: JobFolder, path: Path) -> bool:
     from zlb.jobs.submitter.checkpoint_export import export_results
 
     with closing(Collected(folder)) as collected:
-        note, count = collected.read_note(), collected.count_holdings().succeeded
+        note = collected.read_note()
+        count = collected.count_holdings().succeeded
         if not count or note.is_complete or note.destination.directory != os.getcwd():
             return False
         receiver = ResultReceiver(note.destination, folder.path)
