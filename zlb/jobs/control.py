@@ -100,7 +100,8 @@ def forget_copy(folder: JobFolder) -> None:
 
 def explain_revocation(folder: JobFolder) -> str:
     """Return why a submitter will never reach the job's keeper again; empty if it knows of no such reason."""
-    grid, grant = find_grid(folder.state_dir), folder.read_control().grant
+    grid = find_grid(folder.state_dir)
+    grant = folder.read_control().grant
     if grid is None or grant is None:
         return ""
     if grid.is_revoked:

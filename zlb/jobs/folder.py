@@ -82,10 +82,11 @@ class JobRecord(Struct, frozen=True):
 
 
 class JobFolder:
-    """Methods raise `OSError`, and `ZlbError` for a file that is damaged or too new."""
+    """The folder of one job. Methods raise `OSError`, and `ZlbError` for a file that is damaged or too new."""
 
     def __init__(self, path: Path) -> None:
-        self.path, self.job = path, path.name
+        self.path = path
+        self.job = path.name
         self.state_dir = path.parent.parent
 
     @classmethod
@@ -182,9 +183,9 @@ class JobFolder:
 
     def find_journal(self) -> Path:
         record = self.read_record()
-        return (
-            Path(record.checkpoint) if record.checkpoint and not record.is_detached else self.path / JOURNAL
-        )
+        if record.checkpoint and not record.is_detached:
+            return Path(record.checkpoint)
+        return self.path / JOURNAL
 
     def claim(self, patience_s: float = 1.0) -> IO[str] | None:
         """Become the job's process until the result is closed. Return None if another one is."""

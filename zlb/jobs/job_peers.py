@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 
 class JobPeers:
-    """Links with the peers at `endpoints` and those that they know, until it is closed."""
+    """The links to the peers at `endpoints` and to those that they know. They last until it is closed."""
 
     def __init__(self, endpoints: Sequence[Endpoint], state_dir: Path) -> None:
         bus = open_bus(draw_node_id("u"), state_dir, tuple(endpoints))
@@ -68,7 +68,8 @@ class JobPeers:
             found = [node for node in keepers if machine in ("", find_machine(node))]
             now = time.monotonic()
             if linked != count or awaits_more:
-                count, changed = linked, now
+                count = linked
+                changed = now
             is_complete = now - changed >= QUIET_S and (
                 bool(found) or now - began >= CONNECT_S or (count and not machine)
             )

@@ -118,7 +118,8 @@ def read_results(state_dir: str, job: str, after: int) -> tuple[bytes, list[tupl
 def read_pieces(state_dir: str, job: str, names: list[str], offset: int) -> list[tuple[bytes, bool]]:
     """Read these files in turn, the first from `offset`, up to a limit. Each piece says whether it ends its file."""
     folder = JobFolder.locate(Path(state_dir), job)
-    pieces, room = [], JOB_PIECE_BYTES
+    pieces = []
+    room = JOB_PIECE_BYTES
     for name in names:
         path = folder.path / name if name == JOURNAL else _locate(folder, name, DATA_FILE)
         with path.open("rb") as file:

@@ -33,7 +33,8 @@ from zlb.protocols.jobs.life import JobControl, find_ending
 if TYPE_CHECKING:
     from zlb.calls.map.map_calls import MapCalls
 
-FIRST_TICK_S, TICK_S = 0.03, 0.5
+FIRST_TICK_S = 0.03
+TICK_S = 0.5
 PRUNE_EVERY = 16
 
 log = logging.getLogger("zlb")
@@ -73,7 +74,9 @@ class JobRecorder:
     ) -> None:
         self._has_room = has_room
         """For a keeper. While there is no room for results, no call starts."""
-        self._folder, self._journal, self._calls = folder, journal, calls
+        self._folder = folder
+        self._journal = journal
+        self._calls = calls
         self._writes_journal = writes_journal
         self._db: sqlite3.Connection | None = None
         self._claimed: IO[str] | None = None
@@ -151,7 +154,8 @@ class JobRecorder:
         self._db.commit()
 
     def _follow_control(self) -> None:
-        control, earlier = self._folder.read_control(), self._control
+        control = self._folder.read_control()
+        earlier = self._control
         self._control = control
         if control.wanted != earlier.wanted:
             apply_wish(self._calls, self._journal, control)

@@ -72,8 +72,11 @@ class KeeperService:
         exits_when_idle: bool = False,
     ) -> None:
         self._exits_when_idle = exits_when_idle
-        self._peer, self._reactor, self._state_dir = peer, reactor, state_dir.absolute()
-        self._owners, self._stays_on = owners, stays_on
+        self._peer = peer
+        self._reactor = reactor
+        self._state_dir = state_dir.absolute()
+        self._owners = owners
+        self._stays_on = stays_on
         self._events: SimpleQueue[KeeperEvent | None] = SimpleQueue()
         self._runners: list[subprocess.Popen[bytes]] = []
         self._reported: set[str] = set()
@@ -140,7 +143,8 @@ class KeeperService:
         return jobs
 
     def _describe(self, folder: JobFolder) -> tuple[KeptJob, JobGrant | None]:
-        summary, control = folder.read_summary(), folder.read_control()
+        summary = folder.read_summary()
+        control = folder.read_control()
         job = KeptJob.describe(summary, control, folder.has_runner(), not folder.is_disk_full())
         return job, control.grant
 
@@ -160,7 +164,8 @@ class KeeperService:
     # -- requests
 
     def _answer(self, event: AnswerRequest) -> JobReply:
-        number, ask = event.request.number, event.request.ask
+        number = event.request.number
+        ask = event.request.ask
         try:
             match ask:
                 case ListRuns(job):
@@ -170,9 +175,8 @@ class KeeperService:
                 case ReadAttempts():
                     from zlb.jobs.views.local_run import FolderRunView
 
-                    page = FolderRunView(self._open(event, ask.job)).read_attempts(
-                        ask.after, ask.only, ask.query
-                    )
+                    view = FolderRunView(self._open(event, ask.job))
+                    page = view.read_attempts(ask.after, ask.only, ask.query)
                     return JobReply(number, attempts=tuple(page))
                 case ControlRun():
                     self._control(self._open(event, ask.job), ask)

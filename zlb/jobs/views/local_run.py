@@ -20,7 +20,10 @@ from zlb.wire.job_messages import AttemptFilter
 
 
 class RunView(Protocol):
-    """Methods raise `ZlbError`, which says why where something makes no sense for this kind of job."""
+    """A map or `zlb run`, as the job commands see it.
+
+    Methods raise `ZlbError`, which says why where something makes no sense for this kind of job.
+    """
 
     folder: JobFolder | None
     """This machine's record of it, if it has one."""
@@ -63,7 +66,8 @@ class CheckpointRunView:
     folder: JobFolder | None = None
 
     def __init__(self, path: Path, state_dir: Path) -> None:
-        self._path, self._state_dir = path, state_dir
+        self._path = path
+        self._state_dir = state_dir
 
     def read_summary(self) -> JobSummary:
         with open_to_read(self._path) as db:

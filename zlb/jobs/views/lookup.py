@@ -54,7 +54,9 @@ class ListedRun(NamedTuple):
 
 
 class RunFinder:
-    """Asks the peers at `endpoints`, else those of this machine's grid, else those that `find_fallback` returns.
+    """A finder of maps and `zlb run` jobs.
+
+    It asks the peers at `endpoints`, else those of this machine's grid, else those that `find_fallback` returns.
 
     It also asks where this machine has submitted the jobs in question. It connects only when it has to.
     """
@@ -65,7 +67,9 @@ class RunFinder:
         endpoints: Sequence[Endpoint] = (),
         find_fallback: Callable[[], Sequence[Endpoint]] = tuple,
     ) -> None:
-        self._state_dir, self._named, self._find_fallback = state_dir, tuple(endpoints), find_fallback
+        self._state_dir = state_dir
+        self._named = tuple(endpoints)
+        self._find_fallback = find_fallback
         self._remembered: list[Endpoint] = []
         """Those through which jobs were submitted. The grid may not know them."""
         self.has_answers = False
@@ -173,7 +177,8 @@ class _Reported(NamedTuple):
 
 
 def _list_programs(replies: dict[NodeId, JobReply]) -> list[_Reported]:
-    board, now = ProgramBoard(), time.monotonic_ns()
+    board = ProgramBoard()
+    now = time.monotonic_ns()
     statuses = [(status, node) for node, reply in replies.items() for status in reply.programs]
     statuses.sort(key=lambda pair: pair[0].link == "linked")
     for status, _ in statuses:
@@ -189,7 +194,9 @@ class PeerRunView:
     folder: JobFolder | None = None
 
     def __init__(self, finder: RunFinder, job: str, node: NodeId | None) -> None:
-        self._finder, self._job, self._node = finder, job, node
+        self._finder = finder
+        self._job = job
+        self._node = node
 
     def _ask(self, ask: Ask) -> JobReply:
         assert self._finder.peers is not None and self._node is not None
