@@ -245,3 +245,10 @@ def test_the_list_of_hosts_belongs_to_one_grid_and_has_a_version(offline, lab1):
     path.write_text(path.read_text().replace('"format":1', '"format":2'))
     with pytest.raises(ZlbError, match="newer zlb"):
         read_hosts(owner)
+
+
+def test_remove_says_that_the_logs_of_a_collected_job_are_deleted(lab1, grid, ssh, monkeypatch):
+    monkeypatch.setattr("zlb.hosts.removing.is_collected", lambda *_: True)
+    ssh(say(HostHello("lab1"), UnreleasedJobs(b"", [UnreleasedJob("r-W5MWEC", False, 0)]), HostDone()))
+    result = grid("remove", "lab1")
+    assert result.exit_code == 0 and "the logs of r-W5MWEC are deleted" in result.stderr

@@ -12,8 +12,10 @@ SPEED_WINDOW_NS = 5 * SECOND
 """Workers report once a second, so that a shorter window would show the reports and not the speed."""
 
 _CONTROLS = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]|\r(?!\n)")
-_OF_MACHINES = re.compile(r"\b([a-z0-9]+(?:-[a-z0-9]+)*)\.[a-z2-7]{16}\.[a-z]+-[\w-]+|(?<=tcp://)[\w-]{43}@")
-"""Ids that `admission.name_node` makes, and keys in endpoints."""
+_OF_MACHINES = re.compile(
+    r"\b([a-z0-9]+(?:-[a-z0-9]+)*)\.[a-z2-7]{16}\.(?:[a-z]+-[\w-]+|files\b|revoke\b)|(?<=tcp://)[\w-]{43}@"
+)
+"""Ids that `admission.name_node` makes, and keys in endpoints. The last part tells an id from a file name."""
 
 _MINUTE, _HOUR, _DAY = 60, 3600, 86_400
 

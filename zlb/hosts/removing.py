@@ -43,7 +43,7 @@ def remove_hosts(
             report.outcome = "revoked"
             report.error = None
         elif report.error is not None:
-            report.notes.append("it is still a member; --force removes it anyway")
+            report.notes.append("it was not removed; --force removes it anyway")
     _revoke(grid, {visit: host for visit, host in visited.items() if visit.report.error is None})
     return [visit.report for visit in visits]
 
@@ -79,7 +79,8 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
     if isinstance(message, UnreleasedJobs):
         if message.curve not in (b"", host.curve):
             raise ZlbError(f"ssh now leads to another member than {host.name}", ExitCode.FAILED)
-        jobs = ", ".join(held.job for held in message.jobs if not is_collected(grid.state_dir, held))
+        collected = [held.job for held in message.jobs if is_collected(grid.state_dir, held)]
+        jobs = ", ".join(held.job for held in message.jobs if held.job not in collected)
         if jobs and not force:
             why = f"it keeps uncollected results of {jobs}: run zlb wait where they were submitted, or zlb forget"
             raise ZlbError(why, ExitCode.FAILED)
@@ -88,6 +89,10 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
         visit.session.receive(HostDone)
         if jobs:
             visit.report.notes.append(f"the uncollected results of {jobs} are lost")
+        for job in collected:
+            visit.report.notes.append(
+                f"the logs of {job} are deleted; zlb result {job} still has its results"
+            )
     else:
         visit.report.notes.append("nothing was installed there any more")
     visit.report.outcome = "removed"

@@ -19,6 +19,7 @@ OTTER = name_node("brave-otter-2", bytes(32), "p-3f")
             "no peer answers at tcp://10.0.0.1:7401",
         ),
         ("p-3f.local joined example.org.uk", "p-3f.local joined example.org.uk"),
+        (name_node("nas", bytes(32), "files"), "nas"),
         ("cannot read run.characterization.csv", "cannot read run.characterization.csv"),
     ],
 )

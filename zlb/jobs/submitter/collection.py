@@ -124,8 +124,9 @@ class Collection:
                 try:
                     has_more = self._collect_page(deadline)
                 except (Unreachable, WorkerLost) as error:
-                    yield not waits  # what is here already
-                    self._on_unreachable(error, waits)
+                    is_last = not waits or bool(explain_revocation(self._folder))
+                    yield is_last  # what is here already
+                    self._on_unreachable(error, is_last)
                     pause_s = RECONNECT_S
                 else:
                     is_last = not has_more and not (waits and self.summary.is_open)
@@ -161,10 +162,10 @@ class Collection:
 
     # -- the keeper
 
-    def _on_unreachable(self, error: ZlbError, waits: bool) -> None:
+    def _on_unreachable(self, error: ZlbError, gives_up: bool) -> None:
         self._disconnect()
         text = describe_lost_keeper(self._folder)
-        if not waits or explain_revocation(self._folder):
+        if gives_up:
             raise Unreachable(text) from None
         if not self._has_said_unreachable:
             self._has_said_unreachable = True
