@@ -167,3 +167,18 @@ def test_resumed_job_waits_for_a_peer_as_large_as_the_one_before_the_reboot(desk
     assert folder.read_summary().is_open
     wait_until(lambda: any("another peer" in text for text in folder.read_summary().warnings))
     assert re.search(r"\d\d:\d\d: calls are waiting for another peer", desk("status", job).out)
+
+
+def test_collected_items_are_all_shown_after_the_keeper_was_removed(desk, monkeypatch):
+    def fail(self):
+        raise zlb.Unreachable("no peer answers")
+
+    job = desk("run", "--detach", "exit {}", ":::", "1", "0").out.strip()
+    desk("wait", job, code=6)
+    monkeypatch.setattr(Collection, "_connect", fail)
+    monkeypatch.setattr("zlb.jobs.submitter.collection.explain_revocation", lambda _: "it was removed")
+    with closing(Collection(JobFolder.locate(desk.state_dir, job))) as collection:
+        items = collection.follow(is_ordered=True)
+        assert [next(items)[1].number for _ in range(2)] == [0, 1]
+        with pytest.raises(zlb.Unreachable):
+            next(items)
