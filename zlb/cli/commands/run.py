@@ -137,7 +137,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     "jobs",
     heading=LIMITS,
     type=CommandLimitType(),
-    default="0",
+    default=0,
     show_default="0: all slots",
     help="Run at most N commands at once, on all machines together. +1, -1 and 90% count from this machine's cores.",
 )

@@ -105,6 +105,13 @@ class CommandLimitType(types.TextType[CommandLimit]):
 
     name = "n"
 
+    def convert(
+        self, value: object, param: click.Parameter | None, ctx: click.Context | None
+    ) -> CommandLimit:
+        if isinstance(value, int):  # the default, which earlier releases have as a number
+            value = str(value)
+        return super().convert(value, param, ctx)
+
     def parse(self, text: str) -> CommandLimit:
         from zlb.calls.packing.resources import cores_here
 
