@@ -91,6 +91,8 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
 
 
 class ProgramProgress(Struct, array_like=True, frozen=True, gc=False):
+    """One report of a program about its jobs."""
+
     sequence: Count
     """A later report has a higher one."""
     script: Text

@@ -65,6 +65,8 @@ def explain_misfit(needs: Needs, slots: int, memory: int, gpus: int = 0, labels:
 
 
 class _Level:
+    """The resources that are held and awaited at one level of nesting."""
+
     def __init__(self) -> None:
         self.slots = self.memory = self.brief_slots = 0
         """Acquired by all owners together."""
@@ -101,7 +103,10 @@ class _Level:
 
 
 class Capacity:
-    """`slots` slots and `memory` bytes. An owner is any hashable value, and waits for one thing per level at a time."""
+    """An account of `slots` slots and `memory` bytes.
+
+    An owner is any hashable value, and waits for one thing per level at a time.
+    """
 
     def __init__(
         self,
@@ -110,7 +115,8 @@ class Capacity:
         gpus: Iterable[str] = (),
         labels: tuple[str, ...] = (),
     ) -> None:
-        self.slots, self.memory = slots, memory
+        self.slots = slots
+        self.memory = memory
         self.devices = DeviceAccount(gpus)
         self.labels = labels
         self.has_changed = False
@@ -137,14 +143,16 @@ class Capacity:
         `may_queue` promises that the owner's executor starts this work only once it runs fewer than `slots` pieces.
         """
         level = self._levels[needs.level]
-        slots, memory = self.slots - level.slots, self.memory - level.memory
+        slots = self.slots - level.slots
+        memory = self.memory - level.memory
         if level.waiting and level.has_rival(owner):
             may_queue = False
             for wanted in self._list_ahead(level, owner):
                 if wanted.gpus and not self.devices.choose(wanted.gpus):
                     continue  # its slots would be idle until a device is free
                 if not needs.is_brief or self._fits_soon(level, wanted):
-                    slots, memory = slots - wanted.slots, memory - wanted.memory
+                    slots = slots - wanted.slots
+                    memory = memory - wanted.memory
         fits = needs.slots <= slots and needs.memory <= max(memory, 0)
         if needs.gpus:
             fits = fits and self._may_take_devices(level, owner, needs)

@@ -32,7 +32,7 @@ class ErrorCode(IntEnum):
 
 
 class RemoteProtocolError(Exception):
-    """Received bytes are not a valid message. `wire.codec.decode` raises nothing else."""
+    """An error for received bytes that are not a valid message. `wire.codec.decode` raises nothing else."""
 
     def __init__(self, code: ErrorCode, detail: str) -> None:
         super().__init__(detail)
@@ -64,7 +64,7 @@ class ExitCode(IntEnum):
 
 
 class EndpointInUse(ZlbError):
-    """Another socket listens at `endpoint`."""
+    """The error raised when another socket listens at `endpoint`."""
 
     def __init__(self, text: str, endpoint: str) -> None:
         self.endpoint = endpoint
@@ -72,8 +72,9 @@ class EndpointInUse(ZlbError):
 
 
 class NobodyAnswers(ZlbError):
-    """No `role` (peer or tracker) answers at any of these endpoints."""
+    """The error raised when no `role` (peer or tracker) answers at any of these endpoints."""
 
     def __init__(self, role: str, endpoints: Iterable[str]) -> None:
-        self.role, self.endpoints = role, tuple(endpoints)
+        self.role = role
+        self.endpoints = tuple(endpoints)
         super().__init__(f"no {role} answers at {', '.join(self.endpoints)}", ExitCode.UNREACHABLE)

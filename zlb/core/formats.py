@@ -21,7 +21,10 @@ from zlb.core.errors import ExitCode, ZlbError
 
 
 class NewerFormat(ZlbError):
-    """Stored data is from a newer release. Not a `ValueError`, which readers of caches treat as damage."""
+    """The error raised when stored data is from a newer release.
+
+    Not a `ValueError`, which readers of caches treat as damage.
+    """
 
 
 class Versioned(msgspec.Struct):

@@ -30,14 +30,14 @@ class Phase(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Running(Phase, frozen=True, tag=1):
-    """Items start whenever there is a slot."""
+    """The phase in which items start whenever there is a slot."""
 
     remark: Text = ""
     """The latest warning, until another item ends."""
 
 
 class Paused(Phase, frozen=True, tag=2):
-    """No item starts. Those that have started finish."""
+    """The phase in which no item starts. Those that have started finish."""
 
 
 class Waiting(Phase, frozen=True, tag=3):
@@ -54,18 +54,18 @@ class Stopping(Phase, frozen=True, tag=4):
 
 
 class Complete(Phase, frozen=True, tag=5):
-    """All items have succeeded."""
+    """The phase in which all items have succeeded."""
 
 
 class Halted(Phase, frozen=True, tag=6):
-    """`--halt` has ended the job."""
+    """The phase after `--halt` has ended the job."""
 
     has_succeeded: bool
     """Whether the rule counted successes. Failed items do not matter then."""
 
 
 class Failed(Phase, frozen=True, tag=7):
-    """Some items have failed, or the job as a whole."""
+    """The phase in which some items have failed, or the job as a whole."""
 
     error: Text = ""
     """Why the job has ended early. It is empty if every item was tried."""

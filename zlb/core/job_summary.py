@@ -59,7 +59,7 @@ class Attempt(Struct, array_like=True, frozen=True, gc=False):
 
 
 class PageQuery(Struct, array_like=True, frozen=True, gc=False):
-    """Narrows a page of a journal."""
+    """A filter that narrows a page of a journal."""
 
     size: Annotated[int, Meta(ge=1, le=ATTEMPTS_PER_PAGE_MAX)] = ATTEMPTS_PER_PAGE_MAX
     text: Text = ""
@@ -73,6 +73,8 @@ WHOLE_PAGE = PageQuery()
 
 
 class RunningItem(Struct, array_like=True, frozen=True, gc=False):
+    """An item that has started and not yet ended."""
+
     number: Count
     item: Text
     started_wall_ns: Count

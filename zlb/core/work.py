@@ -15,7 +15,7 @@ if TYPE_CHECKING:  # so that commands that replicate nothing, and serve no files
 
 
 class SearchRange(NamedTuple):
-    """Search `[start, stop)` with a kernel; `params` are packed by `wire.values`; end after `hits_max` hits.
+    """An order to search `[start, stop)` with a kernel, up to `hits_max` hits. `wire.values` packs `params`.
 
     What matches `patterns` is to be told too, if the kernel can.
     """
@@ -29,7 +29,10 @@ class SearchRange(NamedTuple):
 
 
 class Measure(NamedTuple):
-    """Measure the rate of a kernel on `slots` slots at once, in about `aim_ns`. With `params`, there are no hits."""
+    """An order to measure the rate of a kernel on `slots` slots at once, in about `aim_ns`.
+
+    With `params`, there are no hits.
+    """
 
     kernel: str
     params: bytes
@@ -38,7 +41,7 @@ class Measure(NamedTuple):
 
 
 class CallFunctions(NamedTuple):
-    """Call Python functions in a child process. `params` are signed, and contain the hashes of `data`."""
+    """An order to call Python functions in a child process. `params` are signed, and contain the hashes of `data`."""
 
     params: bytes
     data: tuple[bytes, ...]
@@ -48,7 +51,9 @@ Work: TypeAlias = "SearchRange | Measure | CallFunctions | FileOperation"
 
 
 class Searched(NamedTuple):
-    """`[start, stopped_at)` of the run was searched, and `hits` are all hits in it. It kept a slot busy for `busy_ns`.
+    """The outcome of a `SearchRange`.
+
+    `[start, stopped_at)` of the run was searched, and `hits` are all hits in it. It kept a slot busy for `busy_ns`.
 
     `samples[i]` are all integers in it that match pattern i, ascending.
     """
@@ -66,7 +71,7 @@ class Measured(NamedTuple):
 
 
 class Called(NamedTuple):
-    """Functions were called. `value` has their results, packed as `wire.function_messages` describes.
+    """The outcome of `CallFunctions`. `value` has their results, packed as `wire.function_messages` describes.
 
     If it does not fit a message, it is in `data`, and `manifest` has the hashes of its pieces.
     """
@@ -111,7 +116,7 @@ def count_fitting(hits: Iterable[tuple[int, bytes]], room: int) -> int:
 
 
 class Oracle(NamedTuple):
-    """Finds out by hashing one integer whether it is a hit or a sample: workers' claims are checked by it."""
+    """A check of workers' claims, which hashes one integer to find out whether it is a hit or a sample."""
 
     check: Callable[[int], bytes | None]
     """Its digest if it is a hit of the job, else None."""
@@ -132,7 +137,7 @@ def cannot_check(kernel: str, _params: bytes, _spans: Sequence[Span] | None) -> 
 
 
 class StopRule(StrEnum):
-    """When a job ends, besides the end of its range."""
+    """The rule for when a job ends, besides the end of its range."""
 
     FIRST = "first"
     LOWEST = "lowest"
@@ -173,7 +178,9 @@ class Task(NamedTuple):
 
 
 class Row(NamedTuple):
-    """`worker` searched `[start, stop)`. All integers in it that match `pattern` are `shares`, which prove it.
+    """A statement that `worker` searched `[start, stop)`.
+
+    All integers in it that match `pattern` are `shares`, which prove it.
 
     Without a pattern there is only the worker's word. `at_ns`: since the job began.
     """
@@ -187,14 +194,14 @@ class Row(NamedTuple):
 
 
 class Rate(NamedTuple):
-    """Record: a slot of this machine searches `per_s` integers a second with `kernel`."""
+    """A record that a slot of this machine searches `per_s` integers a second with `kernel`."""
 
     kernel: str
     per_s: float
 
 
 class Standing(NamedTuple):
-    """Record: the evidence about a peer, as `protocols.verification.trust.Trust` counts it."""
+    """A record of the evidence about a peer, as `protocols.verification.trust.Trust` counts it."""
 
     node: NodeId
     correct_good: float
@@ -206,7 +213,7 @@ class Standing(NamedTuple):
 
 
 class Contacts(NamedTuple):
-    """Record: where trackers, coordinators and some peers listen, as a tracker last said."""
+    """A record of where trackers, coordinators and some peers listen, as a tracker last said."""
 
     trackers: tuple[Endpoint, ...]
     coordinators: tuple[Endpoint, ...]

@@ -40,7 +40,10 @@ SHOWN_MAX = 60
 
 
 class RateMeasurement:
-    """Measures in a child process of that niceness. Calls `on_done` once, from a thread, also after `stop`."""
+    """A measurement of a kernel's rate, in a child process of that niceness.
+
+    It calls `on_done` once, from a thread, also after `stop`.
+    """
 
     def __init__(self, work: Measure, on_done: Callable[[Outcome], None], nice: int) -> None:
         ask = json.dumps([work.kernel, work.params.hex(), work.slots, work.aim_ns, nice])
@@ -124,7 +127,8 @@ def measure(kernel: str, params: bytes, slots: int, aim_ns: int) -> float:
         search(FIRST, FIRST + count, flag, 1)
         return time.perf_counter_ns() - started_ns
 
-    count, warm = FIRST_COUNT, False
+    count = FIRST_COUNT
+    warm = False
     with ThreadPoolExecutor(slots) as threads:
         while True:
             mean_ns = sum(threads.map(time_search, [count] * slots)) // slots

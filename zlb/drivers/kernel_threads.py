@@ -40,7 +40,7 @@ PREPARED_MAX = 64
 
 
 class Workers(RunExecutor):
-    """Performs runs on `slots` threads.
+    """An executor that performs runs on `slots` threads.
 
     With a share of less than 1 in `lending` each slot idles after a run, so that it is busy for no more than that share
     of the time. The outcome is told at once; its `busy_ns`, like a measured rate, is that of a slower slot. Raise
@@ -54,7 +54,8 @@ class Workers(RunExecutor):
         except KernelError as error:  # better now than in the middle of a job
             raise ZlbError(str(error), ExitCode.USAGE) from None
         super().__init__()
-        self._share, self._nice = lending.share, lending.nice
+        self._share = lending.share
+        self._nice = lending.nice
         self._cheat = fault_injection.read_environment()
         self._queue: SimpleQueue[tuple[RunId, SearchRange] | None] = SimpleQueue()
         self._closing = threading.Event()
@@ -142,7 +143,8 @@ class Workers(RunExecutor):
 
     def _work(self) -> None:
         lower_thread_priority(self._nice)
-        flag, owed_ns = None, 0.0
+        flag = None
+        owed_ns = 0.0
         while (item := self._queue.get()) is not None:
             run_id, search = item
             if owed_ns:

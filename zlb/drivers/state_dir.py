@@ -84,7 +84,8 @@ class State:
 
     def __init__(self, path: Path, trackers: Iterable[Endpoint] = (), share: float = 1.0) -> None:
         check_directory(path, STATE_FORMAT)
-        self.path, self.share = path, share
+        self.path = path
+        self.share = share
         self._trackers = frozenset(trackers)
         grid = hashlib.blake2b(" ".join(sorted(self._trackers)).encode(), digest_size=6).hexdigest()
         self._contacts = f"contacts-{grid}"

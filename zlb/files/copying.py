@@ -90,7 +90,8 @@ def put(
 ) -> None:
     """Copy a local file or directory to a server, like `get`. A trailing slash implies `into`."""
     named = source.resolve() if source.name in ("", "..") else source  # a link keeps its own name
-    name, into = encode_name(named.name), into or path.endswith(b"/")
+    name = encode_name(named.name)
+    into = into or path.endswith(b"/")
     path = path.rstrip(b"/")
     if source.is_dir():
         _Upload(client, encode_name(source.resolve()), path, on_progress, on_skip).run(name, into)
@@ -101,11 +102,16 @@ def put(
 
 
 class _TreeCopy(ABC):
+    """One copy of a file or tree. Subclasses choose the direction."""
+
     def __init__(
         self, client: FileClient, source: bytes, target: bytes, on_progress: OnProgress, on_skip: OnSkip
     ) -> None:
-        self._client, self._source, self._target = client, source, target
-        self._on_progress, self._on_skip = on_progress, on_skip
+        self._client = client
+        self._source = source
+        self._target = target
+        self._on_progress = on_progress
+        self._on_skip = on_skip
         self._remote = RemoteTree(client)
         self._reader, self._writer = self._trees()
         self._pending: dict[bytes, TreeEntry] = {}
@@ -157,7 +163,8 @@ class _TreeCopy(ABC):
 
     def _scan(self, destination: bytes) -> list[Level]:
         """List the source. Refuse it if it contains `destination`, the first directory that will be written to."""
-        root, forbidden = self._reader.identify(self._source), self._writer.identify(destination)
+        root = self._reader.identify(self._source)
+        forbidden = self._writer.identify(destination)
         if root is None or forbidden is None:
             raise os_error(errno.ENOENT, self._source if root is None else self._target)
         levels: list[Level] = []
@@ -208,12 +215,14 @@ class _TreeCopy(ABC):
         probe = partial_name(repr(self._target))
         with self._writer.probe(self._target + b"/" + probe):
             ignores_case = self._writer.exists(self._target + b"/" + probe.upper())
-        existing, created = [b""], dict[bytes, int]()
+        existing = [b""]
+        created: dict[bytes, int] = {}
         for level in levels:
             listings = self._writer.list_all([self._target + relative for relative in existing])
             targets = dict(zip(existing, listings, strict=True))
             targets.update((relative, {}) for relative in created)
-            existing, created = [], {}
+            existing = []
+            created = {}
             for parent, present in targets.items():
                 if isinstance(present, OSError):
                     raise present
@@ -236,7 +245,8 @@ class _TreeCopy(ABC):
         """Yield each entry that the target directory can safely take, and what has its name there."""
         siblings = set[str]() if ignores_case else None
         for name, entry in entries.items():
-            relative, old = parent + b"/" + name, present.get(name)
+            relative = parent + b"/" + name
+            old = present.get(name)
             try:
                 check_name(name, siblings)
             except OSError as error:
@@ -257,7 +267,8 @@ class _TreeCopy(ABC):
 
     def _make_batches(self) -> list[Batch]:
         batches: list[Batch] = []
-        room, prefix = 0, max(len(self._source), len(self._target))
+        room = 0
+        prefix = max(len(self._source), len(self._target))
         for relative, entry in self._pending.items():
             cost = entry.size + prefix + len(relative)
             if cost <= FILE_PIECE_BYTES:
@@ -297,6 +308,8 @@ class _TreeCopy(ABC):
 
 
 class _Download(_TreeCopy):
+    """A copy from the server to this machine."""
+
     def _trees(self) -> tuple[RemoteTree, LocalTree]:
         return self._remote, LocalTree()
 
@@ -313,6 +326,8 @@ class _Download(_TreeCopy):
 
 
 class _Upload(_TreeCopy):
+    """A copy from this machine to the server."""
+
     def _trees(self) -> tuple[LocalTree, RemoteTree]:
         return LocalTree(), self._remote
 
@@ -343,7 +358,7 @@ class _Upload(_TreeCopy):
 
 
 class TargetRecord:
-    """Remembers that a copy has created a directory.
+    """A record that a copy has created a directory.
 
     Like `cp -r`, copying `data` to `backup` creates `backup`, or `backup/data` if it exists. With no record, repeating
     an interrupted copy would start a second tree inside the first.

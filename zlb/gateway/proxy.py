@@ -105,7 +105,7 @@ def _invite_upload(request: web.BaseRequest) -> None:
 
 
 class PassedAnswer(NamedTuple):
-    """Stands for a `StreamResponse` that was sent already: a real one would take 5 % of the time of a request."""
+    """A stand-in for a `StreamResponse` that was sent already: a real one would take 5 % of a request's time."""
 
     status: int
     body_length: int
@@ -121,6 +121,8 @@ class PassedAnswer(NamedTuple):
 
 
 class _ClientConnection(web.RequestHandler):
+    """A client's connection to a `ProxyServer`."""
+
     def handle_error(
         self,
         request: web.BaseRequest,
@@ -129,12 +131,16 @@ class _ClientConnection(web.RequestHandler):
         message: str | None = None,
     ) -> web.StreamResponse:
         if message and message.startswith("Pause on PRI"):  # how the parser reports the preface
-            status, message = 505, f"{ONLY_HTTP_1}\n"
+            status = 505
+            message = f"{ONLY_HTTP_1}\n"
         return super().handle_error(request, status, exc, message)
 
 
 class ProxyServer(web.Server):
-    """Answers the HTTP/2 connection preface with 505. aiohttp rejects it with 400 before any handler runs."""
+    """An HTTP server that answers the HTTP/2 connection preface with 505.
+
+    aiohttp rejects it with 400 before any handler runs.
+    """
 
     def __call__(self) -> web.RequestHandler:
         """Return the protocol for a new connection."""
@@ -142,7 +148,7 @@ class ProxyServer(web.Server):
 
 
 class Proxy:
-    """Forwards requests to the servers that `router` chooses. If they fail, it answers itself.
+    """A handler that forwards requests to the servers that `router` chooses. If they fail, it answers itself.
 
     `log` gets each request once it is answered. The `X-Forwarded-*` headers of `trusted_proxies` are believed.
     """
@@ -160,8 +166,11 @@ class Proxy:
         idle_timeout_s: float = SILENCE_S,
         trusted_proxies: Sequence[Network] = (),
     ) -> None:
-        self._idle_timeout_s, self._trusted_proxies = idle_timeout_s, trusted_proxies
-        self.router, self._log, self._sticky = router, log, sticky
+        self._idle_timeout_s = idle_timeout_s
+        self._trusted_proxies = trusted_proxies
+        self.router = router
+        self._log = log
+        self._sticky = sticky
         self._websockets: set[web.WebSocketResponse] = set()
 
     async def start(self) -> None:
@@ -188,11 +197,15 @@ class Proxy:
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request. aiohttp cancels this if the client leaves."""
-        began, tried, status, size = time.monotonic_ns(), list[str](), CLIENT_LEFT, 0
+        began = time.monotonic_ns()
+        tried: list[str] = []
+        status = CLIENT_LEFT
+        size = 0
         origin = find_origin(request, self._trusted_proxies)
         try:
             answer = _check(request) or await self._forward(request, origin, tried)
-            status, size = answer.status, max(0, answer.body_length)
+            status = answer.status
+            size = max(0, answer.body_length)
             return answer
         finally:
             took_ns = time.monotonic_ns() - began
@@ -326,7 +339,8 @@ def _split_target(request: web.BaseRequest) -> tuple[str, str]:
 def list_request_headers(request: web.BaseRequest, origin: Origin, address: str) -> list[tuple[bytes, bytes]]:
     """Return the headers for the server at `address`: those of the client, and its origin (RFC 7239)."""
     host = _split_target(request)[0] or request.headers.get("Host", address)
-    client, public_host = origin.client or "unknown", origin.host or host
+    client = origin.client or "unknown"
+    public_host = origin.host or host
     shown = f'"[{client}]"' if ":" in client else client
     path = ", ".join((*request.headers.getall("X-Forwarded-For", ()), request.remote or "unknown"))
     return [
@@ -387,9 +401,12 @@ async def _pass_back(
 
     If the server breaks off, so do we: the client must not take the answer for whole.
     """
-    message, content, writer = answer.message, answer.content, request.writer
+    message = answer.message
+    content = answer.content
+    writer = request.writer
     headers = [*_select_headers(message, FRAMING), *extra]
-    keep_alive, body = request.keep_alive, b""
+    keep_alive = request.keep_alive
+    body = b""
     if message.code >= 300 and not request.content.is_eof():
         keep_alive = False  # the client may not send the rest, and its next request would be taken for it
     is_empty = request.method == "HEAD" or message.code in (204, 304)

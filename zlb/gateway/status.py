@@ -34,7 +34,7 @@ table + h2 + table { width: auto; min-width: 24rem }
 
 
 class AnswerCounts:
-    """Counts answers by status, and their durations."""
+    """The counts of answers by status, and their durations."""
 
     def __init__(self) -> None:
         self.statuses: Counter[int] = Counter()

@@ -81,7 +81,9 @@ class Answer:
     def __init__(
         self, message: RawResponseMessage, content: StreamReader, release: Callable[[bool], None]
     ) -> None:
-        self.message, self.content, self._release = message, content, release
+        self.message = message
+        self.content = content
+        self._release = release
 
     def close(self) -> None:
         """Keep the connection if the answer was read; else close it, so that the server can stop working."""
@@ -89,7 +91,7 @@ class Answer:
 
 
 class Upstream:
-    """Sends requests to servers. Has to be created in the event loop that uses it."""
+    """The HTTP client that sends requests to servers. It has to be created in the event loop that uses it."""
 
     def __init__(self, idle_timeout_s: float = SILENCE_S) -> None:
         self._idle_timeout_s = idle_timeout_s

@@ -140,7 +140,8 @@ class HostAddition:
             return self._compressed[name]
 
     def _admit_and_start(self, visit: HostVisit) -> AddedHost:
-        session, report = visit.session, visit.report
+        session = visit.session
+        report = visit.report
         session.send(self._terms)
         application = session.receive(dialogue.HostApplication)
         curve = application.curve

@@ -70,26 +70,38 @@ class HostMessage(Struct, tag=True):
 
 
 class HostHello(HostMessage):
+    """A host's first message, with its host name."""
+
     host: str
 
 
 class SetupStep(HostMessage):
+    """The step that a host is beginning, for the progress display."""
+
     text: str
 
 
 class SetupNote(HostMessage):
+    """A remark for the report about a host."""
+
     text: str
 
 
 class HostFailure(HostMessage):
+    """The reason why a step has failed on a host."""
+
     text: str
 
 
 class FileWanted(HostMessage):
+    """A request for a file from the owner's machine."""
+
     name: Literal["wheel", "uv"]
 
 
 class AgentReady(HostMessage):
+    """A notice that zlb is installed, under this version of Python."""
+
     python: str
 
 
@@ -101,6 +113,8 @@ class HostApplication(HostMessage):
 
 
 class HostStarted(HostMessage):
+    """A notice that the host's peer runs, and where it may be reached."""
+
     outcome: Literal["added", "updated", "unchanged"]
     restart: PeerRestart
     endpoints: tuple[str, ...]
@@ -115,13 +129,15 @@ class UnreleasedJob(Struct):
 
 
 class UnreleasedJobs(HostMessage):
+    """The jobs that a host still keeps. It waits for the owner's consent to its removal."""
+
     curve: bytes
     """The key of the member that keeps them; empty if it has left the grid."""
     jobs: list[UnreleasedJob]
 
 
 class HostDone(HostMessage):
-    pass
+    """A host's last message, if it has carried out the order."""
 
 
 AnyHostMessage = (

@@ -38,7 +38,12 @@ def store_address(record: GridRecord, endpoint: str, is_preferred: bool = True) 
         for known in record.addresses
         if (old := endpoints.parse(known)).key != new.key and old.address != new.address
     ]
-    addresses = kept if moved else [endpoint, *kept] if is_preferred else [*kept, endpoint]
+    if moved:
+        addresses = kept
+    elif is_preferred:
+        addresses = [endpoint, *kept]
+    else:
+        addresses = [*kept, endpoint]
     owner = _find_owner_key(record)
     # Renewal needs the owner's address, so it stays first.
     addresses.sort(key=lambda known: endpoints.parse(known).key != owner)
@@ -83,7 +88,10 @@ def list_all_endpoints(record: GridRecord) -> list[Endpoint]:
 
 
 class AddressBook:
-    """Stores the addresses that one bus learns, at a bounded rate. Times are monotonic, in seconds."""
+    """A store for the addresses that one bus learns, which saves them at a bounded rate.
+
+    Times are monotonic, in seconds.
+    """
 
     def __init__(self) -> None:
         self._saved_at: dict[str, float] = {}

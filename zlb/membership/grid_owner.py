@@ -72,7 +72,9 @@ def create_grid(
         raise ZlbError(why, ExitCode.USAGE)
     if (state_dir / GRID_KEY_FILE).exists():
         _check_openness(state_dir, is_open)
-    key, curve, signing = own_key(state_dir, GRID_KEY_FILE), own_curve_key(state_dir), own_key(state_dir)
+    key = own_key(state_dir, GRID_KEY_FILE)
+    curve = own_curve_key(state_dir)
+    signing = own_key(state_dir)
     name = name or choose_machine_name()
     owner = name, curve.public, signing.public, read_host_name()
     certificate = change_members(state_dir, lambda grid: grid.certify_owner(int(time.time()), *owner))

@@ -143,7 +143,8 @@ def _check_clock() -> Finding:
 
 
 def _check_membership(grid: GridMembership) -> Finding:
-    record, now_s = grid.record, time.time()
+    record = grid.record
+    now_s = time.time()
     again = "run zlb grid invite on the owner's machine, and zlb grid join with the result here"
     if record.certificate is None:
         return Finding("grid", f"{record.name}, a guest of an open grid: it computes, and submits no jobs")

@@ -18,6 +18,8 @@ TRUST_OPTIONS = "functions_from", "trust_owner", "sandbox", "allow_read", "allow
 
 
 class UselessOption(NamedTuple):
+    """A warning about an option that has no effect, with its remedy."""
+
     text: str
     remedy: str
 

@@ -59,7 +59,8 @@ class Upkeep:
     """
 
     def __init__(self, grid: GridMembership, dialled: Collection[Endpoint], open_contact: OpenBus) -> None:
-        self._grid, self._open_contact = grid, open_contact
+        self._grid = grid
+        self._open_contact = open_contact
         process = os.getpid(), grid.state_dir
         if process not in _SHARED:
             warn_of_expiry(grid)

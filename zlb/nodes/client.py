@@ -18,7 +18,7 @@ from zlb.wire.transport_messages import TransferProgress
 
 
 class Client(LinkedNode):
-    """Keeps links with the trackers at `endpoints` and with those that they name.
+    """A node that keeps links with the trackers at `endpoints` and with those that they name.
 
     Ask through `tracker_client`; each answer comes as an `Answered` event.
     """

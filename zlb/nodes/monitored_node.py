@@ -35,12 +35,16 @@ SILENCE_NS = 10 * SECOND
 
 
 class _Subscriber(NamedTuple):
+    """A dashboard that has asked for this node's status."""
+
     via: NodeId
     request: StatusRequest
     heard_at: int
 
 
 class MonitoredNode(LinkedNode):
+    """A node that reports to dashboards, and admits their browser volunteers."""
+
     browser_messages: tuple[type[Message], ...] = (TaskRequest, TaskReport)
     """What reaches `_on_linked` from a browser."""
 
@@ -101,7 +105,8 @@ class MonitoredNode(LinkedNode):
         except RemoteProtocolError as error:
             self._send(via, ErrorReply(error.code, error.detail))
             return
-        dashboard, browser = NodeId(envelope.source), NodeId(envelope.browser)
+        dashboard = NodeId(envelope.source)
+        browser = NodeId(envelope.browser)
         if isinstance(message, StatusRequest):
             # A worker's peer that only dials out is taken for a submitter, but its answer would be refused.
             if permits(self.neighbours.find_own_role(), Operation.LEND):
@@ -176,7 +181,8 @@ class MonitoredNode(LinkedNode):
             coordinator.supervisor.lose_worker(now, node, is_silent=True)
 
     def _expire_silent(self, now: int) -> None:
-        self._expire_at, since = now + SECOND, now - SILENCE_NS
+        self._expire_at = now + SECOND
+        since = now - SILENCE_NS
         self._dashboards = {node: state for node, state in self._dashboards.items() if state.heard_at > since}
         for browser, (dashboard, heard_at) in list(self._browsers.items()):
             if heard_at <= since or dashboard not in self._dashboards:

@@ -36,7 +36,7 @@ class PeerWatched:
 
 
 class Observer(LinkedNode):
-    """Watches the peers at `endpoints`, and those that they name."""
+    """A node that watches the peers at `endpoints`, and those that they name."""
 
     def __init__(
         self, me: NodeId, incarnation: int, endpoints: Iterable[Endpoint], rng: random.Random

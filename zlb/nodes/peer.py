@@ -117,8 +117,10 @@ MEASURE_NS = 100 * MS
 
 
 class Peer(MonitoredNode):
-    """Neighbours, gossip and a worker, which pulls only once its rate was measured, now or by an earlier process; and,
-    where there are trackers, a place on their roster and the jobs they give us to coordinate.
+    """A node with neighbours, gossip and a worker.
+
+    The worker pulls only once its rate was measured, now or by an earlier process. Where there are trackers, the peer
+    is on their roster, and coordinates the jobs that they assign to it.
 
     `rates` are what an earlier run of this machine measured, by kernel; `listen` and `publish` are where we can be
     dialled and subscribed to, or empty. `endpoints` are of peers and trackers alike: which is which they tell. `hints`
@@ -418,7 +420,8 @@ class Peer(MonitoredNode):
     def _measure_load(self, now: int) -> Load:
         """Return the load by jobs, single tasks and calls together."""
         self.tasks.calls_ns = self.calls.estimate_left_ns()
-        jobs, tasks_ns = self.worker.load(self.config.measure_kernel), self.tasks.estimate_wait_ns(now)
+        jobs = self.worker.load(self.config.measure_kernel)
+        tasks_ns = self.tasks.estimate_wait_ns(now)
         left_ns = min(jobs.left_ns + tasks_ns, LOAD_NS_MAX)
         slots = 0 if self.worker.resting else jobs.slots
         queue = jobs.queue + self.tasks.unfinished + self.calls.unfinished
@@ -470,7 +473,8 @@ class Peer(MonitoredNode):
 
     def _forward_order(self, now: int, asker: NodeId, ask: OrderProgram) -> str:
         """Return why the order was not passed on; empty if it was."""
-        links, program = self.neighbours, self.calls.find_program(ask.job)
+        links = self.neighbours
+        program = self.calls.find_program(ask.job)
         if program is None:
             return f"the program of {ask.job} does not answer: give the command on its machine"
         access = find_program_access(

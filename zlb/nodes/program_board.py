@@ -31,7 +31,7 @@ KINDS_OF_0_4: dict[str, JobKind] = {"zlb": "commands"}
 
 
 class ProgramJob(NamedTuple):
-    """`line` describes it like a search. Its size is 0 if the total is unknown."""
+    """One job of a program. `line` describes it like a search. Its size is 0 if the total is unknown."""
 
     line: JobLine
     script: str
@@ -40,7 +40,8 @@ class ProgramJob(NamedTuple):
     @classmethod
     def from_summary(cls, summary: JobSummary) -> ProgramJob:
         """The coordinator is the machine that runs its map."""
-        status, coordinator = Status(summary.state), summary.keeper or summary.submitter
+        status = Status(summary.state)
+        coordinator = summary.keeper or summary.submitter
         line = _make_line(summary.job, summary.script, summary.progress, status, summary.detail, coordinator)
         return cls(line, summary.script, summary.progress)
 
@@ -54,11 +55,15 @@ class ProgramJob(NamedTuple):
 
 
 class _Program(NamedTuple):
+    """The latest report of a program, with its time."""
+
     report: ProgramProgress
     reported_at: int
 
 
 class ProgramBoard:
+    """The programs that peers report, by submitter."""
+
     def __init__(self) -> None:
         self._programs: dict[str, _Program] = {}
 
@@ -90,7 +95,8 @@ def _rank(report: ProgramProgress) -> tuple[int, bool]:
 def _describe(
     submitter: str, script: str, progress: CallProgress, link: ProgramLink | None, age_ns: int
 ) -> ProgramJob:
-    status, detail = Status.RUNNING, ""
+    status = Status.RUNNING
+    detail = ""
     if progress.state == "complete":
         status = Status.FAILED if progress.failed else Status.COMPLETE
     elif progress.state == "cancelled":
@@ -99,15 +105,19 @@ def _describe(
         progress = replace(progress, per_s=0.0)
         _, detail = describe_phase(Waiting("keeper"))
     elif link is None:
-        status, detail = Status.FAILED, "no peer reports this program any more; the outcome is unknown"
+        status = Status.FAILED
+        detail = "no peer reports this program any more; the outcome is unknown"
     elif link == "ended":
-        status, detail = Status.FAILED, "the program ended early, or lost its peers"
+        status = Status.FAILED
+        detail = "the program ended early, or lost its peers"
     else:
         progress = replace(progress, elapsed_ns=progress.elapsed_ns + age_ns)
         if link == "silent":
-            progress, detail = replace(progress, per_s=0.0), "the program does not answer"
+            progress = replace(progress, per_s=0.0)
+            detail = "the program does not answer"
         elif progress.is_paused:
-            status, progress = Status.PAUSED, replace(progress, per_s=0.0)
+            status = Status.PAUSED
+            progress = replace(progress, per_s=0.0)
         elif age_ns > STALLED_NS and age_ns * progress.per_s > STALLED_CALLS * SECOND:
             progress = replace(progress, per_s=0.0)
             detail = f"no call has ended for {humanize.seconds(age_ns / SECOND)}"

@@ -33,7 +33,7 @@ from zlb.wire.transport_messages import TransferProgress
 
 
 class Submitter(MonitoredNode):
-    """Has the peers at `endpoints`, and those they name if it explores, complete `job`; then it stops."""
+    """A node that has the peers at `endpoints`, and those they name if it explores, complete `job`; then it stops."""
 
     def __init__(
         self,

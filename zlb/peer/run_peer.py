@@ -78,7 +78,8 @@ def run_peer(
     If another running node has the same name, go on under a new one. Raise `ZlbError`: BIND when an endpoint is taken,
     USAGE when it may not be bound.
     """
-    stop, options = stop or StopToken(), apply_settings(options)
+    stop = stop or StopToken()
+    options = apply_settings(options)
     # A peer that cheats for a demonstration gets a throwaway name: this machine's own name is to stay trusted.
     me = new_identity() if os.environ.get(CHEAT_VARIABLE) else state.claim_identity()
     listened = _run_as(me, options, state, on_event, stop, drain, gives_way=True)
@@ -383,7 +384,9 @@ def _discover_peers(
     """Tell the peer of that reactor of others, from the grid file and from beacons, until the result is exited."""
     from zlb.membership.beacon import Beacon
 
-    peer, grid, sources = reactor.node, options.grid, ExitStack()
+    peer = reactor.node
+    grid = options.grid
+    sources = ExitStack()
     assert isinstance(peer, Peer)
 
     def mention(endpoint: Endpoint) -> None:
@@ -409,7 +412,8 @@ def _rest_when_due(
         return nullcontext()
     from zlb.calls.host.function_runs import FunctionRuns
 
-    peer, workers = reactor.node, reactor.workers
+    peer = reactor.node
+    workers = reactor.workers
     assert isinstance(peer, Peer) and isinstance(workers, FunctionRuns)
 
     def rest(why: str) -> None:

@@ -25,7 +25,8 @@ def find_local_tracker(target: GridTarget) -> tuple[GridTarget, str]:
 def find_default_target(target: GridTarget, may_track: bool) -> tuple[GridTarget, str]:
     """Return the target of any other search, and a line that says what was found."""
     nodes = [node for node in wait_for_running(target.state_dir) if node.takes_searches]
-    peers, trackers = select_endpoints(nodes, "peer"), select_endpoints(nodes, "tracker")
+    peers = select_endpoints(nodes, "peer")
+    trackers = select_endpoints(nodes, "tracker")
     found = f"found {humanize.count(len(peers), 'peer')}"
     line = f"{found} on this machine" if peers else ""
     if peers and trackers and may_track:

@@ -77,7 +77,8 @@ def coordinate(
     on_start: Callable[[Reactor], None] = lambda reactor: None,
 ) -> JobEnded:
     """Run the job to its end. Raise `ZlbError` (UNREACHABLE) if no peer answers."""
-    job, target = request.job, request.target
+    job = request.job
+    target = request.target
     ended: list[JobEnded] = []
     refusals: list[str] = []
 
@@ -114,8 +115,10 @@ def _prepare_for_peers(
     from zlb.nodes.submitter import Submitter
     from zlb.protocols.verification.trust import read_standing
 
-    job, target = request.job, request.target
-    peers, coordinator = target.peers, replace(request.options.coordinator, remembers=True, depth=job_depth())
+    job = request.job
+    target = request.target
+    peers = target.peers
+    coordinator = replace(request.options.coordinator, remembers=True, depth=job_depth())
     publish = Endpoint("tcp://127.0.0.1:*") if all(map(endpoints.is_local, peers)) else None
     insecure = publish is None and not is_named_task(job.kernel)
     bus = open_bus(draw_node_id("c"), state.path, peers, publish=publish, insecure=insecure)
@@ -141,7 +144,8 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
     from zlb.protocols.scheduling.coordinator import Coordinator
     from zlb.protocols.worker.worker import Worker
 
-    job, target = request.job, request.target
+    job = request.job
+    target = request.target
     me, incarnation = new_identity()
     config = WorkerConfig(slots=count_slots(target))
     if target.engine is not None:

@@ -55,7 +55,8 @@ class SearchNote(Struct, frozen=True):
 
     @classmethod
     def describe(cls, request: SearchRequest) -> SearchNote:
-        job, trackers = request.job, request.target.trackers
+        job = request.job
+        trackers = request.target.trackers
         return cls(job.id, request.name or "", job.kernel, job.size, time.time_ns(), trackers, os.getpid())
 
 

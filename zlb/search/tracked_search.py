@@ -97,7 +97,8 @@ class TrackedSearch(SearchRun):
         self._began: int | None = None
         self._outage = ""
         self._coordinator = "", 0
-        self._done, self._moved_at = -1, time.monotonic_ns()
+        self._done = -1
+        self._moved_at = time.monotonic_ns()
         self._leave_at = NEVER if request.timeout_ns is None else time.monotonic_ns() + request.timeout_ns
         self._woken: SimpleQueue[None] = SimpleQueue()
         self.trackers.unwanted = self._has_left

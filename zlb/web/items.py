@@ -22,6 +22,8 @@ SEARCH_S = 2.0
 
 
 class ItemsForm(Struct, forbid_unknown_fields=True):
+    """The query parameters that select a page of items."""
+
     show: Literal["all", "failed", "running"] = "all"
     text: Annotated[str, Meta(max_length=TEXT_BYTES_MAX // 4)] = ""
     after: Annotated[int, Meta(ge=0, le=1 << 62)] = 0
@@ -37,7 +39,8 @@ def read_items(form: ItemsForm, run: RunView) -> dict[str, Any]:
     if form.show == "running":
         run.read_attempts(0, "all", PageQuery(1))  # a summary would leave the items out, instead of refusing
     summary = run.read_summary()
-    fields, following = summary_fields(summary), None
+    fields = summary_fields(summary)
+    following = None
     if form.show == "running":
         matching = [item for item in fields["running"] if form.text.lower() in item["item"].lower()]
         items = [{"event": "item", "status": "running"} | item for item in matching]

@@ -22,7 +22,10 @@ CPU_STEP, MEMORY_STEP = 0.05, 0.01
 
 
 class LiveFeed:
-    """`view` is replaced, never modified, so each viewer can keep the one that it was sent last."""
+    """The current view of the grid, and the patches that lead to it.
+
+    `view` is replaced, never modified, so each viewer can keep the one that it was sent last.
+    """
 
     def __init__(self) -> None:
         self.view: Row = {}

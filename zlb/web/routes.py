@@ -37,12 +37,19 @@ LINK_ENDED = "The lending link has expired or was revoked."
 
 
 class WebApp:
-    """`origin` is this server's URL for other machines. Without a `link`, lending is off."""
+    """The request handlers of one web server.
+
+    `origin` is this server's URL for other machines. Without a `link`, lending is off.
+    """
 
     def __init__(
         self, grid: GridLink, access: WebAccess, owner: str, origin: str, link: LendingLink | None
     ) -> None:
-        self.grid, self.access, self.owner, self.origin, self.link = grid, access, owner, origin, link
+        self.grid = grid
+        self.access = access
+        self.owner = owner
+        self.origin = origin
+        self.link = link
         self.runs = RunLink(grid.target)
         self.volunteers = VolunteerRuns(grid)
         self.viewers: dict[web.WebSocketResponse, asyncio.Event] = {}
@@ -168,7 +175,8 @@ class WebApp:
 
     async def _get_items(self, request: web.Request) -> web.Response:
         self.access.require_token(request)
-        job, form = self._find_job(request), ItemsForm.parse(request.query)
+        job = self._find_job(request)
+        form = ItemsForm.parse(request.query)
         if not job["calls"]:
             raise ZlbError("a search has hits, not items", ExitCode.FAILED)
         return _json(await self.runs.ask(job["job"], partial(read_items, form)))
@@ -178,7 +186,8 @@ class WebApp:
         return _json(hit_fields(await self.grid.fetch_hits(job), await self.grid.fetch_goal(job)))
 
     async def _get_session(self, request: web.Request) -> web.Response:
-        read_only, lending = self.access.explain_read_only(request), None
+        read_only = self.access.explain_read_only(request)
+        lending = None
         if self.link is not None and not read_only:
             url = self.lending_url
             lending = {
@@ -210,7 +219,8 @@ class WebApp:
         with suppress(ConnectionError):
             while True:
                 changed.clear()
-                patch, sent = self._feed.encode_since(sent), self._feed.view
+                patch = self._feed.encode_since(sent)
+                sent = self._feed.view
                 await websocket.send_frame(patch, WSMsgType.TEXT)
                 await changed.wait()
 
@@ -221,7 +231,8 @@ class WebApp:
         return _json({"job": job}, 201)
 
     async def _change_job(self, request: web.Request) -> web.Response:
-        job, action = self._find_job(request), request.match_info["action"]
+        job = self._find_job(request)
+        action = request.match_info["action"]
         if job["calls"] and action in (*STEERING, "retry"):
             await self.runs.ask(job["job"], lambda run: run.control(cast("JobAction", action)))
             self.runs.expect_change()

@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 
 class RunLink:
-    """Use it from one event loop."""
+    """A client that reads and controls jobs with a journal. Use it from one event loop."""
 
     def __init__(self, target: GridTarget) -> None:
         self.summaries: Sequence[JobSummary] = ()

@@ -49,6 +49,8 @@ LEVELS = {"failed": "bad", "found": "good", "complete": "good"}
 
 
 class GridSnapshot(Struct):
+    """The state of the grid at one moment."""
+
     peers: list[Row] = []
     jobs: list[Row] = []
     calls: list[Row] = []
@@ -101,10 +103,12 @@ class JobPicture:
         names = {number: worker.node for number, worker in enumerate(status.workers, 1)}
         self._cells = []
         for index, cell in enumerate(status.cells):
-            owner, flags = names.get(cell >> FLAG_BITS, ""), cell & (LEASED | DONE | REDONE)
+            owner = names.get(cell >> FLAG_BITS, "")
+            flags = cell & (LEASED | DONE | REDONE)
             former, old_flags = self._inherited.get(index, ("", 0))
             if flags & DONE and not owner:
-                owner, flags = former, flags | old_flags & REDONE
+                owner = former
+                flags = flags | old_flags & REDONE
             elif old_flags:
                 flags |= REDONE
             self._cells.append((owner, flags))
@@ -128,7 +132,10 @@ class JobPicture:
 
 
 class SnapshotBuilder:
-    """Merges what the node, the trackers and the hosted searches know, and remembers the recent past."""
+    """The source of `GridSnapshot`s.
+
+    It merges what the node, the trackers and the hosted searches know, and remembers the recent past.
+    """
 
     def __init__(self) -> None:
         self.latest = GridSnapshot()
@@ -213,7 +220,8 @@ class SnapshotBuilder:
 
     def _absorb_reports(self, seen: Observation) -> None:
         for job, report in seen.jobs.items():
-            picture, status = self._pictures.get(job), report.status
+            picture = self._pictures.get(job)
+            status = report.status
             before: dict[str, WorkerStatus] = {}
             if picture is None:
                 node = seen.nodes.get(report.coordinator)
@@ -254,17 +262,22 @@ class SnapshotBuilder:
             peer.node: peer.software.python for peer in seen.peers if peer.software and peer.software.python
         }
         for node, row in rows.items():
-            report, trend = seen.nodes.get(NodeId(node)), self._trends[node]
+            report = seen.nodes.get(NodeId(node))
+            trend = self._trends[node]
             if node in seen.dead:
                 silent_s = (seen.at - seen.dead[NodeId(node)].at) // (60 * SECOND) * 60
                 since = f" {humanize.seconds(silent_s).removesuffix(' 00 s')} ago" if silent_s > 60 else ""
-                report, state, reason = None, "dead", f"stopped answering{since}"
+                report = None
+                state = "dead"
+                reason = f"stopped answering{since}"
             elif row["load_s"] is None:
-                state, reason = "unreachable", "no link to this dashboard"
+                state = "unreachable"
+                reason = "no link to this dashboard"
             else:
                 state = row["state"]
-                is_busy = state == "busy"
-                reason = "" if is_busy else bans.get(node) or (report.status.idle_reason if report else "")
+                reason = ""
+                if state != "busy":
+                    reason = bans.get(node) or (report.status.idle_reason if report else "")
                 socket_name = (row["endpoint"] or "").partition("ipc://")[2]
                 self._names[node] = socket_name.rpartition("/")[2]
             if is_sample:
@@ -379,7 +392,8 @@ class SnapshotBuilder:
             self._log("info", f"{self._name(node)} joined")
         jobs = {job["job"]: job for job in before.jobs}
         for job in after.jobs:
-            old, title = jobs.get(job["job"]), job["name"] or job["job"]
+            old = jobs.get(job["job"])
+            title = job["name"] or job["job"]
             if job["calls"]:
                 self._log_program(old, job)
             elif old["status"] != job["status"] if old else job["status"] in OPEN:
@@ -388,12 +402,14 @@ class SnapshotBuilder:
                 self._log("good", f"{self._name(job['coordinator'])} took over {title}")
         roles = {tracker["node"]: tracker["role"] for tracker in before.trackers}
         for tracker in after.trackers:
-            node, role = tracker["node"], tracker["role"]
+            node = tracker["node"]
+            role = tracker["role"]
             if role != roles.get(node) and role in ("leader", "unreachable"):
                 self._log("good" if role == "leader" else "bad", f"Tracker {node} is {role}")
 
     def _log_program(self, old: Row | None, job: Row) -> None:
-        calls, status = job["calls"], job["status"]
+        calls = job["calls"]
+        status = job["status"]
         title = job["job"] if job["kind"] == "commands" else job["name"]  # a command may fill many lines
         is_history = old is None and status not in OPEN and not calls["traceback"]
         if calls["failed"] and not (is_history or (old and old["calls"]["failed"])):
@@ -430,24 +446,35 @@ def short_name(node: str) -> str:
 
 
 def hit_fields(hits: Iterable[tuple[int, bytes]], goal: JobGoal) -> list[Row]:
-    return [
-        {"n": str(n), "digest": digest.hex()} | ({"text": text} if (text := goal.written(n)) else {})
-        for n, digest in hits
-    ]
+    rows = []
+    for n, digest in hits:
+        row: Row = {"n": str(n), "digest": digest.hex()}
+        if text := goal.written(n):
+            row["text"] = text
+        rows.append(row)
+    return rows
 
 
 def _list_trackers(tracked: TrackerPoll) -> list[Row]:
-    rows, state = [], tracked.state
+    rows = []
+    state = tracked.state
     if state is None:
         return []
     for member in state.members:
         is_self = member.node == state.node
-        role = "leader" if member.node == state.leader else "follower" if member.votes else "learner"
+        if member.node == state.leader:
+            role = "leader"
+        elif member.votes:
+            role = "follower"
+        else:
+            role = "learner"
         if tracked.error and state.leader:
             role = "unknown"
         elif not (member.linked or is_self):
             role = "unreachable"
         knows_lag = state.node == state.leader and not tracked.error
-        lag = (0 if is_self else max(0, state.last - member.match)) if knows_lag else None
+        lag = None
+        if knows_lag:
+            lag = 0 if is_self else max(0, state.last - member.match)
         rows.append({"node": member.node, "role": role, "term": state.term, "lag": lag})
     return rows

@@ -53,6 +53,8 @@ Offsets = Annotated[list[Offset], Meta(max_length=limits.SAMPLES_PER_PART_MAX)]
 
 
 class VolunteerStart(Struct):
+    """A browser's offer to compute."""
+
     secret: Annotated[str, Meta(min_length=16, max_length=64)]
     """Determines the browser's name, so that nobody else can use it."""
     cores: Annotated[int, Meta(ge=1, le=limits.BROWSER_SLOTS_MAX)]
@@ -60,6 +62,8 @@ class VolunteerStart(Struct):
 
 
 class VolunteerResult(Struct):
+    """A browser's answer to one run."""
+
     run: RunId
     stopped: Offset
     passed: Annotated[list[Offsets], Meta(max_length=1 + limits.PATTERNS_MAX)]
@@ -67,6 +71,8 @@ class VolunteerResult(Struct):
 
 
 class VolunteerSession:
+    """The state of one browser's WebSocket."""
+
     def __init__(self) -> None:
         self.slices: dict[RunId, tuple[WasmSearch, WasmSlice, float]] = {}
         """Unanswered runs, with the time at which each was sent."""
@@ -84,12 +90,16 @@ class VolunteerSession:
 
 
 class VolunteerRuns(RunExecutor):
-    """`run`, `stop`, `close` and `on_event` are called in the node's thread, all else in the event loop."""
+    """An executor that performs runs in browsers.
+
+    `run`, `stop`, `close` and `on_event` are called in the node's thread, all else in the event loop.
+    """
 
     def __init__(self, grid: GridLink) -> None:
         super().__init__()
         self.programs: dict[str, WasmProgram] = {}
-        self._grid, self._loop = grid, asyncio.get_running_loop()
+        self._grid = grid
+        self._loop = asyncio.get_running_loop()
         self._sessions: dict[NodeId, VolunteerSession] = {}
         self._batch: list[tuple[RunId, Outcome]] = []
         self._orders: deque[Callable[[], None]] = deque()
@@ -129,7 +139,8 @@ class VolunteerRuns(RunExecutor):
     async def serve(self, request: web.Request) -> web.WebSocketResponse:
         if len(self._connections) >= limits.BROWSERS_MAX:
             raise web.HTTPServiceUnavailable(text="This grid has no room for more browsers.")
-        websocket, session = await open_websocket(request, limits.WEB_MESSAGE_BYTES_MAX), VolunteerSession()
+        websocket = await open_websocket(request, limits.WEB_MESSAGE_BYTES_MAX)
+        session = VolunteerSession()
         self._connections.add(session)
         try:
             async with asyncio.TaskGroup() as group:
@@ -144,7 +155,8 @@ class VolunteerRuns(RunExecutor):
         return websocket
 
     async def _read(self, websocket: web.WebSocketResponse, session: VolunteerSession) -> None:
-        name, rate = None, RateLimit()
+        name = None
+        rate = RateLimit()
         try:
             async with asyncio.timeout(IDLE_S) as greeting:
                 async for message in websocket:

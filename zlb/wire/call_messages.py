@@ -63,7 +63,7 @@ class RunSetup(CallItem, frozen=True, tag=1):
 
 
 class CallBatch(CallItem, frozen=True, tag=2):
-    """Call a function with rows of arguments, once all blobs have arrived."""
+    """An order to call a function with rows of arguments, once all blobs have arrived."""
 
     number: Count
     function_key: int
@@ -99,18 +99,22 @@ class CallBatch(CallItem, frozen=True, tag=2):
 
 
 class RecallBatches(CallItem, frozen=True, tag=3):
-    """Return these batches if they have not started. With `running`, interrupt the others."""
+    """An order to return these batches if they have not started. With `running`, interrupt the others."""
 
     numbers: tuple[Count, ...]
     running: bool
 
 
 class SmallBlob(CallItem, frozen=True, tag=4):
+    """A blob that is sent whole, as one item."""
+
     blob: Count
     data: bytes
 
 
 class ReleaseBlobs(CallItem, frozen=True, tag=5):
+    """A notice that the run no longer needs these blobs."""
+
     blobs: BlobIds
 
 
@@ -185,7 +189,7 @@ BatchOutcome = Finished | Died | NotRun | Recalled
 
 
 class BatchEnded(CallItem, frozen=True, tag=12):
-    """Sent once for each batch, after its output. `expired`: it has exceeded its timeout."""
+    """The outcome of a batch, sent once, after its output. `expired`: it has exceeded its timeout."""
 
     number: Count
     outcome: BatchOutcome
@@ -195,7 +199,7 @@ class BatchEnded(CallItem, frozen=True, tag=12):
 
 
 class BlobOffered(CallItem, frozen=True, tag=13):
-    """Fetch this blob with DATA_ASK, which lets peers get most of it from each other."""
+    """An order to fetch this blob with DATA_ASK, which lets peers get most of it from each other."""
 
     blob: Count
     name: DataName
@@ -217,20 +221,20 @@ class BlobStored(CallItem, frozen=True, tag=15):
 
 
 class BlobNearby(CallItem, frozen=True, tag=16):
-    """Share the file in which another peer on this machine has stored the blob."""
+    """An order to share the file in which another peer on this machine has stored the blob."""
 
     blob: Count
     location: Text
 
 
 class RunProgress(CallItem, frozen=True, tag=17):
-    """For dashboards. Only peers with the capability `progress` get it."""
+    """A program's progress, for dashboards. Only peers with the capability `progress` get it."""
 
     report: ProgramProgress
 
 
 class BlobInResult(CallItem, frozen=True, tag=18):
-    """Take this blob from a kept result if that part has this name, and let other peers fetch it."""
+    """An order to take this blob from a kept result if that part has this name, and let other peers fetch it."""
 
     blob: Count
     name: DataName
@@ -240,13 +244,16 @@ class BlobInResult(CallItem, frozen=True, tag=18):
 
 
 class ReleaseResult(CallItem, frozen=True, tag=19):
-    """No later blob will come from this result."""
+    """A notice that no later blob will come from this result."""
 
     result: Count
 
 
 class BlobCached(CallItem, frozen=True, tag=30):
-    """Take this blob from the cache of input files. If it is not there, ask for it, and keep it for later runs."""
+    """An order to take this blob from the cache of input files.
+
+    If it is not there, ask for it, and keep it for later runs.
+    """
 
     blob: Count
     digest: DataName
@@ -254,7 +261,7 @@ class BlobCached(CallItem, frozen=True, tag=30):
 
 
 class RunOrder(CallItem, frozen=True, tag=31):
-    """From someone who may control this job. Only a program that has reported the job's id gets it."""
+    """An order from someone who may control this job. Only a program that has reported the job's id gets it."""
 
     job: Text
     action: RunAction
@@ -282,7 +289,7 @@ FrameItem = (
 
 
 class RunOpen(Message, frozen=True):
-    """Asks a peer to run the calls of one program. `secret` is random, and never sent back."""
+    """A request that a peer run the calls of one program. `secret` is random, and never sent back."""
 
     secret: Token
     key: PublicKey
@@ -311,7 +318,7 @@ class RunOpen(Message, frozen=True):
 
 
 class RunOpened(Message, frozen=True):
-    """Accepts a run, unless there is a `refusal`. `request` is `derive_token(secret)`."""
+    """The reply that accepts a run, unless there is a `refusal`. `request` is `derive_token(secret)`."""
 
     request: Token
     nonce: Token
@@ -356,7 +363,10 @@ class BlobPiece(Message, frozen=True):
 
 
 class RunAck(Message, frozen=True):
-    """Counts the frames and pieces received in order. In answer to a probe, it lists those that were lost."""
+    """An acknowledgement that counts the frames and pieces received in order.
+
+    In answer to a probe, it lists those that were lost.
+    """
 
     token: Token
     frames: Count

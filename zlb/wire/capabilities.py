@@ -66,9 +66,11 @@ FIRST_RELEASE_REFUSAL = "the routing id is no node id"
 def explain_incompatibility(me: str, other: str, theirs: Software) -> str:
     """Return which of two nodes to upgrade, worded for the users of both; empty if they share a protocol version."""
     if theirs.protocol_max < CURRENT.protocol_min:
-        (old_node, old), (new_node, new) = (other, theirs), (me, CURRENT)
+        old_node, old = other, theirs
+        new_node, new = me, CURRENT
     elif CURRENT.protocol_max < theirs.protocol_min:
-        (old_node, old), (new_node, new) = (me, CURRENT), (other, theirs)
+        old_node, old = me, CURRENT
+        new_node, new = other, theirs
     else:
         return ""
     return (

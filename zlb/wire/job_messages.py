@@ -22,7 +22,7 @@ AttemptFilter = Literal["all", "failed", "succeeded"]
 
 
 class JobGrant(Struct, array_like=True, frozen=True, gc=False):
-    """Lets the key `keeper` open runs with the rights of the key `submitter`, which has signed this."""
+    """A permit that lets the key `keeper` open runs with the rights of the key `submitter`, which has signed this."""
 
     job: Name
     submitter: PublicKey
@@ -43,13 +43,13 @@ class JobAsk(Struct, array_like=True, frozen=True, gc=False):
 
 
 class ListRuns(JobAsk, frozen=True, tag=1):
-    """List the jobs, or only this one."""
+    """A request to list the jobs, or only this one."""
 
     job: Text = ""
 
 
 class ReadAttempts(JobAsk, frozen=True, tag=2):
-    """Return a page of a job's journal, after this position."""
+    """A request for a page of a job's journal, after this position."""
 
     job: Name
     after: Count = 0
@@ -66,7 +66,7 @@ class ControlRun(JobAsk, frozen=True, tag=3):
 
 
 class AskToKeep(JobAsk, frozen=True, tag=4):
-    """Ask whether the peer would keep jobs that are signed with this key."""
+    """The question whether the peer would keep jobs that are signed with this key."""
 
     key: PublicKey
     python: Annotated[str, Meta(max_length=16)]
@@ -75,13 +75,15 @@ class AskToKeep(JobAsk, frozen=True, tag=4):
 
 
 class OrderProgram(JobAsk, frozen=True, tag=5):
-    """Pass an order on to the program that reports this job, because no peer on its machine has its folder."""
+    """An order to be passed to the program that reports this job, because no peer on its machine has its folder."""
 
     job: Name
     action: RunAction
 
 
 class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
+    """A peer's answer to `AskToKeep`."""
+
     host: Text
     key: PublicKey
     refusal: Text
@@ -95,14 +97,17 @@ class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
 
 
 class JobRequest(Message, frozen=True):
-    """It is repeated until the reply with its `number` arrives."""
+    """A question or order about jobs. It is repeated until the reply with its `number` arrives."""
 
     number: Count
     ask: ListRuns | ReadAttempts | ControlRun | AskToKeep | OrderProgram
 
 
 class JobReply(Message, frozen=True):
-    """With a `refusal` the other fields are empty. Otherwise those are set that answer the request."""
+    """The answer to a `JobRequest`.
+
+    With a `refusal` the other fields are empty. Otherwise those are set that answer the request.
+    """
 
     number: Count
     refusal: Text = ""

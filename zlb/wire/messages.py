@@ -25,7 +25,7 @@ PerSecond = Annotated[float, Meta(ge=0, le=limits.RATE_MAX)]
 
 
 class Hello(Message, frozen=True):
-    """Asks for a link with the receiver, which was reached at `dialled`."""
+    """A request for a link with the receiver, which was reached at `dialled`."""
 
     node: Name
     incarnation: Count
@@ -45,7 +45,7 @@ class Hello(Message, frozen=True):
 
 
 class Welcome(Message, frozen=True):
-    """Accepts a link, and names endpoints of other `neighbours`."""
+    """The reply that accepts a link, and names endpoints of other `neighbours`."""
 
     node: Name
     incarnation: Count
@@ -64,17 +64,20 @@ class Welcome(Message, frozen=True):
 
 
 class KeepAlive(Message, frozen=True):
-    """Says only that the sender is alive. It has no answer, unless the receiver knows of no link."""
+    """A sign that the sender is alive. It has no answer, unless the receiver knows of no link."""
 
 
 class Goodbye(Message, frozen=True):
-    """Ends a link, as the sender leaves."""
+    """A notice that the sender leaves, which ends the link."""
 
     reason: Text
 
 
 class ErrorReply(Message, frozen=True):
-    """Refuses a message, which had no effect. `code` is a `core.errors.ErrorCode`, of this version or a later one."""
+    """The refusal of a message, which had no effect.
+
+    `code` is a `core.errors.ErrorCode`, of this version or a later one.
+    """
 
     code: Annotated[int, Meta(ge=0, le=255)]
     detail: Text
@@ -111,7 +114,7 @@ class LoadUpdate(Advert, frozen=True):
 
 
 class JobAdvert(Advert, frozen=True):
-    """Announces that the sender coordinates `job`, or passes it on, and has `unleased` integers."""
+    """An announcement that the sender coordinates `job`, or passes it on, and has `unleased` integers."""
 
     job: Name
     kernel: Name
@@ -122,7 +125,7 @@ class JobAdvert(Advert, frozen=True):
 
 
 class TaskRequest(Message, frozen=True):
-    """Asks for up to `want` leases of `job`. Repeated unchanged until the transfer of its sequence comes."""
+    """A request for up to `want` leases of `job`. Repeated unchanged until the transfer of its sequence comes."""
 
     job: Key
     incarnation: Count
@@ -159,7 +162,7 @@ def to_wire(spans: Iterable[Span]) -> tuple[WireInterval, ...]:
 
 
 class WirePattern(Struct, array_like=True, frozen=True, gc=False):
-    """Asks for integers whose sampled word has `word & mask == value`."""
+    """A pattern that selects the integers whose sampled word has `word & mask == value`."""
 
     mask: Word
     value: Word
@@ -263,7 +266,7 @@ class TaskReport(Message, frozen=True):
 
 
 class TaskAck(Message, frozen=True):
-    """Acknowledges the report of that sequence. If it is `kept`, it survives the coordinator, too."""
+    """The acknowledgement of the report of that sequence. If it is `kept`, it survives the coordinator, too."""
 
     job: Key
     sequence: Count
@@ -273,14 +276,14 @@ class TaskAck(Message, frozen=True):
 
 
 class TaskCancel(Message, frozen=True):
-    """Ends leases that are not needed any more."""
+    """An order to end leases that are not needed any more."""
 
     job: Key
     leases: Annotated[tuple[Count, ...], Meta(max_length=limits.LEASES_PER_MESSAGE_MAX)]
 
 
 class TaskShrink(Message, frozen=True):
-    """Asks a worker to give back what it has not begun of a lease from `stop` on, for idle workers."""
+    """A request that a worker give back what it has not begun of a lease from `stop` on, for idle workers."""
 
     job: Key
     lease: Count
@@ -290,7 +293,7 @@ class TaskShrink(Message, frozen=True):
 
 
 class JobClosed(Message, frozen=True):
-    """Says that the job is over; or, if `banned`, that the receiver gets no more of it."""
+    """A notice that the job is over; or, if `banned`, that the receiver gets no more of it."""
 
     job: Key
     reason: Text

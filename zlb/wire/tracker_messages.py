@@ -53,7 +53,7 @@ class Ask(Struct, array_like=True, frozen=True, gc=False):
 
 
 class TrackerRequest(Message, frozen=True):
-    """Asks of a client."""
+    """A batch of one client's asks."""
 
     asks: Annotated[tuple[Ask, ...], Meta(max_length=limits.ASKS_PER_MESSAGE_MAX)]
 
@@ -67,7 +67,10 @@ class Reply(Struct, array_like=True, frozen=True, gc=False):
 
 
 class TrackerReply(Message, frozen=True):
-    """Answers asks. `leader` leads, and listens at `where`; empty if unknown. `history` is the cluster's id."""
+    """A batch of answers to asks.
+
+    `leader` leads, and listens at `where`; empty if unknown. `history` is the cluster's id.
+    """
 
     leader: NodeOrNone
     where: Where
@@ -78,7 +81,7 @@ class TrackerReply(Message, frozen=True):
 
 
 class Heartbeat(Message, frozen=True):
-    """Says that a peer is alive, listens there, and knows the roster of that version."""
+    """A notice that a peer is alive, listens there, and knows the roster of that version."""
 
     incarnation: Count
     listen: Where
@@ -87,7 +90,7 @@ class Heartbeat(Message, frozen=True):
 
 
 class HeartbeatAck(Message, frozen=True):
-    """Acknowledges a heartbeat, with the version of the roster, and endpoints of some peers."""
+    """The answer to a heartbeat, with the version of the roster, and endpoints of some peers."""
 
     version: Count
     peers: Annotated[tuple[Where, ...], Meta(max_length=limits.PEERS_PER_ACK_MAX)] = ()
@@ -105,7 +108,7 @@ class Beat(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Heartbeats(Message, frozen=True):
-    """Passes heartbeats on to the leader."""
+    """A batch of heartbeats, passed on to the leader."""
 
     beats: Annotated[tuple[Beat, ...], Meta(max_length=limits.BEATS_PER_MESSAGE_MAX)]
 

@@ -45,7 +45,8 @@ def bench(
     from zlb.core import humanize
     from zlb.drivers.runtime import count_cores
 
-    threads, aim_s = threads or count_cores(), seconds / SECOND
+    threads = threads or count_cores()
+    aim_s = seconds / SECOND
     with shared.log_lines(lambda line: click.echo(line, err=True), json):
         per_s = measure(algo, threads, seconds, state_dir, remember=simd is None)
     if json:

@@ -73,7 +73,8 @@ def _print_commands(
     if ctx.params["json"]:
         display = replace(display, prints_json=True)
     report = RunReport(ctx, display, ctx.params["quiet"])
-    report.job, report.keeper = collection.summary.job, collection.summary.keeper
+    report.job = collection.summary.job
+    report.keeper = collection.summary.keeper
     report.open_job_log(folder.read_record().checkpoint)
     with closing(collection.follow(display.keeps_order, waits, deadline)) as items:
         for item, outcome in items:

@@ -31,7 +31,12 @@ def doctor(ctx: click.Context, state_dir: Path, as_json: bool) -> None:
         if as_json:
             click.echo(shared.as_json({"event": "finding"} | finding._asdict()))
             continue
-        mark = "✗" if finding.is_problem else "·" if finding.remedy else "✓"
+        if finding.is_problem:
+            mark = "✗"
+        elif finding.remedy:
+            mark = "·"
+        else:
+            mark = "✓"
         details = f" {finding.topic:8} {humanize.shorten(finding.text)}"
         click.echo(highlight("", mark, details, {"✗": "red", "✓": "green"}.get(mark)), unfiltered(sys.stdout))
         if finding.remedy:

@@ -145,9 +145,12 @@ def invitations(**given: Any) -> None:
     from zlb.membership.member_list import read_members
     from zlb.protocols.membership.permissions import read_role
 
-    authority, now_s, rows = read_members(_find(given).state_dir), int(time.time()), []
+    authority = read_members(_find(given).state_dir)
+    now_s = int(time.time())
+    rows = []
     for one in authority.record.invitations:
-        role, state = read_role(one.role).name.lower(), authority.find_state(now_s, one)
+        role = read_role(one.role).name.lower()
+        state = authority.find_state(now_s, one)
         used = authority.count_uses(one.id)
         if given["json"]:
             fields = {
@@ -230,9 +233,15 @@ def members(**given: Any) -> None:
     from zlb.membership.signing_key import fingerprint
     from zlb.protocols.membership.admission import GridRole, fingerprint_of
 
-    now_s, rows = int(time.time()), []
+    now_s = int(time.time())
+    rows = []
     for one in list_members(_find(given)):
-        state = "removed" if one.is_revoked else "expired" if now_s >= one.expires_s else "member"
+        if one.is_revoked:
+            state = "removed"
+        elif now_s >= one.expires_s:
+            state = "expired"
+        else:
+            state = "member"
         role = GridRole(one.role).name.lower()
         if given["json"]:
             fields: dict[str, Any] = {"event": "member", "name": one.name, "role": role, "state": state}

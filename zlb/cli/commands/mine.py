@@ -47,6 +47,8 @@ Options can also be environment variables, such as ZLB_MINE_PASSWORD. See docs/g
 
 
 class ServerUrlType(types.TextType[ServerUrl]):
+    """The type of an option that takes a server's URL with one of `schemes`."""
+
     name = "url"
 
     def __init__(self, schemes: Mapping[str, int]) -> None:
@@ -249,14 +251,16 @@ def _choose_source(given: dict[str, Any], typed: set[str]) -> SoloOptions | Pool
         "min_difficulty",
         "max_coinbase",
     )
-    every_s, refresh_s = (given["every"] or 0) / SECOND, given["refresh"] / SECOND
+    every_s = (given["every"] or 0) / SECOND
+    refresh_s = given["refresh"] / SECOND
     if refresh_s < 0.1:
         raise click.UsageError(f"--refresh must be at least 100ms, not {refresh_s * 1000:g}ms")
     return SoloOptions(**{name: given[name] for name in same}, every_s=every_s, refresh_s=refresh_s)
 
 
 def _read_pool_options(given: dict[str, Any], typed: set[str]) -> PoolOptions:
-    user, password = given["user"] or "", given["password"]
+    user = given["user"] or ""
+    password = given["password"]
     if not (user + password).isprintable():
         raise click.UsageError("--user and --password must be printable text")
     if "password" in typed:

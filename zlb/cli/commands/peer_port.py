@@ -45,7 +45,9 @@ def find_free_port(usual: Endpoint) -> Endpoint:
 def run_at_free_port(options: PeerOptions, run: Callable[[PeerOptions], None]) -> None:
     """Run a peer at the port that we have chosen, or at a later one if a peer that starts with it binds that first."""
     is_saved = options.grid is not None and bool(options.grid.record.listen)  # other members dial that port
-    for _ in range(0 if is_saved else PORTS_TRIED):
+    if is_saved:
+        return run(options)
+    for _ in range(PORTS_TRIED):
         try:
             return run(options)
         except EndpointInUse as error:

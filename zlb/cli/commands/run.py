@@ -296,7 +296,8 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
     flags = ctx.params
     with _interrupt_on_signals(), _open_grid(target, request) as grid:
         submission = grid.detach(flags["keeper"], flags["json"])
-    job, keeper = submission.folder.job, submission.keeper
+    job = submission.folder.job
+    keeper = submission.keeper
     click.echo(
         shared.as_json({"event": "submitted", "job": job, "keeper": keeper.host}) if flags["json"] else job
     )
@@ -343,7 +344,8 @@ def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, repo
         raise
     except JobFailed as error:  # this machine's disk is full, or the run was cancelled
         report.failure = error
-    report.has_halted, report.job = grid.has_halted, grid.job_id
+    report.has_halted = grid.has_halted
+    report.job = grid.job_id
     return report.finish(grid.attempts.repeated, grid.attempts.lost_ns, is_interrupted=False)
 
 

@@ -37,7 +37,9 @@ def logs(job: str | None, failed: bool, follow: bool, tracker: tuple[Endpoint, .
     running = RunningOutput()
 
     def show_running(latest: JobSummary) -> None:
-        for item, output, error in [] if failed else running.take_news(latest):
+        if failed:
+            return
+        for item, output, error in running.take_news(latest):
             if json and (output or error):
                 click.echo(shared.as_json({"event": "running"} | running_fields(item, first_number)))
             elif not json and (output or error or not follow):

@@ -140,7 +140,8 @@ def _print_lines(
     was_failing = False
     _wait_for_usage(watch, is_over)
     while not is_over.is_set():
-        answer, seen = jobs(), watch.observe()
+        answer = jobs()
+        seen = watch.observe()
         open_jobs = _add_untracked([] if isinstance(answer, ZlbError) else answer, seen)
         if as_json:
             rows = [
@@ -180,7 +181,8 @@ def _draw(watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event
     from zlb.cli.output.top_view import draw
     from zlb.drivers.system.keyboard import Keyboard
 
-    console, keyboard = SafeConsole(), Keyboard()
+    console = SafeConsole()
+    keyboard = Keyboard()
     live = Live(console=console, screen=True, auto_refresh=False)
 
     def take_terminal() -> None:
@@ -195,7 +197,8 @@ def _draw(watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event
     try:
         take_terminal()
         while not is_over.is_set():
-            answer, seen = jobs(), watch.observe()
+            answer = jobs()
+            seen = watch.observe()
             answer = answer if isinstance(answer, ZlbError) else _add_untracked(answer, seen)
             runs.follow(_list_reported(seen), wait=False)
             live.update(draw(seen, answer, *console.size, runs.runs, runs.problem), refresh=True)

@@ -71,6 +71,8 @@ def add_noglob_alias() -> None:
     from click import shell_completion
 
     class Zsh(shell_completion.ZshComplete):
+        """The completion for zsh, with an alias that turns off globbing in zlb's arguments."""
+
         source_template = (
             shell_completion.ZshComplete.source_template + "alias %(prog_name)s='noglob %(prog_name)s'\n"
         )

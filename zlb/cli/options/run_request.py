@@ -67,6 +67,8 @@ CONFLICTS = {
 
 
 class RunCommand(shared.CliCommand):
+    """The click command of `zlb run`, whose options end where the user's command begins."""
+
     allow_interspersed_args = False  # the command's own options are not ours
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

@@ -58,11 +58,12 @@ def drop_inapplicable(flags: SubmitFlags, target: GridTarget) -> list[str]:
             "--checkpoint and --tracker cannot be combined: trackers keep the progress themselves"
         )
     ignored: dict[str, str] = {}
-    for name in () if target.trackers else _TRACKER_FLAGS:
-        if name in flags.typed:
-            raise click.UsageError(f"--{name} needs --tracker")
-        if name in flags.from_environment and (name != "detach" or flags.detach):
-            ignored[name] = f"--{name} needs --tracker"
+    if not target.trackers:
+        for name in _TRACKER_FLAGS:
+            if name in flags.typed:
+                raise click.UsageError(f"--{name} needs --tracker")
+            if name in flags.from_environment and (name != "detach" or flags.detach):
+                ignored[name] = f"--{name} needs --tracker"
     if flags.algo is not None and not _hashes(flags.algo):
         of_hashes = [name for name in _HASH_FLAGS if name in flags.from_environment]
         ignored |= dict.fromkeys(of_hashes, f"kernel {flags.algo} does not hash")
@@ -127,7 +128,8 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
 def limit_verification(request: SearchRequest, flags: SubmitFlags) -> tuple[SearchRequest, str]:
     """Lower the default verification if it is needless or, with a note, unsupported. Never lower an explicit level."""
     is_explicit = "verify" in flags.typed | flags.from_environment
-    method, text = request.options.verify, request.options.verify_text
+    method = request.options.verify
+    text = request.options.verify_text
     if method is Method.QUORUM and not request.target.endpoints:
         where = "a local search" if request.target.engine is None else "an engine"
         raise click.UsageError(f"--verify {text} needs --peer or --tracker: {where} has no second peer")
@@ -184,7 +186,8 @@ def choose_stop_rule(flags: SubmitFlags, is_short: bool) -> tuple[StopRule, int]
 
 def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     """Only what was given becomes a parameter: defaults are the kernel's own."""
-    goal, name = _read_goal(flags), flags.algo or DEFAULT_KERNEL
+    goal = _read_goal(flags)
+    name = flags.algo or DEFAULT_KERNEL
     kernel = _load_kernel(name, flags)
     if not goal and isinstance(kernel, HashKernel):
         raise click.UsageError(

@@ -51,6 +51,8 @@ class ChunkType(types.TextType[tuple[int, int]]):
 
 
 class VerifyType(types.TextType[tuple[Method, int]]):
+    """The type of `--verify`."""
+
     name = "level"
 
     def parse(self, text: str) -> tuple[Method, int]:
@@ -58,7 +60,10 @@ class VerifyType(types.TextType[tuple[Method, int]]):
 
 
 class SchemeType(types.TextType[tuple[Scheme, float]]):
-    """`factoring`, or `round-trip` with an optional factor. `seed` is a hidden alias of `round-trip`."""
+    """The type of an option that names a scheme: `factoring`, or `round-trip` with an optional factor.
+
+    `seed` is a hidden alias of `round-trip`.
+    """
 
     name = "name"
 
@@ -76,6 +81,8 @@ class SchemeType(types.TextType[tuple[Scheme, float]]):
 
 
 class _Flag(Struct):
+    """The declaration of an option that does not have its name yet."""
+
     make_decorator: Callable[[str], Any]
     """Takes the long name of the option."""
 

@@ -51,7 +51,12 @@ ADD_OWN = "for your own machines, run zlb grid add HOST... or zlb grid invite --
 
 def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: bool) -> None:
     """Issue and print invitations as the options say. `has_role`: --role was given."""
-    chosen = OWN if given["own"] else VOLUNTEER if given["volunteer"] else None
+    if given["own"]:
+        chosen = OWN
+    elif given["volunteer"]:
+        chosen = VOLUNTEER
+    else:
+        chosen = None
     plain = Way(GridRole[given["role"].upper()], PLAIN_HEADINGS[given["role"]])
     if given["own"] and has_role:
         chosen = OWN._replace(role=plain.role)

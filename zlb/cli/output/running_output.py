@@ -42,7 +42,8 @@ def list_running_lines(item: RunningItem, first_number: int, output: str, error:
 
 def _drop_overlap(shown: str, tail: str) -> str:
     """Both are ends of one stream, and begin with an ellipsis and perhaps half a character if they were cut."""
-    shown, text = shown.lstrip("…\ufffd"), tail.lstrip("…\ufffd")
+    shown = shown.lstrip("…\ufffd")
+    text = tail.lstrip("…\ufffd")
     if shown in text:
         return text.partition(shown)[2] if shown else tail
     for size in range(min(len(shown), len(text)), 0, -1):

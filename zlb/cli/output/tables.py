@@ -106,11 +106,15 @@ def drop_empty_columns(head: Row, rows: Sequence[Row]) -> tuple[Row, list[Row]]:
 
 def _peer_row(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> tuple[str, ...]:
     if isinstance(line, PeerWatched):
-        slots, member_for, jobs = line.load.slots, NOTHING, line.coordinates
+        slots = line.load.slots
+        member_for = NOTHING
+        jobs = line.coordinates
         away = humanize.seconds(seen.rtt_ns / SECOND) if seen else NOTHING
         state = humanize.rate(line.load.total_rate), line.load.describe(), away
     else:
-        slots, member_for, jobs = line.slots, humanize.seconds(line.member_ns / SECOND), line.jobs
+        slots = line.slots
+        member_for = humanize.seconds(line.member_ns / SECOND)
+        jobs = line.jobs
         state = _state(seen) if line.endpoint else (NOTHING, NOTHING, NOTHING)
     endpoint = humanize.shorten(humanize.text(line.endpoint)) or NOTHING
     return str(slots), *state, member_for, endpoint, " ".join(jobs) or NOTHING
@@ -120,7 +124,8 @@ def _state(seen: PeerSeen | None) -> tuple[str, str, str]:
     """Rate of all slots, load and round trip."""
     if seen is None:
         return NOTHING, NOTHING, "no answer"
-    away, load = humanize.seconds(seen.rtt_ns / SECOND), seen.load
+    away = humanize.seconds(seen.rtt_ns / SECOND)
+    load = seen.load
     if load is None:
         return NOTHING, NOTHING, away
     return humanize.rate(load.total_rate), load.describe(), away
@@ -177,7 +182,8 @@ def credit_lines(lines: list[CreditLine], reward: int | None) -> list[str]:
 def credit_json(lines: list[CreditLine], reward: int | None) -> list[str]:
     """An object per peer, as in the last line of a job."""
     credit = {NodeId(line.node): line.integers for line in lines}
-    ppm, parts = split(credit), {} if reward is None else split(credit, reward)
+    ppm = split(credit)
+    parts = {} if reward is None else split(credit, reward)
     found = []
     for node, integers in credit.items():
         fields = {"event": "credit", "peer": node, "integers": str(integers), "reward_ppm": ppm[node]}

@@ -16,6 +16,8 @@ PIECE_BYTES = 1 << 16
 
 
 class ChildPipes:
+    """A reader of one child's stdout and stderr."""
+
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdout is not None and process.stderr is not None
         self._files = process.stdout, process.stderr

@@ -45,6 +45,8 @@ class Gpus(NamedTuple):
 
 
 class _Device(NamedTuple):
+    """A GPU, or one instance of a partitioned GPU."""
+
     name: str
     number: str
     """The index by which users know it. The instances of a partitioned GPU share one."""
@@ -99,9 +101,11 @@ def _list_devices() -> tuple[list[_Device], tuple[str, ...], bool]:
     import shutil
 
     inner = (CUDA, *(name for name in (HIP, ORDINAL) if name in os.environ))
-    for variable in (CUDA, HIP, ORDINAL, ROCR) if shutil.which("nvidia-smi") else (HIP, CUDA, ORDINAL, ROCR):
+    preferred = (CUDA, HIP) if shutil.which("nvidia-smi") else (HIP, CUDA)
+    for variable in (*preferred, ORDINAL, ROCR):
         if variable in os.environ:
-            return _list_visible(variable), (ROCR,) if variable == ROCR else inner, False
+            selecting = (ROCR,) if variable == ROCR else inner
+            return _list_visible(variable), selecting, False
     if devices := _list_nvidia("the GPUs that nvidia-smi lists are not used"):
         if any(device.identity.startswith("MIG-") for device in devices):
             return devices, (CUDA,), False

@@ -35,7 +35,9 @@ else:
 def lock_descriptor(descriptor: int, *, wait: bool, shared: bool = False) -> None:
     """Lock an open file until it is closed. Without `wait`, raise `BlockingIOError` if it is already locked."""
     if sys.platform == "win32":
-        flags = (0 if shared else LOCKFILE_EXCLUSIVE_LOCK) | (0 if wait else LOCKFILE_FAIL_IMMEDIATELY)
+        flags = 0 if shared else LOCKFILE_EXCLUSIVE_LOCK
+        if not wait:
+            flags |= LOCKFILE_FAIL_IMMEDIATELY
         region = win32.Overlapped(Offset=LOCKED_OFFSET)
         is_locked = win32.LockFileEx(msvcrt.get_osfhandle(descriptor), flags, 0, 1, 0, ctypes.byref(region))
         if not is_locked and ctypes.get_last_error() == ERROR_LOCK_VIOLATION:

@@ -41,7 +41,7 @@ def hide_argument(text: str) -> None:
 
 
 class DirectoryReader:
-    """Reads the working directory without releasing the GIL, for one thread at a time.
+    """A reader of the working directory that does not release the GIL, for one thread at a time.
 
     `os.getcwd` releases it. In a tight loop beside another busy thread, each call then costs two context switches.
     """

@@ -206,7 +206,8 @@ class HostFolder:
     def _create_environment(self, uv: Path, environment: Path) -> None:
         """Prefer the owner's version of Python, installed or else downloaded, to any other that zlb supports."""
         create = *UV_VENV, environment, "--python"
-        wanted, supported = self._order["python"], self._order["requires_python"]
+        wanted = self._order["python"]
+        supported = self._order["requires_python"]
         if not self._try_uv(uv, *create, wanted, "--no-python-downloads"):
             return
         send("SetupStep", text=f"fetching Python {wanted}")

@@ -53,7 +53,8 @@ class _SlicedOperations:
     """The bitwise `words.Operations` on sliced words. The only integer operand may be 0."""
 
     def __init__(self, e: Emitter) -> None:
-        self._e, self.bits = e, e.bits
+        self._e = e
+        self.bits = e.bits
 
     def parity(self, *words: Sliced | int) -> Sliced:
         return self._apply(self._e.parity, words)
@@ -74,7 +75,10 @@ class _SlicedOperations:
 
 
 class SlicedCompressor(UnrolledCompressor):
-    """Does the work of `blocks.SpongeCompressor` on bit slices. The emitter must have `SLICES` streams."""
+    """A compressor that does the work of `blocks.SpongeCompressor` on bit slices.
+
+    The emitter must have `SLICES` streams.
+    """
 
     def __init__(self, e: Emitter, function: HashFunction) -> None:
         super().__init__(e, function)
@@ -93,7 +97,9 @@ class SlicedCompressor(UnrolledCompressor):
 
     def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
         """Return the state after one more block. Without `whole`, only the words of the digest."""
-        e, b, last = self._e, self._e.late, len(self._function.constants) - 1
+        e = self._e
+        b = self._e.late
+        last = len(self._function.constants) - 1
         absorbed = self._slice(absorb_block(e, state, block))
         with loop(b, I64(0), I64(last + whole), 1, [absorbed, *self._buffers]) as iteration:
             source, target, spare = iteration.carried
@@ -110,7 +116,8 @@ class SlicedCompressor(UnrolledCompressor):
 
     def _slice(self, state: State) -> ir.Value:
         """Return a new buffer for a state. Words that are the same for a whole row are sliced before its loop."""
-        e, buffer = self._e, self._allocate()
+        e = self._e
+        buffer = self._allocate()
         words = (*state, *theta_effect(e, column_parities(e, state)))
         for builder, varies in ((e.early, False), (e.late, True)):
             numbers = [at for at, word in enumerate(words) if isinstance(word, Lanes) == varies]
@@ -134,7 +141,8 @@ class SlicedCompressor(UnrolledCompressor):
 
     def _store_round(self, state: State, target: ir.Value) -> None:
         """Emit the sliced words of a state and their θ effect, in an order that needs few registers."""
-        e, b = self._e, self._e.late
+        e = self._e
+        b = self._e.late
 
         def store_slice(at: int, word: Sliced, j: int) -> None:
             b.store(e.get_vector(word(j), 0), locate_word(b, target, at * SLICES + j))
@@ -178,15 +186,18 @@ class SlicedCompressor(UnrolledCompressor):
 
     def _swap_nibbles(self, b: ir.IRBuilder, vector: ir.Value) -> ir.Value:
         """Exchange the two middle nibbles of every 16 bits."""
-        shift, mask = self._e.constant(4), self._e.constant(SECOND_NIBBLES)
+        shift = self._e.constant(4)
+        mask = self._e.constant(SECOND_NIBBLES)
         differ = b.and_(b.xor(b.lshr(vector, shift), vector), mask)
         return b.xor(b.xor(vector, differ), b.shl(differ, shift))
 
     def _transpose(self, b: ir.IRBuilder, vectors: list[ir.Value]) -> list[ir.Value]:
         """Exchange the number of the vector with the number of the bit, in each nibble."""
-        e, rows = self._e, list(vectors)
+        e = self._e
+        rows = list(vectors)
         for distance, columns in EXCHANGES:
-            shift, mask = e.constant(distance), e.constant(e.plain.all_ones // 0xFF * columns)
+            shift = e.constant(distance)
+            mask = e.constant(e.plain.all_ones // 0xFF * columns)
             for j in (j for j in range(SLICES) if not j & distance):
                 differ = b.and_(b.xor(b.lshr(rows[j], shift), rows[j + distance]), mask)
                 rows[j] = b.xor(rows[j], b.shl(differ, shift))

@@ -149,8 +149,10 @@ def _read_padded(text: str) -> Encoding:
     found = _PADDED.fullmatch(text)
     if found is None:
         raise KernelError(_HELP)
-    name, characters = found[1], found[2]
-    shortest, longest = int(found[3]), int(found[4] or found[3])
+    name = found[1]
+    characters = found[2]
+    shortest = int(found[3])
+    longest = int(found[4] or found[3])
     for width in (shortest, longest):
         if not 1 <= width <= WIDTH_MAX:
             raise KernelError(f"the width of an encoding must be 1 to {WIDTH_MAX}, not {width}")

@@ -91,7 +91,7 @@ def warn_of_fault(variant: str, function: str, fault: str, successor: str) -> No
 
 
 class HashSearch:
-    """Searches for one hash puzzle; implements `SamplingSearch`."""
+    """The search for one hash puzzle; implements `SamplingSearch`."""
 
     patterns_max = PATTERNS_MAX
 
@@ -173,7 +173,8 @@ class HashSearch:
         found: _Findings,
     ) -> int:
         """Test each integer with hashlib. Return the first that was not tested."""
-        accepts, word_of = self._puzzle.rule.accepts, self._test.word_of
+        accepts = self._puzzle.rule.accepts
+        word_of = self._test.word_of
         for first in range(integers.start, integers.stop, self._slice):
             if stop_flag[0]:
                 return first
@@ -201,7 +202,8 @@ class HashSearch:
         """Test integers with compiled code, and its candidates with hashlib. Return the first that was not tested."""
         from zlb.kernels.hashes.loop_proof import find_fault  # imports llvmlite
 
-        finders, at = self._get_finder(segment), segment.first
+        finders = self._get_finder(segment)
+        at = segment.first
         while at < segment.end:
             rest = range(max(integers.start, self._to_integer(segment, at)), integers.stop)
             if stop_flag[0]:
@@ -261,7 +263,8 @@ class HashSearch:
         size = NONCES * shared
         for group in range(start // size, -(-stop // size)):
             base = group * size
-            first, end = max(start - base, 0) // shared, -(-min(stop - base, size) // shared)
+            first = max(start - base, 0) // shared
+            end = -(-min(stop - base, size) // shared)
             if start < stop:
                 yield Segment(group, first, end, base)
 
@@ -276,7 +279,9 @@ class HashSearch:
 
     def _make_layout(self, segment: Segment, may_look_up: bool = False) -> Layout:
         puzzle = self._puzzle
-        encoding, prefixes, digits = puzzle.encoding, [puzzle.prefix], segment.key
+        encoding = puzzle.encoding
+        prefixes = [puzzle.prefix]
+        digits = segment.key
         if puzzle.versions is not None:
             first = segment.key * self._prefix_count
             prefixes = [puzzle.versions.prefix(first + number) for number in range(self._prefix_count)]
@@ -288,12 +293,14 @@ class HashSearch:
         from zlb.kernels.hashes.candidates_compiled import CompiledFinder  # imports llvmlite
         from zlb.kernels.hashes.loop_tiers import LoopTiers
 
-        layout, times = self._make_layout(segment, may_look_up=True), self._puzzle.algorithm.times
+        layout = self._make_layout(segment, may_look_up=True)
+        times = self._puzzle.algorithm.times
         if self._implementation == cpu_variants.NUMBA:
             from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
 
             return LoopTiers(NumbaFinder(layout, times, self._variant))
-        variant, digest = self._variant, self._puzzle.rule.digest
+        variant = self._variant
+        digest = self._puzzle.rule.digest
         fast = CompiledFinder(layout, times, variant, digest)
         is_slow_to_compile = layout.looks_up_schedule or (self._function.sponge and variant.slices)
         if self._is_long or not is_slow_to_compile:
@@ -311,7 +318,8 @@ class HashSearch:
 
     def _confirm(self, candidates: list[int]) -> list[Hit]:
         """Return those candidates that are hits. Raise RuntimeError for one that does not even pass the word test."""
-        accepts, passes = self._puzzle.rule.accepts, self._test.passes
+        accepts = self._puzzle.rule.accepts
+        passes = self._test.passes
         hits = []
         for n, digest in zip(candidates, self._puzzle.digests(candidates), strict=True):
             if accepts(digest):

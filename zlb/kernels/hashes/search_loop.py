@@ -177,7 +177,10 @@ Stage = Callable[[State, ir.Value], State]
 
 
 class _LoopEmitter:
-    """Emits the function `search`. Methods are in the order of the loops that they emit, the outermost first."""
+    """The emitter of the function `search`.
+
+    Methods are in the order of the loops that they emit, the outermost first.
+    """
 
     def __init__(self, spec: LoopSpec, search: ir.Function) -> None:
         self.spec = spec
@@ -201,7 +204,9 @@ class _LoopEmitter:
 
     def emit(self) -> None:
         """Emit the whole function, whose outermost loop goes over the rows."""
-        b, early, row_words = self.b, self.early, self.spec.row_words
+        b = self.b
+        early = self.early
+        row_words = self.spec.row_words
         rows = self._get_pointer("rows")
         with loop(b, I64(0), self.arguments["row_count"], 1) as iteration:
             self.row = iteration.index
@@ -220,7 +225,8 @@ class _LoopEmitter:
 
     def _read_row(self, words: list[ir.Value]) -> None:
         """Assign a row's words to the states of each set and to the blocks."""
-        spec, at = self.spec, self.spec.versions * self.hashes
+        spec = self.spec
+        at = self.spec.versions * self.hashes
         parts = spec.versions // spec.sets
         self.states = [
             tuple(
@@ -243,7 +249,8 @@ class _LoopEmitter:
         self.b.ret(self.b.load(self.records))
 
     def _emit_batches(self, first: ir.Value) -> None:
-        b, step = self.b, self.spec.step
+        b = self.b
+        step = self.spec.step
         most = step * self.groups
         with loop(b, first, self.end, most) as batch:
             self._emit_early_return(batch.index)
@@ -281,7 +288,8 @@ class _LoopEmitter:
 
     def _emit_passes(self, first: ir.Value, groups: ir.Value, stages: list[Stage]) -> None:
         """Emit a loop over the groups for each stage. Between stages digests are in memory."""
-        b, sets = self.b, self.spec.sets
+        b = self.b
+        sets = self.spec.sets
         with loop(b, I64(0), groups, 1) as group:
             for set_, digest in enumerate(self._hash_first_block(self._find_index(first, group.index))):
                 self._store_digest(b.add(b.mul(group.index, I64(sets)), I64(set_)), digest)
@@ -308,7 +316,8 @@ class _LoopEmitter:
         )
 
     def _locate_digest(self, slot: ir.Value) -> list[ir.Value]:
-        b, words = self.b, self.hashes * self.e.streams * self.e.lanes
+        b = self.b
+        words = self.hashes * self.e.streams * self.e.lanes
         base = locate_word(b, self.digests, b.mul(slot, I64(words)))
         return [locate_word(b, base, at) for at in range(0, words, self.e.lanes)]
 
@@ -326,7 +335,9 @@ class _LoopEmitter:
 
         Each word is looked up in its round, or it would be spilled.
         """
-        e, function, (varying,) = self.e, self.spec.function, self.spec.varying
+        e = self.e
+        function = self.spec.function
+        (varying,) = self.spec.varying
         for t in rounds:
             word = self._row_schedule[t]
             if t in varying:
@@ -378,7 +389,8 @@ class _LoopEmitter:
 
     def _hash_digest(self, digest: State, whole: bool) -> State:
         function = self.spec.function
-        words, size = digest[: function.digest_words], function.word_bytes * function.digest_words
+        words = digest[: function.digest_words]
+        size = function.word_bytes * function.digest_words
         end = function.read_words(function.padding(size)).tolist()
         return self.blocks.compress(function.note_length(function.initial, size), [*words, *end], whole=whole)
 
@@ -397,7 +409,8 @@ class _LoopEmitter:
         return words
 
     def _load_column(self, number: int, index: ir.Value) -> Lanes:
-        b, e = self.b, self.e
+        b = self.b
+        e = self.e
         length = I64(SCHEDULE_COLUMN_WORDS) if self.spec.looks_up_schedule else self.arguments["column_words"]
         first_column = locate_word(b, self._get_pointer("columns"), index)
         start = locate_word(b, first_column, b.mul(length, I64(number)))
@@ -409,7 +422,9 @@ class _LoopEmitter:
         if not self.spec.rejects_early:
             self._test(digest, index, set_)
             return
-        b, e, early = self.b, self.e, self.early
+        b = self.b
+        e = self.e
+        early = self.early
         pointer = self._get_pointer("digest", early)
         wanted = {
             word: Uniform((early.load(locate_word(early, pointer, at)),))
@@ -424,7 +439,8 @@ class _LoopEmitter:
 
     def _unless_all(self, fails: list[ir.Value]) -> AbstractContextManager[object]:
         """Open a branch for the rare case that a lane of these comparisons is false."""
-        b, bits = self.b, ir.IntType(fails[0].type.count)
+        b = self.b
+        bits = ir.IntType(fails[0].type.count)
         # "All fail" is faster than "any passes": comparisons of 512-bit vectors include this "and".
         all_fail = b.icmp_unsigned("==", b.bitcast(reduce(b.and_, fails), bits), bits(-1))
         branch: AbstractContextManager[object] = b.if_then(b.not_(all_fail), likely=False)
@@ -488,10 +504,11 @@ class _LoopEmitter:
 
 
 class _HashEmitter(_LoopEmitter):
-    """Emits `search` for `LoopSpec.only_hashes`. Each stored word counts as a record."""
+    """The emitter of `search` for `LoopSpec.only_hashes`. Each stored word counts as a record."""
 
     def emit(self) -> None:
-        b, early = self.b, self.early
+        b = self.b
+        early = self.early
         _, row, first, count, self.output = b.function.args
         self.end = b.add(first, count)
         b.branch(early.block)
@@ -506,7 +523,8 @@ class _HashEmitter(_LoopEmitter):
         pass
 
     def _test(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
-        b, stored = self.b, self.b.load(self.records)
+        b = self.b
+        stored = self.b.load(self.records)
         for vector in self.e.flatten([digest[self.spec.word]]):
             store(b, vector, locate_word(b, self.output, stored), self.e.word_bytes)
             stored = b.add(stored, I64(self.e.lanes))

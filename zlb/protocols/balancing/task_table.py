@@ -62,7 +62,9 @@ class HeldTask:
 
 
 class TaskRuns(Core):
-    """Runs tasks on the slots that it gets of `capacity`, in the order in which they come. `run_ids` numbers runs.
+    """A core that runs tasks on the slots that it gets of `capacity`, in the order in which they come.
+
+    `run_ids` numbers runs.
 
     Each slot has one more task ready, since fetching the next takes a few milliseconds on a busy machine.
     """
@@ -72,7 +74,9 @@ class TaskRuns(Core):
         self.pace = 1.0
         """The duration of tasks here as a multiple of their estimated costs."""
         self._me = me
-        self._capacity, self._slots, self._run_ids = capacity, capacity.slots, run_ids
+        self._capacity = capacity
+        self._slots = capacity.slots
+        self._run_ids = run_ids
         self._running: dict[RunId, HeldTask] = {}
         self._ready: dict[RunId, HeldTask] = {}
         """Runs that begin when one of the others has ended."""
@@ -107,7 +111,8 @@ class TaskRuns(Core):
 
     def start(self, now: int, held: HeldTask) -> None:
         """Give a task to the slots."""
-        held.run_id, held.since = RunId(next(self._run_ids)), now
+        held.run_id = RunId(next(self._run_ids))
+        held.since = now
         (self._running if len(self._running) < self._slots else self._ready)[held.run_id] = held
         self._run(held.run_id, held.task.search)
 
@@ -134,27 +139,35 @@ class TaskRuns(Core):
         """Return the result of a task; None if it was stopped before it began, and has to wait again."""
         returns, held.returns = held.returns, False
         hits: tuple[Hit, ...] = ()
-        busy_ns, error, value = now - held.since, "", b""
+        busy_ns = now - held.since
+        error = ""
+        value = b""
         match outcome:
             case Searched(stopped_at) if returns and stopped_at < held.task.search.stop:
                 return None
             case Searched():
-                hits, busy_ns = outcome.hits, outcome.busy_ns
+                hits = outcome.hits
+                busy_ns = outcome.busy_ns
                 pace = busy_ns / max(1, held.task.cost_ns)
                 self.pace += PACE_GAIN * (min(max(pace, PACE_MIN), PACE_MAX) - self.pace)
             case Called():
-                value, busy_ns = outcome.value, outcome.busy_ns
+                value = outcome.value
+                busy_ns = outcome.busy_ns
             case WorkFailed(detail):
                 error = detail[:ERROR_LENGTH_MAX] or "failed"
         return TaskResult(held.task.id, hits, busy_ns, error, self._me, value)
 
 
 class TaskTable(Subcore):
-    """Moves tasks between states, and keeps `view` informed of the work in transit. `TaskQueue` decides when."""
+    """A table that moves tasks between states, and keeps `view` informed of the work in transit.
+
+    `TaskQueue` decides when.
+    """
 
     def __init__(self, owner: Core, view: LoadView, has_slots: bool) -> None:
         super().__init__(owner)
-        self._view, self._has_slots = view, has_slots
+        self._view = view
+        self._has_slots = has_slots
         self.moved = 0
         self.held: dict[str, HeldTask] = {}
         self._held_bytes = 0
@@ -187,7 +200,8 @@ class TaskTable(Subcore):
             self.waiting_ns -= held.task.cost_ns
 
     def give(self, now: int, held: HeldTask, to: NodeId, offer: int = 0, final: str = "") -> None:
-        held.to, held.since = to, now
+        held.to = to
+        held.since = now
         if to not in held.given_to:
             held.given_to += (to,)
         self.given[held.task.id] = held

@@ -57,7 +57,8 @@ class RunAdmission:
 
     def add(self, now: int, setup: RunSetup, batch: CallBatch) -> None:
         if not (self.ready or self._held):
-            self.level, self._plain = setup.depth, Needs(level=setup.depth)
+            self.level = setup.depth
+            self._plain = Needs(level=setup.depth)
         if not (self.ready or self.is_stalled):
             self._served_at = now
         self.ready[batch.number] = setup, batch
@@ -86,7 +87,8 @@ class RunAdmission:
             if needs.gpus:
                 self.devices = self.devices | {number: needs.devices}
             self._special += is_special
-            self._served_at, self.is_stalled = now, False
+            self._served_at = now
+            self.is_stalled = False
         if self._was_refused:
             self._was_refused = False
             capacity.withdraw(self, self.level)

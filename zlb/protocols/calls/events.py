@@ -8,7 +8,7 @@ from zlb.wire.call_messages import BatchEnded, BlobPiece, CallOutput, RunOrder
 
 
 class AttemptStarted(CallEvent, frozen=True):
-    """It was sent to a free slot."""
+    """A notice that an attempt was sent to a free slot."""
 
     number: int
     node: str = ""
@@ -16,6 +16,8 @@ class AttemptStarted(CallEvent, frozen=True):
 
 
 class AttemptEnded(CallEvent, frozen=True):
+    """A notice that an attempt has ended on `node`."""
+
     node: NodeId
     ended: BatchEnded
     started_at: int = 0
@@ -33,23 +35,27 @@ class DataReceived(CallEvent, frozen=True):
 
 
 class ResultsDropped(CallEvent, frozen=True):
-    """Forget a blob of that peer, or all of them if `blob` is 0."""
+    """An order to forget a blob of that peer, or all of them if `blob` is 0."""
 
     node: NodeId
     blob: int
 
 
 class SendToLegacy(CallEvent, frozen=True):
-    """Run this batch on a legacy peer. The submitter core is done with it."""
+    """An order to run this batch on a legacy peer. The submitter core is done with it."""
 
     number: int
 
 
 class OrderReceived(CallEvent, frozen=True):
+    """An order for this program's job, which a peer has passed on."""
+
     order: RunOrder
 
 
 class CallsWait(CallEvent, frozen=True):
+    """A notice of why calls are waiting."""
+
     reason: str
 
 

@@ -94,7 +94,7 @@ class HostEvent(CallEvent, frozen=True):
 
 
 class StartBatches(HostEvent, frozen=True):
-    """Run these, at most one per slot at a time, and report one `BatchEnded` for each."""
+    """An order to run these batches, at most one per slot at a time, and to report one `BatchEnded` for each."""
 
     batches: list[tuple[RunSetup, CallBatch]]
     python: str
@@ -104,16 +104,20 @@ class StartBatches(HostEvent, frozen=True):
 
 
 class StopBatches(HostEvent, frozen=True):
+    """An order to stop the batches that `recall` names."""
+
     recall: RecallBatches
 
 
 class UpdateBlobs(HostEvent, frozen=True):
-    """Report `BlobStored` after a last piece, `BlobNearby` and `BlobCached`."""
+    """An order to change a run's blobs. Report `BlobStored` after a last piece, `BlobNearby` and `BlobCached`."""
 
     change: BlobChange
 
 
 class ThrottleRun(HostEvent, frozen=True):
+    """An order to hold a run back, or to let it continue."""
+
     is_suspended: bool
     """Freeze its workers."""
     is_congested: bool
@@ -121,11 +125,13 @@ class ThrottleRun(HostEvent, frozen=True):
 
 
 class DiscardRun(HostEvent, frozen=True):
-    """Kill the run's workers and delete its data."""
+    """An order to kill the run's workers and delete its data."""
 
 
 @dataclass(eq=False)
 class _HostedRun:
+    """The state of one program's run on this peer."""
+
     number: int
     submitter: NodeId
     secret: bytes
@@ -162,6 +168,8 @@ class _HostedRun:
 
 
 class CallHost(Core):
+    """The core that accepts runs on a peer, and decides when their batches start."""
+
     def __init__(self, me: NodeId, capacity: Capacity, data: TaskData, rng: random.Random) -> None:
         super().__init__()
         self.check_opening: CheckOpening = lambda request, signed: "it runs no functions"
@@ -169,7 +177,10 @@ class CallHost(Core):
         """See `RunOpened.machine`."""
         self.is_confined: Callable[[bytes], bool] = lambda key: False
         """Runs of such a key share no blobs with other peers of this machine."""
-        self._me, self._capacity, self._data, self._rng = me, capacity, data, rng
+        self._me = me
+        self._capacity = capacity
+        self._data = data
+        self._rng = rng
         self._numbers = itertools.count(1)
         self._runs: dict[int, _HostedRun] = {}
         self._by_token: dict[bytes, _HostedRun] = {}
@@ -403,8 +414,10 @@ class CallHost(Core):
         )
 
     def _describe(self, wait_reason: str) -> RunStatus:
-        slots, memory = self._capacity.slots, self._capacity.memory
-        gpus, labels = len(self._capacity.devices.used), self._capacity.labels
+        slots = self._capacity.slots
+        memory = self._capacity.memory
+        gpus = len(self._capacity.devices.used)
+        labels = self._capacity.labels
         if not self._closed_reason:
             return RunStatus(slots, wait_reason, slots, memory, gpus=gpus, labels=labels)
         is_frozen = bool(self._pause_reason) and not self._stop_reason
@@ -543,7 +556,8 @@ class CallHost(Core):
 
     def _on_ended(self, now: int, run: _HostedRun, ended: BatchEnded, blob: BlobData | None) -> None:
         self._was_active = True
-        reason, outcome = run.started.pop(ended.number), ended.outcome
+        reason = run.started.pop(ended.number)
+        outcome = ended.outcome
         if run.admission.devices:
             ended = replace(ended, devices=run.admission.devices.get(ended.number, ()))
         run.admission.end(ended.number, outcome.busy_ns if isinstance(outcome, Finished) else 0)
@@ -570,16 +584,25 @@ class CallHost(Core):
     def _tally(self, submitter: NodeId, ended: BatchEnded) -> None:
         outcome = ended.outcome
         if ended.expired:
-            done, failed, error = 0, 1, "timed out"
+            done = 0
+            failed = 1
+            error = "timed out"
         elif isinstance(outcome, Finished) and not outcome.interrupted:
-            done, failed = outcome.done, outcome.failed
+            done = outcome.done
+            failed = outcome.failed
             error = outcome.last_error and summarize_traceback(outcome.last_error)
         elif isinstance(outcome, Died):
-            done, failed, error = 0, 1, f"the worker died: {outcome.how}"
+            done = 0
+            failed = 1
+            error = f"the worker died: {outcome.how}"
         elif isinstance(outcome, NotRun):
-            done, failed, error = 0, 1, outcome.why
+            done = 0
+            failed = 1
+            error = outcome.why
         else:
-            done, failed, error = 0, 0, ""
+            done = 0
+            failed = 0
+            error = ""
         self.totals = self.totals[0] + done, self.totals[1] + failed
         old_done, old_failed, old_error = self._tallies.pop(submitter, (0, 0, ""))
         error = error[: limits.TEXT_BYTES_MAX] if error else old_error
@@ -608,8 +631,9 @@ class CallHost(Core):
             if reason != run.told_reason:
                 run.told_reason = reason
                 self._send_status(run)
-            for message in run.channel.poll(now) if run.expires_at == NEVER else ():
-                self._send(run.submitter, message)
+            if run.expires_at == NEVER:
+                for message in run.channel.poll(now):
+                    self._send(run.submitter, message)
             is_frozen = run.admission.is_suspended or self._pause_reason != ""
             throttle = is_frozen, run.channel.backlog_bytes > limits.RUN_BACKLOG_BYTES_MAX
             if throttle != run.throttle:

@@ -94,6 +94,8 @@ NextAttempt = Callable[[int], CallAttempt | None]
 
 
 class RunSigner(NamedTuple):
+    """The identity and the Python version with which a submitter opens runs."""
+
     key: bytes
     sign: Callable[[bytes], bytes]
     python: str
@@ -105,7 +107,10 @@ class RunSigner(NamedTuple):
 
 
 class CallScheduler(Core):
-    """At most `batches_max` batches are on peers at once. Call `dispatch` after any number of other steps."""
+    """The core that places one program's batches on peers.
+
+    At most `batches_max` batches are on peers at once. Call `dispatch` after any number of other steps.
+    """
 
     def __init__(self, me: NodeId, signer: RunSigner, offer: OfferBlob, rng: random.Random) -> None:
         super().__init__()
@@ -120,7 +125,10 @@ class CallScheduler(Core):
         """The peers whose results are only data. Change it with `set_volunteer`."""
         self._expelled: dict[str, str] = {}
         """Machines that get no further run, and why."""
-        self._me, self._signer, self._offer, self._rng = me, signer, offer, rng
+        self._me = me
+        self._signer = signer
+        self._offer = offer
+        self._rng = rng
         self._opening: dict[NodeId, tuple[RunOpen, int]] = {}
         self._peer_tokens: dict[NodeId, bytes] = {}
         self._tick_at = self._probe_at = self._alone_ns = 0
@@ -157,7 +165,8 @@ class CallScheduler(Core):
     def on_tick(self, now: int) -> None:
         if now < self._tick_at:
             return
-        was_suspended, self._tick_at = now - self._tick_at > limits.PAUSE_NS, now + TICK_NS
+        was_suspended = now - self._tick_at > limits.PAUSE_NS
+        self._tick_at = now + TICK_NS
         self._alone_ns = 0 if self.sessions or self.legacy_slots else self._alone_ns + TICK_NS
         for node, (request, _) in self._opening.items():
             self._send(node, request)
@@ -191,7 +200,9 @@ class CallScheduler(Core):
         """End the runs on a machine for good. Its verified batches, which may run twice anyway, lose no attempt."""
         self._expelled[machine] = why
         for node in [node for node in (*self.sessions, *self._opening) if find_machine(node) == machine]:
-            if (session := self.sessions.get(node)) and (attempts := list(session.attempts.values())):
+            session = self.sessions.get(node)
+            if session and session.attempts:
+                attempts = list(session.attempts.values())
                 session.recall(attempts, running=True)
                 for message in session.channel.poll(now):
                     self._send(node, message)
@@ -232,7 +243,8 @@ class CallScheduler(Core):
     def on_silent(self, now: int, node: NodeId) -> None:
         self._opening.pop(node, None)
         if session := self.sessions.get(node):
-            session.detached_at, session.slots = now, 0
+            session.detached_at = now
+            session.slots = 0
 
     def on_gone(self, now: int, node: NodeId) -> None:
         """Give up the run on a peer that has exited, or has forgotten it."""
@@ -261,7 +273,8 @@ class CallScheduler(Core):
         elif isinstance(message, ChannelMessage):
             session = self.sessions[src]
             items = session.channel.receive(now, message)
-            for item in self._filter(now, session, items) if session.filter else items:
+            accepted = self._filter(now, session, items) if session.filter else items
+            for item in accepted:
                 if isinstance(item, BatchEnded):
                     if not session.status.slots:
                         session.note_interruption(item.number)
@@ -331,8 +344,10 @@ class CallScheduler(Core):
         free = {session: session.slots - session.used_slots for session in self.sessions.values()}
         thieves = {session for session in free if session.has_room and not session.status.reason}
         legacy_room = sum(self.legacy_slots.values()) - self.legacy_batches
+        if not thieves and legacy_room <= 0:
+            return False
         has_moved = False
-        for session in self._stalled if thieves or legacy_room > 0 else ():
+        for session in self._stalled:
             for attempt in list_movable(now, session, overtakes):
                 if thief := self._find_thief(now, attempt, thieves):
                     free[thief] -= attempt.share.slots
@@ -354,7 +369,8 @@ class CallScheduler(Core):
     def _on_data(self, now: int, session: PeerSession, data: CallOutput | BlobPiece) -> None:
         self._emit(DataReceived(session.node, data))
         if isinstance(data, BlobPiece) and data.is_last:
-            ended, session.results[data.blob] = session.results.get(data.blob), None
+            ended = session.results.get(data.blob)
+            session.results[data.blob] = None
             if ended is not None:
                 self._on_ended(now, session, ended)
 
@@ -379,7 +395,8 @@ class CallScheduler(Core):
     def _conclude(
         self, now: int, session: PeerSession, attempt: CallAttempt, ended: BatchEnded, is_inline: bool
     ) -> None:
-        outcome, key = ended.outcome, attempt.batch.function_key
+        outcome = ended.outcome
+        key = attempt.batch.function_key
         if not isinstance(outcome, Finished):
             if not isinstance(outcome, Died):
                 self._place_again(session, attempt, ended)
@@ -479,9 +496,10 @@ class CallScheduler(Core):
             self._discovered_at = now + DISCOVERY_NS
         # The repeats of moved batches are queued only after this returns, so their slots stay free until then.
         if not (self._stalled and self._move_stalled(now, overtakes=True)):
-            for number, attempt in list(self.unplaced.items()) if self.unplaced else ():
-                if self._place(now, attempt):
-                    del self.unplaced[number]
+            if self.unplaced:
+                for number, attempt in list(self.unplaced.items()):
+                    if self._place(now, attempt):
+                        del self.unplaced[number]
             self._fill(now, feed)
             if self._stalled:
                 self._move_stalled(now, overtakes=False)
@@ -491,8 +509,9 @@ class CallScheduler(Core):
         for session in self.sessions.values():
             if session.awaited:
                 session.resolve_awaited(now)
-            for message in session.channel.poll(now) if session.detached_at == NEVER else ():
-                self._send(session.node, message)
+            if session.detached_at == NEVER:
+                for message in session.channel.poll(now):
+                    self._send(session.node, message)
         return self.flush()
 
     def _fill(self, now: int, feed: NextAttempt) -> None:
@@ -515,7 +534,10 @@ class CallScheduler(Core):
         hungry = [] if self.unplaced or is_limited else list(sessions)
         while hungry:
             session = hungry.pop(0)
-            if (ahead_ns := session.prefetch_ns) and (attempt := self._take(now, feed, ahead_ns)):
+            ahead_ns = session.prefetch_ns
+            if not ahead_ns:
+                continue
+            if attempt := self._take(now, feed, ahead_ns):
                 if (
                     attempt.batch.function_key not in session.unloadable
                     and not attempt.reused
@@ -532,7 +554,8 @@ class CallScheduler(Core):
     def _take(self, now: int, feed: NextAttempt, ahead_ns: int) -> CallAttempt | None:
         attempt = feed(ahead_ns)
         if attempt is not None:
-            attempt.taken_at, self._backlog = now, attempt.backlog
+            attempt.taken_at = now
+            self._backlog = attempt.backlog
         elif not ahead_ns:
             self._backlog = 0
             self._drained_at = now

@@ -30,7 +30,7 @@ TRUNCATED = b"\n[zlb: further output of this call is dropped]\n"
 
 
 class FinishedWithData(Finished, frozen=True):
-    """Its results must never be unpickled. It is not sent."""
+    """The outcome of a batch that a volunteer has finished. Its results must never be unpickled. It is not sent."""
 
 
 class VolunteerViolation(Exception):
@@ -49,6 +49,8 @@ class WatchedAttempt(Protocol):
 
 
 class VolunteerFilter:
+    """A filter for what one volunteer sends in a run."""
+
     def __init__(self, attempts: Mapping[int, WatchedAttempt]) -> None:
         self._attempts = attempts
         self._sizes: dict[int, int] = {}
@@ -79,7 +81,8 @@ class VolunteerFilter:
                 )
             if len(self._sizes) >= limits.VOLUNTEER_BLOBS_MAX:
                 raise VolunteerViolation("too many results that belong to no call")
-            self._sizes[piece.blob], self._next_piece = piece.size, (piece.blob, 0)
+            self._sizes[piece.blob] = piece.size
+            self._next_piece = (piece.blob, 0)
         end = piece.offset + len(piece.data)
         is_next = (piece.blob, piece.offset) == self._next_piece and piece.size == self._sizes[piece.blob]
         if not is_next or not piece.offset < end <= piece.size:

@@ -195,13 +195,16 @@ class Backend:
         if verdict is not Verdict.FAILED:
             self._end_silence()
         if verdict is Verdict.OK:
-            self.served, self.errors, self.answered_at = self.served + 1, 0, now
+            self.served = self.served + 1
+            self.errors = 0
+            self.answered_at = now
             self._add_slowness(now, request.find_slowness(head_at))
             self.latency.add(now, took_ns)
         elif verdict is Verdict.REFUSED:
             self.served += 1
         else:
-            self.failed, self.errors = self.failed + 1, self.errors + 1
+            self.failed = self.failed + 1
+            self.errors = self.errors + 1
             self.latency.add(now, max(took_ns, round(FAILED_SLOWNESS * request.cost_ns)))
         if verdict is Verdict.FAILED:
             self._add_slowness(now, FAILED_SLOWNESS)
@@ -261,10 +264,12 @@ class Backend:
         A server that has ended none for a while is at a long one, which likely takes as long again.
         """
         if served != self.served or not requests or not self.answered_at:
-            self.served, self.answered_at = served, now
+            self.served = served
+            self.answered_at = now
         self.requests = dict.fromkeys(range(requests), Pending(now, cost_ns, cost_ns, cost_ns))
         self.work_ns = requests * cost_ns + now - self.answered_at
-        self.slowness, self.slowness_at = min(slowness, FAILED_SLOWNESS), now
+        self.slowness = min(slowness, FAILED_SLOWNESS)
+        self.slowness_at = now
 
     def find_slowness(self, now: int) -> float:
         """Return the present slowness: the last one, which fades with time, or that of the oldest pending request."""
@@ -331,10 +336,14 @@ class Backend:
         """Note the result of a health check."""
         self.checks = self.checks + 1 if is_ok == self.is_down else 0
         if self.checks >= (CHECKS_PASSED if self.is_down else CHECKS_FAILED_MAX):
-            self.is_down, self.checks, self.since = not self.is_down, 0, now
+            self.is_down = not self.is_down
+            self.checks = 0
+            self.since = now
 
     def _on_failure(self, now: int) -> None:
         self.failures += 1
         if self.failures >= FAILURES_MAX:
             self.ejected_until = now + min(EJECTED_NS << min(self.ejections, 8), EJECTED_NS_MAX)
-            self.since, self.failures, self.ejections = self.ejected_until, 0, self.ejections + 1
+            self.since = self.ejected_until
+            self.failures = 0
+            self.ejections = self.ejections + 1

@@ -51,7 +51,7 @@ class Route(NamedTuple):
 
 
 class Router:
-    """Chooses servers by `policy`. Each gets at most `requests_max` requests at a time from us."""
+    """A load balancer that chooses servers by `policy`. Each gets at most `requests_max` requests at a time from us."""
 
     def __init__(
         self,
@@ -63,7 +63,8 @@ class Router:
         self.backends: dict[str, Backend] = {}
         self.classes = RequestClasses()
         self.requests_max = requests_max
-        self._rng, self._policy = rng, policy
+        self._rng = rng
+        self._policy = policy
         self._count = 0
         self._last_answer_at = -1
         """When a response head last came from any server."""
@@ -94,7 +95,8 @@ class Router:
                 f"{len(named):,} servers are listed, but a gateway supports at most {GATEWAY_BACKENDS_MAX:,}"
             )
             raise ZlbError(text, ExitCode.USAGE)
-        self._named, self._draining = named, frozenset(draining)
+        self._named = named
+        self._draining = frozenset(draining)
         self._update_backends(now)
 
     def announce(self, now: int, agent: str, address: str) -> None:
@@ -212,7 +214,8 @@ class Router:
         """
         if not self.backends:
             return {}
-        cost_ns, lasting_ns = self.classes.average_ns, self.classes.lasting_ns
+        cost_ns = self.classes.average_ns
+        lasting_ns = self.classes.lasting_ns
         shares = [one.average_share(now, cost_ns, lasting_ns) for one in self._all]
         least = median(shares) / CHANCE
         weights = [
@@ -246,7 +249,8 @@ class Router:
         works = tuple(BackendWork(one.address, one.work_ns) for one in self._all if one.work_ns)
         if works == self._reported and now < self._repeat_at:
             return None
-        self._reports, self._reported = self._reports + 1, works
+        self._reports = self._reports + 1
+        self._reported = works
         self._repeat_at = now + (
             min(self.classes.turnover_ns // 2, REPEAT_NS_MAX) if works else REPEAT_NS_MAX
         )
@@ -276,7 +280,9 @@ class Router:
         backend = self.backends.get(message.address)
         if backend is None:
             return
-        backend.cpu, backend.memory, backend.reported_at = message.cpu, message.memory, now
+        backend.cpu = message.cpu
+        backend.memory = message.memory
+        backend.reported_at = now
         if message.cpu_ns is not None:
             self._learn_cpu(now, backend, message.cpu_ns)
         backend.heard.pop(agent, None)

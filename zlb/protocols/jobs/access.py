@@ -15,6 +15,8 @@ NOT_YOURS = "only the job's submitter and the grid's owner may read its items or
 
 
 class Access(IntEnum):
+    """The rights that an asker has to a job."""
+
     NONE = 0
     """It is not told that the job exists."""
     WATCH = 1

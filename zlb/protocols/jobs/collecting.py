@@ -41,7 +41,8 @@ def count_missing(summary: JobSummary, holdings: Holdings) -> int:
     """Return how many results of a job that has tried every item are not here."""
     if summary.phase not in (Complete(), Failed()):
         return 0
-    total, failed = summary.progress.total or 0, summary.progress.failed
+    total = summary.progress.total or 0
+    failed = summary.progress.failed
     return max(0, total - holdings.ended, total - failed - holdings.succeeded)
 
 

@@ -71,28 +71,30 @@ class KeeperEvent(CallEvent, frozen=True):
 
 
 class ScanJobs(KeeperEvent, frozen=True):
-    """Call `on_scanned` once."""
+    """An order to scan the jobs on the disk, and to call `on_scanned` once."""
 
 
 class StartRunner(KeeperEvent, frozen=True):
+    """An order to start the runner of a job."""
+
     job: str
 
 
 class FailJob(KeeperEvent, frozen=True):
-    """End the job as failed, and stop its runner. Its results stay, and it can be retried."""
+    """An order to end the job as failed, and stop its runner. Its results stay, and it can be retried."""
 
     job: str
     why: str
 
 
 class EndGrant(KeeperEvent, frozen=True):
-    """Give up the grant of a job that has ended, unless it has been retried meanwhile."""
+    """An order to give up the grant of a job that has ended, unless it has been retried meanwhile."""
 
     job: str
 
 
 class AnswerRequest(KeeperEvent, frozen=True):
-    """Send a `JobReply`. `access.py` says what the asker may see and do."""
+    """An order to send a `JobReply`. `access.py` says what the asker may see and do."""
 
     asker: NodeId
     role: Role
@@ -110,6 +112,8 @@ class _Starts:
 
 
 class Keeper(Core):
+    """The core that supervises the runners of a peer's detached jobs."""
+
     def __init__(self) -> None:
         super().__init__()
         self.has_open_jobs = False

@@ -83,13 +83,15 @@ class MembersRecord(Struct):
 
 
 class CertificateAuthority:
-    """Changes `record`, which the caller has to save after each step.
+    """The issuer of a grid's certificates. It changes `record`, which the caller has to save after each step.
 
     Call `merge` first, because the record may come from a backup that lacks revocations which the grid knows.
     """
 
     def __init__(self, grid: bytes, sign: Sign, verify: Verify, record: MembersRecord | None = None) -> None:
-        self.grid, self._sign, self._verify = grid, sign, verify
+        self.grid = grid
+        self._sign = sign
+        self._verify = verify
         self.record = record or MembersRecord()
         self.members = self.record.members
         self.revoked = read_revocations(self.record.revocation_lists, grid, verify)
@@ -151,7 +153,8 @@ class CertificateAuthority:
         if known is not None:  # it comes with another invitation: for another role, say
             self.members.remove(known)
         name = self._find_free_name(request.name if known is None else known.name)
-        role, expires_s = min(invitation.role, GridRole.TRACKER), now_s + MEMBERSHIP_S
+        role = min(invitation.role, GridRole.TRACKER)
+        expires_s = now_s + MEMBERSHIP_S
         member = Member(name, role, curve, request.signing, now_s, expires_s, invitation.id)
         member.former_invitations = () if known is None else known.invitations
         member.is_own = invitation.is_own
@@ -293,7 +296,9 @@ class CertificateAuthority:
 
     def _find_free_name(self, wanted: str) -> str:
         """Return `wanted`, followed by a number if a machine has that name already."""
-        taken, name, number = {one.name for one in self.members}, wanted, 1
+        taken = {one.name for one in self.members}
+        name = wanted
+        number = 1
         while name in taken:
             number += 1
             name = f"{wanted[: GRID_NAME_MAX - 8]}-{number}"

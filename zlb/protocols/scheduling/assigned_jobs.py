@@ -65,7 +65,10 @@ class _AssignedJob:
 
 
 class AssignedJobs(Core):
-    """Coordinates the jobs that `on_roster` assigns to `me` in this `incarnation`. Asks by `tracker_client`."""
+    """A core that coordinates the jobs that `on_roster` assigns to `me` in this `incarnation`.
+
+    It asks by `tracker_client`.
+    """
 
     def __init__(
         self,
@@ -78,10 +81,13 @@ class AssignedJobs(Core):
         trust: dict[NodeId, Trust] | None = None,
     ) -> None:
         super().__init__()
-        self.me, self.incarnation, self.tracker_client = me, incarnation, tracker_client
+        self.me = me
+        self.incarnation = incarnation
+        self.tracker_client = tracker_client
         self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
         """See `LeaseServer.is_trusted_hub`."""
-        self._checker, self._rng = checker, rng
+        self._checker = checker
+        self._rng = rng
         self._trust = {} if trust is None else trust
         """The evidence about workers from jobs here."""
         self._assigned: dict[JobId, _AssignedJob] = {}
@@ -148,7 +154,9 @@ class AssignedJobs(Core):
                     told.epoch, told.status, told.priority, number, cancelling=told.cancelling
                 )
                 continue
-            known.status, known.priority, known.cancelling = told.status, told.priority, told.cancelling
+            known.status = told.status
+            known.priority = told.priority
+            known.cancelling = told.cancelling
             if known.coordinator is not None:
                 self._steer(now, known, known.coordinator)
         return self.flush()
@@ -248,7 +256,8 @@ class AssignedJobs(Core):
             self._drop(job, assigned, over=True)
         else:
             delta, assigned.delta = assigned.delta, None
-            coordinator, has_rows = assigned.coordinator, why
+            coordinator = assigned.coordinator
+            has_rows = why
             assert delta is not None and coordinator is not None
             if not has_rows:
                 coordinator.drop_coverage()

@@ -81,7 +81,9 @@ BANNED_NAMED_MAX = 4
 
 
 class Coordinator(Core):
-    """Runs one job. Emits `HitFound` once for every hit, `JobProgress` at an interval, and `JobEnded` once.
+    """The core that runs one job.
+
+    It emits `HitFound` once for every hit, `JobProgress` at an interval, and `JobEnded` once.
 
     In an `epoch` above 0 its owner puts the `checkpoints` into the tracker's log. It calls `on_kept` when they are
     there, and `close` when the end of the job is. `sequence` numbers the adverts of all coordinators of a node. `trust`
@@ -102,7 +104,11 @@ class Coordinator(Core):
         trust: Mapping[NodeId, Trust] | None = None,
     ) -> None:
         super().__init__()
-        self.me, self.incarnation, self.job, self.config, self.epoch = me, incarnation, job, config, epoch
+        self.me = me
+        self.incarnation = incarnation
+        self.job = job
+        self.config = config
+        self.epoch = epoch
         self.checkpoints = CheckpointBuffer() if epoch else None
         self.priority = PRIORITY_DEFAULT
         self.paused = False
@@ -112,7 +118,8 @@ class Coordinator(Core):
         self.emits_snapshots = False
         """Set by an owner that wants a `JobSnapshot` periodically and before `JobEnded`."""
         self.ledger = new_ledger(config, job.spans, resumed.done, oracle.by_vote)
-        self.ledger.tested, self.ledger.recomputed = resumed.tested, resumed.recomputed
+        self.ledger.tested = resumed.tested
+        self.ledger.recomputed = resumed.recomputed
         self.supervisor = WorkerSupervisor(
             job, oracle, config, rng, self.ledger, self.checkpoints, epoch, trust or {}, resumed.loose
         )
@@ -130,7 +137,8 @@ class Coordinator(Core):
         self._advertised_returned = 0
         """`ledger.returned` as of the last advert that was sent because of it."""
         self._waits = ""
-        self._drain_until, self._drain_reason = NEVER, ""
+        self._drain_until = NEVER
+        self._drain_reason = ""
 
     @property
     def has_work(self) -> bool:
@@ -256,7 +264,8 @@ class Coordinator(Core):
     def on_steered(self, now: int, paused: bool, priority: int) -> list[Effect]:
         """Pause or resume the job, or change its priority, as users have asked the tracker."""
         if (paused, priority) != (self.paused, self.priority):
-            self.paused, self.priority = paused, priority
+            self.paused = paused
+            self.priority = priority
             if self.ended is None:
                 self._advert_at = now
         return self.flush()
@@ -277,15 +286,17 @@ class Coordinator(Core):
     def drain(self, now: int, reason: str) -> list[Effect]:
         """Stop the workers, and cancel the job once they have reported what they searched."""
         if self.ended is None and self._drain_until == NEVER:
-            self._drain_until, self._drain_reason = now + DRAIN_NS_MAX, reason
+            self._drain_until = now + DRAIN_NS_MAX
+            self._drain_reason = reason
             self._halt_leases()
             self._finish_step(now)
         return self.flush()
 
     def _halt_leases(self) -> None:
         """Repeated while the job drains, since the message may be lost or overtake its lease."""
-        for lease in self.ledger.leases.values() if self._drain_until != NEVER else ():
-            self._send(lease.worker, TaskShrink(self.job.id, lease.id, 0, halt=True))
+        if self._drain_until != NEVER:
+            for lease in self.ledger.leases.values():
+                self._send(lease.worker, TaskShrink(self.job.id, lease.id, 0, halt=True))
 
     @property
     def wait_reason(self) -> str:
@@ -397,9 +408,11 @@ class Coordinator(Core):
         if self.ended is not None:
             return
         if self.ledger.returned > self._advertised_returned and not supervisor.scheduler.shortest_ns:
-            self._advertised_returned, self._advert_at = self.ledger.returned, now
-        for node in supervisor.scheduler.take_underserved(now) if self._may_lease(now) else ():
-            self._send(node, self._advert(now))
+            self._advertised_returned = self.ledger.returned
+            self._advert_at = now
+        if self._may_lease(now):
+            for node in supervisor.scheduler.take_underserved(now):
+                self._send(node, self._advert(now))
         self._end_if_done(now)
         if self.ended is None and self._drain_until != NEVER:
             # orphaned results arrive until then
@@ -425,7 +438,8 @@ class Coordinator(Core):
             return
         if self._lowest is not None:
             n, digest, src = self._lowest
-            self.hits, self._lowest = 1, None
+            self.hits = 1
+            self._lowest = None
             self.last_hits.append(Hit(n, digest))
             self._emit(HitFound(self.job.id, n, digest, src))
             self._end(now, "found", "")
@@ -457,7 +471,9 @@ class Coordinator(Core):
                 self._send(lease.worker, TaskCancel(self.job.id, (lease.id,)))
         self._emit_snapshot(now)
         self._emit(self.ended)
-        self._advert_at, self._progress_at, self._sweep_at = now, NEVER, NEVER
+        self._advert_at = now
+        self._progress_at = NEVER
+        self._sweep_at = NEVER
 
     def _close(self, status: str) -> None:
         for record in self.supervisor.workers:

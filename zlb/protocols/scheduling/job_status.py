@@ -16,7 +16,8 @@ from zlb.wire.status_messages import JobStatus, WorkerStatus
 
 def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
     """`now` is ignored once the job has ended."""
-    ledger, ended = coordinator.ledger, coordinator.ended
+    ledger = coordinator.ledger
+    ended = coordinator.ended
     progress = ended or coordinator.report_progress(now)
     authors = coordinator.supervisor.workers.list_authors()
     bans = {record.node: record.banned[:TEXT_BYTES_MAX] for record in authors}
@@ -28,13 +29,20 @@ def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
     leased = [(lease.worker, span) for lease in leases for span in lease.remaining]
     numbers = {worker.node: number for number, worker in enumerate(workers, 1)}
     cells = ledger.range_map.draw(ledger.done, leased, numbers)
+    status: str
+    if ended:
+        status = ended.status
+        detail = ended.detail
+    else:
+        status = "paused" if coordinator.paused else "running"
+        detail = coordinator.wait_reason
     return JobStatus(
         job=coordinator.job.id,
         epoch=coordinator.epoch,
         kernel=coordinator.job.kernel,
         verify=coordinator.config.verify,
-        status=ended.status if ended else "paused" if coordinator.paused else "running",
-        detail=(ended.detail if ended else coordinator.wait_reason)[:TEXT_BYTES_MAX],
+        status=status,
+        detail=detail[:TEXT_BYTES_MAX],
         size=_saturate(coordinator.job.size),
         done=_saturate(progress.done),
         hits=progress.hits,

@@ -32,13 +32,17 @@ from zlb.wire.transport_messages import TransferProgress
 
 
 class LeaseServer(Core):
-    """Serves at most `workers_max` workers. Subclasses choose the integers, and take them back."""
+    """Base of the cores that lease integers, to at most `workers_max` workers.
+
+    Subclasses choose the integers, and take them back.
+    """
 
     def __init__(
         self, job_id: JobId, config: CoordinatorConfig, workers_max: int, trust: Mapping[NodeId, Trust]
     ) -> None:
         super().__init__()
-        self.job_id, self.config = job_id, config
+        self.job_id = job_id
+        self.config = config
         self.workers = WorkerRecords(trust)
         self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
         """Whether a worker is believed about its subworkers. The node that owns the links replaces this."""
@@ -71,7 +75,9 @@ class LeaseServer(Core):
             return False
         is_new = message.sequence > record.request
         if is_new:
-            record.request, record.slots, record.rtt_ns = message.sequence, message.slots, message.rtt_ns
+            record.request = message.sequence
+            record.slots = message.slots
+            record.rtt_ns = message.rtt_ns
             record.team = ()
             if message.team and self.is_trusted_hub(record.node):
                 record.team = tuple(map(NodeId, message.team))
@@ -118,7 +124,8 @@ class LeaseServer(Core):
 
     def _ban_if_distrusted(self, record: WorkerRecord) -> None:
         if not (record.trust.accepted or record.accused):
-            record.accused, record.banned = True, "failed a check in an earlier job"
+            record.accused = True
+            record.banned = "failed a check in an earlier job"
             self._emit(Notice(f"{record.node} {record.banned} and is banned from job {self.job_id}"))
 
     def _list_excluded(self, worker: NodeId, excluded: Sequence[NodeId]) -> tuple[NodeId, ...]:

@@ -219,7 +219,8 @@ class Ledger:
         start, _ = next(iter(lease.remaining))
         backup = self._add_lease(worker, (start, lease.remaining.stop), now, failed=lease.failed)
         backup.remaining = IntervalSet(lease.remaining)
-        backup.twin, lease.twin = lease.id, backup.id
+        backup.twin = lease.id
+        lease.twin = backup.id
         self.recomputed += backup.size
         self.range_map.add_redone(backup.remaining)
         return backup
@@ -368,14 +369,16 @@ class Ledger:
 
     def check(self) -> None:
         """Assert the invariant of this module."""
-        together, measure = IntervalSet(), 0
+        together = IntervalSet()
+        measure = 0
         for part in self._list_states():
             measure += part.measure
             for start, stop in part:
                 together.add(start, stop)
         assert together == self.wanted, "ledger does not cover the job"
         assert measure == self.wanted.measure, "an integer has two states"
-        unverified, measure = IntervalSet(), 0
+        unverified = IntervalSet()
+        measure = 0
         for leases in self.unverified.values():
             for work in leases.values():
                 measure += work.spans.measure
@@ -482,7 +485,8 @@ class Ledger:
         for suspect in self.suspects:
             suspect.spans.take_out(done)
         self.suspects = [suspect for suspect in self.suspects if suspect.spans]
-        first, last = next(iter(done))[0], done.stop
+        first = next(iter(done))[0]
+        last = done.stop
         # There may be 100,000 leases, and thousands of late reports after a partition.
         near = [lease for lease in self.leases.values() if lease.span[0] < last and first < lease.span[1]]
         for other in near:

@@ -21,7 +21,10 @@ from zlb.protocols.scheduling.ledger import Lease, Ledger, LedgerUpdate, Suspect
 
 
 class PendingQuorum(NamedTuple):
-    """`workers` have searched `[start, stop)` and found `hits`. More have to, but none that has `failed` on it."""
+    """An interval that lacks its quorum.
+
+    `workers` have searched `[start, stop)` and found `hits`. More have to, but none that has `failed` on it.
+    """
 
     start: int
     stop: int
@@ -239,7 +242,8 @@ class QuorumLedger(Ledger):
 
 def _cut(quorum: PendingQuorum, start: int, stop: int) -> list[PendingQuorum]:
     """Return the part in `[start, stop)`, if there is one."""
-    start, stop = max(start, quorum.start), min(stop, quorum.stop)
+    start = max(start, quorum.start)
+    stop = min(stop, quorum.stop)
     hits = tuple(n for n in quorum.hits if start <= n < stop)
     return [quorum._replace(start=start, stop=stop, hits=hits)] if start < stop else []
 

@@ -75,7 +75,8 @@ class SpotChecks:
     """The spot checks of one job. Workers must not be able to guess what is drawn from `rng`."""
 
     def __init__(self, sample_checker: SampleChecker, rng: random.Random) -> None:
-        self._sample_checker, self._rng = sample_checker, rng
+        self._sample_checker = sample_checker
+        self._rng = rng
         self._reported: dict[LeaseId, _LeaseReport] = {}
         self._checks: dict[int, _SpotCheck] = {}
         self._next_number = 0
@@ -142,7 +143,8 @@ class SpotChecks:
         number = self._find_assigned(again)
         if number is None:
             return None
-        check, (start, stop) = self._checks[number], again.span
+        check = self._checks[number]
+        start, stop = again.span
         check.samples_again.update(n for n in samples if start <= n < stop)  # what is repeated takes no room
         check.hits_again.update(hits)
         if again.unreported and not ended:
@@ -168,7 +170,9 @@ class SpotChecks:
         number = self._find_assigned(again)
         if number is not None:
             check = self._checks[number]
-            check.again, check.samples_again, check.hits_again = None, set(), set()
+            check.again = None
+            check.samples_again = set()
+            check.hits_again = set()
             check.authors_again = {}
 
     def _start(self, lease: Lease, reported: _LeaseReport) -> None:
@@ -192,7 +196,8 @@ class SpotChecks:
 
     def _draw_block(self, spans: IntervalSet) -> Span:
         """Draw a block, each integer with the same chance."""
-        size, position = -(-spans.measure // BLOCKS), self._rng.randrange(spans.measure)
+        size = -(-spans.measure // BLOCKS)
+        position = self._rng.randrange(spans.measure)
         for start, stop in spans:
             if position < stop - start:
                 low = start + position // size * size
@@ -232,7 +237,9 @@ def _add_spans(authors: dict[NodeId, IntervalSet], author: NodeId, spans: Iterab
 def _find_culprit(check: _SpotCheck, second: NodeId, n: int, is_first_right: bool) -> NodeId:
     """Return the author of the wrong one of the two reports about `n`."""
     if is_first_right:
-        authors, worker = check.authors_again, second
+        authors = check.authors_again
+        worker = second
     else:
-        authors, worker = check.authors, check.worker
+        authors = check.authors
+        worker = check.worker
     return next((author for author, spans in authors.items() if n in spans), worker)

@@ -96,7 +96,10 @@ class WorkerRecord(Struct):
 
     def restart(self, incarnation: int) -> None:
         """Note that a new process has taken its place. It may have mended what the old one failed on."""
-        self.incarnation, self.request, self.granted, self.orphan_reports = incarnation, -1, (), set()
+        self.incarnation = incarnation
+        self.request = -1
+        self.granted = ()
+        self.orphan_reports = set()
         self.is_lost = False
         self.failures = 0
         self.banned = self.banned if self.accused else ""

@@ -58,7 +58,7 @@ NOTHING = AcceptedReport()
 
 
 class WorkerSupervisor(LeaseServer):
-    """Looks after the workers of `job`.
+    """The lease server of a coordinator, which supervises the workers of `job`.
 
     `trust` is what earlier jobs have shown of them. `announced` are hits that were announced although their integers
     are not done. Workers must not be able to guess what is drawn from `rng`.
@@ -77,7 +77,9 @@ class WorkerSupervisor(LeaseServer):
         announced: Iterable[int] = (),
     ) -> None:
         super().__init__(job.id, config, WORKERS_PER_JOB_MAX, trust)
-        self.job, self.ledger, self.checkpoints = job, ledger, checkpoints
+        self.job = job
+        self.ledger = ledger
+        self.checkpoints = checkpoints
         share = share_word(job.id, job.params)
         self.sample_checker = SampleChecker(oracle.word, config.verify, rng, share)
         self.spot_checks = SpotChecks(self.sample_checker, rng)
@@ -492,7 +494,8 @@ class WorkerSupervisor(LeaseServer):
         """Ban a worker whose report cannot be true. What it alone has searched does not count any more."""
         if record.accused:
             return
-        record.trust, record.accused = record.trust.add_failure(), True
+        record.trust = record.trust.add_failure()
+        record.accused = True
         again = self._reject_work(record)
         self._emit(WorkerAccused(self.job.id, record.node, why, again))
         self._ban(record, why)

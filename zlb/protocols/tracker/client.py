@@ -48,7 +48,7 @@ class _PendingAsk:
 
 
 class TrackerClient(Core):
-    """Asks the trackers that `on_tracker` names. Each ask ends with one `Answered`, unless it is given up.
+    """A core that asks the trackers that `on_tracker` names. Each ask ends with one `Answered`, unless it is given up.
 
     `named` is how many of them the user has named. If they belong to several clusters, only the largest is asked.
     Emits `NoTracker` when asks wait because nobody leads or answers.
@@ -152,7 +152,9 @@ class TrackerClient(Core):
         size = Counter((self._clusters | {node: cluster}).values())[cluster]
         if size <= len(self._trackers) or not 0 < self._named < 2 * size:
             return False
-        self.cluster, self._trackers, self.leader = NO_CLUSTER, {}, None
+        self.cluster = NO_CLUSTER
+        self._trackers = {}
+        self.leader = None
         return True
 
     def _size_of_largest_cluster(self) -> int:
@@ -175,7 +177,8 @@ class TrackerClient(Core):
                 self._report_no_tracker(f"{node} is not asked: {why}")
                 self._drop(now, node)
                 return
-            self._trackers, self.leader = {}, None  # what is left of the former cluster cannot answer
+            self._trackers = {}  # what is left of the former cluster cannot answer
+            self.leader = None
         if cluster.history or not self.cluster.name:
             self.cluster = cluster
         if node not in self._trackers:
@@ -210,7 +213,8 @@ class TrackerClient(Core):
                     self._report_no_tracker(SILENCE)
             due = again  # all of them: what is fresh is in there too
         for waiting in due:
-            waiting.sent_at, waiting.send_at = now, now + waiting.backoff.take()
+            waiting.sent_at = now
+            waiting.send_at = now + waiting.backoff.take()
             self._repeat_at = min(self._repeat_at, waiting.send_at)
         to = self._target()
         if to is not None:
@@ -309,7 +313,8 @@ class TrackerClient(Core):
             self._ask_again(waiting, now)
 
     def _ask_again(self, waiting: _PendingAsk, at: int) -> None:
-        waiting.send_at, waiting.sent_at = at, NEVER
+        waiting.send_at = at
+        waiting.sent_at = NEVER
         waiting.backoff.reset()
         self._repeat_at = min(self._repeat_at, at)
 
@@ -317,7 +322,8 @@ class TrackerClient(Core):
         self._why = ""
         if number == self._opening:
             self._opening = 0
-            self._session, self._sequence = read_session_number(payload), 0
+            self._session = read_session_number(payload)
+            self._sequence = 0
             self._send_next_once(now)
             return
         self._emit(Answered(number, int(outcome), payload))
@@ -356,7 +362,8 @@ def chunks(asks: list[Ask]) -> list[tuple[Ask, ...]]:
         size += len(ask.payload) + ASK_BYTES
         if chunk and (len(chunk) >= ASKS_PER_MESSAGE_MAX or size > ASKS_BYTES_MAX):
             out.append(tuple(chunk))
-            chunk, size = [], len(ask.payload) + ASK_BYTES
+            chunk = []
+            size = len(ask.payload) + ASK_BYTES
         chunk.append(ask)
     if chunk:
         out.append(tuple(chunk))

@@ -39,7 +39,7 @@ REFUSALS = {
 
 
 class RequestHandler(Core):
-    """Passes commands to `replica`, and answers queries from `registry`.
+    """The core of a tracker that passes commands to `replica`, and answers queries from `registry`.
 
     `steer` is handed what is about the cluster itself, `why_no_leader` says in words who is missing.
     """
@@ -52,8 +52,10 @@ class RequestHandler(Core):
         why_no_leader: Callable[[], str],
     ) -> None:
         super().__init__()
-        self._replica, self._registry = replica, registry
-        self._steer, self._why_no_leader = steer, why_no_leader
+        self._replica = replica
+        self._registry = registry
+        self._steer = steer
+        self._why_no_leader = why_no_leader
         self._commands: dict[int, tuple[int, NodeId, int]] = {}
         """By index in the log: its term, and the client and number of the ask."""
         self._queries: dict[int, tuple[int, NodeId, list[Ask]]] = {}
@@ -171,7 +173,8 @@ class RequestHandler(Core):
 
     def settle(self, where: str) -> list[Effect]:
         """Return all replies. The leader listens at `where`; empty if there is none."""
-        leader, history = self._replica.known_leader or "", self._registry.history
+        leader = self._replica.known_leader or ""
+        history = self._registry.history
         trackers = tuple(self._registry.trackers.values())
         replies, self._replies = self._replies, {}
         for src, all_of_it in replies.items():
@@ -181,7 +184,8 @@ class RequestHandler(Core):
                 size += len(reply.payload)
                 if batch and (size > ASKS_BYTES_MAX or len(batch) >= ASKS_PER_MESSAGE_MAX):
                     self._send(src, TrackerReply(leader, where, tuple(batch), history, trackers))
-                    batch, size = [], len(reply.payload)
+                    batch = []
+                    size = len(reply.payload)
                 batch.append(reply)
             self._send(src, TrackerReply(leader, where, tuple(batch), history, trackers))
         return self.flush()

@@ -75,7 +75,7 @@ NO_SAMPLES = SampleRequest()
 
 
 class CountTest(Struct):
-    """Tests whether a worker reports too few shares: cumulative sums of log likelihood ratios (Page 1954).
+    """A test of whether a worker reports too few shares: cumulative sums of log likelihood ratios (Page 1954).
 
     Under honest work shares come by Poisson's law with mean `expected`; a worker that skips a fraction f has
     1 - f of them. A long honest past is no shield: sums do not go below zero.
@@ -92,13 +92,17 @@ class CountTest(Struct):
 
 
 class SampleChecker:
-    """Draws sample requests, and checks each sample by hashing it. Workers must not be able to guess `rng`.
+    """A verifier that draws sample requests, and checks each sample by hashing it.
+
+    Workers must not be able to guess `rng`.
 
     `share` is the job's `share_word`; a checker that draws no requests needs none.
     """
 
     def __init__(self, word: Word | None, method: Method, rng: random.Random, share: int = 0) -> None:
-        self._word, self._rng, self._share = word, rng, share
+        self._word = word
+        self._rng = rng
+        self._share = share
         self.method = Method.NONE if word is None else method
         """`NONE` also if the kernel takes no samples."""
 

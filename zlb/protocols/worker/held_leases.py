@@ -227,7 +227,9 @@ class HeldJob(Struct):
     def on_advert(self, now: int, advert: JobAdvert) -> bool:
         """Note what the coordinator advertises. Return whether there is a new reason to ask for leases."""
         before = self.unleased, self.silent, self.priority
-        self.heard_at, self.silent, self.priority = now, False, advert.priority
+        self.heard_at = now
+        self.silent = False
+        self.priority = advert.priority
         self.unleased = advert.unleased > 0 and now >= self.closer_until
         self.is_open_above = self.unleased
         self.ancestors = tuple(map(NodeId, advert.ancestors))
@@ -266,10 +268,16 @@ class HeldJob(Struct):
         self.unreported = 0
         self.request = None
         for receipt in self.receipts.values():
-            receipt.pieces, receipt.orphans = 0, True
+            receipt.pieces = 0
+            receipt.orphans = True
         self.waiting = dict.fromkeys(self.receipts)
-        self.coordinator, self.epoch, self.ancestors = coordinator, epoch, ancestors
-        self.silent, self.unleased, self.closer_until, self.answer_ns = False, False, 0, 0
+        self.coordinator = coordinator
+        self.epoch = epoch
+        self.ancestors = ancestors
+        self.silent = False
+        self.unleased = False
+        self.closer_until = 0
+        self.answer_ns = 0
 
     def add_orphans(
         self, spans: Iterable[Span], hits: Iterable[Hit], subworker: NodeId | None = None
@@ -460,8 +468,10 @@ def _describe(
     lease: HeldLease, pieces: list[Piece], returned: list[Span], ended: bool, width: int
 ) -> LeaseReport:
     if len(pieces) == 1:  # as of most leases
-        done, samples = to_wire([pieces[0].span]), pieces[0].samples
-        hits, busy_ns = pieces[0].hits, pieces[0].busy_ns
+        done = to_wire([pieces[0].span])
+        samples = pieces[0].samples
+        hits = pieces[0].hits
+        busy_ns = pieces[0].busy_ns
     else:
         done = to_wire(IntervalSet(piece.span for piece in pieces))
         hits = tuple(hit for piece in pieces for hit in piece.hits)

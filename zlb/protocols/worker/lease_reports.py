@@ -21,14 +21,20 @@ KEPT_NS = 10 * SECOND
 
 
 class LeaseReporter(Subcore):
-    """At most `REPORTS_UNACKED_MAX` reports of a job are in flight. `sequence` is shared with `requester`."""
+    """The part of a worker that reports on its leases.
+
+    At most `REPORTS_UNACKED_MAX` reports of a job are in flight. `sequence` is shared with `requester`.
+    """
 
     def __init__(
         self, owner: Core, sequence: Iterator[int], requester: LeaseRequester, subleasing: Subleasing
     ) -> None:
         super().__init__(owner)
-        self.incarnation, self.config = requester.incarnation, requester.config
-        self._sequence, self._requester, self._subleasing = sequence, requester, subleasing
+        self.incarnation = requester.incarnation
+        self.config = requester.config
+        self._sequence = sequence
+        self._requester = requester
+        self._subleasing = subleasing
 
     def schedule(self, at: int, job: HeldJob) -> None:
         if job.unacknowledged < limits.REPORTS_UNACKED_MAX:
@@ -85,7 +91,8 @@ class LeaseReporter(Subcore):
         for pending in (job.request, *job.reports.values()):
             if pending is not None and now >= pending.resend_at:
                 pending.wait_ns = min(2 * pending.wait_ns, KEPT_NS if pending.arrived else RETRY_NS_MAX)
-                pending.resend_at, pending.is_repeated = now + pending.wait_ns, True
+                pending.resend_at = now + pending.wait_ns
+                pending.is_repeated = True
                 self._send(job.coordinator, pending.message)
                 resent = True
         return resent

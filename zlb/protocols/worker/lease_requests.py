@@ -34,7 +34,10 @@ AT_ONCE = 4
 
 
 class LeaseRequester(Core):
-    """Asks for leases. `count_slots_below` tells how many slots of other peers work for a job through us."""
+    """The part of a worker that asks for leases.
+
+    `count_slots_below` tells how many slots of other peers work for a job through us.
+    """
 
     def __init__(
         self,
@@ -45,8 +48,11 @@ class LeaseRequester(Core):
         count_slots_below: Callable[[JobId], int],
     ) -> None:
         super().__init__()
-        self.incarnation, self.config, self.rates = incarnation, config, rates
-        self._sequence, self._count_slots_below = sequence, count_slots_below
+        self.incarnation = incarnation
+        self.config = config
+        self.rates = rates
+        self._sequence = sequence
+        self._count_slots_below = count_slots_below
         self._ahead = 1
         """Leases held in advance for each slot."""
 
@@ -74,7 +80,8 @@ class LeaseRequester(Core):
         wanted.sort(key=lambda job: unfinished[job.id])  # stable: of equal ones, the oldest comes first
         begun = sum(unfinished[job.id] > 0 or job.request is not None for job in jobs)
         for left, job in zip(range(len(wanted), 0, -1), wanted, strict=True):
-            want, held = -(-room // left), unfinished[job.id]
+            want = -(-room // left)
+            held = unfinished[job.id]
             if want <= 0 and not held and begun < AT_ONCE:
                 want = min(self.config.slots, LEASES_PER_MESSAGE_MAX)
             if want <= 0:
@@ -93,7 +100,8 @@ class LeaseRequester(Core):
         """Ask for `want` leases of a job, which `team` could search."""
         job.width = self._find_width(job)
         slots = min(-(-self.config.slots // job.width) + self._present_slots_below(job), SLOTS_MAX)
-        rate, knows = self.find_rate(job), job.spec is not None
+        rate = self.find_rate(job)
+        knows = job.spec is not None
         request = TaskRequest(
             job.id,
             self.incarnation,

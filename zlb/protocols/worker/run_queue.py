@@ -29,7 +29,10 @@ USUAL = 4.0
 
 
 class RunQueue(Core):
-    """Keeps the slots that it gets of `capacity` busy. `rates` are integers a second and slot, by kernel."""
+    """The part of a worker that keeps the slots that it gets of `capacity` busy.
+
+    `rates` are integers a second and slot, by kernel.
+    """
 
     def __init__(
         self,
@@ -40,14 +43,17 @@ class RunQueue(Core):
         me: NodeId,
     ) -> None:
         super().__init__()
-        self.config, self.rates = config, rates
+        self.config = config
+        self.rates = rates
         self.queue: list[tuple[HeldJob, HeldLease]] = []
         """Leases with something to start, oldest first."""
         self.running: dict[RunId, StartedRun] = {}
         self.tested = 0
         self.halted = False
         """Whether nothing is started, nor kept for later."""
-        self._run_ids, self._capacity, self._me = run_ids, capacity, me
+        self._run_ids = run_ids
+        self._capacity = capacity
+        self._me = me
         self._needs: dict[RunId, Needs] = {}
         self._awaited_levels: set[int] = set()
 
@@ -203,7 +209,8 @@ class RunQueue(Core):
 
     def _add_results(self, run: StartedRun, outcome: Searched) -> None:
         """Give each lease what was searched of it; what was not is started again."""
-        job, hits = run.job, outcome.hits
+        job = run.job
+        hits = outcome.hits
         tested = max(outcome.stopped_at - run.span[0], 1)
         sampled = sorted(chain.from_iterable(outcome.samples))
         for lease, (start, stop) in run.parts:

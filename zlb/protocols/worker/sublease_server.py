@@ -89,7 +89,10 @@ class Sublease(Struct):
 
 
 class SubleaseServer(LeaseServer):
-    """Passes `job` on. What it leases it takes from the same leases as `queue` does for our own slots."""
+    """A lease server that passes `job` on.
+
+    What it leases it takes from the same leases as `queue` does for our own slots.
+    """
 
     def __init__(
         self,
@@ -102,7 +105,10 @@ class SubleaseServer(LeaseServer):
     ) -> None:
         super().__init__(job.id, CoordinatorConfig(chunk_ns=config.sublease_ns), CHILDREN_MAX, {})
         self.job = job
-        self._slots, self._queue, self._rng, self._lease_ids = config.slots, queue, rng, lease_ids
+        self._slots = config.slots
+        self._queue = queue
+        self._rng = rng
+        self._lease_ids = lease_ids
         self._checker = checker
         self._bans: dict[str, SubworkerBan] = {}
         """Banned subworkers at any depth, oldest first."""
@@ -117,7 +123,8 @@ class SubleaseServer(LeaseServer):
         """Subworkers that got less than they asked for."""
         self._counted: dict[NodeId, tuple[int, float]] = {}
         """The slots and power of each subworker, as they stand in the two totals."""
-        self._slots_below, self._power_below = 0, 0.0
+        self._slots_below = 0
+        self._power_below = 0.0
         self._left = 0
         """An estimate of `job.left`, which takes a pass over the leases; 0 if that is due."""
 
@@ -221,7 +228,8 @@ class SubleaseServer(LeaseServer):
             del self.job.receipts[report]
             self._on_fault(src, fault, message.incarnation)
             return
-        for settled in self.job.settle_receipts([] if receipt is None else [receipt]):
+        receipts = [] if receipt is None else [receipt]
+        for settled in self.job.settle_receipts(receipts):
             if settled != report:
                 self._send(settled.worker, TaskAck(self.job_id, settled.sequence))
         is_kept = report not in self.job.receipts
@@ -238,7 +246,8 @@ class SubleaseServer(LeaseServer):
         """Take back what a subworker holds. If it only `is_silent`, its subleases last until their own timeout."""
         record = self.workers.get(node)
         if record is not None:
-            record.is_lost, record.slots = True, 0
+            record.is_lost = True
+            record.slots = 0
             self._recount(record)
             self._underserved.pop(node, None)
             if not is_silent:
@@ -405,7 +414,8 @@ class SubleaseServer(LeaseServer):
 
     def _accept_part(self, now: int, sublease: Sublease, part: LeaseReport, receipt: ForwardedReport) -> str:
         """Take in what was searched of a sublease. What is late counts if nobody has begun it again."""
-        lease, is_live = sublease.lease, sublease.id in self._subleases
+        lease = sublease.lease
+        is_live = sublease.id in self._subleases
         if is_live and not (part.done or part.ended or part.error):  # it waits for a slot
             self._renewals.hear(now, sublease.id)
             return ""
@@ -512,7 +522,8 @@ class SubleaseServer(LeaseServer):
 
     def _verify_hits(self, done: IntervalSet, part: LeaseReport) -> list[Hit] | None:
         """Return the hits of a part; None if one is false or lies outside of what is `done`."""
-        hits, oracle = part.list_hits(), self._find_oracle()
+        hits = part.list_hits()
+        oracle = self._find_oracle()
         if oracle is None:  # the kernel is not installed here
             return hits if all(hit.n in done for hit in hits) else None
         return verify_hits(oracle, done, hits)
@@ -547,7 +558,8 @@ class SubleaseServer(LeaseServer):
         if record is not None and not record.banned:
             self._emit(Notice(f"{ban.node} is banned from our part of job {self.job_id}: {ban.why}"))
             self.lose_worker(0, record.node)
-            record.accused, record.banned = True, ban.why
+            record.accused = True
+            record.banned = ban.why
             self._send_ban(record)
 
     def _list_bans(self, report: TaskReport) -> tuple[SubworkerBan, ...]:

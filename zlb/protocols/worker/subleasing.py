@@ -37,7 +37,7 @@ which a worker forgets that it has heard of a shorter path."""
 
 
 class Subleasing(Core):
-    """Passes on what `jobs` hold. `sequence` numbers all adverts of this node."""
+    """The part of a worker that passes on what `jobs` hold. `sequence` numbers all adverts of this node."""
 
     def __init__(
         self,
@@ -51,9 +51,14 @@ class Subleasing(Core):
         rng: random.Random,
     ) -> None:
         super().__init__()
-        self.me, self.incarnation, self.config = me, incarnation, config
-        self._queue, self._jobs, self._sequence = queue, jobs, sequence
-        self._checker, self._rng = checker, rng
+        self.me = me
+        self.incarnation = incarnation
+        self.config = config
+        self._queue = queue
+        self._jobs = jobs
+        self._sequence = sequence
+        self._checker = checker
+        self._rng = rng
         self.is_permitted: Callable[[], bool] = lambda: True
         """Whether our role may sublease. If not, each neighbour would refuse our adverts with a warning."""
         self.is_crowded: Callable[[], bool] = lambda: False

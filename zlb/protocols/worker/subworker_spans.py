@@ -44,7 +44,8 @@ class SubworkerSpans:
         """Remove and return what lies between `start` and `stop`."""
         first = bisect_right(self._spans, start, key=_get_stop)
         last = bisect_left(self._spans, stop, first, key=_get_start)
-        taken, kept = [], []
+        taken = []
+        kept = []
         for low, high, node in self._spans[first:last]:
             if low < start:
                 kept.append((low, start, node))

@@ -57,7 +57,7 @@ SAMPLES_MAX = limits.SAMPLES_PER_PART_MAX // 2
 
 
 class Worker(Core):
-    """Keeps `config.slots` slots busy with leases of the jobs that are advertised.
+    """A core that keeps `config.slots` slots busy with leases of the jobs that are advertised.
 
     `rates` are integers a second and slot, by kernel, as far as known; `run_ids` numbers the runs of this process.
     With a `capacity`, it shares the slots with other work.
@@ -75,14 +75,17 @@ class Worker(Core):
         capacity: Capacity | None = None,
     ) -> None:
         super().__init__()
-        self.me, self.incarnation, self.config = me, incarnation, config
+        self.me = me
+        self.incarnation = incarnation
+        self.config = config
         self.rates: dict[str, float] = {}
         self.ready = True
         """Whether to ask for leases. Adverts are remembered in any case."""
         self._jobs: dict[JobId, HeldJob] = {}
         self._capacity = capacity or Capacity(config.slots)
         self._queue = RunQueue(config, run_ids, self.rates, self._capacity, me)
-        sequence, rng = sequence or itertools.count(1), rng or random.Random(incarnation)
+        sequence = sequence or itertools.count(1)
+        rng = rng or random.Random(incarnation)
         self.subleasing = Subleasing(me, incarnation, config, self._queue, self._jobs, sequence, checker, rng)
         self._ended: OrderedDict[tuple[NodeId, JobId], None] = OrderedDict()
         self._sequence = itertools.count(1)
@@ -193,7 +196,8 @@ class Worker(Core):
 
     def on_ready(self, now: int) -> list[Effect]:
         """Ask for leases from now on."""
-        self.ready, self._ask_at = True, now
+        self.ready = True
+        self._ask_at = now
         return self.flush()
 
     def on_capacity(self, now: int) -> list[Effect]:
@@ -205,7 +209,8 @@ class Worker(Core):
         """Keep this many slots busy from now on. Runs beyond them finish their slices."""
         if slots != self.config.slots:
             self.config = self._queue.config = self._requester.config = replace(self.config, slots=slots)
-            self._capacity.slots, self._ask_at = slots, now
+            self._capacity.slots = slots
+            self._ask_at = now
             self._start_runs()
         return self.flush()
 
@@ -228,10 +233,12 @@ class Worker(Core):
         elif job.should_turn_to(self.me, message):
             self._turn_to(now, job, message)
         elif job.is_farther_than(self.me, message):  # finish what is held, then turn to it
-            job.closer_until, job.unleased = now + self.config.offer_ns, False
+            job.closer_until = now + self.config.offer_ns
+            job.unleased = False
         if (job.coordinator, job.epoch) == (message.node, message.epoch):
             if self.me in message.ancestors:  # it has the job from us: a circle
-                job.silent, job.heard_at = True, now - self.config.silence_ns
+                job.silent = True
+                job.heard_at = now - self.config.silence_ns
                 return self.flush()
             if job.on_advert(now, message):
                 self._ask_at = now
@@ -304,7 +311,8 @@ class Worker(Core):
         job = self.subleasing.on_message(now, src, message)
         if job is None:
             return None
-        is_hub, batch_at = self.subleasing.is_hub(job.id), now + HUB_BATCH_NS - now % HUB_BATCH_NS
+        is_hub = self.subleasing.is_hub(job.id)
+        batch_at = now + HUB_BATCH_NS - now % HUB_BATCH_NS
         if isinstance(message, TaskReport):
             is_urgent = not is_hub or any(part.hits for part in message.parts)
             self._reporter.schedule(now + BATCH_NS if is_urgent else batch_at, job)
@@ -349,7 +357,8 @@ class Worker(Core):
             if not lease.todo:
                 self._queue.remove(lease)
             if message.halt:
-                lease.halted, job.unleased = True, False
+                lease.halted = True
+                job.unleased = False
                 self._queue.cancel(lease)
                 self.subleasing.halt(job, lease)
                 self._collect_effects()

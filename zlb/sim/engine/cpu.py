@@ -29,7 +29,9 @@ class ActiveRun:
 
 
 class Cpu:
-    """`slots` slots of the same speed, a `CpuSpeed` or simply integers a second. Runs begin in the order they came.
+    """A simulated processor with `slots` slots of the same speed, a `CpuSpeed` or simply integers a second.
+
+    Runs begin in the order they came.
 
     The world calls `next_at`, and then `finish` at that time. Runs that end at the same time are ordered by their ids.
     Subclasses may hash less than they report, or report other results (`scenarios.cheaters`).
@@ -126,7 +128,8 @@ class Cpu:
     def _start_waiting(self, now: int) -> None:
         while self._waiting and len(self._active) < self.slots:
             run_id, search = self._waiting.popleft()
-            stops_at, spans = search.stop, self._find_hashed(search.start, search.stop)
+            stops_at = search.stop
+            spans = self._find_hashed(search.start, search.stop)
             hits = self._list_hits(search, spans)
             if len(hits) >= search.hits_max:
                 stops_at = hits[search.hits_max - 1] + 1

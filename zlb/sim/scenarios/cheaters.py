@@ -84,7 +84,8 @@ class CheatingCpu(Cpu):
         spans: list[Span] = []
         for first in range(start - start % cheat.cell, stop, cheat.cell):
             for low, high in self._list_hashed_in_cell(first):
-                low, high = max(low, start), min(high, stop)
+                low = max(low, start)
+                high = min(high, stop)
                 if low < high and spans and spans[-1][1] == low:
                     spans[-1] = spans[-1][0], high
                 elif low < high:
@@ -92,7 +93,8 @@ class CheatingCpu(Cpu):
         return spans
 
     def _list_hashed_in_cell(self, first: int) -> list[Span]:
-        cell, after = self.cheat.cell, first + self.cheat.cell
+        cell = self.cheat.cell
+        after = first + self.cheat.cell
         if not self.cheats_about(first):
             return [(first, after)]
         strips = 1 if self.cheat.stretch else min(STRIPS, cell)
@@ -107,7 +109,9 @@ class CheatingCpu(Cpu):
         return going.search.start + count if self.cheat.idles else super()._find_reached(going, count)
 
     def _report(self, search: SearchRange, outcome: Searched) -> Searched:
-        cheat, start, stop = self.cheat, search.start, outcome.stopped_at
+        cheat = self.cheat
+        start = search.start
+        stop = outcome.stopped_at
         hits = [hit for hit in outcome.hits if not self._is_withheld(hit.n)]
         if cheat.forges_hits:
             for cell in range(start // cheat.cell, -(-stop // cheat.cell)):

@@ -96,14 +96,12 @@ class RecordedRun:
                 cost[one.worker] += self.tasks[line].cost_s
                 busy[one.worker] += one.busy_s
         usual = (sum(cost.values()) / sum(busy.values()) if busy else 0) or 1.0
-        return [
-            Host(
-                NodeId(name),
-                self.heard[name][-1].slots if name in self.heard else 1,
-                (cost[name] / busy[name] / usual if busy[name] else 0) or 1.0,
-            )
-            for name in sorted({*self.heard, *busy})
-        ]
+        hosts = []
+        for name in sorted({*self.heard, *busy}):
+            slots = self.heard[name][-1].slots if name in self.heard else 1
+            speed = cost[name] / busy[name] / usual if busy[name] else 0
+            hosts.append(Host(NodeId(name), slots, speed or 1.0))
+        return hosts
 
     def find_silences(self, node: str) -> list[tuple[float, float]]:
         """Return when a peer was silent, as pairs of begin and end in s. The silence of a dead one has no end."""
@@ -188,7 +186,7 @@ def measure_recorded(run: RecordedRun, setting: BalancingSettings) -> BalancingR
 
 
 class RunReplay(BalancingSimulation):
-    """Simulates a run: the same tasks at the same times, and peers with the same speeds and silences."""
+    """A simulation of a run: the same tasks at the same times, and peers with the same speeds and silences."""
 
     def __init__(self, run: RecordedRun, setting: BalancingSettings, name: str, policy: Policy) -> None:
         super().__init__(setting, name, policy, run.hosts, [SUBMITTER])

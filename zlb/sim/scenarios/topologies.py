@@ -40,7 +40,9 @@ def find_diameter(graph: Graph) -> int | None:
     """Return the greatest distance between two nodes, in edges; None if the graph is not connected."""
     furthest = 0
     for start in range(len(graph)):
-        seen, edge, steps = {start}, {start}, -1
+        seen = {start}
+        edge = {start}
+        steps = -1
         while edge:
             edge = {other for node in edge for other in graph[node]} - seen
             seen |= edge

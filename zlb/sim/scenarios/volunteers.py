@@ -67,7 +67,7 @@ LOOKS = 100
 
 
 class Topology(StrEnum):
-    """Who dials whom."""
+    """The shape of a grid: who dials whom."""
 
     DIRECT = "direct"
     """Every machine dials the submitter, which has no link limit."""
@@ -186,7 +186,10 @@ def scale_configuration(fleet: Fleet) -> tuple[PeerConfig, SubmitterConfig]:
     def longer(ns: int) -> int:
         return int(ns * fleet.scale)
 
-    links, gossip, work, lead = NeighboursConfig(), GossipConfig(), WorkerConfig(), CoordinatorConfig()
+    links = NeighboursConfig()
+    gossip = GossipConfig()
+    work = WorkerConfig()
+    lead = CoordinatorConfig()
     if not fleet.is_invited:
         links = replace(links, neighbours_max=max(links.neighbours_max, fleet.peers))
     links = replace(links, hello_ns_max=longer(links.hello_ns_max), silence_ns=longer(links.silence_ns))
@@ -260,8 +263,10 @@ class Volunteers:
 
     def add(self, name: NodeId, cheat: SimulatedCheat | None = None) -> None:
         """Add a machine, which comes as `Fleet.churn` says, or at once."""
-        fleet, rng = self.fleet, stream(self.fleet.seed, f"volunteer/{name}")
-        rate, listen = fleet.rate_of(name), self._listens.get(name)
+        fleet = self.fleet
+        rng = stream(self.fleet.seed, f"volunteer/{name}")
+        rate = fleet.rate_of(name)
+        listen = self._listens.get(name)
         speed: CpuSpeed = DisturbedSpeed(rate, rng) if fleet.disturbed else SteadySpeed(rate)
         self._delays[name] = int(draw_lognormal(self._rng, fleet.rtt_ns, fleet.rtt_sigma) / 2)
 
@@ -308,7 +313,8 @@ class Volunteers:
 
     def run(self, until: int, look: Callable[[Volunteers], None] = lambda _scenario: None) -> FleetRun:
         """Simulate until the job has ended, or is `until` old. `look` is called regularly. Return the results."""
-        step, job_at = max(1, until // LOOKS), self.fleet.job_at
+        step = max(1, until // LOOKS)
+        job_at = self.fleet.job_at
         if self.world.now < job_at:
             self.world.run(job_at)
             self._busy_before = self.read_busy_ns()
@@ -415,7 +421,8 @@ class Volunteers:
 
     def _on_event(self, node: NodeId, event: Event) -> None:
         if isinstance(event, JobEnded):
-            self.ended, self.ended_at = event, self.world.now
+            self.ended = event
+            self.ended_at = self.world.now
             self.world.halt()
         if isinstance(event, WorkerAccused):
             self.accused.append(event.node)

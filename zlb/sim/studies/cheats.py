@@ -114,7 +114,7 @@ class _PeerRecord:
 
 
 class _Counter(WorldObserver):
-    """Counts the leases and samples in reports of peers that are not accused yet.
+    """An observer that counts the leases and samples in reports of peers that are not accused yet.
 
     Leases that repeat others' work do not count, as they have no planted samples.
     """
@@ -127,7 +127,8 @@ class _Counter(WorldObserver):
         """See `WorldObserver`."""
         if not isinstance(message, TaskReport) or machine.name != SUBMITTER:
             return
-        ledger, accused = self._scenario.submitter.coordinator.ledger, set(self._scenario.accused)
+        ledger = self._scenario.submitter.coordinator.ledger
+        accused = set(self._scenario.accused)
         for part in message.parts:
             lease = ledger.find(LeaseId(part.lease))
             if lease is None or lease.recheck:
@@ -145,7 +146,8 @@ class _Counter(WorldObserver):
 
 def _count_due(lease: Lease, part: LeaseReport) -> tuple[int, bool]:
     """Return the number of planted samples in newly reported work, up to the first missing one, and if there is one."""
-    due, new = 0, [piece for done in part.done for piece in lease.unreported.overlap(*done.span)]
+    due = 0
+    new = [piece for done in part.done for piece in lease.unreported.overlap(*done.span)]
     for index, n in lease.sample_request.planted:
         if any(start <= n < stop for start, stop in new):
             due += 1

@@ -36,7 +36,10 @@ SECONDS = 30.0
 
 @dataclass(frozen=True, slots=True)
 class TrustRow:
-    """`wrong` results per task, mean `response` until the right one in s, and the share of tasks that are `done`."""
+    """One row of the study's results.
+
+    `wrong` results per task, mean `response` until the right one in s, and the share of tasks that are `done`.
+    """
 
     policy: Annotated[str, Column("policy")]
     load: Annotated[float, Column("load")]

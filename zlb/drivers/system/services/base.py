@@ -25,7 +25,10 @@ START_S, SETTLE_S, POLL_S = 10, 5, 0.1
 
 
 class LoginService(ABC):
-    """Methods raise `ZlbError` if the service manager refuses, and `OSError` if the file cannot be used."""
+    """A peer's entry in the system's service manager.
+
+    Methods raise `ZlbError` if the service manager refuses, and `OSError` if the file cannot be used.
+    """
 
     kind: str
     path: Path

@@ -16,6 +16,8 @@ PROTECTED_FOLDERS = "Desktop", "Documents", "Downloads"
 
 
 class LaunchAgent(LoginService):
+    """A login service that launchd manages."""
+
     kind = "launchd agent"
 
     def __init__(self, uid: int, instance: str = "") -> None:
@@ -23,7 +25,8 @@ class LaunchAgent(LoginService):
         self._label = LABEL + suffix
         self.path = Path.home() / "Library" / "LaunchAgents" / f"{self._label}.plist"
         self.log = str(Path.home() / "Library" / "Logs" / f"zlb-peer{suffix}.log")
-        self._domain, self._target = f"gui/{uid}", f"gui/{uid}/{self._label}"
+        self._domain = f"gui/{uid}"
+        self._target = f"gui/{uid}/{self._label}"
 
     def is_running(self) -> bool:
         return "state = running" in (self._describe() or "")

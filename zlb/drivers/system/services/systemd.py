@@ -44,6 +44,8 @@ WantedBy=default.target
 
 
 class SystemdUnit(LoginService):
+    """A login service that the user's systemd manages."""
+
     kind = "systemd user unit"
     starts_at_boot = True
 

@@ -39,7 +39,8 @@ class WorkerProcess:
             theirs.enter_context(connection).setblocking(True)  # whatever the default timeout is
             lifeline, own_lifeline = _open_pipe(theirs, ours)
             self._tickets, self._new_tickets = _open_pipe(ours, ours)
-            stdout, stderr = _open_pipe(ours, theirs), _open_pipe(ours, theirs)
+            stdout = _open_pipe(ours, theirs)
+            stderr = _open_pipe(ours, theirs)
             replies = _open_pipe(ours, theirs)  # reading them from the socket would wake the idle worker
             inherited = lifeline, self._tickets, replies[1], stdout[0], stderr[0]
             mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})  # until the worker has a handler
@@ -129,7 +130,7 @@ class WorkerProcess:
 
 
 class ProcessEvents:
-    """Lets one thread wait for many processes. After a change, other threads must call `wake`."""
+    """A selector that lets one thread wait for many processes. After a change, other threads must call `wake`."""
 
     def __init__(self) -> None:
         self._poller = select.poll()

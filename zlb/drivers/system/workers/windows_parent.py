@@ -34,7 +34,8 @@ class WindowsWorker:
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str], umask: int = -1) -> None:
         with ExitStack() as theirs, ExitStack() as ours:
-            requests, bell = _open_pipe(theirs, ours), _open_pipe(ours, theirs)
+            requests = _open_pipe(theirs, ours)
+            bell = _open_pipe(ours, theirs)
             tickets, interrupts, replies, stdout, stderr = (_open_pipe(ours, ours) for _ in range(5))
             shared = requests[0], bell[1], tickets[0], interrupts[0], replies[1], stdout[0], stderr[0]
             handles = list(map(msvcrt.get_osfhandle, shared))
@@ -52,12 +53,15 @@ class WindowsWorker:
                 stderr=stderr[1],
                 env=environment,
             )
-            self._their_ends, self._resources = theirs.pop_all(), ours.pop_all()
+            self._their_ends = theirs.pop_all()
+            self._resources = ours.pop_all()
         self.pid = self._process.pid
         self.unsent = bytearray()
         self._is_rung = self._has_exited = False
         self.notify: Callable[[], None] = lambda: None
-        self._new_tickets, self._interrupts, self._last_issued = tickets[1], interrupts[1], 0
+        self._new_tickets = tickets[1]
+        self._interrupts = interrupts[1]
+        self._last_issued = 0
         self._requests: SimpleQueue[bytearray | None] = SimpleQueue()
         self._threads = [
             threading.Thread(target=self._send, args=(requests[1],), daemon=True),
@@ -151,7 +155,7 @@ class WindowsWorker:
 
 
 class WindowsEvents:
-    """Lets one thread wait for many processes. After a change, other threads must call `wake`."""
+    """A selector that lets one thread wait for many processes. After a change, other threads must call `wake`."""
 
     def __init__(self) -> None:
         self._watched: dict[WindowsWorker, set[int]] = {}
