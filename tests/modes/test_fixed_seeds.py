@@ -8,7 +8,7 @@ import pytest
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
 
 SEEDS = {
-    "no grid": ("scenarios", 12, 43, 49, 50),
+    "no grid": ("scenarios", 12, 18, 43, 49, 50),
     "own peer": ("scenarios", 10, 32),
     "far peer": ("scenarios", 27, 42, 69),
     "shared peer": ("scenarios", 77),

@@ -34,6 +34,7 @@ MARK = "zlb-host: "
 """Precedes each message of a host, because the start-up files of its shell may print anything."""
 AGENT = "-I", "-m", "zlb.hosts.remote.agent"
 SHARED = ".shared"
+NOT_POSIX = "zlb grid add needs Linux or macOS there: use zlb grid invite --own"
 UV_VENV = "venv", "--no-project", "--allow-existing"
 
 
@@ -105,7 +106,8 @@ class HostFolder:
         self._shared = path.parent / SHARED
 
     def lock(self) -> IO[str]:
-        assert sys.platform != "win32"
+        if sys.platform == "win32":
+            raise SetupFailed(NOT_POSIX)
         import fcntl
 
         self._path.mkdir(0o700, parents=True, exist_ok=True)
@@ -223,7 +225,7 @@ class HostFolder:
 
 def serve() -> None:
     if os.name != "posix":
-        raise SetupFailed("zlb grid add needs Linux or macOS there: use zlb grid invite --own")
+        raise SetupFailed(NOT_POSIX)
     host = re.sub(r"[^A-Za-z0-9._-]", "_", socket.gethostname())
     send("HostHello", host=host)
     order = receive()

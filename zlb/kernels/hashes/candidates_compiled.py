@@ -87,7 +87,7 @@ class CompiledFinder:
         records = records[:count]
         words = records[:, 3 : 3 + spec.streams * spec.lanes]
         matches = _match_words(words, layout.function, test, patterns)
-        record, place = np.nonzero(np.logical_or.reduce(matches))
+        record, place = np.nonzero(np.any(matches, axis=0))
         numbers = self._read_numbers(spec, records[record, :3], place)
         # The last group of a row also hashes numbers beyond its end.
         row_ends = np.minimum((records[record, 0].astype(np.int64) + 1) * layout.span, rows.stop - rows.base)

@@ -76,7 +76,8 @@ def _make_overload(function: HashFunction) -> Callable[[Any], Any]:
         for at in range(0, end, BLOCK_BYTES):
             state = compress(state, last, at)
         for number in range(len(state)):
-            word, at = state[number], 4 * number
+            word: Any = state[number]
+            at = 4 * number
             last[at], last[at + 1], last[at + 2], last[at + 3] = word >> 24, word >> 16, word >> 8, word
         return last[: 4 * len(state)]
 
