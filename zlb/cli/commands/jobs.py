@@ -379,7 +379,8 @@ def credit(
         click.echo(f"the count of work for pools starts again; the settled ledger is {kept}", err=True)
         return
     reports = [] if jobs else read_reports(shared.chosen_state_dir())
-    mined, searched = mining_credit_lines(reports, reward, json), []
+    mined = mining_credit_lines(reports, reward, json)
+    searched = []
     if not mining:
         try:
             with open_catalog() as catalog, open_trackers(tracker) as trackers:
@@ -396,8 +397,9 @@ def credit(
         _echo(tables.credit_json(searched, reward) if json else tables.credit_lines(searched, reward))
     if mined:
         _echo(["", *mined] if searched else mined)
-        for note in () if json else explain_mining_credit(reports, reward):
-            click.echo(note, err=True)
+        if not json:
+            for note in explain_mining_credit(reports, reward):
+                click.echo(note, err=True)
     if not (searched or mined or json):
         click.echo("no peer has contributed anything yet", err=True)
 

@@ -251,7 +251,8 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
     from zlb.membership.grid_membership import find_grid
     from zlb.membership.peer_settings import read_settings, remember_settings, replace_trust
 
-    state_dir, invitation = given["state_dir"], given["join"]
+    state_dir = given["state_dir"]
+    invitation = given["join"]
     if given["remember"] and given["save"]:
         raise click.UsageError("--remember replaces the saved settings and --save adds to them: choose one")
     if invitation:
@@ -446,7 +447,8 @@ class PeerLog(EventLog):
                 self.write("listening", line, node=event.node, endpoint=event.endpoint, slots=event.slots)
                 if self._is_alone and not (self.as_json or self.quiet):
                     target = () if self._is_found else ("--peer", event.endpoint)
-                    use, share = suggest("submit", *target), suggest("grid", "create")
+                    use = suggest("submit", *target)
+                    share = suggest("grid", "create")
                     self.say(
                         f"waiting for work; submit from this computer with {use} …; for other computers: {share}"
                     )

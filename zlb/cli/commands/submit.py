@@ -192,7 +192,8 @@ def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode
     from zlb.cli.output.job_report import name_cheats, open_report
     from zlb.drivers.process_setup import prepare_process
 
-    peers, checkpoint = search.request.target.peers, search.checkpoint
+    peers = search.request.target.peers
+    checkpoint = search.checkpoint
     with open_report(search.request, output) as report:
         if peers:
             report.greetings = name_cheats(search.state)

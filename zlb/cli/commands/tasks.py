@@ -115,7 +115,9 @@ def tasks(
             )
             problems = f", {failed} failed" * bool(failed) + f", {left} not done" * bool(left)
             click.echo(f"{humanize.count(done_by.total(), 'task')} in {took}{problems}{shares}", err=True)
-    ctx.exit(ExitCode.INTERRUPTED if left else ExitCode.FAILED if failed else ExitCode.SUCCESS)
+    if left:
+        ctx.exit(ExitCode.INTERRUPTED)
+    ctx.exit(ExitCode.FAILED if failed else ExitCode.SUCCESS)
 
 
 def _as_json(event: TaskEnded) -> str:
@@ -134,7 +136,8 @@ def _as_json(event: TaskEnded) -> str:
 def read_tasks(file: IO[bytes]) -> Iterator[Task]:
     """Yield a task for each line that is not blank. Raise `ZlbError` (USAGE) naming the line that is wrong."""
     run = secrets.token_hex(4)
-    source, chunks = name_input(file), read_chunks(file, TASK_FILE_BYTES_MAX)
+    source = name_input(file)
+    chunks = read_chunks(file, TASK_FILE_BYTES_MAX)
     lines = decode_lines(
         chunks, source, lines_max=TASKS_MAX, warn=lambda text: click.echo(f"warning: {text}", err=True)
     )
@@ -179,7 +182,8 @@ def _read_task(name: str, given: object) -> Task:
         raise ValueError('a task must be an object like {"kernel": "sleep"}')
     if unknown := sorted(set(given) - {*KEYS}):
         raise ValueError(f"unknown key {unknown[0]!r}; known: {', '.join(KEYS)}")
-    params, hits = given.get("params", {}), given.get("hits", 1)
+    params = given.get("params", {})
+    hits = given.get("hits", 1)
     if not isinstance(params, Mapping):
         raise ValueError(f"params must be an object, not {params!r:.40}")
     start, stop = parse_range(str(given.get("range", ":1")))
@@ -204,7 +208,8 @@ def record_run(path: Path | None, tasks: Sequence[Task]) -> Iterator[Callable[[E
 
     from zlb.sim.scenarios.recorded_run import PeerHeard, TaskDone, TaskGiven
 
-    began, problem = time.monotonic(), ""
+    began = time.monotonic()
+    problem = ""
     lines = {task.id: int(task.id.rpartition("/")[2]) for task in tasks}
     try:
         file = path.open("wb")

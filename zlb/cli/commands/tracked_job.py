@@ -22,7 +22,9 @@ _EXIT_CODES = {INTERRUPTED: ExitCode.INTERRUPTED, TIMEOUT: ExitCode.TIMEOUT}
 
 def submit(search: TrackedSearch, output: OutputOptions, detach: bool, survives_interrupt: bool) -> ExitCode:
     """A timeout or a closed stdout cancels the job. So does Ctrl-C, unless it `survives_interrupt`."""
-    request, job, target = search.request, search.request.job.id, search.request.target
+    request = search.request
+    job = search.request.job.id
+    target = search.request.target
     with State(target.state_dir, target.trackers) as state, open_report(request, output) as report:
         with _leave_on_signals(search, report):
             _submit(search)

@@ -155,7 +155,7 @@ def _exit_codes(ctx: click.Context) -> Iterator[None]:
 
 
 class CliGroup(CliCommand, click.Group):
-    """Commands that share their first word."""
+    """A group of commands that share their first word."""
 
     command_class = CliCommand
 
@@ -378,7 +378,8 @@ def _is_revoked(state_dir: Path | None) -> bool:
 @contextlib.contextmanager
 def log_lines(say: Callable[[str], None], warnings_only: bool) -> Iterator[None]:
     """Meanwhile pass on each log message to `say`, from any thread: that a kernel is compiled, for example."""
-    log, handler = logging.getLogger("zlb"), _Lines(say)
+    log = logging.getLogger("zlb")
+    handler = _Lines(say)
     former = log.level
     log.addHandler(handler)
     log.setLevel(logging.WARNING if warnings_only else logging.INFO)
@@ -397,6 +398,8 @@ class _ShortNames(logging.Formatter):
 
 
 class _Lines(logging.Handler):
+    """A log handler that passes each record to `say`."""
+
     def __init__(self, say: Callable[[str], None]) -> None:
         super().__init__()
         self._say = say

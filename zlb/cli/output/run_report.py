@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 
 class RunReport:
+    """The output and the exit code of one `zlb run`."""
+
     def __init__(self, ctx: click.Context, display: RunDisplay, quiet: bool) -> None:
         self._ctx = ctx
         self._display = display
@@ -62,12 +64,15 @@ class RunReport:
                 self._write_command(1, item, number)
 
     def add(self, item: Item, outcome: CallOutcome, spool: Spool) -> None:
-        number, ending = outcome.number + 1, read_ending(outcome.value, outcome.error)
+        number = outcome.number + 1
+        ending = read_ending(outcome.value, outcome.error)
         is_stored = bool(self._display.checkpoint) and not ending.error
         try:
             stdout, stderr = (_open(spool, output, is_stored) for output in (ending.stdout, ending.stderr))
         except ValueError as error:
-            ending, stdout, stderr = CommandEnding(str(error), None), (), ()
+            ending = CommandEnding(str(error), None)
+            stdout = ()
+            stderr = ()
         self._count(item, outcome, ending)
         if self._job_log:
             command = self._display.show(item, number)
@@ -118,7 +123,12 @@ class RunReport:
             shared.complain(self._ctx, str(self.failure))
             code = self.failure.exit_code
         if self._as_json:
-            status = "cancelled" if is_interrupted else "failed" if code else "complete"
+            if is_interrupted:
+                status = "cancelled"
+            elif code:
+                status = "failed"
+            else:
+                status = "complete"
             counts = {"succeeded": self._done, "failed": failed, "resumed": self._resumed}
             losses = {"repeated": repeated, "lost_s": lost_ns / SECOND}
             self._write_json(

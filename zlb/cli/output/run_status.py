@@ -19,9 +19,12 @@ RUNNING_SHOWN = 5
 
 def list_status_lines(entry: CatalogEntry, is_collectable: bool) -> list[str]:
     """`is_collectable` says whether it is a detached job that this machine has submitted."""
-    summary, line = entry.summary, entry.line
+    summary = entry.summary
+    line = entry.line
     assert summary is not None
-    progress, job, now_ns = summary.progress, summary.job, time.time_ns()
+    progress = summary.progress
+    job = summary.job
+    now_ns = time.time_ns()
     status = f"{summary.state} ({summary.detail})" if summary.detail else summary.state
     if entry.is_uncollected and not entry.is_open:
         status += ", not collected"

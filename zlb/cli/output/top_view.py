@@ -179,9 +179,12 @@ def _name_peers(seen: Observation) -> Names:
 
 
 def _as_row(seen: Observation, peer: PeerWatched, names: Names) -> tuple[str, ...]:
-    load, cpu, memory = peer.load, "-", "-"
+    load = peer.load
+    cpu = "-"
+    memory = "-"
     if usage := seen.find_usage(peer.node):
-        cpu, memory = f"{usage.cpu:.0%}", f"{usage.memory_used / GIB:.1f}/{usage.memory_total / GIB:.1f} GiB"
+        cpu = f"{usage.cpu:.0%}"
+        memory = f"{usage.memory_used / GIB:.1f}/{usage.memory_total / GIB:.1f} GiB"
     figures = str(load.slots), humanize.rate(load.total_rate), load.describe(), str(load.queue)
     return names[peer.node], *figures, cpu, memory, _show_endpoint(peer.endpoint)
 
@@ -194,7 +197,8 @@ def _draw_peers(seen: Observation, names: Names, width: int, room: int) -> list[
     from rich.progress_bar import ProgressBar
 
     dead = list(seen.dead)[-max(1, room // 2, room - len(seen.peers)) :]
-    peers, room = seen.peers, max(1, room - len(dead))
+    peers = seen.peers
+    room = max(1, room - len(dead))
     most = max((peer.load.left_ns for peer in peers), default=0) or 1
     drawn = peers if len(peers) <= room else sorted(peers, key=lambda peer: -peer.load.left_ns)[:room]
     rows = []
@@ -285,8 +289,10 @@ def _describe_progress(run: WatchedRun) -> str:
 
 def _list_failure(run: WatchedRun, lines_max: int = 1000) -> list[str]:
     """Return a heading, and a command's stderr or a function's traceback. Without room, return the main line."""
-    summary, attempt = _get_summary(run), run.failure
-    error, peer = summary.progress.last_error, summary.progress.error_peer
+    summary = _get_summary(run)
+    attempt = run.failure
+    error = summary.progress.last_error
+    peer = summary.progress.error_peer
     if not summary.progress.failed:
         return []
     if attempt is not None:
@@ -349,7 +355,9 @@ def _draw_heading(entry: CatalogEntry, width: int) -> Text:
 
 
 def _draw_progress(run: WatchedRun, width: int) -> Text:
-    line, facts, progress = _line("  "), _describe_progress(run), _get_summary(run).progress
+    line = _line("  ")
+    facts = _describe_progress(run)
+    progress = _get_summary(run).progress
     columns = min(BAR_COLUMNS, width - len(facts) - 3)
     if (total := progress.total) and columns > 0:
         failed = math.ceil(min(progress.failed, total) * columns / total)  # even one failure shows
