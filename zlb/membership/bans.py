@@ -53,7 +53,8 @@ def save_ban(state_dir: Path, ban: Ban) -> None:
 
 def lift_ban(state_dir: Path, name: str) -> Ban:
     """Make a newcomer of the machine that a user calls `name`. Raise `ZlbError` unless exactly one is banned."""
-    bans, hosts = list_bans(state_dir), _list_hosts(state_dir)
+    bans = list_bans(state_dir)
+    hosts = _list_hosts(state_dir)
     banned = [NamedMachine.from_node(ban.node, hosts.get(key, "")) for key, ban in bans.items()]
     found = resolve_machine(name, banned)
     if found is None:

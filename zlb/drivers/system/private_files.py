@@ -81,7 +81,8 @@ def find_exposure(path: Path) -> Exposure | None:
     else:
         if not (mode := stat.S_IMODE(path.stat().st_mode)) & OTHERS:
             return None
-        cause, fix = f"mode {mode:o}", ["chmod", "600", str(path)]
+        cause = f"mode {mode:o}"
+        fix = ["chmod", "600", str(path)]
     from zlb.drivers.system.shell import join_command
 
     return Exposure(cause, join_command(*fix))
