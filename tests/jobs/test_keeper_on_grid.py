@@ -196,6 +196,20 @@ def test_default_job_follows_what_has_happened_on_the_keeper(lab):
 
 
 @pytest.mark.slow
+def test_collected_failures_are_read_without_the_keeper_until_a_retry(lab):
+    words = "--keeper", "keeper-host", "--workdir", "...", f"cat {lab.root}/{{}}", ":::", "mended"
+    job = lab.zlb("laptop", "run", "--detach", *words).out.strip()
+    lab.zlb("laptop", "wait", job, code=6)
+    with lab.machines["laptop"].host.outage():
+        assert "No such file" in lab.zlb("laptop", "logs", job, "--failed").out
+    (lab.root / "mended").write_text("fine")
+    lab.zlb("laptop", "retry", job)
+    lab.wait_until(lambda: lab.kept(job).read_summary().state == "complete")
+    assert lab.zlb("laptop", "status", job, "--json").events[0]["status"] == "complete"
+    assert lab.zlb("laptop", "wait", job).out == "fine"
+
+
+@pytest.mark.slow
 def test_jobs_survive_their_submitter_and_crashes_of_keeper_and_peer(lab):
     pytest.importorskip("sklearn")
     names, ran, gate = [f"{number}.log" for number in range(200)], lab.root / "ran", lab.root / "gate"

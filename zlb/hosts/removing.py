@@ -90,6 +90,8 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
         if jobs:
             visit.report.notes.append(f"the uncollected results of {jobs} are lost")
         for job in collected:
+            if JobFolder.locate(grid.state_dir, job).find_journal().exists():
+                continue
             visit.report.notes.append(
                 f"the logs of {job} are deleted; zlb result {job} still has its results"
             )

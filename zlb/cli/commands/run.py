@@ -317,7 +317,7 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
     elif start is JobStart.ONLY_HERE:
         shared.complain(ctx, "keep this machine on, unless you know that another one can run the items")
     else:
-        shared.complain(ctx, f"do not leave before zlb status {job} shows that it runs")
+        shared.complain(ctx, f"do not leave before zlb status {job} shows an item running")
 
 
 def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, report: RunReport) -> ExitCode:

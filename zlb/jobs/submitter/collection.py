@@ -344,9 +344,7 @@ class Collection:
             return False
         if self.note.collected_round != self.summary.retries:
             self._has_seen_end = True
-            with keep_warnings(self._folder):
-                self._recall()
-                self._receiver.finish()
+            self._end_round()
         if conclusion is Conclusion.RELEASE:
             self._fetch_journal()
             self.note.is_complete = True
@@ -357,8 +355,17 @@ class Collection:
             self._release()
         return False
 
+    def _end_round(self) -> None:
+        if self.summary.state == "cancelled":  # its missing outputs are no surprise
+            return
+        with keep_warnings(self._folder):
+            self._recall()
+            self._receiver.finish()
+        if self.summary.progress.failed:  # so that the failures can be read when the keeper is gone
+            self._fetch_journal()
+
     def _fetch_journal(self) -> None:
-        """The keeper is about to delete it, because it has the end of each item's output."""
+        """Copy the journal of a job that has ended. It has the end of each item's output."""
         link = self._connect()
         if self._record.keeper and link.deletes_collected:
             (copy,) = link.fetch_files([JOURNAL], self._folder.path)

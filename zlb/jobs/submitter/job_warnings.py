@@ -23,38 +23,28 @@ def show_warnings(job: str, texts: Iterable[str]) -> None:
             log.warning("%s", humanize.escape_controls(text))
 
 
-class _Recorder(logging.Handler):
-    """A handler that notes what one thread warns of."""
+class _Recorder(logging.Filter):
+    """A filter that notes what one thread warns of. A handler would silence a program that has configured none."""
 
     def __init__(self) -> None:
-        super().__init__(logging.WARNING)
+        super().__init__()
         self.texts: list[str] = []
         self._thread = threading.get_ident()
 
-    def emit(self, record: logging.LogRecord) -> None:
-        if threading.get_ident() == self._thread:
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.levelno >= logging.WARNING and threading.get_ident() == self._thread:
             self.texts.append(record.getMessage())
-        if not _has_other_handler(self) and logging.lastResort:  # which this handler would otherwise silence
-            logging.lastResort.handle(record)
-
-
-def _has_other_handler(ours: logging.Handler) -> bool:
-    logger: logging.Logger | None = log
-    while logger is not None:
-        if any(handler is not ours for handler in logger.handlers):
-            return True
-        logger = logger.parent if logger.propagate else None
-    return False
+        return True
 
 
 @contextmanager
 def keep_warnings(folder: JobFolder) -> Iterator[None]:
     """Add what this thread logs meanwhile to the job's warnings. Raise `OSError`."""
     recorder = _Recorder()
-    log.addHandler(recorder)
+    log.addFilter(recorder)
     try:
         yield
     finally:
-        log.removeHandler(recorder)
+        log.removeFilter(recorder)
         _shown.update((folder.job, text) for text in recorder.texts)
         folder.add_warnings(recorder.texts)

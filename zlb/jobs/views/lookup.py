@@ -235,14 +235,14 @@ class KeptRunView(PeerRunView):
             raise Unreachable(describe_lost_keeper(self._folder)) from None
 
     def read_summary(self) -> JobSummary:
-        if self._folder.read_control().is_released:
+        if self._folder.read_control().is_released or self._has_journal():
             return self._folder.read_summary()
         summary = super().read_summary()
         self._folder.write_summary(summary)
         return self._folder.add_local_facts(summary)
 
     def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
-        if self._folder.find_journal().exists():  # it was copied when the job was released
+        if self._has_journal():
             return FolderRunView(self._folder).read_attempts(after, only, query)
         return super().read_attempts(after, only, query)
 
@@ -252,9 +252,16 @@ class KeptRunView(PeerRunView):
             return
         old = self._folder.read_control().grant
         renewed = sign_grant(self._folder, old.keeper) if old and action == "retry" else None
+        if action == "retry" and self._has_journal() and self.read_summary().progress.failed:
+            super().read_summary()  # which raises unless the keeper still has the original
+            self._folder.find_journal().unlink()  # now, because the reply to the retry may be lost
         self._ask(ControlRun(self._job, action, renewed))
         with suppress(ZlbError):  # the action has succeeded anyway
             self.read_summary()  # which updates this machine's copy
+
+    def _has_journal(self) -> bool:
+        """It is copied when the job's end is collected. Only a retry, which this machine signs, outdates it."""
+        return self._folder.find_journal().exists()
 
     def wake(self) -> None:
         """Make the keeper look at the job, if that has no runner."""
