@@ -27,7 +27,7 @@ from zlb.core.events import Event, JobProgress
 from zlb.core.formats import StoredFormat
 from zlb.core.limits import JOB_RECORDS_MAX, SECOND
 from zlb.drivers.system.durable_files import move_into_place
-from zlb.drivers.system.locks import claim_file
+from zlb.drivers.system.locks import claim_file, is_claimed
 
 if TYPE_CHECKING:
     from zlb.search.request import SearchRequest
@@ -140,10 +140,10 @@ class SearchNotes:
                 (self._path / f"{job}{suffix}").unlink()
 
     def _is_running(self, job: str) -> bool:
-        claimed = claim_file(self._path / f"{job}.lock")
-        if claimed is not None:
-            claimed.close()
-        return claimed is None
+        try:
+            return is_claimed(self._path / f"{job}.lock")
+        except FileNotFoundError:
+            return False
 
     def _make(self) -> None:
         self._path.mkdir(0o700, parents=True, exist_ok=True)

@@ -29,7 +29,7 @@ from zlb.calls.commands.variables import (
     resolve_search_path,
 )
 from zlb.calls.worker import call_files
-from zlb.calls.worker.command_errors import CommandFailed, CommandNotFound
+from zlb.calls.worker.command_errors import KILLED_BY_SIGNAL, CommandFailed, CommandNotFound
 from zlb.calls.worker.host_variables import is_at_home
 from zlb.calls.worker.results import notices, report_discarded
 from zlb.calls.worker.snapshots import read_only_types
@@ -338,7 +338,7 @@ def _wait(process: subprocess.Popen[bytes], settings: CommandSettings, tag: byte
             return _Ending(str(error), None, capture.cut())
         if code < 0:
             return _Ending(
-                f"killed by signal {-code} ({signal.strsignal(-code)})", 128 - code, capture.finish()
+                f"{KILLED_BY_SIGNAL} {-code} ({signal.strsignal(-code)})", 128 - code, capture.finish()
             )
         return _Ending(f"exit code {code}" if code else "", code, capture.finish(), capture.has_printed)
 

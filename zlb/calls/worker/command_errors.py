@@ -2,6 +2,8 @@
 
 PICKLED_MODULE = "zlb.calls.commands.execution"
 """Where release 0.3.0 looks for them."""
+KILLED_BY_SIGNAL = "killed by signal"
+"""Begins the text of such a failure in every release. Nothing else tells it from `exit 137`."""
 
 
 class CommandFailed(Exception):

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
 from zlb.calls.map.checkpoint.journal_tables import has_journal, open_to_read, read_attempts
+from zlb.calls.worker.command_errors import KILLED_BY_SIGNAL
 from zlb.core.humanize import clip
 from zlb.core.limits import SECOND
 
@@ -106,6 +107,6 @@ def _split_exit_code(ending: CommandEnding) -> tuple[int, int]:
         return 0, 0
     if not ending.exit_code:
         return -1, 0
-    if ending.error.startswith("killed by signal"):  # all that tells it from `exit 137`
+    if ending.error.startswith(KILLED_BY_SIGNAL):
         return 0, ending.exit_code - 128
     return ending.exit_code, 0
