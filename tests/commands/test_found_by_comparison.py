@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+import zlb
 from tests.support.commands import zlb_run
 from zlb.calls.packing.output_drafts import name_draft
 
@@ -32,3 +33,18 @@ def test_a_warning_precedes_another_change_to_an_input_that_several_items_have_c
     warning = "several calls have changed"
     assert warning not in zlb_run(*words).err
     assert warning in zlb_run(*words, "a").err
+
+
+@pytest.mark.parametrize("detach", [False, True])
+def test_a_success_replaces_the_failure_of_an_item_with_its_key_and_other_arguments(detach):
+    options = {
+        "checkpoint": "c.db",
+        "key": lambda number, _: number,
+        "return_exceptions": True,
+        "detach": detach,
+    }
+    with zlb.Grid(1) as grid:
+        list(grid.map(divmod, [6, 7], [0, 0], **options))
+        list(grid.map(divmod, [6], [2], **options))
+    records = [(record["args"], record["outcome"]) for record in zlb.read_checkpoint("c.db")]
+    assert records == [((6, 2), "returned"), ((7, 0), "raised")]

@@ -5,6 +5,7 @@ batched to amortise the round trip. Read `client/call_queue.py` first.
 
 Each folder has one role, and imports only those below it:
 
+    stored/               a map as files, for detached jobs
     commands/ engines/    `zlb run`; Dask and Ray
     runners/              submitter: where batches go
     host/                 peer: other machines' runs

@@ -180,9 +180,14 @@ class Journal:
                 self._pending.append(NewAttempt(attempt, b"", None))
 
     def add_delivery(
-        self, first: int, delivery: MapDelivery, unpacked: Unpacked, keys: Mapping[int, bytes] = NO_KEYS
+        self,
+        first: int,
+        delivery: MapDelivery,
+        unpacked: Unpacked,
+        keys: Mapping[int, bytes] = NO_KEYS,
+        identities: Mapping[int, bytes] = NO_KEYS,
     ) -> list[Attempt]:
-        """Record the last attempts of some calls, and return them. `keys` are those of a checkpoint's results."""
+        """Record the last attempts of some calls, and return them. See `NewAttempt` for the last two arguments."""
         attempts = []
         self._remark = ""
         for index, value in enumerate(unpacked.values):
@@ -198,7 +203,9 @@ class Journal:
             attempts.append(
                 _describe(note, delivery.attempt, delivery.where, ending, delivery.calls, is_last=True)
             )
-            self._pending.append(NewAttempt(attempts[-1], keys.get(first + index, b""), note.arguments))
+            key = keys.get(first + index, b"")
+            identity = identities.get(first + index, b"")
+            self._pending.append(NewAttempt(attempts[-1], key, note.arguments, identity))
         if self._last_attempts is not None:
             self._last_attempts.update(enumerate(attempts, first))
         return attempts

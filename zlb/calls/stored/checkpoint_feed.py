@@ -86,7 +86,8 @@ class CheckpointFeed:
                 data = dump_result(unpacked.values[index], classes)
                 rows.append(item.key.make_row(kept.numbers[index], data, names))
                 key = rows[-1].key
-            attempts.append(NewAttempt(kept.attempts[index], key, item.arguments))
+            identity = item.key.values if item.key else b""
+            attempts.append(NewAttempt(kept.attempts[index], key, item.arguments, identity))
         for row in rows:
             if twin := self._store.claim(row.key):
                 self._store.remove(twin)

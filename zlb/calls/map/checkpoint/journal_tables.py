@@ -52,6 +52,17 @@ class NewAttempt(NamedTuple):
     key: bytes
     """Of its result in the checkpoint, if it has one."""
     arguments: bytes | None
+    identity: bytes = b""
+    """`ResultKey.values`, by which a later run knows the item whatever its text. A failure stores it as `key`."""
+
+
+class _Failure(NamedTuple):
+    """A last attempt that has failed, and that no later one has superseded."""
+
+    number: int
+    position: int
+    names: tuple[str, bytes | None]
+    """The text and the identity of its item."""
 
 
 class JournalWriter:
@@ -63,38 +74,42 @@ class JournalWriter:
         """Of the latest attempt."""
         self._first = 0
         """The position of the job's first attempt; 0 until the file has been looked at."""
-        self._failed: dict[str, list[tuple[int, int]]] = {}
-        """The failures from before this process, by their item: its number, and their position."""
+        self._failed: dict[str | bytes | None, dict[int, _Failure]] = {}
+        """The failures from before this process, by each of their names and then by position."""
 
     def _begin(self, db: sqlite3.Connection) -> None:
         (self.position,) = db.execute("SELECT coalesce(max(position), 0) FROM attempts").fetchone()
         known = db.execute("SELECT first FROM jobs WHERE job = ?", [self._job]).fetchone()
         self._first = known[0] if known else self.position + 1
-        query = f"SELECT item, number, position FROM attempts WHERE {FAILED} AND superseded_at IS NULL"
-        for item, number, position in db.execute(query):
-            self._failed.setdefault(item, []).append((number, position))
+        query = f"SELECT item, key, number, position FROM attempts WHERE {FAILED} AND superseded_at IS NULL"
+        for item, identity, number, position in db.execute(query):
+            failure = _Failure(number, position, (item, identity))
+            for name in failure.names:
+                self._failed.setdefault(name, {})[position] = failure
 
     def add(self, db: sqlite3.Connection, attempts: Sequence[NewAttempt]) -> None:
         if not self._first:
             self._begin(db)
         rows = []
-        for attempt, key, arguments in attempts:
+        for attempt, key, arguments, identity in attempts:
             self.position += 1
-            rows.append((self.position, *astuple(attempt)[:-1], key or None, arguments, None))
-            if self._failed and attempt.is_last and attempt.item in self._failed:
-                self._supersede(db, attempt)
+            stored_key = identity if attempt.cause else key
+            rows.append((self.position, *astuple(attempt)[:-1], stored_key or None, arguments, None))
+            if self._failed and attempt.is_last:
+                self._supersede(db, attempt, identity)
         if rows:
             db.executemany(f"INSERT INTO attempts VALUES ({', '.join('?' * len(rows[0]))})", rows)
 
-    def _supersede(self, db: sqlite3.Connection, attempt: Attempt) -> None:
+    def _supersede(self, db: sqlite3.Connection, attempt: Attempt, identity: bytes) -> None:
         """Another run may have numbered its items differently. Within one job, equal items stay separate."""
-        failures = self._failed[attempt.item]
-        for index, (number, position) in enumerate(failures):
+        failures = self._failed.get(identity) or self._failed.get(attempt.item, {})
+        for number, position, names in failures.values():
             if position < self._first or number == attempt.number:
                 db.execute(
                     "UPDATE attempts SET superseded_at = ? WHERE position = ?", (self.position, position)
                 )
-                del failures[index]
+                for name in names:
+                    del self._failed[name][position]
                 return
 
     def save_summary(self, db: sqlite3.Connection, summary: JobSummary) -> None:

@@ -202,7 +202,9 @@ class MapCheckpoint(MapKeys, ResultWriter):
                 results, [describe_output(self._directory, name, name in shared) for name in outputs]
             )
             if self.journal:
-                self.journal.add_delivery(first, delivery, unpacked, {row.number: row.key for row in results})
+                stored = {row.number: row.key for row in results}
+                identities = {number: key.values for number, key in enumerate(keys, first) if key}
+                self.journal.add_delivery(first, delivery, unpacked, stored, identities)
             if self.version.note_shared(shared):
                 self._store.write_version(self.version)
         finally:

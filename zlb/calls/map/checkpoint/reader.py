@@ -33,7 +33,7 @@ def list_records(path: Path) -> Iterator[dict[str, Any]]:
         if db is None:
             return
         is_journalled = has_journal(db)
-        query = "SELECT position, key FROM attempts WHERE position > ? AND key NOT NULL"
+        query = "SELECT position, key FROM attempts WHERE position > ? AND key NOT NULL AND cause = ''"
         positions = {key: position for position, key in _page(db, query)} if is_journalled else {}
         query = "SELECT id, number, key, pieces FROM results WHERE id > ? AND tag NOT NULL"
         if is_journalled:
