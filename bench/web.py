@@ -206,7 +206,7 @@ def drawing(rounds: int, _seconds: float) -> Figures:
         same |= {"cpu": 0.9, "memory_used": 2**30, "memory_total": 2**34, "gpus": [], "labels": []}
         peers = [
             same
-            | {"node": f"p{number}", "name": f"peer-{number}", "speed": 1e8 * random.random()}
+            | {"node": f"p{number}", "title": f"peer-{number}", "speed": 1e8 * random.random()}
             | {"load_history": [random.randrange(200) / 10 for _ in range(HISTORY_SAMPLES)]}
             for number in range(PEERS)
         ]

@@ -237,8 +237,9 @@ def test_a_request_counts_until_its_body_ends(spawn: Callable[..., Process], ser
         urlopen(f"{place}/{path}", timeout=ENOUGH_S) for path in ("download", "download", "truncated")
     )
     assert count() == (3, 0, 0)
-    with pytest.raises(HTTPError, match="503"):
+    with pytest.raises(HTTPError, match="503") as caught:
         get(place)
+    caught.value.close()
     abandoned.close()
     while count()[0] == 3:
         pause()

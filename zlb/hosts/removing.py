@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
+from zlb.calls.stored.file_names import JOURNAL
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.hosts.dialogue import HostDone, HostOrder, UnreleasedJob, UnreleasedJobs, name_grid
@@ -90,7 +91,7 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
         if jobs:
             visit.report.notes.append(f"the uncollected results of {jobs} are lost")
         for job in collected:
-            if JobFolder.locate(grid.state_dir, job).find_journal().exists():
+            if (JobFolder.locate(grid.state_dir, job).path / JOURNAL).exists():
                 continue
             visit.report.notes.append(
                 f"the logs of {job} are deleted; zlb result {job} still has its results"
