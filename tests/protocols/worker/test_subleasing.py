@@ -430,7 +430,7 @@ def test_only_a_trusted_hub_can_name_or_accuse_another_peer(is_trusted, author, 
 def stall(it: Bench, grant: LeaseGrant) -> int | None:
     """Report no progress. Return after how many seconds the sublease is taken back; None if it stays."""
     it.notices.clear()
-    for seconds in range(1, 30):
+    for seconds in range(1, 40):
         it.hear()
         it.tell(part(grant, count=0))
         it.tick(SECOND)
@@ -465,7 +465,7 @@ def test_each_stall_doubles_the_time_allowed_and_the_third_causes_a_ban() -> Non
         (grant,) = it.ask().leases
         it.ask(L)
         waits.append(stall(it, grant))
-    assert waits == [6, 12, 23] and "k is banned" in it.notices[-1]
+    assert waits == [9, 18, 35] and "k is banned" in it.notices[-1]
 
 
 def test_claiming_to_be_very_slow_does_not_keep_a_sublease() -> None:

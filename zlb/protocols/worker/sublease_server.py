@@ -345,6 +345,9 @@ class SubleaseServer(LeaseServer):
         start, stop = sublease.span
         expected_ns = int(2 * (stop - start) * SECOND / rate)  # it waits behind another one
         patience_ns = BACKUP_FACTOR * max(expected_ns, self.config.chunk_ns)
+        patience_ns += (
+            self._renewals.silence_ns
+        )  # which covers the way there and back, through further hubs too
         return now - sublease.granted_at > patience_ns << sublease.lease.stalls
 
     def _recount(self, record: WorkerRecord) -> None:
