@@ -27,6 +27,8 @@ MB = 1 << 20
 
 @pytest.fixture
 def attempts(monkeypatch):
+    """Successes are recorded only with the options of a map that has a journal."""
+    monkeypatch.setattr("zlb.api.grid.DEFAULT_OPTIONS", DEFAULT_OPTIONS._replace(measures_memory=True))
     records = []
     monkeypatch.setattr(AttemptLog, "add", lambda _, batch, attempt, is_repeated: records.append(attempt))
     return records
@@ -61,7 +63,7 @@ def wait_for_file(name):
     return os.environ.get(CUDA)
 
 
-def test_a_device_passes_on_only_when_its_processes_are_gone(grid, attempts):
+def test_a_device_passes_on_only_when_its_processes_are_gone(attempts, grid):
     calls = [(1, False), (2, False), (1, True), (1, True), (1, False), (2, False)]
     seen = [grid.options(gpus=gpus).submit(occupy, leaves_child).result() for gpus, leaves_child in calls]
     assert seen == [attempt.devices for attempt in attempts] == ["4", "4,5", "4", "4", "4", "4,5"]
@@ -243,7 +245,6 @@ def test_a_program_waits_for_its_first_peer_where_plain_calls_pass_gpu_calls(
 
 
 def test_the_peak_memory_is_that_of_each_attempt(attempts, monkeypatch, tmp_path):
-    monkeypatch.setattr("zlb.api.grid.DEFAULT_OPTIONS", DEFAULT_OPTIONS._replace(measures_memory=True))
     fill = [sys.executable, "-c", f"kept = b'x' * {100 * MB}; print(flush=True); input()"]
 
     def hold_two_children():

@@ -488,7 +488,14 @@ def test_importing_zlb_loads_nothing_but_its_import_hook():
         import zlb
         print(sorted(set(sys.modules) - before), "Grid" in dir(zlb))
     """)
-    loaded = ["zlb", "zlb.calls", "zlb.calls.worker", "zlb.calls.worker.import_hooks", "zlb.version"]
+    loaded = [
+        "zlb",
+        "zlb.calls",
+        "zlb.calls.worker",
+        "zlb.calls.worker.import_hooks",
+        "zlb.calls.worker.installed",
+        "zlb.version",
+    ]
     assert script.communicate(timeout=DEADLINE_S) == (f"{loaded} True\n", "")
 
 

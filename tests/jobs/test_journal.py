@@ -227,7 +227,9 @@ def test_end_is_not_published_before_the_results_are_committed(desk, monkeypatch
         commit(self, is_last)
 
     save, saves = recorder.JobRecorder._save, []
-    monkeypatch.setattr(recorder.JobRecorder, "_save", lambda self: (save(self), saves.append(1)))
+    monkeypatch.setattr(
+        recorder.JobRecorder, "_save", lambda self, **how: (save(self, **how), saves.append(1))
+    )
     monkeypatch.setattr(recorder, "TICK_S", 0.01)
     monkeypatch.setattr(store.ResultStore, "commit", commit_slowly)
     with zlb.Grid(1) as grid:

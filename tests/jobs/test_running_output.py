@@ -107,7 +107,7 @@ def test_a_chatty_command_sends_few_bytes_and_a_silent_one_none(monkeypatch):
 
 def test_a_summary_of_many_chatty_items_stays_small_and_private():
     journal = Journal(describe_new_job("commands", "train"))
-    batch = SimpleNamespace(stdout_tail=b"\xff" * 4096, stderr_tail=b"\xff" * 4095 + b"!")
+    batch = SimpleNamespace(stdout_tail=b"\xff" * 4096, stderr_tail=b"\xff" * 4095 + b"!", where="")
     for number in range(100):
         journal.note_row(number, [number])
     journal.follow(ProgramTallies().add_map("train", 100), lambda: [(number, batch) for number in range(100)])
