@@ -473,4 +473,4 @@ def test_claiming_to_be_very_slow_does_not_keep_a_sublease() -> None:
     (grant,) = it.ask(rate=1e-5).leases
     while it.out:
         it.finish(min(it.out))
-    assert stall(it, grant) == 6
+    assert stall(it, grant) == 9

@@ -42,6 +42,7 @@ from zlb.calls.stored.formats import (
     KeptBan,
     KeptNotice,
     KeptResults,
+    MapCodec,
     RunRules,
     StoredItem,
     StoredOptions,
@@ -49,7 +50,6 @@ from zlb.calls.stored.formats import (
     SubmissionNote,
     SubmittedItem,
 )
-from zlb.calls.stored.map_files import MapCodec
 from zlb.calls.stored.result_store import read_pages
 from zlb.calls.worker.pickling import CallOnLoad
 from zlb.core.job_summary import Attempt

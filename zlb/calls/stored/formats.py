@@ -20,6 +20,7 @@ from zlb.calls.commands.halting import HaltRule
 from zlb.calls.map.checkpoint.result_keys import ResultKey
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
 from zlb.calls.program.worker_reports import Expectations
+from zlb.calls.stored.file_names import PLANS, ROWS
 from zlb.core.job_summary import Attempt
 from zlb.membership.bans import Ban
 from zlb.wire.call_messages import RunSetup
@@ -250,3 +251,22 @@ def read_frames(file: IO[bytes], kind: type[T]) -> Iterator[T]:
 
 def decode_page(page: bytes) -> list[Delivery]:
     return list(read_frames(io.BytesIO(page), cast("Any", Delivery)))
+
+
+class MapCodec:
+    """The encoding of the plan and the rows. A subclass in `format_1.py` has that of release 0.4.0."""
+
+    plan_file = PLANS[2]
+    rows_file = ROWS[2]
+
+    def encode_plan(self, plan: StoredPlan) -> bytes:
+        return encode(plan)
+
+    def decode_plan(self, data: bytes) -> StoredPlan:
+        return decode(data, StoredPlan)
+
+    def encode_item(self, item: StoredItem) -> bytes:
+        return encode_frame(item)
+
+    def read_items(self, file: IO[bytes]) -> Iterator[StoredItem]:
+        return read_frames(file, StoredItem)

@@ -10,7 +10,7 @@ import os
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from msgspec.structs import asdict, replace
@@ -24,9 +24,16 @@ from zlb.calls.packing.blobs import Blob, RecentBlobs
 from zlb.calls.packing.call_batch import Program
 from zlb.calls.packing.file_blobs import FileBlob, name_for_caches, open_file_blob, spool_bundle
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
-from zlb.calls.stored import formats
-from zlb.calls.stored.file_names import LARGE_BLOB_PREFIX, PLANS, ROWS, SMALL_BLOBS
-from zlb.calls.stored.formats import BlobKind, BlobPlace, RunRules, StoredItem, StoredOptions, StoredPlan
+from zlb.calls.stored.file_names import LARGE_BLOB_PREFIX, SMALL_BLOBS
+from zlb.calls.stored.formats import (
+    BlobKind,
+    BlobPlace,
+    MapCodec,
+    RunRules,
+    StoredItem,
+    StoredOptions,
+    StoredPlan,
+)
 from zlb.calls.worker.buffers import open_source
 from zlb.core.limits import JOB_PIECE_BYTES, READ_FILE_BYTES_MAX
 
@@ -35,25 +42,6 @@ _SETUP_BLOBS = "modules", "initializer", "files"
 
 Append = Callable[[str, bytes], None]
 """Adds data to the end of the file with that name."""
-
-
-class MapCodec:
-    """The encoding of the plan and the rows. A subclass in `format_1.py` has that of release 0.4.0."""
-
-    plan_file = PLANS[2]
-    rows_file = ROWS[2]
-
-    def encode_plan(self, plan: StoredPlan) -> bytes:
-        return formats.encode(plan)
-
-    def decode_plan(self, data: bytes) -> StoredPlan:
-        return formats.decode(data, StoredPlan)
-
-    def encode_item(self, item: StoredItem) -> bytes:
-        return formats.encode_frame(item)
-
-    def read_items(self, file: IO[bytes]) -> Iterator[StoredItem]:
-        return formats.read_frames(file, StoredItem)
 
 
 def find_codec(store_format: int) -> MapCodec:

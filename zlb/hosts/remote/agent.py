@@ -148,15 +148,15 @@ class HostAgent:
 
     def _adopt_usual_state(self, terms: GridTerms) -> None:
         """Continue a membership that began with an invitation. In a shared home it may be another host's."""
-        usual = default_state_dir().absolute()
-        grid = find_grid(usual)
+        state_dir = default_state_dir().absolute()
+        grid = find_grid(state_dir)
         is_member = grid is not None and grid.record.grid == terms.grid
         if grid is not None and is_member and terms.joined_by_hand.get(grid.curve.public) == read_host_name():
-            self._state_dir.symlink_to(usual)
+            self._state_dir.symlink_to(state_dir)
             text = "it had joined by hand: its keys and jobs stay, but not its former packages and unsaved options"
             send(SetupNote(text))
             return
-        for process in find_peer_processes(usual):
+        for process in find_peer_processes(state_dir):
             send(SetupNote(f"another peer of this account runs there, and goes on (process {process.pid})"))
 
     def _undo_first_add(self) -> None:
