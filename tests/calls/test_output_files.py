@@ -169,7 +169,8 @@ def test_files_written_beside_the_modules_on_a_peer_are_returned_or_reported(
     monkeypatch.setenv("ZLB_STATE_DIR", state_dir)
     monkeypatch.syspath_prepend(directory)
     monkeypatch.setattr(program_tracker, "identify_machine", lambda: "another machine")
-    peer = RunningNode("peer", "--listen", "tcp://127.0.0.1:*", "--nice", "0", "--slots", "1")
+    options = "--state-dir", str(directory.parent / "of-peer"), "--nice", "0", "--slots", "1"
+    peer = RunningNode("peer", "--listen", "tcp://127.0.0.1:*", *options)
     request.addfinalizer(peer.end)
     draw = importlib.import_module("plots_module").draw
     request.addfinalizer(lambda: sys.modules.pop("plots_module"))

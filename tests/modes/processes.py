@@ -4,7 +4,6 @@ import ctypes
 import itertools
 import json
 import os
-import select
 import signal
 import subprocess
 import time
@@ -41,12 +40,9 @@ class Process:
     def has_ended(self, within_s: float = 0) -> bool:
         if self.code is not None:
             return True
-        descriptor = os.pidfd_open(self.pid)
-        ended, _, _ = select.select([descriptor], [], [], within_s)
-        os.close(descriptor)
-        if ended:
-            self.code = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
-        return bool(ended)
+        with suppress(psutil.TimeoutExpired):
+            self.code = int(psutil.Process(self.pid).wait(within_s))
+        return self.code is not None
 
     def kill(self) -> None:
         """End it and all its descendants at once, as a power cut does."""
