@@ -150,8 +150,8 @@ def test_all_batches_of_joblib_have_the_settings(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_peer_has_our_settings_and_its_own_environment(peer, environment, monkeypatch):
-    endpoint = peer(more={"OWNER": "peer"}).endpoint
+def test_a_peer_has_our_settings_and_its_own_environment(peer, environment, monkeypatch, tmp_path):
+    endpoint = peer("--state-dir", str(tmp_path), more={"OWNER": "peer"}).endpoint
     monkeypatch.setenv("OWNER", "submitter")
     with zlb.Grid(endpoint, state_dir=environment["ZLB_STATE_DIR"]) as grid:
         assert grid.submit(os.environ.get, "OWNER").result(ENOUGH_S) == "peer"

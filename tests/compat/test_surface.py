@@ -66,7 +66,10 @@ def describe_object(path: str, value: object) -> Iterator[str]:
             yield f"{path} field {position}: {field}"
         for base in (base for base in value.__mro__ if base.__module__.startswith("zlb")):
             for name, member in vars(base).items():
-                is_ours = getattr(member, "__module__", "zlb").startswith("zlb")
+                is_field = name in vars(base).get(
+                    "_fields", ()
+                )  # newer Pythons give these a module of their own
+                is_ours = is_field or getattr(member, "__module__", "zlb").startswith("zlb")
                 if is_ours and (not name.startswith("_") or name in PROTOCOL_METHODS):
                     yield from describe_object(f"{path}.{name}", member)
 
