@@ -225,7 +225,7 @@ def test_a_spot_check_writes_only_the_files_of_the_trusted_machine(open_grid):
 def test_a_command_of_an_old_submitter_runs_on_a_volunteer_and_a_forged_result_is_reported(open_grid):
     command = ShellCommand("", "echo found", (), "")
     with open_grid("eve") as grid:
-        assert list(grid.map(command, [[()]] * 4)) == [(b"found\n", b"")] * 4
+        assert list(grid.map(command, [((), "")] * 4)) == [(b"found\n", b"")] * 4
     assert "not the output" in read_ending(("text", 1), None).error
 
 

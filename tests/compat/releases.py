@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.old_sources import adapt_to_this_python
 from tests.support.processes import Answer, Peer
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -45,6 +46,7 @@ def check_out(release: str, cache: Path) -> Path:
             )
         target.mkdir()
         subprocess.run(["tar", "-x"], cwd=target, input=archive.stdout, check=True)
+        adapt_to_this_python(target / "zlb")
         if release == FIRST:  # it finds even its own kernels through the metadata of its installation
             declare_kernel(target, "zlb", "sha256 = zlb.kernels.hashes:SHA256")
     return target

@@ -92,6 +92,9 @@ class Commands(Work):
             return False
         if not self.body.reads_item and (self.declares_files or self.failure == "bad input"):
             return False
+        is_in_order = self.slots in ("-j1", "-P1") and not (self.checkpoint or self.failure)
+        if self.harmless == "--line-buffer" and not is_in_order:
+            return False
         is_plain_cat = self.body_name == "print" and not (self.visits or self.setting or self.failure)
         if self.own_cat and not (is_plain_cat and self.needs_directory):
             return False
@@ -158,7 +161,9 @@ class Commands(Work):
 
     def make_words(self, disk: Path, *more: str) -> tuple[list[str], str]:
         """Return the command line with further options, and its stdin."""
-        words = ["-k", self.slots, *more, *self._list_options()]
+        words = [self.slots, *more, *self._list_options()]
+        if self.harmless != "--line-buffer":  # which is refused together with it
+            words.insert(0, "-k")
         if self.style != "no command":
             words.append(self.make_template())
         items = self._list_typed_items(disk)

@@ -6,6 +6,8 @@ import sys
 import sysconfig
 from pathlib import Path
 
+from tests.support.old_sources import adapt_to_this_python
+
 CHECKOUT = Path(__file__).resolve().parents[2]
 PREVIOUS_RELEASE = "d8c82628"
 LOAD_TRIPWIRE = "import os; 'TRIPWIRE' in os.environ and __import__('tripwire').install()\n"
@@ -32,6 +34,7 @@ def install_previous_release(target: Path) -> Path:
         raise Unavailable(f"the previous release, {PREVIOUS_RELEASE}, is not in this clone's history")
     site = _make_environment(target)
     subprocess.run(["tar", "-x", "-C", site], input=archive.stdout, check=True)
+    adapt_to_this_python(site / "zlb")
     return target / "bin"
 
 

@@ -100,6 +100,8 @@ class Scenario:
             has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread
             if has_effects_here and (mode.is_detached or mode.by_previous_release):
                 return False  # the oracle has one program, which is there while the calls run
+        elif mode.is_detached and work.harmless == "--line-buffer":
+            return False  # nobody is there to read the lines
         elif mode.by_previous_release and not work.suits_previous_release():
             return False
         elif mode.peer == "far" and mode.is_detached and work.needs_directory:

@@ -65,6 +65,10 @@ def _play(lab: Lab, scenario: Scenario) -> list[Outcome]:
 def _needs_twin(scenario: Scenario, differences: list[Difference]) -> bool:
     if not scenario.mode.is_detached or scenario.work.mistake:
         return False
+    if scenario.mode.by_previous_release and scenario.morning.change == "edit code":
+        return (
+            False  # that release has recorded less of the code, so a warning may take the place of a refusal
+        )
     is_plain = not scenario.fault.kind and not scenario.morning.meanwhile
     may_warn = is_plain and (scenario.morning.change or scenario.work.body.writes in ("common", "undeclared"))
     return bool(may_warn) or any(not is_documented(scenario, one, between_modes=True) for one in differences)
