@@ -43,6 +43,7 @@ def meet(directory, name, count):
 
 
 def check_dask_resizing(grid, client, directory):
+    client.wait_for_workers(2)  # while a killed worker restarts, Dask may queue two calls on the other
     directory.mkdir()
     futures = [grid.submit(meet, directory, name, 3) for name in "abc"]
     client.cluster.scale(3)
