@@ -52,3 +52,10 @@ def test_unban_refuses_an_ambiguous_name_and_takes_a_host_name(tmp_path, monkeyp
         lift_ban(tmp_path, "desk")
     assert lift_ban(tmp_path, "LAB1").node == DESK
     assert list(read_bans(tmp_path)) == [fingerprint_of(OTHER_KEY)]
+
+
+@pytest.mark.parametrize("name", ["lab", "lab.west"])
+def test_unban_takes_the_first_part_of_an_id_without_a_fingerprint(tmp_path, name):
+    save_ban(tmp_path, Ban("lab.west", "it differs"))
+    assert lift_ban(tmp_path, name).node == "lab.west"
+    assert read_bans(tmp_path) == {}

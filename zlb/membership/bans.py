@@ -55,11 +55,12 @@ def lift_ban(state_dir: Path, name: str) -> Ban:
     """Make a newcomer of the machine that a user calls `name`. Raise `ZlbError` unless exactly one is banned."""
     bans = list_bans(state_dir)
     hosts = _list_hosts(state_dir)
-    banned = [NamedMachine.from_node(ban.node, hosts.get(key, "")) for key, ban in bans.items()]
+    # Like a host name, a node id may be shortened to the part before its first dot.
+    banned = {NamedMachine.from_node(ban.node, hosts.get(key, ban.node)): key for key, ban in bans.items()}
     found = resolve_machine(name, banned)
     if found is None:
         raise ZlbError(f"no banned machine is called {name}: give a PEER from zlb grid bans", ExitCode.USAGE)
-    machine = found.fingerprint
+    machine = banned[found]
 
     def remove(record: BanRecord | None) -> BanRecord:
         return BanRecord(
