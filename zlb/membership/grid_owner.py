@@ -140,6 +140,11 @@ def admit_own(grid: GridMembership, curve: bytes, request: JoinRequest) -> tuple
     return change_members(grid.state_dir, step)
 
 
+def identify_member(member: Member) -> NamedMachine:
+    """Return the names by which a user may refer to it."""
+    return NamedMachine(fingerprint_of(member.curve), member.name, member.host)
+
+
 def list_members(grid: GridMembership) -> list[Member]:
     """Return all machines that were let in. Raise `ZlbError` unless this is the owner."""
     return read_members(grid.state_dir).members
@@ -155,8 +160,7 @@ def find_member_name(grid: GridMembership, text: str) -> str:
         return text
     current = [member for member in others if not member.is_revoked]
     for members in (current, others):
-        machines = [NamedMachine(fingerprint_of(one.curve), one.name, one.host) for one in members]
-        found = resolve_machine(text, machines)
+        found = resolve_machine(text, map(identify_member, members))
         if found is not None:
             return found.name
     return text

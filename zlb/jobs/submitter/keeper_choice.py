@@ -102,12 +102,11 @@ def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
 
 def check_claimed_name(grid: GridMembership, name: str, keeper: NamedMachine) -> None:
     """A colleague's machine may claim the name of one that is switched off. Only the owner's list can show that."""
-    from zlb.membership.grid_owner import list_members
+    from zlb.membership.grid_owner import identify_member, list_members
 
     if grid.is_owner:
         current = [member for member in list_members(grid) if not member.is_revoked]
-        members = [NamedMachine(fingerprint_of(one.curve), one.name, one.host) for one in current]
-        resolve_machine(name, [keeper, *members])
+        resolve_machine(name, [keeper, *map(identify_member, current)])
     elif name != keeper.full_name:
         log.warning(FOREIGN_KEEPER, keeper.full_name)
 
