@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import logging
 import threading
+from _thread import RLock
 from collections.abc import Callable, Generator
 from concurrent import futures
-from concurrent.futures._base import FINISHED
+from concurrent.futures._base import FINISHED, PENDING
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
@@ -16,6 +17,23 @@ from zlb.calls.unread_failures import FutureFailure
 from zlb.drivers.system.signals import WAITS_IGNORE_CTRL_C, wait_interruptibly
 
 T = TypeVar("T")
+
+
+class _LazyCondition(RLock):  # type: ignore[misc]  # final only in the stubs
+    """The lock of a future, which gets a `threading.Condition` only once a thread waits for it.
+
+    Most futures are done before anyone asks. A condition for each would cost a tenth of a short call.
+    """
+
+    _full: threading.Condition | None = None
+
+    def wait(self, timeout: float | None = None) -> bool:
+        self._full = self._full or threading.Condition(self)
+        return self._full.wait(timeout)
+
+    def notify_all(self) -> None:
+        if self._full is not None:
+            self._full.notify_all()
 
 
 class Future(futures.Future[T]):
@@ -35,7 +53,13 @@ class Future(futures.Future[T]):
     """For the log, if nobody retrieves the exception."""
 
     def __init__(self, stop: Callable[[Future[T]], None], has_started: Callable[[], bool] = bool) -> None:
-        super().__init__()
+        # These six are what the base class would set. A test compares them.
+        self._condition = _LazyCondition()  # type: ignore[assignment]
+        self._state = PENDING
+        self._result = None
+        self._exception = None
+        self._waiters = []
+        self._done_callbacks: list[object] = []
         self._stop: Callable[[Future[T]], None] | None = stop
         self._has_started = has_started
         self._is_cancel_handled = False
