@@ -28,7 +28,8 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import SearchRange, Task
 from zlb.drivers.runtime import run_reactor
-from zlb.drivers.state_dir import State, default_state_dir
+from zlb.drivers.state_dir import State
+from zlb.drivers.system.directories import default_state_dir
 from zlb.membership.connections import open_bus
 from zlb.nodes.peer import Peer
 from zlb.peer.run_peer import make_peer_reactor

@@ -67,16 +67,10 @@ def __getattr__(name: str) -> object:
     """Load a public name from where it is defined."""
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    import gc
     from importlib import import_module
 
-    was_collecting = gc.isenabled()
-    gc.disable()  # modules make many objects and hardly any garbage
-    try:
+    with _import_hooks.FastImports():
         value = globals()[name] = getattr(import_module(_HOMES[name]), name)
-    finally:
-        if was_collecting:
-            gc.enable()
     return value
 
 

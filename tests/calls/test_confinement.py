@@ -21,12 +21,13 @@ from zlb.calls.packing.pickled_calls import PackedArguments, pack_function
 from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
-from zlb.calls.worker import loop
+from zlb.calls.worker import messages
 from zlb.core.capacity import Capacity
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.membership.signing_key import own_key
 from zlb.protocols.calls.peer import CallHost, UpdateBlobs
-from zlb.wire.call_messages import BlobNearby, BlobPiece, Died, RunOpen
+from zlb.wire.call_batches import Died
+from zlb.wire.call_messages import BlobNearby, BlobPiece, RunOpen
 
 pytestmark = needs_sandbox
 DEADLINE_S = 60
@@ -138,9 +139,9 @@ def test_scratch_files_count_as_memory(confinement, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("flags", [0, loop.IN_FILE])
+@pytest.mark.parametrize("flags", [0, messages.IN_FILE])
 def test_forged_times_and_unrequested_files_are_not_believed(confinement, flags):
-    reply = loop.REPLY.pack(flags, (1 << 64) - 1, 1, 1, 0, 0) + b"x"
+    reply = messages.REPLY.pack(flags, (1 << 64) - 1, 1, 1, 0, 0) + b"x"
 
     def forge():
         sys._getframe(1).f_locals["self"]._parent.write(reply)

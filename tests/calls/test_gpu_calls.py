@@ -15,7 +15,7 @@ import zlb
 from tests.support.commands import zlb_run
 from tests.support.waiting import wait_until
 from zlb.calls.client.attempt_log import AttemptLog
-from zlb.calls.client.call_queue import DEFAULT_OPTIONS
+from zlb.calls.client.options import DEFAULT_OPTIONS
 from zlb.calls.pool.account_locks import DeviceLocks
 from zlb.core.devices import GPUS_TAKEN
 from zlb.drivers.system.gpus import CUDA, find_gpus

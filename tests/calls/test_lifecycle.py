@@ -12,7 +12,8 @@ from unittest.mock import Mock
 import pytest
 
 import zlb
-from zlb.calls.client.call_queue import CallQueue, Options, Runner
+from zlb.calls.client.call_queue import CallQueue, Runner
+from zlb.calls.client.options import Options
 from zlb.calls.client.single_call import SingleCall
 from zlb.calls.map import map_buffer
 from zlb.calls.map.input_reader import MapInput
@@ -21,7 +22,7 @@ from zlb.calls.packing.call_batch import INTERRUPTED_END, NO_PROGRAM, Returned
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.core.limits import CALL_DEPARTURES_MAX, SECOND
 from zlb.protocols.calls.attempts import AttemptRecord, Outcome
-from zlb.wire.call_messages import PEER_LEFT, PEER_PAUSED, Died, NotRun, Recalled, RunSetup
+from zlb.wire.call_batches import PEER_LEFT, PEER_PAUSED, Died, NotRun, Recalled, RunSetup
 
 DEADLINE_S = 60
 DIED = Died("SIGKILL")

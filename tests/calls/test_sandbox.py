@@ -33,7 +33,7 @@ from tests.support.sandboxed_peer import (
 )
 from tests.support.waiting import wait_until
 from tests.support.wheels import configure_uv, make_wheel
-from zlb.calls.worker import loop
+from zlb.calls.worker import messages
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.membership.signing_key import own_key
 
@@ -299,13 +299,13 @@ def find_link():
     ("flags", "size", "error"),
     [
         (0, 1 << 62, "a reply of"),
-        (loop.READY, 1 << 30, "a reply of"),
-        (loop.IN_FILE, 1 << 62, "a result of"),
-        (loop.IN_FILE, 0, "a result of"),
+        (messages.READY, 1 << 30, "a reply of"),
+        (messages.IN_FILE, 1 << 62, "a result of"),
+        (messages.IN_FILE, 0, "a result of"),
     ],
 )
 def test_a_worker_that_states_a_wrong_size_is_killed(call, flags, size, error):
-    reply = loop.REPLY.pack(flags, 0, size, 1, 0, 0)
+    reply = messages.REPLY.pack(flags, 0, size, 1, 0, 0)
     with pytest.raises(zlb.WorkerLost, match=f"breaking the worker protocol: {error}"):
         call(lambda: (find_link().write(reply), signal.pause()))
 

@@ -22,7 +22,7 @@ from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.drivers.lending import LendingPolicy
 from zlb.drivers.system.stray_processes import MARK_VARIABLE, StrayProcesses
-from zlb.wire.call_messages import Died, NotRun, Recalled
+from zlb.wire.call_batches import Died, NotRun, Recalled
 
 pytestmark = pytest.mark.slow
 DEADLINE_S = 60

@@ -16,7 +16,8 @@ from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
 from zlb.core.work import Contacts, Rate, Record
 from zlb.drivers import state_dir as module
-from zlb.drivers.state_dir import Identity, State, default_state_dir
+from zlb.drivers.state_dir import Identity, State
+from zlb.drivers.system.directories import default_state_dir
 
 NOBODY = Contacts((), ())
 SOME = Contacts((Endpoint("tcp://127.0.0.1:1"), Endpoint("ipc:///tmp/t")), (Endpoint("tcp://127.0.0.1:2"),))

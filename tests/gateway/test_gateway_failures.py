@@ -19,7 +19,7 @@ from tests.support.gateways import Server, get, running_servers, start
 from tests.support.processes import ENOUGH_S, Process, pause
 from tests.support.waiting import wait_until
 from zlb.core.ids import Endpoint
-from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.directories import default_state_dir
 from zlb.gateway import gateway_link
 from zlb.gateway.gateway_link import GatewayLink
 from zlb.protocols.gateway.router import Router

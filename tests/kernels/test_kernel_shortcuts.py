@@ -20,7 +20,7 @@ import pytest
 from llvmlite import ir
 from msgspec.structs import replace
 
-from zlb.calls.client.call_queue import Options
+from zlb.calls.client.options import Options
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, partial_evaluation, search_loop
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder

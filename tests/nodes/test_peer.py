@@ -15,7 +15,8 @@ from zlb.nodes.peer import Peer
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.membership.load_gossip import AWAKE_NS
 from zlb.wire.balancing_messages import TasksMove
-from zlb.wire.call_messages import TOKEN_BYTES, BlobOffered, CallFrame, RunOpen, RunSetup, derive_token
+from zlb.wire.call_batches import RunSetup
+from zlb.wire.call_messages import TOKEN_BYTES, BlobOffered, CallFrame, RunOpen, derive_token
 from zlb.wire.messages import (
     ErrorReply,
     Goodbye,

@@ -27,27 +27,23 @@ from zlb.protocols.calls.attempts import (
     may_move,
     should_repeat,
 )
-from zlb.protocols.calls.channel import ResultPart
 from zlb.protocols.calls.events import AttemptEnded, CallsNotice, CallsWait, DataReceived, ResultsDropped
 from zlb.protocols.calls.peer import DiscardRun, StartBatches, StopBatches, ThrottleRun, UpdateBlobs
+from zlb.protocols.calls.result_part import ResultPart
 from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import RunSigner
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import World
+from zlb.wire.call_batches import PEER_LEFT, Died, Finished, Recalled, RunSetup
 from zlb.wire.call_messages import (
-    PEER_LEFT,
     BatchEnded,
     BlobNearby,
     BlobPiece,
     BlobStored,
     CallBatch,
     CallOutput,
-    Died,
-    Finished,
-    Recalled,
     ReleaseBlobs,
-    RunSetup,
 )
 
 SLOTS = 2

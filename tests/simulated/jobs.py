@@ -29,7 +29,7 @@ from zlb.protocols.jobs.keeper import EndGrant, FailJob, Keeper, KeptJob, ScanJo
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import stream
 from zlb.sim.engine.world import SimulatedMachine, World
-from zlb.wire.job_messages import JobGrant
+from zlb.wire.job_grant import JobGrant
 
 TOTAL = 12
 JOB = "r-222222"

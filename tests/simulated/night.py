@@ -21,7 +21,8 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from tests.simulated.scenario import ScenarioFailure, ScenarioOutcome
-from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.options import Options
 from zlb.calls.client.single_call import SingleCall
 from zlb.calls.packing.call_batch import NO_PROGRAM
 from zlb.calls.runners.peer_runner import PeerRunner
@@ -38,7 +39,8 @@ from zlb.protocols.calls.events import CallsNotice, CallsWait
 from zlb.protocols.calls.peer import CallHost, DiscardRun, StartBatches, StopBatches, ThrottleRun
 from zlb.protocols.calls.submitter import RunSigner
 from zlb.sim.engine.faults import stream
-from zlb.wire.call_messages import BatchEnded, Finished, Recalled, RunSetup
+from zlb.wire.call_batches import Finished, Recalled, RunSetup
+from zlb.wire.call_messages import BatchEnded
 
 MINUTE = 60 * SECOND
 CALLS = 2000

@@ -24,8 +24,8 @@ import pytest
 
 from bench.rivals import free_ports
 from tests.support.module_process import ModuleProcess
-from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.directories import default_state_dir
 from zlb.files.serving import SharingStarted, serve_directory
 
 ENOUGH_S = 60

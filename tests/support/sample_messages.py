@@ -28,6 +28,7 @@ from zlb.wire import raft_messages as raft
 from zlb.wire import status_messages as status
 from zlb.wire import tracker_messages as t
 from zlb.wire import transport_messages as transport
+from zlb.wire.call_batches import Died, Finished, NotRun, Recalled, RunSetup
 from zlb.wire.capabilities import Software
 from zlb.wire.mining_messages import PayoutClaim
 
@@ -154,10 +155,10 @@ SAMPLES: list[Message] = [
     c.RunOpen(TOKEN, bytes(32), "3.11", bytes(64)),
     c.RunOpened(TOKEN, TOKEN, c.RunStatus(4, ""), "", TOKEN),
     c.RunClosed(TOKEN),
-    c.CallFrame(TOKEN, 0, 0, [c.SmallBlob(1, b"f"), c.RunSetup(1, 2, (3,)), c.CallBatch(1, -5, (1,), (), b"x")]),
+    c.CallFrame(TOKEN, 0, 0, [c.SmallBlob(1, b"f"), RunSetup(1, 2, (3,)), c.CallBatch(1, -5, (1,), (), b"x")]),
     c.CallFrame(TOKEN, 1, 0, [c.RecallBatches((1,), True), c.ReleaseBlobs((1,)), c.BlobOffered(3, bytes(32))]),
-    c.CallFrame(TOKEN, 0, 2, [c.BlobWanted(3), c.CallOutput(1, 2, b"o"), c.BatchEnded(1, c.Finished(b"r", 9))]),
-    c.CallFrame(TOKEN, 1, 2, [c.BatchEnded(2, end) for end in (c.Died("SIGKILL"), c.NotRun("no"), c.Recalled())]),
+    c.CallFrame(TOKEN, 0, 2, [c.BlobWanted(3), c.CallOutput(1, 2, b"o"), c.BatchEnded(1, Finished(b"r", 9))]),
+    c.CallFrame(TOKEN, 1, 2, [c.BatchEnded(2, end) for end in (Died("SIGKILL"), NotRun("no"), Recalled())]),
     c.CallFrame(TOKEN, 2, 2, [c.BlobStored(3, "d/blob-1"), c.BlobNearby(3, "d/blob-1")]),
     c.CallFrame(TOKEN, 3, 2, [c.RunProgress(PROGRESS), c.RunOrder("r-222222", "cancel")]),
     c.CallFrame(TOKEN, 4, 2, [c.BlobInResult(4, bytes(32), 7, 64, 70_000), c.ReleaseResult(7)]),

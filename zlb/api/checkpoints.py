@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from zlb.calls.map.checkpoint.reader import list_records
-from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.directories import default_state_dir
 from zlb.jobs.submitter.checkpoint_jobs import collect_for_reading
 
 

@@ -28,6 +28,7 @@ from zlb.calls.map.result_iterator import CallOutcome, list_outcomes
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.packing.spool import Spool
+from zlb.calls.pool.worker_launch import EarlyWorker
 from zlb.calls.runners.local_runner import LocalRunner, fits_here
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import clip, count
@@ -52,7 +53,12 @@ class CommandGrid(Grid):
     _runs_commands = True
 
     def __init__(
-        self, target: GridTarget, run: CommandRun, on_live_output: OnOutput | None = None, name: str = ""
+        self,
+        target: GridTarget,
+        run: CommandRun,
+        on_live_output: OnOutput | None = None,
+        name: str = "",
+        early_worker: EarlyWorker | None = None,
     ) -> None:
         options = run.options
         super().__init__(
@@ -63,6 +69,7 @@ class CommandGrid(Grid):
             volunteers=options.volunteers,
             wait=options.wait,
         )
+        self._queues.early_worker = early_worker
         self._run = run
         self._on_live_output = on_live_output
         self._given_target = target
@@ -147,6 +154,7 @@ class CommandGrid(Grid):
             request = detached.request._replace(
                 rules=replace(detached.request.rules, halt=options.halt),
                 note_item=lambda number, _: _note_item(number, self._rows.pending.pop(number)),
+                holds_commands=True,
             )
             scripts = self._run.plan.script_paths
             submission.submit(

@@ -6,8 +6,6 @@ import copy
 import logging
 import math
 import os
-import sys
-import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
 from contextlib import AbstractContextManager, contextmanager
@@ -16,43 +14,35 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 
-from zlb.api.map_arguments import IfChanged, MapArguments
-from zlb.calls.client.call_queue import DEFAULT_OPTIONS, CallQueue, Options, Runner
-from zlb.calls.client.single_call import SingleCall
-from zlb.calls.engines.dask_tasks import is_disk_shuffle, run_shuffle_here
-from zlb.calls.future import Future
-from zlb.calls.input_files import CommonFiles, read_patterns
-from zlb.calls.map.input_reader import MapInput
-from zlb.calls.packing.call_batch import NextBatch, OnOutput
-from zlb.calls.packing.pickled_calls import name_of, warn_once
+from zlb.api.grid_queues import GridQueues, plan_tracking
+from zlb.calls.client.options import DEFAULT_OPTIONS, Options
 from zlb.calls.packing.resources import call_depth, cores_here
 from zlb.calls.program.environment import EnvArgument, NamedVariables
-from zlb.calls.program.program_tracker import ProgramTracker
-from zlb.calls.program.watched_modules import force_large_checks
-from zlb.calls.runners.local_runner import LocalRunner
-from zlb.calls.shared import Shared
 from zlb.calls.unread_failures import MapFailures, report_counts
-from zlb.drivers.state_dir import default_state_dir
+from zlb.calls.worker.import_hooks import FastImports
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
 from zlb.tasks.named_calls import find_name, start_task
-from zlb.wire.call_messages import RunSetup
 
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # methods import what they need: see `grid_queues.py`
     from zlb.api.detached_job import DetachedJob
+    from zlb.api.map_arguments import IfChanged, MapArguments
+    from zlb.calls.client.call_queue import CallQueue, Runner
     from zlb.calls.client.check_rule import CheckRule
+    from zlb.calls.future import Future
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
     from zlb.calls.map.checkpoint.map_keys import MapCode
     from zlb.calls.map.journal import Journal
     from zlb.calls.map.map_calls import MapCalls
     from zlb.calls.map.result_iterator import Results
     from zlb.calls.named_tasks import NamedTask
+    from zlb.calls.packing.call_batch import NextBatch, OnOutput
     from zlb.calls.stored.packer import DetachedMap
     from zlb.feeds.feed import Feed
     from zlb.kernels import Kernel
     from zlb.peer.listing import PeerInfo
     from zlb.search.job import Job, TaskJob
-    from zlb.tasks.task_queue import NamedCallQueue
 
 SPOT_WITHOUT_VOLUNTEERS = "verify=spot has no effect: it checks volunteers, and this grid uses none"
 P = ParamSpec("P")
@@ -136,11 +126,15 @@ class Grid(Executor):
             self._target = GridTarget(directory, max_workers or 0, engine=open_engine(engine))
         self._options = DEFAULT_OPTIONS.change(wait=wait)
         self._pid = os.getpid()
-        self._calls = CallQueue(
+        self._queues = GridQueues(
             self._start,
-            _track_program(initializer, tuple(initargs), max_tasks_per_child, requirements, files, variables),
+            self._count_local_slots,
+            plan_tracking(initializer, tuple(initargs), max_tasks_per_child, requirements, files, variables),
         )
-        self._named_calls = _LazyTaskQueue()
+
+    @property
+    def _calls(self) -> CallQueue:
+        return self._queues.calls or self._queues.open_calls()
 
     @overload
     def submit(self, fn: str, /, *args: Any, **kwargs: Any) -> Future[Any]: ...
@@ -157,17 +151,26 @@ class Grid(Executor):
         self._check_process()
         if (task := find_name(fn)) is not None:
             self._calls.check_open()
-            return self._named_calls.open().submit(self._find_target(), task, args, kwargs, self._options)
+            return self._queues.open_named_calls().submit(
+                self._find_target(), task, args, kwargs, self._options
+            )
+        if self._queues.calls is None:
+            self._queues.open_for(fn)
         options = self._options if self._options.verify is None else self._add_check()
-        if is_disk_shuffle(fn, args) and ((target := self._find_target()).endpoints or target.engine):
-            return run_shuffle_here(fn, args)
-        return SingleCall(self._calls, options, fn, args, kwargs).future
+        if getattr(fn, "__module__", None) == "dask.local":
+            from zlb.calls.engines.dask_tasks import is_disk_shuffle, run_shuffle_here
+
+            if is_disk_shuffle(args) and not self._count_local_slots():
+                return run_shuffle_here(fn, args)
+        return self._queues.add_call(options, fn, args, kwargs).future
 
     def put(self, value: object) -> Any:  # so that type checkers accept it as any argument
         """Take a snapshot of `value`, and return a `zlb.Shared` handle to pass to calls in its place.
 
         It is sent to each machine once, where processes share its arrays read-only. Dropping the handle frees it.
         """
+        from zlb.calls.shared import Shared
+
         self._check_process()
         self._calls.check_open()
         return Shared(value)
@@ -255,6 +258,8 @@ class Grid(Executor):
                 `zlb.DetachedJob` (docs/guides/jobs.md).
             keeper: The keeper's name. The default is a machine that stays on, or without a grid a background process.
         """
+        from zlb.api.map_arguments import MapArguments
+
         self._check_process()
         shape = chunksize, buffersize, costs, ordered, return_exceptions
         given = MapArguments(
@@ -264,9 +269,13 @@ class Grid(Executor):
         if (task := find_name(fn)) is not None:
             given.check_for_task(task)
             return self._map_task(task, iterables, timeout, progress)
-        return self._map_detached(fn, given) if detach else self._map_attached(fn, given)
+        if detach:
+            return self._map_detached(fn, given)
+        self._queues.open_for(fn)
+        return self._map_attached(fn, given)
 
     def _map_attached(self, fn: Callable[..., Any], given: MapArguments) -> Results[Any]:
+        from zlb.calls.map.input_reader import MapInput
         from zlb.calls.map.map_calls import pack_map
 
         options = self._options if self._options.verify is None else self._add_check()
@@ -368,6 +377,7 @@ class Grid(Executor):
     def _describe_code(self, function: object, given: MapArguments) -> MapCode:
         """`CommandGrid` has its own."""
         from zlb.calls.map.checkpoint.map_keys import MapCode, list_code
+        from zlb.calls.program.watched_modules import force_large_checks
 
         program = self._calls.program
         force_large_checks()  # the results must belong to the values that the checkpoint records
@@ -403,6 +413,10 @@ class Grid(Executor):
             gpus: The number of devices that a call gets, or its share of one (docs/guides/gpus.md).
             labels: Run only on machines that have all of these labels.
         """
+        if outputs is not None:
+            from zlb.calls.input_files import read_patterns
+
+            outputs = read_patterns(outputs)
         grid = copy.copy(self)
         grid._options = self._options.change(
             timeout=timeout,
@@ -411,7 +425,7 @@ class Grid(Executor):
             memory=memory,
             verify=verify,
             cores=cores,
-            outputs=None if outputs is None else read_patterns(outputs),
+            outputs=outputs,
             gpus=gpus,
             labels=labels,
         )
@@ -469,6 +483,7 @@ class Grid(Executor):
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
         Raise `ValueError` for invalid arguments.
         """
+        from zlb.calls.packing.pickled_calls import name_of
         from zlb.search.grid_search import choose_rule, make_request, start_job
         from zlb.search.job import Job
 
@@ -526,12 +541,8 @@ class Grid(Executor):
         self._shut_down(wait, cancel_futures, cancel_running=False)
 
     def _shut_down(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:
-        tasks = self._named_calls.queue if os.getpid() == self._pid else None
-        if tasks is not None:  # cancel them before waiting for anything
-            tasks.shutdown(False, cancel_waiting, cancel_running)
-        self._calls.shutdown(wait, cancel_waiting, cancel_running)
-        if tasks is not None:
-            tasks.shutdown(wait, cancel_waiting, cancel_running)
+        if os.getpid() == self._pid:  # a fork has no calls
+            self._queues.shut_down(wait, cancel_waiting, cancel_running)
         report_counts()
 
     def __exit__(
@@ -602,10 +613,22 @@ class Grid(Executor):
                 return runner
         elif self._uses_volunteers:
             log.warning("no volunteers are used, because all calls run on this machine")
-        return LocalRunner(target.slots, feed, on_output)
+        with FastImports():
+            from zlb.calls.runners.local_runner import LocalRunner
+
+        return LocalRunner(target.slots, feed, on_output, early_worker=self._queues.early_worker)
+
+    def _count_local_slots(self) -> int:
+        """Return 0 if calls may run elsewhere."""
+        if self._where:
+            return 0
+        target = self._find_target()
+        return 0 if target.endpoints or target.engine is not None else target.slots
 
     def _add_check(self) -> Options:
         """Return the options with what `verify` means for a function. Raise `ValueError`."""
+        from zlb.calls.packing.pickled_calls import warn_once
+
         rule = self._read_check_rule()
         self._calls.check_open()
         check = rule.open_check(self._calls)
@@ -616,6 +639,7 @@ class Grid(Executor):
     def _read_check_rule(self) -> CheckRule:
         """Raise `ValueError`."""
         from zlb.calls.client.check_rule import CheckRule
+        from zlb.calls.packing.pickled_calls import warn_once
         from zlb.search.request import parse_call_verification
 
         if self._options.verify is None:
@@ -640,51 +664,3 @@ class Grid(Executor):
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise RuntimeError("this grid belongs to the parent process: create a new Grid after fork()")
-
-
-def _track_program(
-    initializer: Callable[..., object] | None,
-    initargs: tuple[Any, ...],
-    max_tasks_per_child: int | None,
-    requirements: Iterable[str] | str | os.PathLike[str] | None,
-    files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None,
-    variables: NamedVariables,
-) -> ProgramTracker:
-    if initializer is not None and not callable(initializer):
-        raise TypeError(f"initializer must be a callable, not {initializer!r:.40}")
-    if initializer is None and initargs:
-        raise ValueError("initargs needs an initializer")
-    if max_tasks_per_child is not None and type(max_tasks_per_child) is not int:
-        raise TypeError(f"max_tasks_per_child must be an integer, not {max_tasks_per_child!r}")
-    if max_tasks_per_child is not None and max_tasks_per_child <= 0:
-        raise ValueError(f"max_tasks_per_child must be >= 1, not {max_tasks_per_child}")
-    packages = ""
-    if requirements is not None:
-        from zlb.calls.packing.requirements import read_requirements
-
-        packages = "\n".join(read_requirements(requirements))
-    setup = RunSetup(
-        max_tasks_per_child=min(max_tasks_per_child or 0, sys.maxsize),
-        depth=call_depth(),
-        requirements=packages,
-    )
-    common = None if files is None else CommonFiles(files)
-    initialize = None if initializer is None else partial(initializer, *initargs)
-    if common and not common.files:
-        common = None
-    return ProgramTracker(setup, initialize, common, variables)
-
-
-class _LazyTaskQueue:
-    """The queue for calls of named tasks, created on first use. A grid shares it with what `options` returns."""
-
-    def __init__(self) -> None:
-        self.queue: NamedCallQueue | None = None
-        self._lock = threading.Lock()
-
-    def open(self) -> NamedCallQueue:
-        from zlb.tasks.task_queue import NamedCallQueue  # most programs need none of what it imports
-
-        with self._lock:
-            self.queue = self.queue or NamedCallQueue()
-            return self.queue

@@ -9,8 +9,6 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Literal, NamedTuple, get_args
 
-from zlb.calls.map.input_reader import order_by_cost
-
 IfChanged = Literal["error", "restart", "reuse"]
 
 log = logging.getLogger("zlb")
@@ -82,6 +80,8 @@ class MapArguments(NamedTuple):
         if self.ordered and self.buffersize is not None:
             log.warning("buffersize has no effect with costs, unless ordered=False")
             prepared = prepared._replace(buffersize=None)
+        from zlb.calls.map.input_reader import order_by_cost
+
         iterables, order = order_by_cost(self.iterables, self.costs)
         return prepared._replace(iterables=iterables), order
 

@@ -28,8 +28,8 @@ from zlb.calls.map.result_iterator import Results, list_outcomes
 from zlb.calls.packing.pickled_calls import name_of
 from zlb.calls.packing.resources import call_depth
 from zlb.calls.unread_failures import FutureFailure, MapFailures
-from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.step_thread import StepThread
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.signals import limit_wait
 from zlb.membership.grid_target import GridTarget, find_target
 from zlb.tasks.named_calls import find_name

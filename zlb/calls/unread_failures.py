@@ -124,7 +124,7 @@ def report_counts() -> None:
             log.error(text, f"{count:,}", name, kind.__name__)
 
 
-@atexit.register  # all calls have ended by then: see `call_queue._finish_all`
+@atexit.register  # all calls have ended by then: see `client/program_exit.py`
 def _report_all() -> None:
     with _lock:
         unreported = list(_unreported)

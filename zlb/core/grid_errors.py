@@ -58,3 +58,7 @@ class RemoteTraceback(Exception):
 
     def __str__(self) -> str:
         return f'\n"""\n{self.args[0]}"""'
+
+
+class InstallFailed(Exception):
+    """The requirements cannot be installed on this machine."""

@@ -10,7 +10,6 @@ import atexit
 import hashlib
 import json
 import logging
-import os
 import re
 import secrets
 import shutil
@@ -27,7 +26,7 @@ from zlb.core.ids import Endpoint, NodeId, next_incarnation
 from zlb.core.limits import SECOND, STATE_LAST_NS
 from zlb.core.work import Contacts, Rate, Record, Standing
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory, mark_directory
-from zlb.drivers.system.directories import make_substitute, state_directory
+from zlb.drivers.system.directories import make_substitute
 from zlb.drivers.system.durable_files import replace_file, sync_file
 from zlb.drivers.system.locks import claim_file, lock_folder, rewrite_claimed
 from zlb.drivers.system.private_files import belongs_to_another
@@ -56,13 +55,6 @@ def new_identity() -> Identity:
 def is_peer_id(node: str) -> bool:
     """Return whether `new_identity` drew that id, which in a grid follows the machine's name and key."""
     return node.rpartition(".")[2].startswith("p-")
-
-
-def default_state_dir() -> Path:
-    """Return `ZLB_STATE_DIR`, or the usual place for such files on this platform."""
-    if chosen := os.environ.get("ZLB_STATE_DIR"):
-        return Path(chosen)
-    return state_directory()
 
 
 def has_running_peer(state_dir: Path) -> bool:

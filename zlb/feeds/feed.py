@@ -45,8 +45,8 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.runtime import OnEvent, run_reactor
-from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.signals import wait_interruptibly
 from zlb.feeds.feed_log import FeedLog
 from zlb.feeds.feed_records import FeedRecord, claim_slot, find_servers

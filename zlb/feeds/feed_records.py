@@ -14,8 +14,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FEED_SERVERS_MAX
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
-from zlb.drivers.state_dir import default_state_dir
-from zlb.drivers.system.directories import distinct_name
+from zlb.drivers.system.directories import default_state_dir, distinct_name
 from zlb.drivers.system.locks import claim_file, rewrite_claimed
 
 

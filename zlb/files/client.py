@@ -23,7 +23,7 @@ from zlb.core.limits import (
     SECOND,
 )
 from zlb.drivers.file_names import check_name, encode_name
-from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import parse_address
 from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone

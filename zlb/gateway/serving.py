@@ -27,7 +27,7 @@ from zlb.core.ids import Endpoint
 from zlb.core.limits import SECOND
 from zlb.drivers.async_waits import wait_until
 from zlb.drivers.dns import with_own_address
-from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.signals import ignore_hangup_without_terminal, list_stop_signals
 from zlb.gateway.access_log import AccessLog, Log, Served
 from zlb.gateway.backend_list import BackendList, BackendsFeed, BackendsFile

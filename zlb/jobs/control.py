@@ -28,7 +28,7 @@ from zlb.membership.grid_membership import find_grid
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.life import JobControl, apply_action, explain_refusal
 from zlb.wire.call_messages import RunOrder
-from zlb.wire.job_messages import JobGrant
+from zlb.wire.job_grant import JobGrant
 
 ENVIRONMENT = "environment"
 

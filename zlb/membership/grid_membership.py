@@ -16,7 +16,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ADDRESSES_KEPT_MAX
 from zlb.drivers.dns import list_own_addresses
-from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record, read_record
 from zlb.protocols.membership.permissions import GridRole, Operation, permits, read_role

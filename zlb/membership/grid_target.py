@@ -12,6 +12,7 @@ from zlb.core.ids import Endpoint
 log = logging.getLogger(__name__)
 GRID_FILE = "grid.json"
 """In the state directory of a machine that belongs to a grid."""
+_VARIABLES = "ZLB_TRACKERS", "ZLB_PEERS"
 
 
 class GridTarget(NamedTuple):
@@ -50,7 +51,7 @@ def find_target(named: tuple[Endpoint, ...], state_dir: Path, slots: int) -> Gri
 
         trackers = tuple(one.endpoint for one in survey(named, state_dir, only_who=True) if one.is_tracker)
         return GridTarget(state_dir, slots, () if trackers else named, trackers, is_named=True)
-    trackers, peers = _read_variable("ZLB_TRACKERS"), _read_variable("ZLB_PEERS")
+    trackers, peers = map(_read_variable, _VARIABLES)
     if not (trackers or peers):
         peers = find_grid_peers(state_dir)
         return GridTarget(state_dir, slots, peers, follows_grid=bool(peers))
@@ -73,10 +74,17 @@ def find_grid_peers(state_dir: Path) -> tuple[Endpoint, ...]:
     return locate_peers(grid)
 
 
+def may_find_grid(state_dir: Path) -> bool:
+    """Return False if `find_target` would surely choose this machine. It loads nothing and asks nobody."""
+    return any(map(os.environ.get, _VARIABLES)) or os.path.exists(state_dir / GRID_FILE)
+
+
 def _read_variable(name: str) -> tuple[Endpoint, ...]:
+    if name not in os.environ:
+        return ()
     from zlb.core import endpoints
 
-    return tuple(map(endpoints.read, endpoints.split(os.environ.get(name, ""))))
+    return tuple(map(endpoints.read, endpoints.split(os.environ[name])))
 
 
 def parse_endpoint(text: object) -> Endpoint:

@@ -29,9 +29,10 @@ from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.running_nodes import RunningNode
 from zlb.drivers.runtime import count_cores, run_reactor
-from zlb.drivers.state_dir import Identity, State, default_state_dir, new_identity
+from zlb.drivers.state_dir import Identity, State, new_identity
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.activity import watch_activity
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.gpus import NO_GPUS, Gpus, find_gpus
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.memory import memory_here

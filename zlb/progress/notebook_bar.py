@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from html import escape
 from importlib import import_module
 from typing import Any
 
@@ -22,6 +21,8 @@ class NotebookBar:
         self._shown: Any = None
 
     def draw(self, name: str, fraction: float | None, facts: str) -> None:
+        from html import escape
+
         value = "" if fraction is None else f" value={fraction:.4f}"
         html = self._ipython.HTML(
             f"<div><code>{escape(name)}</code> <progress max=1{value}></progress> {escape(facts)}</div>"

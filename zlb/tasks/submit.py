@@ -19,8 +19,8 @@ from zlb.core.work import SearchRange, Task
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import OnEvent, run_reactor
-from zlb.drivers.state_dir import default_state_dir
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.directories import default_state_dir
 from zlb.kernels import load_kernel
 from zlb.membership.connections import open_bus
 from zlb.nodes.task_submitter import TaskSubmitter

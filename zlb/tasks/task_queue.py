@@ -19,7 +19,8 @@ from concurrent.futures import CancelledError
 from functools import partial
 from typing import Any, NamedTuple
 
-from zlb.calls.client.call_queue import Options, was_interrupted
+from zlb.calls.client.options import Options
+from zlb.calls.client.program_exit import was_interrupted
 from zlb.calls.future import Future
 from zlb.calls.named_tasks import pack_iterables, read_result
 from zlb.core.grid_errors import JobFailed

@@ -20,7 +20,7 @@ from zlb.core.limits import DRAIN_NS_MAX, ENTRY_BYTES_MAX, HITS_PER_JOB_MAX, MS,
 from zlb.drivers.dns import resolve_all
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
-from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.directories import default_state_dir
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_membership import find_grid
 from zlb.nodes.client import Client

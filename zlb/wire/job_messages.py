@@ -7,35 +7,17 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-import msgspec
 from msgspec import Meta, Struct
 
 from zlb.core import limits
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery, RunAction
 from zlb.core.message import Count, Message, Name, Text
 from zlb.wire.function_messages import PublicKey
-from zlb.wire.membership_messages import SignedByGrid
+from zlb.wire.job_grant import JobGrant  # submitters of release 0.4.0 pickle it under this module
 from zlb.wire.status_messages import ProgramStatus
 
 NO_SUCH_JOB = "there is no such job"
 AttemptFilter = Literal["all", "failed", "succeeded"]
-
-
-class JobGrant(Struct, array_like=True, frozen=True, gc=False):
-    """A permit that lets the key `keeper` open runs with the rights of the key `submitter`, which has signed this."""
-
-    job: Name
-    submitter: PublicKey
-    keeper: PublicKey
-    expires_wall_ns: Count
-    signature: Annotated[bytes, Meta(max_length=64)] = b""
-    certificate: SignedByGrid | None = None
-    """The submitter's, for peers that have not met it since they started. The grid's key vouches for it."""
-
-    @property
-    def signed(self) -> bytes:
-        fields = self.job, self.submitter, self.keeper, self.expires_wall_ns
-        return b"zlb JobGrant\0" + msgspec.msgpack.encode(fields)
 
 
 class JobAsk(Struct, array_like=True, frozen=True, gc=False):

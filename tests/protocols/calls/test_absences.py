@@ -13,7 +13,8 @@ from zlb.nodes.peer import Peer
 from zlb.protocols.calls import submitter
 from zlb.protocols.calls.admission import RunAdmission
 from zlb.protocols.calls.session import PeerSession
-from zlb.wire.call_messages import BatchEnded, CallBatch, Died, Finished, NotRun, RunOpen, RunSetup, RunStatus
+from zlb.wire.call_batches import Died, Finished, NotRun, RunSetup
+from zlb.wire.call_messages import BatchEnded, CallBatch, RunOpen, RunStatus
 
 
 def start(count, duration_s, until_s=1, peers=2, retries=2, **fields):

@@ -9,7 +9,8 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.admission import RunAdmission
 from zlb.protocols.calls.peer import CallHost
-from zlb.wire.call_messages import CallBatch, Finished, NotRun, RunSetup, RunStatus
+from zlb.wire.call_batches import Finished, NotRun, RunSetup
+from zlb.wire.call_messages import CallBatch, RunStatus
 
 
 def make(count, gpus=0.0, duration_ns=SECOND, **fields):

@@ -12,9 +12,10 @@ from zlb.core.events import DataFetched
 from zlb.core.limits import FILE_PIECE_BYTES, MS, SECOND
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.protocols.balancing.source_patience import GRACE_NS
-from zlb.protocols.calls.channel import ResultPart
+from zlb.protocols.calls.result_part import ResultPart
 from zlb.protocols.membership.permissions import GridRole
-from zlb.wire.call_messages import BlobInResult, BlobPiece, CallFrame, Finished, ReleaseResult, RunOpen
+from zlb.wire.call_batches import Finished
+from zlb.wire.call_messages import BlobInResult, BlobPiece, CallFrame, ReleaseResult, RunOpen
 from zlb.wire.function_messages import DataHeld, DataPiece, Supplier
 
 SIZE = 8 * FILE_PIECE_BYTES

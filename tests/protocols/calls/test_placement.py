@@ -7,7 +7,8 @@ from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.call_times import STALE_CALLS, CallTimes
 from zlb.protocols.calls.peer import CallHost
 from zlb.protocols.calls.placement import AVOID_NS
-from zlb.wire.call_messages import Finished, NotRun, RunStatus
+from zlb.wire.call_batches import Finished, NotRun
+from zlb.wire.call_messages import RunStatus
 
 
 def make(count, duration_ns=SECOND, peers=2, slots=1, retries=2, **fields):

@@ -23,12 +23,11 @@ from zlb.protocols.balancing.task_data import TaskData
 from zlb.protocols.calls.channel import CallChannel
 from zlb.protocols.calls.peer import CallHost, ThrottleRun
 from zlb.protocols.calls.submitter import CallScheduler
+from zlb.wire.call_batches import Died, Finished
 from zlb.wire.call_messages import (
     BlobNearby,
     CallFrame,
     CallOutput,
-    Died,
-    Finished,
     RunAck,
     RunClosed,
     RunOpen,

@@ -15,8 +15,9 @@ from zlb.protocols.calls.session import CallAttempt, Eligibility
 from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, CallScheduler, RunSigner
 from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.wire import call_messages as wire
+from zlb.wire.call_batches import Died, Finished, NotRun, Recalled, RunSetup
 
-SETUP = wire.RunSetup(settings=1)
+SETUP = RunSetup(settings=1)
 STATUS = wire.RunStatus(2, "", 2, 1000)
 
 
@@ -86,8 +87,8 @@ def test_only_the_results_of_volunteers_are_marked_as_data():
     for number in (1, 2):
         program.submit(number)
     for number, name in enumerate(("ann!", "eve"), 1):
-        program.send(name, wire.BatchEnded(number, wire.Finished(b"x", 1)))
-    assert list(map(type, program.list_outcomes())) == [wire.Finished, FinishedWithData]
+        program.send(name, wire.BatchEnded(number, Finished(b"x", 1)))
+    assert list(map(type, program.list_outcomes())) == [Finished, FinishedWithData]
     assert [len(session.siblings) for session in program.scheduler.sessions.values()] == [1, 0, 1]
 
 
@@ -95,8 +96,8 @@ def test_a_run_ends_when_its_peer_is_no_longer_trusted():
     program = Program("ann!")
     program.submit(1)
     program.scheduler.set_volunteer(program.now, "ann!", True)
-    program.send("ann!", wire.BatchEnded(1, wire.Finished(b"x", 1)))
-    assert list(map(type, program.list_outcomes())) == [wire.Died]
+    program.send("ann!", wire.BatchEnded(1, Finished(b"x", 1)))
+    assert list(map(type, program.list_outcomes())) == [Died]
 
 
 def test_a_volunteer_that_cannot_return_data_gets_no_run():
@@ -114,7 +115,7 @@ def test_a_copy_avoids_all_peers_of_a_machine(cost_ns):
     for number in range(7, 13):
         program.submit(number, Eligibility(frozenset(["key1"])), cost_ns)
     for name in program.received:
-        program.send(name, wire.BatchEnded(program.list_batches(name)[0], wire.Finished(b"x", 1)))
+        program.send(name, wire.BatchEnded(program.list_batches(name)[0], Finished(b"x", 1)))
     assert [max(program.list_batches(name)) > 6 for name in program.received] == [False, False, True]
 
 
@@ -153,7 +154,7 @@ def test_an_expelled_machine_loses_its_batches_and_cannot_return():
         [(1, 10, 0, 11)],
         [(1, 10, 0, 1), (2, 10, 0, 1)],
         [(blob, 100, 0, 100) for blob in (1, 2, 3)],
-        [wire.BatchEnded(7, wire.Finished(5, 1))] * 2,
+        [wire.BatchEnded(7, Finished(5, 1))] * 2,
     ],
 )
 def test_a_volunteer_cannot_make_the_program_store_more_than_its_limit(items, monkeypatch):
@@ -174,8 +175,8 @@ def draw_item(rng):
 
     text, flags = "\x1b[2J" * 1000, [rng.random() < 0.2 for _ in range(3)]
     outcomes = [
-        wire.Finished(rng.choice([b"x", b"x", 1, number()]), number(), *flags, number(), number(), text),
-        *(wire.Died(text, number(), number()), wire.NotRun(text), wire.Recalled()),
+        Finished(rng.choice([b"x", b"x", 1, number()]), number(), *flags, number(), number(), text),
+        *(Died(text, number(), number()), NotRun(text), Recalled()),
     ]
     return rng.choice(
         [
@@ -214,7 +215,7 @@ def test_no_sequence_of_items_breaks_what_the_driver_relies_on(seed):
                     del stored[node, blob]
                 case AttemptEnded(node, end):
                     ended.append(end.number)
-                    assert type(end.outcome) is not wire.Finished and not end.expired
+                    assert type(end.outcome) is not Finished and not end.expired
                     if isinstance(results := getattr(end.outcome, "results", b""), int):
                         assert (node, results) in stored
         assert len(ended) == len(set(ended))

@@ -16,123 +16,30 @@ whenever the runner can place them. Calls with only labels go there once their t
 from __future__ import annotations
 
 import logging
-import math
 import os
-import sys
 import threading
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from zlb.calls.client.attempt_log import AttemptLog
+from zlb.calls.client.options import Options
 from zlb.calls.client.printed_output import show_output
+from zlb.calls.client.program_exit import check_not_exiting, live_queues
 from zlb.calls.client.tally import ProgramTallies
-from zlb.calls.packing.blobs import Blob, RecentBlobs
+from zlb.calls.packing.blobs import RecentBlobs
 from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput, Program
-from zlb.calls.packing.output_files import Written
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.program.function_cache import FunctionCache
 from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.core.capacity import Needs
-from zlb.core.devices import read_gpus, read_labels, to_amount
-from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
-from zlb.drivers.step_thread import StepThread
+from zlb.core.limits import PRIORITY_MAX
 from zlb.drivers.system.signals import limit_wait
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee
-    from zlb.calls.client.verification import Check
-    from zlb.calls.packing.spool import Spool
-
-_live: dict[CallQueue, bool] = {}
-"""Those that have processes."""
-_ended = threading.Event()
-"""Set when the interpreter is about to end."""
-
-
-def was_interrupted() -> bool:
-    """Return whether a Ctrl-C has ended the program."""
-    return isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) and not hasattr(sys, "ps1")
-
-
-def _finish_all() -> None:
-    """Before the interpreter ends, finish all calls, or after a Ctrl-C cancel them."""
-    _ended.set()
-    interrupted = was_interrupted()
-    for tasks in list(_live):
-        tasks.shutdown(wait=True, cancel_waiting=interrupted, cancel_running=interrupted)
-
-
-threading._register_atexit(_finish_all)  # type: ignore[attr-defined]  # atexit is too late: threads are gone then
-
-
-class Options(NamedTuple):
-    """How calls are run: seconds each may take, tries after the first, 0 to 9 for what runs first, bytes of memory."""
-
-    timeout: float | None = None
-    retries: int = 2
-    priority: int = PRIORITY_DEFAULT
-    memory: int = 0
-    verify: str | None = None
-    cores: int = 0
-    outputs: tuple[str, ...] = ()
-    tries: int = 1
-    """How often a call runs that raises or times out, for `zlb run`. These do not use up its `retries`."""
-    check: Check | None = None
-    """What `verify` means for a function on this grid."""
-    wait: float | None = None
-    """How many seconds a call waits when the peers that suit it are gone. None means `NO_PEER_NS_MAX`."""
-    keeps_failed_outputs: bool = False
-    """For `zlb run`: a call that raises or times out delivers its files too, but replaces none."""
-    spool: Spool | None = None
-    """For `zlb run`: where large output goes."""
-    measures_memory: bool = False
-    """Whether attempts report `AttemptRecord.peak_bytes`, which costs tens of microseconds per batch."""
-    hold_files: Callable[[Blob, bool], tuple[Blob, Written]] | None = None
-    """For a keeper: takes results with files, and whether the call has failed, in place of `write_outputs`."""
-    gpus: float = 0
-    labels: tuple[str, ...] = ()
-
-    def change(self, **given: Any) -> Options:
-        """Return these options with those that are given and not None. Raise `ValueError` for what makes no sense."""
-        changed = {name: value for name, value in given.items() if value is not None}
-        for name in changed.keys() & RULES.keys():
-            kind, least, most, what = RULES[name]
-            try:
-                fits = least <= changed[name] <= most
-            except TypeError:  # text, for instance
-                fits = False
-            if not fits:
-                raise ValueError(f"{name} must be {what}, not {changed[name]!r}")
-            changed[name] = kind(changed[name])
-        if "gpus" in changed:
-            changed["gpus"] = read_gpus(changed["gpus"])
-        if "labels" in changed:
-            changed["labels"] = read_labels(changed["labels"])
-        return self._replace(**changed)
-
-    @property
-    def resources(self) -> Needs:
-        """What a machine must have to run such a call."""
-        return Needs(self.cores, self.memory, gpus=to_amount(self.gpus), labels=self.labels)
-
-    @property
-    def timeout_ns(self) -> int:
-        """The timeout in ns, 0 if there is none."""
-        return 0 if self.timeout is None else max(1, int(self.timeout * SECOND))
-
-
-DEFAULT_OPTIONS = Options()
-RULES: dict[str, tuple[type, float, float, str]] = {
-    "timeout": (float, 1 / SECOND, threading.TIMEOUT_MAX, "a number of seconds above 0"),
-    "retries": (int, 0, sys.maxsize, "a number of at least 0"),
-    "wait": (float, 0, math.inf, "a number of seconds, at least 0"),
-    "priority": (int, 0, PRIORITY_MAX, f"a number from 0 to {PRIORITY_MAX}"),
-    "memory": (int, 1, 1 << 50, "a number of bytes above 0"),
-    "cores": (int, 1, SLOTS_MAX, f"a number from 1 to {SLOTS_MAX}"),
-}
-"""What options may be: type, least, most, and in words."""
+    from zlb.drivers.step_thread import StepThread
 
 
 class Runner(ABC):
@@ -231,6 +138,8 @@ class CallQueue:
         """Guards the state of each `Call`. Nothing is called while it is held."""
         self._open: dict[BatchSource, None] = {}
         self._shut = False
+        self._has_drained = False
+        """Whether a thread has found all work ended after the shutdown. Only that one closes the runner."""
         self._runner: Runner | None = None
         self.is_remote = False
         """That of the runner, once there is one."""
@@ -245,8 +154,7 @@ class CallQueue:
         """Raise `RuntimeError` if no more calls are taken."""
         if self._shut:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        if _ended.is_set():
-            raise RuntimeError("cannot schedule new futures after interpreter shutdown")
+        check_not_exiting()
 
     def count_slots(self) -> int:
         """Return how many batches run at once."""
@@ -296,6 +204,8 @@ class CallQueue:
 
         Called at `submit`, because no thread can be started while the interpreter exits.
         """
+        from zlb.drivers.step_thread import StepThread
+
         with self._lock:
             self._output_writer = self._output_writer or StepThread(
                 "zlb-outputs", "delivering the output files of a call failed"
@@ -323,10 +233,15 @@ class CallQueue:
 
     def end(self, work: BatchSource) -> None:
         """Nothing of this work is left to run."""
+        # `submit` holds the lock most of the time, and waiting for it would cost two thread switches per call.
+        # `shutdown` sets the flag before it reads `_open`, so at least one of the two sees that nothing is left.
+        self._open.pop(work, None)
+        if not self._shut:
+            return
         with self._lock:
-            self._open.pop(work, None)
-            is_last = self._shut and not self._open
+            is_last = not self._open and not self._has_drained
             if is_last:
+                self._has_drained = True
                 self._changed.notify_all()
         if is_last:
             self._close()
@@ -339,7 +254,9 @@ class CallQueue:
             self._runner.fill_slots()
         with self._lock:
             self._shut = True
-            left = list(self._open)
+            left = list(self._open.copy())
+            self._has_drained |= not left
+            self._changed.notify_all()
         if not left:
             self._close()
         try:
@@ -369,7 +286,7 @@ class CallQueue:
             self._output_writer.close()
         self.functions = FunctionCache()
         self.recent = RecentBlobs()
-        was_live = _live.pop(self, False)
+        was_live = live_queues.pop(self, False)
         if was_live and self.is_remote and (summary := self.attempts.describe()):
             logging.getLogger("zlb").warning("%s", summary)
 
@@ -381,7 +298,7 @@ class CallQueue:
                 self.is_remote = self._runner.is_remote
                 if self._program:
                     self._program.uses_engine = self._runner.is_engine
-            _live[self] = True
+            live_queues[self] = True
             return self._runner
 
     def _feed(self, ahead_ns: int) -> Batch | None:

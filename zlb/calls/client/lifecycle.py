@@ -36,14 +36,14 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeGuard
 
-from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.map_delivery import MapDelivery
+from zlb.calls.client.options import Options
 from zlb.calls.client.tally import format_error
 from zlb.calls.input_files import CallFiles
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import FULL_DISK_ERRORS, NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.file_blobs import FileBlob, name_for_caches
-from zlb.calls.packing.output_files import Written, has_outputs, write_outputs
 from zlb.calls.packing.pickled_calls import (
     PackedArguments,
     PackedFunction,
@@ -52,6 +52,7 @@ from zlb.calls.packing.pickled_calls import (
     name_of,
 )
 from zlb.calls.packing.volunteer_setup import ask_for_data
+from zlb.calls.packing.written_files import Written, has_outputs
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.devices import to_amount
 from zlb.core.grid_errors import JobFailed, WorkerLost
@@ -67,7 +68,7 @@ from zlb.protocols.calls.attempts import (
     may_move,
     should_repeat,
 )
-from zlb.wire.call_messages import PEER_LEFT, Died, NotRun, Recalled
+from zlb.wire.call_batches import PEER_LEFT, Died, NotRun, Recalled
 
 if TYPE_CHECKING:  # most programs need none of what these import
     from zlb.calls.client.answer_comparison import PeerAnswer
@@ -371,6 +372,8 @@ class Call(ABC):
 
     def _store_files(self, container: bytes | Blob, has_failed: bool, is_wanted: Callable[[], bool]) -> Blob:
         """Return the results without the files."""
+        from zlb.calls.packing.output_files import write_outputs
+
         options = self._spec.options
         if options.hold_files:
             whole = Blob(container) if isinstance(container, bytes) else container

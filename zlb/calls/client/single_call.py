@@ -6,8 +6,9 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.lifecycle import Call, may_prefetch, pack_spec
+from zlb.calls.client.options import Options
 from zlb.calls.client.tally import CallTally, format_error
 from zlb.calls.future import Future, snapshot_result
 from zlb.calls.input_files import collect_files

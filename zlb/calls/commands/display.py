@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from functools import lru_cache
 
 from msgspec import Struct
@@ -10,6 +11,10 @@ from zlb.calls.commands.placeholders import Item, PlaceholderSyntax
 from zlb.calls.commands.template import CommandTemplate
 
 _find_template = lru_cache(maxsize=16)(CommandTemplate)
+
+
+def make_tag(item: Item) -> bytes:
+    return os.fsencode(" ".join(item)) + b"\t"
 
 
 class RunDisplay(Struct, array_like=True, frozen=True):

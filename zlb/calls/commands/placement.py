@@ -25,7 +25,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.signals import limit_wait
 from zlb.protocols.calls.session import Eligibility
-from zlb.wire.call_messages import Recalled
+from zlb.wire.call_batches import Recalled
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee

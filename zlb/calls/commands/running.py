@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from zlb.calls.commands.directory_choice import DirectoryChoice, RequireDirectory
-from zlb.calls.commands.display import RunDisplay
+from zlb.calls.commands.display import RunDisplay, make_tag
 from zlb.calls.commands.execution import NO_ITEM_SETTINGS, CommandCall, ItemSettings, ShellCommand
 from zlb.calls.commands.halting import HaltRule
 from zlb.calls.commands.placeholders import Item
@@ -70,10 +70,6 @@ class CommandRun(NamedTuple):
             job_log=options.job_log,
             appends_to_log=options.appends_to_log,
         )
-
-
-def make_tag(item: Item) -> bytes:
-    return os.fsencode(" ".join(item)) + b"\t"
 
 
 class CommandRows:

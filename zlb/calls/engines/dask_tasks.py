@@ -15,9 +15,9 @@ from zlb.calls.future import Future
 from zlb.calls.packing.pickled_calls import pack, warn_once
 
 
-def is_disk_shuffle(function: object, arguments: Sequence[Any]) -> bool:
-    """Return whether a call is a batch of Dask tasks of which one creates or uses a shuffle's files."""
-    if getattr(function, "__module__", None) != "dask.local" or not arguments:
+def is_disk_shuffle(arguments: Sequence[Any]) -> bool:
+    """Return whether a call of `dask.local` has a task that creates or uses a shuffle's files."""
+    if not arguments:
         return False
     return any(_uses_partd(task_and_inputs) for _, task_and_inputs, *_ in arguments[0])
 

@@ -18,7 +18,8 @@ from concurrent.futures import CancelledError
 from functools import lru_cache, partial
 from typing import Any
 
-from zlb.calls.client.call_queue import DEFAULT_OPTIONS, Runner
+from zlb.calls.client.call_queue import Runner
+from zlb.calls.client.options import DEFAULT_OPTIONS
 from zlb.calls.engines.adapters import Cluster, EngineWorkerDied
 from zlb.calls.engines.hosted_batches import HostedBatch, HostedEnd, run_hosted
 from zlb.calls.packing.call_batch import Batch, NextBatch, Returned
@@ -38,7 +39,7 @@ from zlb.core.limits import PREFETCHED_CALL_NS_MAX
 from zlb.core.work import Hit, Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.workers.child import identify_machine
-from zlb.wire.call_messages import Died, NotRun
+from zlb.wire.call_batches import Died, NotRun
 
 KERNELS_MAX = 32
 """Kernels that a process of an engine keeps ready."""

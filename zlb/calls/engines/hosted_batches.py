@@ -23,7 +23,7 @@ from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.core.capacity import Needs
 from zlb.drivers.system.orphan_guard import start_guard
-from zlb.wire.call_messages import NotRun, RunSetup
+from zlb.wire.call_batches import NotRun, RunSetup
 
 IDLE_S = 3.0
 CANCEL_CHECK_S = 0.1

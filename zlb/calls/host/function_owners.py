@@ -16,7 +16,7 @@ from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.signing_key import fingerprint, is_signed, known_key
 from zlb.wire.call_messages import RunOpen
 from zlb.wire.capabilities import CURRENT
-from zlb.wire.job_messages import JobGrant
+from zlb.wire.job_grant import JobGrant
 
 PYTHON = CURRENT.python
 """Pickled functions run on the same minor version only."""

@@ -19,7 +19,7 @@ from zlb.core.work import TASK_FAMILY, CallFunctions, Outcome, Searched, SearchR
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.run_executor import RunExecutor
-from zlb.wire.call_messages import NotRun, Recalled
+from zlb.wire.call_batches import NotRun, Recalled
 
 
 class FunctionRuns(RunExecutor):

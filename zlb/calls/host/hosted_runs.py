@@ -35,6 +35,7 @@ from zlb.protocols.calls.peer import (
     ThrottleRun,
     UpdateBlobs,
 )
+from zlb.wire.call_batches import NotRun, RunSetup
 from zlb.wire.call_messages import (
     BatchEnded,
     BlobCached,
@@ -44,9 +45,7 @@ from zlb.wire.call_messages import (
     BlobWanted,
     CallBatch,
     CallOutput,
-    NotRun,
     ReleaseBlobs,
-    RunSetup,
     SmallBlob,
     derive_token,
 )

@@ -127,6 +127,8 @@ class MapInput:
         self.size = None if None in sizes else min((size for size in sizes if size is not None), default=0)
         self.is_collection = all(map(_is_collection, iterables))
         """Whether reading runs no code of the program. Then it never blocks, and any thread may do it."""
+        self.reads_chunks = self.is_collection
+        """Whether several rows may be read before the first is packed."""
         self.is_blocking = all(type(iterable) is BlockingInput for iterable in iterables) and bool(iterables)
         self._has_only_ranges = all(type(iterable) is range for iterable in iterables)
         self.has_only_scalars = True
@@ -145,7 +147,7 @@ class MapInput:
         """
         if not self._chunk:
             count = min(count_max, self._step)
-            chunk: list[Any] = list(islice(self._rows, count if self.is_collection else 1))
+            chunk: list[Any] = list(islice(self._rows, count if self.reads_chunks else 1))
             is_plain = self._has_only_ranges or SCALARS.issuperset(map(type, chain.from_iterable(chunk)))
             if self._find_stored:
                 chunk = self._replace_stored(self._find_stored, chunk)

@@ -9,16 +9,17 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any
 
-from zlb.calls.client.call_queue import CallQueue, Options
+from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.lifecycle import Call, CallPacking, CallSpec, DiskFull, may_prefetch, pack_spec
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.client.options import Options
 from zlb.calls.client.tally import format_error
 from zlb.calls.map.input_reader import MapInput, PackedRow, pack_rows
 from zlb.calls.map.map_buffer import CallRows, MapBuffer
 from zlb.calls.map.result_iterator import Results
 from zlb.calls.packing.call_batch import Batch, Returned
 from zlb.calls.packing.expected_outputs import ExpectedOutputs
-from zlb.calls.packing.output_files import Written
+from zlb.calls.packing.written_files import Written
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 from zlb.calls.worker.results import DISCARDED_TOPIC
 from zlb.calls.worker.unpickling import IS_MAP

@@ -23,7 +23,7 @@ from zlb.core.limits import RECENT_BLOB_BYTES_MAX, RECENT_BLOBS_MAX
 from zlb.drivers.system.memory import allocate
 from zlb.drivers.system.private_files import is_own_temporary
 from zlb.drivers.system.raw_files import write_reserved
-from zlb.protocols.calls.channel import ResultPart
+from zlb.protocols.calls.result_part import ResultPart
 
 COPIED_BYTES = 16 << 20
 """Data is copied in steps, between which other threads can run."""

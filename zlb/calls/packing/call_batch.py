@@ -13,7 +13,7 @@ from zlb.calls.packing.log_lines import LogReader
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, flatten_function
 from zlb.core.capacity import Needs
 from zlb.core.limits import JOURNAL_TEXT_BYTES_MAX
-from zlb.wire.call_messages import Died, Finished, NotRun, Recalled, RunSetup
+from zlb.wire.call_batches import Died, Finished, NotRun, Recalled, RunSetup
 
 if TYPE_CHECKING:
     from zlb.calls.packing.volunteer_results import DataResults
@@ -38,7 +38,7 @@ class Program(NamedTuple):
 
 
 class Returned(NamedTuple):
-    """A worker has answered. See `unpack_results`, and `wire.call_messages.Finished` for the flags."""
+    """A worker has answered. See `unpack_results`, and `wire.call_batches.Finished` for the flags."""
 
     results: bytes | Blob
     busy_ns: int

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from zlb.calls.packing.file_memory import FINE_NS
-from zlb.calls.packing.output_files import Written
 from zlb.calls.packing.pickled_calls import warn_once
+from zlb.calls.packing.written_files import Written
 from zlb.calls.worker.file_patterns import matches
 
 KNOWN_MAX = 1024

@@ -25,7 +25,7 @@ from zlb.membership.signing_key import Key, is_signed
 from zlb.nodes.legacy_submitter import LOST
 from zlb.protocols.balancing.task_queue import CANCELLED
 from zlb.protocols.calls.submitter import PEER_LOST
-from zlb.wire.call_messages import Died, NotRun, Recalled, RunSetup
+from zlb.wire.call_batches import Died, NotRun, Recalled, RunSetup
 from zlb.wire.function_messages import (
     KERNEL,
     CallsEnded,

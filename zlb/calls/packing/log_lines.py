@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import re
 import threading
@@ -72,6 +71,8 @@ def _format(record: logging.LogRecord) -> bytes:
 
 
 def _decode(packed: bytes) -> ReceivedRecord | None:
+    import json  # most calls log nothing
+
     try:
         parts = json.loads(packed)
     except (ValueError, RecursionError):

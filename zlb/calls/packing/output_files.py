@@ -32,7 +32,8 @@ from zlb.calls.packing.output_drafts import name_draft
 from zlb.calls.packing.pickled_calls import warn_once
 from zlb.calls.packing.places import prepare_target, to_local
 from zlb.calls.packing.spool import SPOOLED_NAME, Spool
-from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts, locate_parts
+from zlb.calls.packing.written_files import Written
+from zlb.calls.worker.buffers import join_parts, locate_parts
 from zlb.calls.worker.call_files import Writing
 from zlb.core.limits import BULK_DATA_BYTES_MAX, OUTPUT_MANIFEST_BYTES_MAX
 from zlb.core.message import Count
@@ -61,16 +62,6 @@ class _Output(NamedTuple):
     content: slice
 
 
-class Written(NamedTuple):
-    """The files that a call has delivered, as paths that are absolute or relative to its directory."""
-
-    names: Sequence[str] = ()
-    extended: Sequence[str] = ()
-    """Those of them that had earlier lines, to which it has appended."""
-    spooled: Sequence[str] = ()
-    """Further files, which are parts of its result."""
-
-
 class LateDelivery(Protocol):
     """What decides about files that arrive long after the call was made, and again after an interruption."""
 
@@ -82,10 +73,6 @@ class LateDelivery(Protocol):
 
     def begin_append(self, target: Path, size: int) -> int:
         """Return the size that `target` had at the first try to append this call's lines. It has `size` now."""
-
-
-def has_outputs(results: bytes | Blob) -> bool:
-    return (results[:8] if isinstance(results, bytes) else results.read(0, 8)) == OUTPUTS_MARK
 
 
 def write_outputs(

@@ -30,6 +30,8 @@ from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.pickling import CallOnLoad
 
 _STATELESS = (type, ModuleType, FunctionType, Number, Enum, str, bytes, tuple, frozenset, type(None))
+_USUAL_STATELESS = frozenset(map(id, (int, *_STATELESS)))
+"""Exact types, which spare most variables the slower tests. By id, because a metaclass may define `__hash__`."""
 _METHODS = (MethodType, BuiltinMethodType)
 _PROGRAM_DATA = frozenset({"sys:argv", "sys:orig_argv", "sys:last_value", "sys:last_exc"})
 """These describe the program, not the process."""
@@ -66,7 +68,10 @@ class _LibraryIndex:
 
     def _scan(self, module: str, variables: dict[str, Any]) -> None:
         for name, value in variables.items():
-            if name.startswith("_") or not _has_state(value) or (path := f"{module}:{name}") in _PROGRAM_DATA:
+            if id(type(value)) in _USUAL_STATELESS or name.startswith("_") or not _has_state(value):
+                continue
+            path = f"{module}:{name}"
+            if path in _PROGRAM_DATA:
                 continue
             if _look_up(self.public, value) is None:
                 self.public[id(value)] = path

@@ -14,7 +14,7 @@ from collections import deque
 
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, locate_parts
 from zlb.core.ids import NodeId
-from zlb.protocols.calls.channel import ResultPart
+from zlb.protocols.calls.result_part import ResultPart
 
 SAMPLES = 1021
 COMPARED_BYTES = 64 * 1024

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from zlb.calls.packing.blobs import Blob, intern
 from zlb.calls.packing.call_batch import Program
-from zlb.wire.call_messages import RunSetup
+from zlb.wire.call_batches import RunSetup
 
 WITHHELD = "<zlb withholds sys.argv when volunteers are used>"
 """Stands for the program's arguments, so that code which parses them fails instead of using its defaults."""

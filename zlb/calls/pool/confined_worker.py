@@ -23,9 +23,9 @@ from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, Returned
 from zlb.calls.packing.resources import SEED_VARIABLE, WORKER_VARIABLES
 from zlb.calls.pool.worker_handle import WorkerHandle
-from zlb.calls.worker import loop
+from zlb.calls.worker import messages
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source
-from zlb.calls.worker.loop import REPLY
+from zlb.calls.worker.messages import REPLY
 from zlb.core import limits
 from zlb.drivers.system.priorities import lower_autogroup, lower_group_priority
 from zlb.drivers.system.process_usage import list_processes, measure_processes
@@ -34,7 +34,7 @@ from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.sandbox.mounts import INPUTS, SCRATCH, list_python_paths
 from zlb.drivers.system.sandbox.pipes import FileFromPipe
 from zlb.drivers.system.workers import PIPE_BYTES_MAX, READ_BYTES, REPLIES
-from zlb.wire.call_messages import RunSetup
+from zlb.wire.call_batches import RunSetup
 
 READS_MAX = 32
 """Per turn, so that an endless reply cannot hold the peer's thread. It is more than a pipe holds."""
@@ -236,14 +236,14 @@ class ConfinedWorker(WorkerHandle):
                 return False
             flags, busy_ns, size, done, failed, error_size = REPLY.unpack_from(unchecked)
             self._check_reply(flags, size)
-            end = REPLY.size + error_size + (0 if flags & loop.IN_FILE else size)
+            end = REPLY.size + error_size + (0 if flags & messages.IN_FILE else size)
             if len(unchecked) < end:
                 return False
             busy_ns = min(busy_ns, time.monotonic_ns() - self._began)
             self._received += REPLY.pack(flags, busy_ns, size, done, failed, error_size)
             self._received += unchecked[REPLY.size : end]
             del unchecked[:end]
-            if not flags & loop.IN_FILE:
+            if not flags & messages.IN_FILE:
                 return True
             self._result, self._result_offset = self._confinement.create_blob(size), 0
         if piece := unchecked[: self._result.size - self._result_offset]:
@@ -255,9 +255,9 @@ class ConfinedWorker(WorkerHandle):
         return self._result_offset == self._result.size
 
     def _check_reply(self, flags: int, size: int) -> None:
-        if flags != loop.READY and not self.batches:
+        if flags != messages.READY and not self.batches:
             raise _BrokenProtocol("a reply without a request")
-        if not flags & loop.IN_FILE:
+        if not flags & messages.IN_FILE:
             if size > limits.SANDBOX_REPLY_BYTES_MAX:
                 raise _BrokenProtocol(f"a reply of {size:,} bytes")
         elif not (self._takes_files and 0 < size <= self._confinement.sandbox.limits.memory):

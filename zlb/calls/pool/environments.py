@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING
 from zlb.calls.pool.environment_cache import use_environment
 from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.core import humanize, limits
+from zlb.core.grid_errors import InstallFailed
 from zlb.drivers.extras import install_command
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.process_trees import ProcessTree
@@ -43,10 +44,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("zlb")
 URL = re.compile(r"[a-z][a-z0-9+.-]{0,15}://\S+", re.IGNORECASE)
 URL_TRAILERS = "`'\").,;:"
-
-
-class InstallFailed(Exception):
-    """The requirements cannot be installed on this machine."""
 
 
 class RunEnvironment:

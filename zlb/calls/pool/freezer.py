@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from zlb.calls.pool.worker_group import WorkerGroup
-from zlb.calls.pool.worker_handle import WorkerHandle, make_mark
+from zlb.calls.pool.worker_handle import WorkerHandle
+from zlb.calls.pool.worker_launch import make_mark
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.drivers.system.memory import is_memory_short

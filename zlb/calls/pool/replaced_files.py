@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import zlib
 from functools import cache
-from pathlib import Path
 
 from zlb.calls.worker.own_files import list_own_files
 
@@ -23,7 +22,8 @@ def _checksum_files() -> int:
     checksum = 0
     for path in list_own_files():
         try:
-            checksum = zlib.crc32(Path(path).read_bytes(), checksum)
+            with open(path, "rb", buffering=0) as file:
+                checksum = zlib.crc32(file.read(), checksum)
         except (FileNotFoundError, NotADirectoryError):
             continue
     return checksum

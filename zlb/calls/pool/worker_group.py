@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 
 from zlb.calls.packing.call_batch import Batch, NextBatch
 from zlb.calls.pool.account_locks import CoreLocks, DeviceLocks
-from zlb.calls.pool.confinement import Confinement
-from zlb.calls.pool.environments import RunEnvironment
 from zlb.calls.pool.worker_handle import WorkerHandle
+from zlb.calls.pool.worker_launch import EarlyWorker
 from zlb.calls.worker.host_variables import AT_HOME_VARIABLE
 from zlb.core.capacity import ONE_SLOT, Capacity, Needs
 from zlb.core.devices import GPUS_TAKEN, DeviceAccount, list_name_labels
@@ -25,6 +24,8 @@ from zlb.protocols.calls.admission import find_needs
 from zlb.protocols.calls.attempts import choose_slots_percent
 
 if TYPE_CHECKING:
+    from zlb.calls.pool.confinement import Confinement
+    from zlb.calls.pool.environments import RunEnvironment
     from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 
 SLOW_START_NS = 5 * SECOND
@@ -71,6 +72,7 @@ class WorkerGroup:
     awaits_exit_since: int = NEVER
     """Since when the next batch waits for earlier processes to leave its GPUs."""
     workers: list[WorkerHandle] = field(default_factory=list)
+    early_worker: EarlyWorker | None = None
     scratch: str = ""
     environment: RunEnvironment | None = None
     wait_reason: str = ""

@@ -11,10 +11,8 @@ from __future__ import annotations
 
 import codecs
 import itertools
-import marshal
 import os
 import shutil
-import sys
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -24,21 +22,20 @@ from typing import TYPE_CHECKING
 
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, Program, Returned
-from zlb.calls.packing.resources import SEED_VARIABLE, make_worker_environment
+from zlb.calls.packing.resources import SEED_VARIABLE
 from zlb.calls.pool.helper_processes import kill_helpers
 from zlb.calls.pool.memory_watch import POLL_NS_MIN, MemoryWatch
-from zlb.calls.worker import loop, start
-from zlb.calls.worker.loop import LENGTH, REPLY
+from zlb.calls.pool.worker_launch import EarlyWorker, plan_launch
+from zlb.calls.worker import messages
+from zlb.calls.worker.messages import REPLY
 from zlb.core.limits import MS, WORKER_QUEUE_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.process_trees import find_descendants
 from zlb.drivers.system.process_usage import list_processes, measure_processes
-from zlb.drivers.system.stray_processes import MARK_VARIABLE
 from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import WorkerProcess
-from zlb.version import __version__
-from zlb.wire.call_messages import RunSetup
+from zlb.wire.call_batches import RunSetup
 
 if TYPE_CHECKING:
     from psutil import Process
@@ -57,29 +54,13 @@ SMALL_REPLY_BYTES = READ_BYTES // WORKER_QUEUE_MAX
 _tickets = itertools.count(1)
 
 
-def make_mark(scratch: str) -> str:
-    """Return the value by which the processes of a run are recognised. That of "" begins those of all our runs."""
-    return f"{os.getpid()}:{os.path.basename(scratch)}"
-
-
-def _choose_inheritance(
-    python: str, submitter: SubmitterEnvironment | None
-) -> tuple[str, Mapping[str, str], list[str], int]:
-    """Return a worker's interpreter, variables, `sys.path` and umask. A given `python` keeps its own path."""
-    if submitter is None:
-        path = [] if python else list(map(str, sys.path))
-        return python or sys.executable, os.environ, path, -1
-    path = [] if python else list(map(os.fsdecode, submitter.path))
-    return python or submitter.find_python(), submitter.list_worker_variables(), path, submitter.umask
-
-
-_INTERIM_REPLIES = frozenset((loop.READY, loop.LIMITED, loop.TAIL, loop.PEAK))
+_INTERIM_REPLIES = frozenset((messages.READY, messages.LIMITED, messages.TAIL, messages.PEAK))
 
 
 class WorkerHandle(WorkerProcess):
     """A worker process. Large results arrive as files in `scratch`.
 
-    It has the interpreter and environment of `submitter`, or else of this process. `python` overrides the interpreter.
+    It takes over the process of `early`, if that suits. See `plan_launch` for the other arguments.
     """
 
     is_confined = False
@@ -99,14 +80,17 @@ class WorkerHandle(WorkerProcess):
         nice: int,
         variables: Mapping[str, str] = MappingProxyType({}),
         submitter: SubmitterEnvironment | None = None,
+        early: EarlyWorker | None = None,
     ) -> None:
-        interpreter, inherited, path, umask = _choose_inheritance(python, submitter)
-        # Without -u, C libraries buffer their output until exit.
-        command = [interpreter, "-Pu", start.__file__, __version__]
-        environment = make_worker_environment(inherited, slots, cores, setup.depth, python)
         if setup.fixes_hashes:
-            environment[SEED_VARIABLE] = "0"
-        super().__init__(command, {**environment, **variables, MARK_VARIABLE: make_mark(scratch)}, umask)
+            variables = {SEED_VARIABLE: "0", **variables}
+        launch = plan_launch(scratch, slots, setup.depth, variables, cores, python, submitter)
+        started = early.take(launch) if early else None
+        if started is None:
+            super().__init__(launch.command, launch.environment, launch.umask)
+            self.unsent += launch.pack_greeting()
+        else:
+            self.__dict__ = started.__dict__  # not a copy, because on Windows its threads go on using it
         self.generation = setup.generation
         self._cores = cores
         self.batches: deque[Batch] = deque()
@@ -137,7 +121,7 @@ class WorkerHandle(WorkerProcess):
         }
         memory_kept = int(memory_here() / slots * MEMORY_SHARE)
         uses_files = bool(setup.settings)  # named tasks and legacy calls need their results as bytes
-        self._queue((scratch, setup.generation, path, uses_files, memory_kept, nice, self.is_confined))
+        self._queue((scratch, setup.generation, uses_files, memory_kept, nice, self.is_confined))
 
     @property
     def overdue_at(self) -> int:
@@ -262,7 +246,7 @@ class WorkerHandle(WorkerProcess):
         while len(received) >= REPLY.size:
             flags, busy_ns, size, done, failed, error_size = REPLY.unpack_from(received)
             start = REPLY.size + error_size
-            end = start + (0 if flags & loop.IN_FILE else size)
+            end = start + (0 if flags & messages.IN_FILE else size)
             if len(received) < end:
                 break
             if flags in _INTERIM_REPLIES:
@@ -274,12 +258,12 @@ class WorkerHandle(WorkerProcess):
             results: bytes | Blob = bytes(received[start:end])
             error = received[REPLY.size : start].decode(errors="ignore") if error_size else ""
             del received[:end]
-            if flags & loop.IN_FILE:
+            if flags & messages.IN_FILE:
                 results = self._take_result(batch, size)
-                results.is_streamed = flags & loop.HAS_OUTPUTS > 0
-            if self.kill_at != NEVER and not flags & loop.INTERRUPTED:
+                results.is_streamed = flags & messages.HAS_OUTPUTS > 0
+            if self.kill_at != NEVER and not flags & messages.INTERRUPTED:
                 # The call has caught the interrupt, or `os.system` has, and returned what it had so far.
-                flags |= loop.INTERRUPTED
+                flags |= messages.INTERRUPTED
                 results = b""
             batch.started_at = self.since
             on_end(
@@ -287,39 +271,41 @@ class WorkerHandle(WorkerProcess):
                 Returned(
                     results,
                     busy_ns,
-                    flags & loop.INTERRUPTED > 0,
-                    flags & loop.LOAD_FAILED > 0,
-                    flags & loop.IMPORT_FAILED > 0,
+                    flags & messages.INTERRUPTED > 0,
+                    flags & messages.LOAD_FAILED > 0,
+                    flags & messages.IMPORT_FAILED > 0,
                     done,
                     failed,
                     error,
-                    flags & loop.STORE_FAILED > 0,
+                    flags & messages.STORE_FAILED > 0,
                     self._peak_bytes,
                 ),
             )
             self._peak_bytes = self._sampled_bytes = 0
             self.answered += 1
-            self.is_retired |= flags & (loop.GROWN | loop.INTERRUPTED) > 0 or self.answered >= self._tasks_max
+            self.is_retired |= (
+                flags & (messages.GROWN | messages.INTERRUPTED) > 0 or self.answered >= self._tasks_max
+            )
             self.since, self.kill_at = time.monotonic_ns(), NEVER
         if self.batches:
             self.batches[0].started = True
 
     def _on_interim_reply(self, flags: int, done: int, failed: int, data: bytes) -> None:
         """These replies end no batch, and use the two counts for values of their own."""
-        if flags == loop.READY:
+        if flags == messages.READY:
             self.is_ready = True
             self.since = time.monotonic_ns()
-        elif flags == loop.LIMITED:
+        elif flags == messages.LIMITED:
             if limit := self.batches[0].memory:
                 self._memory_watch = MemoryWatch(self.find_interpreter(), limit, data)
-        elif flags == loop.TAIL:
+        elif flags == messages.TAIL:
             self.batches[0].keep_tail(done, data)
         else:
             peak = 1024 * (done or failed)
             self._peak_bytes = max(peak, self._sampled_bytes) if peak and not done else peak
 
     def _take_result(self, batch: Batch, size: int) -> Blob:
-        return Blob.from_file(loop.result_path(self._scratch, batch.ticket), size)
+        return Blob.from_file(messages.result_path(self._scratch, batch.ticket), size)
 
     def find_interpreter(self) -> int:
         """Return the process that runs the calls."""
@@ -336,10 +322,10 @@ class WorkerHandle(WorkerProcess):
 
     def remove_files(self) -> None:
         """Delete its working directory, and the result that it may have been writing when it died."""
-        shutil.rmtree(loop.work_path(self._scratch, self.pid), ignore_errors=True)
+        shutil.rmtree(messages.work_path(self._scratch, self.pid), ignore_errors=True)
         if self.batches:
             with suppress(OSError):  # usually there is none
-                os.unlink(loop.result_path(self._scratch, self.batches[0].ticket))
+                os.unlink(messages.result_path(self._scratch, self.batches[0].ticket))
 
     def _issue(self) -> None:
         if self._unissued:
@@ -347,8 +333,7 @@ class WorkerHandle(WorkerProcess):
             self._unissued = []
 
     def _queue(self, request: tuple[object, ...]) -> None:
-        packed = marshal.dumps(request)  # type: ignore[arg-type]
-        self.unsent += LENGTH.pack(len(packed)) + packed
+        self.unsent += messages.pack_request(request)
 
     def _to_source(self, blob: Blob) -> bytes | str:
         return blob.to_source()

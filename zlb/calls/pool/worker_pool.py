@@ -26,8 +26,8 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 import shutil
-import tempfile
 import threading
 import time
 from collections import deque
@@ -39,19 +39,20 @@ from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.packing.scratch import scratch_directory
 from zlb.calls.pool.account_locks import RETRY_NS
 from zlb.calls.pool.device_holders import DeviceHolders
-from zlb.calls.pool.environments import InstallFailed, RunEnvironment
 from zlb.calls.pool.freezer import Freezer
 from zlb.calls.pool.helper_processes import find_helpers
 from zlb.calls.pool.replaced_files import explain_replacement
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_handle import WorkerHandle
+from zlb.calls.pool.worker_launch import draw_run_name
+from zlb.core.grid_errors import InstallFailed
 from zlb.core.limits import GPU_WORKER_IDLE_NS, MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.lending import LendingPolicy
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.workers import EXITED, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import ProcessEvents
-from zlb.wire.call_messages import Died, NotRun, Recalled
+from zlb.wire.call_batches import Died, NotRun, Recalled, RunSetup
 
 KILL_NS = SECOND
 """A call that goes on for this long after an interrupt is killed with its process."""
@@ -301,13 +302,7 @@ class WorkerPool:
         if batch.gpus and not self._vacate_devices(group, batch):
             return None
         if not group.scratch:
-            group.scratch = tempfile.mkdtemp(prefix="run-", dir=scratch_directory())
-            if setup.requirements or group.python_version:
-                sandbox = group.confinement.sandbox if group.confinement else None
-                group.environment = RunEnvironment(
-                    setup.requirements.splitlines(), group.python_version, sandbox, group.submitter
-                )
-                group.environment.python.add_done_callback(lambda _: self.wake())
+            self._prepare_run(group, setup)
         if group.is_preparing:
             return None
         python = "" if group.environment is None else group.environment.python.result()
@@ -317,7 +312,9 @@ class WorkerPool:
             self._retire(min(idle, key=lambda worker: worker.since))
         arguments = python, setup, group.scratch, self.slots, batch.cores, self._nice
         if group.confinement is None:
-            worker = WorkerHandle(*arguments, group.assign_variables(batch), group.submitter)
+            worker = WorkerHandle(
+                *arguments, group.assign_variables(batch), group.submitter, group.early_worker
+            )
             worker.gpus = batch.gpus
             worker.devices = batch.devices
         else:
@@ -333,6 +330,21 @@ class WorkerPool:
         self._events.watch(worker, REPLIES, EXITED)
         self.mute(group, group.is_muted)
         return worker
+
+    def _prepare_run(self, group: WorkerGroup, setup: RunSetup) -> None:
+        """Make its scratch directory, and begin to install what it requires."""
+        name = group.early_worker.run_name if group.early_worker else draw_run_name()
+        scratch = os.path.join(scratch_directory(), name)
+        os.mkdir(scratch, 0o700)
+        group.scratch = scratch
+        if setup.requirements or group.python_version:
+            from zlb.calls.pool.environments import RunEnvironment
+
+            sandbox = group.confinement.sandbox if group.confinement else None
+            group.environment = RunEnvironment(
+                setup.requirements.splitlines(), group.python_version, sandbox, group.submitter
+            )
+            group.environment.python.add_done_callback(lambda _: self.wake())
 
     def _vacate_devices(self, group: WorkerGroup, batch: Batch) -> bool:
         """Return whether a new worker may use the GPUs of a batch. If not, end the idle workers that have them."""

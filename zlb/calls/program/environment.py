@@ -3,13 +3,7 @@
 from __future__ import annotations
 
 import os
-import pickle
 from collections.abc import Iterable, Mapping
-from operator import getitem, methodcaller
-from pkgutil import resolve_name
-
-from zlb.calls.packing.pickled_calls import warn_once
-from zlb.calls.worker.pickling import CallOnLoad
 
 EnvArgument = Mapping[str, str | os.PathLike[str] | None] | Iterable[str] | str | None
 Values = dict[str, str | None]
@@ -51,6 +45,8 @@ class NamedVariables:
 
     def warn_if_too_late(self, is_remote: bool) -> None:
         """Local workers inherit this process's variables, and a command is a new process anyway."""
+        from zlb.calls.packing.pickled_calls import warn_once  # `Grid()` must not load it
+
         for name, value in self.read().items():
             is_read_at_start = name.startswith(_START_PREFIXES) or name in _START_NAMES
             if is_read_at_start and not self.is_for_commands and (is_remote or value != os.environ.get(name)):
@@ -69,22 +65,3 @@ def _check_value(name: str, value: object) -> str | None:
     if "\0" in os.fsdecode(value):
         raise ValueError(f"env[{name!r}] contains a null character")
     return os.fsdecode(value)
-
-
-def prepend_variables(values: Values, numeric: bytes) -> bytes:
-    """Return pickled numeric settings that set these variables when they are loaded.
-
-    Workers of every release since 0.2.0 load those settings before they import anything of the program. They would
-    silently ignore a new field.
-    """
-    if not values:
-        return numeric
-    environ = CallOnLoad(resolve_name, "os:environ")
-    steps = [
-        CallOnLoad(
-            methodcaller("pop", name, None) if value is None else methodcaller("update", {name: value}),
-            environ,
-        )
-        for name, value in values.items()
-    ]
-    return pickle.dumps(CallOnLoad(getitem, (steps, pickle.loads(numeric) if numeric else {}), 1), 5)

@@ -6,6 +6,9 @@ import pickle
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterable
+from operator import getitem, methodcaller
+from pkgutil import resolve_name
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -21,8 +24,8 @@ from zlb.calls.packing.own_modules import (
     see_program,
 )
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, pack_function
-from zlb.calls.program.environment import NamedVariables, Values, prepend_variables
-from zlb.calls.program.module_state import ModuleWatcher
+from zlb.calls.program.environment import NamedVariables, Values
+from zlb.calls.program.no_modules import NoModules
 from zlb.calls.program.worker_reports import Expectations, WorkerReports
 from zlb.calls.worker.imports import IMPORTED, list_packages
 from zlb.calls.worker.installed import is_installed
@@ -30,12 +33,16 @@ from zlb.calls.worker.log_records import capture_levels
 from zlb.calls.worker.module_digests import find_homes, read_variables
 from zlb.calls.worker.module_variables import ModuleChanges, Place
 from zlb.calls.worker.numeric_settings import affects_results, capture_settings
+from zlb.calls.worker.pickling import CallOnLoad
 from zlb.calls.worker.plot_settings import PlotSettingsReader
 from zlb.calls.worker.program import Settings
 from zlb.core.limits import BATCH_NS_MAX
 from zlb.drivers.system.this_process import DirectoryReader
 from zlb.drivers.system.workers.child import identify_machine
-from zlb.wire.call_messages import RunSetup
+from zlb.wire.call_batches import RunSetup
+
+if TYPE_CHECKING:
+    from zlb.calls.program.module_state import ModuleWatcher
 
 SCANNED_MAX = 1024
 
@@ -79,7 +86,7 @@ class ProgramTracker:
         self._is_remote = False
         self._own: frozenset[str] = frozenset()
         self._versions: dict[str, str] = {}
-        self._watcher = ModuleWatcher(self.reports)
+        self._watcher: ModuleWatcher | NoModules = NoModules()
         self.places = self._watcher.places
         """See `ModuleWatcher.places`. A function must be pickled again if `capture` has replaced it."""
         self._followed: ModuleChanges | None = None
@@ -137,7 +144,7 @@ class ProgramTracker:
                 self._state = machine, directory, argv, limit, numeric, variables, log_levels, plots = state
                 settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX, True)
                 settings = settings._replace(
-                    numeric=prepend_variables(self._env_values, numeric),
+                    numeric=_prepend_variables(self._env_values, numeric),
                     variables=variables,
                     report_to=self.reports.address,
                     reports_modules=True,
@@ -207,7 +214,7 @@ class ProgramTracker:
         self._generation += 1
         self._watcher.finish()
         self._state = None
-        self._watcher = ModuleWatcher(self.reports, not (self._is_remote or self.uses_engine))
+        self._watcher = NoModules()
         self._modules.clear()
         self._scanned.clear()
         if self._is_remote:
@@ -258,7 +265,11 @@ class ProgramTracker:
         before = dict(self._modules)
         if self._is_remote and has_code:
             self._modules |= {name: intern(archive) for name, archive in pack_own_modules(pickled).items()}
-        if self._watcher.watch(pickled):
+        if isinstance(self._watcher, NoModules) and list_own_imported():
+            from zlb.calls.program.module_state import ModuleWatcher
+
+            self._watcher = ModuleWatcher(self.reports, not (self._is_remote or self.uses_engine))
+        if not isinstance(self._watcher, NoModules) and self._watcher.watch(pickled):
             self._modules[IMPORTED] = intern(self._watcher.pack_imported())
         if self._modules != before:
             self._state = None
@@ -272,3 +283,22 @@ def _find_all_places() -> dict[int, Place]:
 
 def _join_starts(*pickles: Blob) -> bytes:
     return b" ".join(blob.view()[:CODE_BYTES] for blob in pickles)
+
+
+def _prepend_variables(values: Values, numeric: bytes) -> bytes:
+    """Return pickled numeric settings that set these variables when they are loaded.
+
+    Workers of every release since 0.2.0 load those settings before they import anything of the program. They would
+    silently ignore a new field.
+    """
+    if not values:
+        return numeric
+    environ = CallOnLoad(resolve_name, "os:environ")
+    steps = [
+        CallOnLoad(
+            methodcaller("pop", name, None) if value is None else methodcaller("update", {name: value}),
+            environ,
+        )
+        for name, value in values.items()
+    ]
+    return pickle.dumps(CallOnLoad(getitem, (steps, pickle.loads(numeric) if numeric else {}), 1), 5)

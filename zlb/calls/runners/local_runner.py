@@ -10,11 +10,12 @@ from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.pool.account_locks import CoreLocks
 from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_launch import EarlyWorker
 from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.core.capacity import Capacity, Needs
 from zlb.drivers.system.cores import count_cores
 from zlb.drivers.system.memory import memory_here
-from zlb.wire.call_messages import NotRun, Recalled
+from zlb.wire.call_batches import NotRun, Recalled
 
 
 class LocalRunner(Runner):
@@ -32,9 +33,11 @@ class LocalRunner(Runner):
         *,
         shares_cores: bool = False,
         is_at_home: bool = True,
+        early_worker: EarlyWorker | None = None,
     ) -> None:
         self._slots = slots
         self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data), is_at_home=is_at_home)
+        self._group.early_worker = early_worker
         if shares_cores:
             self._group.core_locks = CoreLocks(max(slots, count_cores()))
         else:

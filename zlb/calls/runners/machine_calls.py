@@ -8,13 +8,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from zlb.calls.client.call_queue import DEFAULT_OPTIONS, CallQueue
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.options import DEFAULT_OPTIONS
 from zlb.calls.client.single_call import SingleCall
 from zlb.calls.program.environment import NamedVariables
 from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.runners.peer_runner import PeerRunner
 from zlb.core.ids import Endpoint
-from zlb.wire.call_messages import RunSetup
+from zlb.wire.call_batches import RunSetup
 
 T = TypeVar("T")
 

@@ -85,18 +85,9 @@ from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, RunSigner
 from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.protocols.membership.permissions import GridRole
-from zlb.wire.call_messages import (
-    FETCHING_PYTHON,
-    PEER_LEFT,
-    BlobPiece,
-    CallBatch,
-    CallOutput,
-    Died,
-    Finished,
-    NotRun,
-    RunOrder,
-)
-from zlb.wire.job_messages import JobGrant
+from zlb.wire.call_batches import PEER_LEFT, Died, Finished, NotRun
+from zlb.wire.call_messages import FETCHING_PYTHON, BlobPiece, CallBatch, CallOutput, RunOrder
+from zlb.wire.job_grant import JobGrant
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee

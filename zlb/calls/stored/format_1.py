@@ -55,7 +55,7 @@ from zlb.calls.worker.pickling import CallOnLoad
 from zlb.core.job_summary import Attempt
 from zlb.core.limits import JOB_PIECE_BYTES
 from zlb.membership.bans import Ban
-from zlb.wire.call_messages import RunSetup
+from zlb.wire.call_batches import RunSetup
 
 DELIVERIES_PER_PAGE = 2_000
 FIRST_PAGED, PER_PAGE = 1 << 40, 1 << 20

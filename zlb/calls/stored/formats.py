@@ -23,7 +23,7 @@ from zlb.calls.program.worker_reports import Expectations
 from zlb.calls.stored.file_names import PLANS, ROWS
 from zlb.core.job_summary import Attempt
 from zlb.membership.bans import Ban
-from zlb.wire.call_messages import RunSetup
+from zlb.wire.call_batches import RunSetup
 
 T = TypeVar("T")
 BlobKind = Literal["file", "bundle", "put", "data"]

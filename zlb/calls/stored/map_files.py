@@ -15,8 +15,8 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from msgspec.structs import asdict, replace
 
-from zlb.calls.client.call_queue import Options
 from zlb.calls.client.lifecycle import CallSpec
+from zlb.calls.client.options import Options
 from zlb.calls.host.function_owners import PYTHON
 from zlb.calls.input_files import CallFiles
 from zlb.calls.map.input_reader import PackedRow, Row

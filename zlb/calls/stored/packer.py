@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import WeakSet
 
-from zlb.calls.client.call_queue import Options
 from zlb.calls.client.lifecycle import CallSpec
+from zlb.calls.client.options import Options
 from zlb.calls.commands.display import RunDisplay
 from zlb.calls.input_files import FileSnapshot
 from zlb.calls.map.input_reader import CHUNK_ROWS, MapInput, PackedRow, Row, StoredResult
@@ -44,6 +44,8 @@ class MapRequest(NamedTuple):
     numbers: Sequence[int] | None = None
     """The position of each row in the user's input, if they were sorted by cost."""
     note_item: NoteItem = note_arguments
+    holds_commands: bool = False
+    """If so, zlb makes the rows: they hold no `Shared`, and reading one never changes an earlier one."""
 
     @property
     def name(self) -> str:
@@ -134,6 +136,7 @@ class MapPacker:
         self._spec = pack_map(self, self._request.options, self._request.function)
         self.name = self._spec.name
         source = MapInput(self._request.iterables, self.name, self._find)
+        source.reads_chunks |= self._request.holds_commands
         while rows := source.read(CHUNK_ROWS)[0]:
             for row in rows:
                 self._pack_row(row)
@@ -181,7 +184,7 @@ class MapPacker:
             self._ledger.add_resumed(item, KeptResults([number], form="values", results=results), row.key)
             self.resumed += 1
             return
-        if not isinstance(row, PackedRow) and (self._spec.files or _holds_shared(row)):
+        if not isinstance(row, PackedRow) and self._needs_packing(row):
             row = PackedRow(row, self.name)
         if isinstance(row, PackedRow):
             item.outputs = self._pack_pickled(number, note.text, row)
@@ -190,6 +193,11 @@ class MapPacker:
         if self._keys:
             item.key = self._keys.take_key(self.total)
         self._ledger.add_item(number, item)
+
+    def _needs_packing(self, row: Sequence[object]) -> bool:
+        if self._spec.files:
+            return True
+        return not self._request.holds_commands and _holds_shared(row)
 
     def _pack_pickled(self, number: int, text: str, row: PackedRow) -> tuple[str, ...]:
         """Return the patterns of its outputs."""

@@ -15,8 +15,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zlb.calls.client.call_queue import CallQueue, Options, Runner
+from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.client.lifecycle import DiskFull
+from zlb.calls.client.options import Options
 from zlb.calls.commands.endings import read_command_ending
 from zlb.calls.commands.halting import make_map
 from zlb.calls.host.function_owners import PYTHON
@@ -39,7 +40,7 @@ from zlb.core.timers import Backoff
 from zlb.membership.bans import Ban, read_bans, save_ban
 from zlb.membership.grid_target import find_grid_peers
 from zlb.wire.call_messages import RunOrder
-from zlb.wire.job_messages import JobGrant
+from zlb.wire.job_grant import JobGrant
 
 RECONNECT_S_MIN = 2.0
 RECONNECT_S_MAX = 16.0

@@ -33,9 +33,10 @@ from zlb.calls.map.journal import Journal
 from zlb.calls.map.result_writer import FinishedCalls, ResultWriter
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import FULL_DISK_ERRORS
-from zlb.calls.packing.output_files import Written, split_outputs, sync_outputs
+from zlb.calls.packing.output_files import split_outputs, sync_outputs
 from zlb.calls.packing.pickled_calls import relay_notices
 from zlb.calls.packing.spool import SPOOLED_NAME
+from zlb.calls.packing.written_files import Written
 from zlb.calls.stored.file_names import JOURNAL, RESULT_PREFIX
 from zlb.calls.stored.formats import Delivery, KeptBan, KeptNotice, KeptResults, encode_frame
 from zlb.calls.stored.inert_pickles import peek_results

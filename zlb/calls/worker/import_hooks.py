@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 
 from zlb.calls.worker.installed import is_installed
@@ -13,6 +14,24 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import ModuleType
     from typing import Any
+
+
+class FastImports:
+    """A context that pauses the garbage collector, because modules make many objects and hardly any garbage."""
+
+    def __enter__(self) -> None:
+        self._was_collecting = gc.isenabled()
+        self._module_count = len(sys.modules)
+        gc.disable()
+
+    def __exit__(self, *error: object) -> None:
+        if not self._was_collecting:
+            return
+        if len(sys.modules) > self._module_count and not gc.get_freeze_count():
+            # This moves the new objects to the oldest generation, without the two passes that would get them there.
+            gc.freeze()
+            gc.unfreeze()
+        gc.enable()
 
 
 def surround_import(

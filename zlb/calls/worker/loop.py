@@ -10,18 +10,37 @@ import marshal
 import math
 import os
 import signal
-import struct
 import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property, partial
+from importlib import import_module
 from types import FrameType, ModuleType
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN, Source, join_parts
 from zlb.calls.worker.call_files import OutputFile, running, write_container
+from zlb.calls.worker.import_hooks import FastImports
 from zlb.calls.worker.loading import CallLoader
+from zlb.calls.worker.messages import (
+    ERROR_BYTES_MAX,
+    GROWN,
+    HAS_OUTPUTS,
+    IMPORT_FAILED,
+    IN_FILE,
+    INTERRUPTED,
+    LENGTH,
+    LIMITED,
+    LOAD_FAILED,
+    PEAK,
+    READY,
+    REPLY,
+    STORE_FAILED,
+    TAIL,
+    result_path,
+    work_path,
+)
 from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.calls.worker.stray_files import StrayFiles
@@ -35,38 +54,8 @@ from zlb.version import __version__
 if TYPE_CHECKING:
     from zlb.calls.worker.work_directory import WorkDirectory
 
-LENGTH = struct.Struct("<Q")
-"""Precedes each marshalled request."""
-ERROR_BYTES_MAX = 1_500
-"""`limits.TRACEBACK_BYTES_MAX`, which workers need not import."""
-REPLY = struct.Struct("<BQQIIH")
-"""Flags, run time in ns, size of the results, calls done, calls failed, and size of the last traceback that follows."""
-INTERRUPTED, GROWN, IN_FILE, LOAD_FAILED, IMPORT_FAILED = 1, 2, 4, 8, 16
-"""SIGINT cut the batch short; the process should be replaced to free memory; the results are in `result_path`; no
-call has started; a call could not import a module."""
-STORE_FAILED = 64
-"""The results did not fit the temporary directory, and were replaced by that error."""
-READY = 32
-"""An extra reply that ends no batch: the set-up is done."""
-LIMITED = READY | GROWN
-"""Another such reply: the note of `memory_limit.py` follows in place of results."""
-PEAK = READY | INTERRUPTED
-"""A third one. In place of the two counts it has the peak memory in KiB: that of a command, and that of the worker."""
-TAIL = READY | LOAD_FAILED
-"""A fourth one: the end of a running command's output follows. In place of the first count it has the stream."""
-HAS_OUTPUTS = 128
-"""Output files follow the results."""
 MEMORY_CHECK_NS = 1_000_000_000
 KIB_MAX = (1 << 32) - 1
-
-
-def result_path(scratch: str, ticket: int) -> str:
-    """Beside the run's directory, because the results of a `map` can be read after the run has ended."""
-    return f"{scratch}-result-{ticket}"
-
-
-def work_path(scratch: str, pid: int) -> str:
-    return os.path.join(scratch, f"work-{pid}")
 
 
 class WorkerLoop:
@@ -74,14 +63,13 @@ class WorkerLoop:
 
     def __init__(self, parent: ParentLink) -> None:
         self._parent = parent
-        self._scratch, generation, path, self._uses_files, self._memory_kept, nice, is_confined = (
-            self._receive()
-        )
+        _prepare_imports(*self._receive())
+        self._scratch, generation, self._uses_files, self._memory_kept, nice, is_confined = self._receive()
         self._is_confined: bool = is_confined
         """Then the peer cannot see our files, and a stored result follows its reply."""
         lower_process_priority(nice)
         running.work_path = work_path(self._scratch, os.getpid())
-        self._program = WorkerProgram(self._scratch, generation, path, is_confined)
+        self._program = WorkerProgram(self._scratch, generation, is_confined)
         self._loader = CallLoader()
         self._setup: tuple[Source, list[Source], list[Source], list[Source]] | None = None
         """Settings, modules, initializer and common files that have not been applied yet."""
@@ -289,6 +277,14 @@ class WorkerLoop:
             self._outputs = self._directory.collect()
         except OSError as error:
             errors |= {index: describe_error(error) for index in range(len(values)) if index not in errors}
+
+
+def _prepare_imports(path: list[str], preloaded: Sequence[str]) -> None:
+    """See `Launch.pack_greeting`."""
+    sys.path[:] = path or sys.path
+    with FastImports(), suppress(Exception):  # the call that needs the module reports that
+        for name in preloaded:
+            import_module(name)
 
 
 def _store(path: str, parts: list[bytes | memoryview], outputs: list[OutputFile]) -> int:

@@ -73,10 +73,10 @@ def _is_valid_path(path: str) -> bool:
 class WorkerProgram:
     """A worker's copy of the program's state.
 
-    `scratch` is the run's directory on this machine. `path` replaces `sys.path` unless it is empty.
+    `scratch` is the run's directory on this machine.
     """
 
-    def __init__(self, scratch: str, generation: int, path: Sequence[str], is_confined: bool) -> None:
+    def __init__(self, scratch: str, generation: int, is_confined: bool) -> None:
         self._scratch = scratch
         self._is_confined = is_confined
         self._modules = os.path.join(scratch, f"modules-{generation}")
@@ -84,7 +84,6 @@ class WorkerProgram:
         self._discarded = ""
         """The working directory, if it is deleted after the run and has been empty so far."""
         self.batch_ns = 0
-        sys.path[:] = path or sys.path
         self._finder = ProgramFinder(self._modules)
         self._variables = ModuleVariables()
         self._changes: ModuleChanges = {}, ()

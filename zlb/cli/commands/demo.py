@@ -149,7 +149,7 @@ class DemoGrid:
 
     def start(self) -> None:
         """Start all six, and a client of the trackers."""
-        from zlb.drivers.state_dir import default_state_dir
+        from zlb.drivers.system.directories import default_state_dir
         from zlb.tracker.tracker_client import Trackers
 
         for variable in [name for name in os.environ if name.startswith("ZLB_")]:

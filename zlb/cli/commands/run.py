@@ -22,6 +22,7 @@ from zlb.drivers.system.signals import list_stop_signals
 if TYPE_CHECKING:
     from zlb.api.command_grid import CommandGrid
     from zlb.calls.commands.running import CommandRun
+    from zlb.calls.pool.worker_launch import EarlyWorker
     from zlb.cli.output.run_report import RunReport
     from zlb.membership.grid_target import GridTarget
 
@@ -264,6 +265,7 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
     A command that names a path here runs only on machines that share this directory. With --send or --return it runs
     on any machine, in a directory that has only the files sent. Other commands run anywhere, in an empty directory.
     """
+    early_worker = _start_early_worker(flags)  # before the imports below
     from zlb.cli.output.run_report import RunReport
 
     target = _choose_target(ctx) if flags["engine"] else None  # now, to refuse the options that it excludes
@@ -277,7 +279,20 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
         elif flags["detach"]:
             _detach(ctx, _choose_target(ctx), request)
         else:
-            ctx.exit(_run_items(ctx, target or _choose_target(ctx), request, report))
+            ctx.exit(_run_items(ctx, target or _choose_target(ctx), request, report, early_worker))
+
+
+def _start_early_worker(flags: dict[str, Any]) -> EarlyWorker | None:
+    """Return None unless the commands are going to run on this machine alone."""
+    from zlb.calls.packing.resources import cores_here
+    from zlb.calls.pool.worker_launch import EarlyWorker
+    from zlb.membership.grid_target import may_find_grid
+
+    if any(flags[name] for name in ("dry_run", "detach", "engine", "peer", "tracker")):
+        return None
+    if not flags["local"] and may_find_grid(shared.chosen_state_dir()):
+        return None
+    return EarlyWorker(flags["jobs"].commands or cores_here(), ("zlb.calls.commands.execution",))
 
 
 def _show_commands(request: CommandRun, report: RunReport) -> None:
@@ -320,7 +335,13 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
         shared.complain(ctx, f"do not leave before zlb status {job} shows an item running")
 
 
-def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, report: RunReport) -> ExitCode:
+def _run_items(
+    ctx: click.Context,
+    target: GridTarget,
+    request: CommandRun,
+    report: RunReport,
+    early_worker: EarlyWorker | None,
+) -> ExitCode:
     from zlb.core.grid_errors import JobFailed
 
     report.open_job_log(os.fspath(request.options.checkpoint or ""))
@@ -330,7 +351,7 @@ def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, repo
 
         with _interrupt_on_signals():
             engine = connect_quietly(ctx)
-    grid = _open_grid(target._replace(engine=engine), request)
+    grid = _open_grid(target._replace(engine=engine), request, early_worker)
     try:
         with _interrupt_on_signals(), grid, closing(grid.list_outcomes(not ctx.params["quiet"])) as outcomes:
             for item, outcome in outcomes:
@@ -349,13 +370,17 @@ def _run_items(ctx: click.Context, target: GridTarget, request: CommandRun, repo
     return report.finish(grid.attempts.repeated, grid.attempts.lost_ns, is_interrupted=False)
 
 
-def _open_grid(target: GridTarget, request: CommandRun) -> CommandGrid:
+def _open_grid(
+    target: GridTarget, request: CommandRun, early_worker: EarlyWorker | None = None
+) -> CommandGrid:
     from zlb.api.command_grid import CommandGrid
     from zlb.cli.output.run_report import write_bytes
 
     try:
         name = click.get_current_context().params["name"] or ""
-        return CommandGrid(target, request, write_bytes if request.options.is_live else None, name)
+        return CommandGrid(
+            target, request, write_bytes if request.options.is_live else None, name, early_worker
+        )
     except ValueError as error:
         raise click.UsageError(str(error)) from None
 

@@ -215,7 +215,7 @@ def _describe(signed: SignedCertificate, signature: Signature, found: Certificat
 def _describe_job(job: SearchJob) -> list[tuple[str, str]]:
     """What was asked for, as `zlb status` has it."""
     from zlb.cli.output.dry_run import kernel_rows, stop_words
-    from zlb.drivers.state_dir import default_state_dir
+    from zlb.drivers.system.directories import default_state_dir
     from zlb.membership.grid_target import GridTarget
     from zlb.search.request import SearchRequest
 

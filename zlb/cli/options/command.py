@@ -434,7 +434,7 @@ def _open_standard_streams() -> None:
 
 
 def _choose_state_dir(ctx: click.Context, _param: click.Parameter, given: Path | None) -> Path:
-    from zlb.drivers.state_dir import default_state_dir
+    from zlb.drivers.system.directories import default_state_dir
 
     chosen = ctx.meta[STATE_DIR] = given or default_state_dir()
     return chosen

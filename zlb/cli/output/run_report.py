@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from zlb.calls.commands.display import make_tag
 from zlb.calls.commands.endings import CommandEnding, read_ending
-from zlb.calls.commands.running import make_tag
 from zlb.calls.worker.file_patterns import ROOT
 from zlb.cli.options import command as shared
 from zlb.core import humanize

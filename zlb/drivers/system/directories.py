@@ -12,6 +12,13 @@ from pathlib import Path
 from zlb.drivers.system.private_files import belongs_to_another
 
 
+def default_state_dir() -> Path:
+    """Return `ZLB_STATE_DIR`, or the usual place for such files on this platform."""
+    if chosen := os.environ.get("ZLB_STATE_DIR"):
+        return Path(chosen)
+    return state_directory()
+
+
 def state_directory() -> Path:
     """Return the default directory for keys and identities. On Windows it does not roam: they belong to one machine."""
     if sys.platform == "win32":

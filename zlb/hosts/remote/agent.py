@@ -29,7 +29,7 @@ from zlb.core.formats import StoredFormat
 from zlb.core.limits import ADDRESSES_KEPT_MAX
 from zlb.drivers.curve import own_curve_key
 from zlb.drivers.random_names import choose_machine_name
-from zlb.drivers.state_dir import default_state_dir
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.services import find_login_service

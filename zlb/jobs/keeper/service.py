@@ -39,11 +39,11 @@ from zlb.protocols.jobs.keeper import (
     StartRunner,
 )
 from zlb.protocols.jobs.life import end_unused_grant, fail_job
+from zlb.wire.job_grant import JobGrant
 from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AskToKeep,
     ControlRun,
-    JobGrant,
     JobReply,
     KeeperOffer,
     ListRuns,

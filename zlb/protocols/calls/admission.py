@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from typing import TYPE_CHECKING
 
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.limits import SECOND
-from zlb.wire.call_messages import CallBatch, RunSetup
+from zlb.wire.call_batches import RunSetup
+
+if TYPE_CHECKING:
+    from zlb.wire.call_messages import CallBatch
 
 STALL_NS = SECOND
 """After this time without a turn, the submitter is told that other work has the slots, and may take batches back."""

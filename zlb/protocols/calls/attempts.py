@@ -18,7 +18,7 @@ from enum import Enum
 from msgspec import Struct
 
 from zlb.core import limits
-from zlb.wire.call_messages import PEER_PAUSED
+from zlb.wire.call_batches import PEER_PAUSED
 
 
 class Outcome(Enum):

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Container, Sequence
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from zlb.core import limits
-from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
+from zlb.protocols.calls.result_part import ResultPart
 from zlb.wire.call_messages import BlobPiece, CallFrame, ChannelMessage, FrameItem, RunAck
 
 ACK_DELAY_NS = 50 * MS
@@ -29,14 +29,6 @@ PACED_BYTES = 16 * 1024
 """A frame of this size is certainly paced by the bus."""
 
 M = TypeVar("M", CallFrame, BlobPiece)
-
-
-class ResultPart(NamedTuple):
-    """A place in a result that a peer keeps. See `kept_results.py`."""
-
-    node: NodeId
-    result: int
-    offset: int
 
 
 class BlobData(Protocol):

@@ -37,8 +37,8 @@ from zlb.protocols.calls.admission import STALL_NS, RunAdmission
 from zlb.protocols.calls.channel import BlobData, CallChannel
 from zlb.protocols.calls.kept_results import ResultCache
 from zlb.protocols.calls.progress import ProgressStore
+from zlb.wire.call_batches import PEER_LEFT, Died, Finished, NotRun, Recalled, RunSetup
 from zlb.wire.call_messages import (
-    PEER_LEFT,
     TOKEN_BYTES,
     TOO_MANY_RUNS,
     BatchEnded,
@@ -52,11 +52,7 @@ from zlb.wire.call_messages import (
     CallBatch,
     CallOutput,
     ChannelMessage,
-    Died,
-    Finished,
-    NotRun,
     RecallBatches,
-    Recalled,
     ReleaseBlobs,
     ReleaseResult,
     RunClosed,
@@ -64,7 +60,6 @@ from zlb.wire.call_messages import (
     RunOpened,
     RunOrder,
     RunProgress,
-    RunSetup,
     RunStatus,
     SmallBlob,
     derive_token,

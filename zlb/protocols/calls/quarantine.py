@@ -32,7 +32,8 @@ from zlb.protocols.calls.events import AttemptEnded, CallsNotice, ResultsDropped
 from zlb.protocols.calls.placement import list_suitable
 from zlb.protocols.calls.session import CallAttempt, PeerSession
 from zlb.protocols.calls.volunteer import clean_text
-from zlb.wire.call_messages import BatchEnded, Died, Finished
+from zlb.wire.call_batches import Died, Finished
+from zlb.wire.call_messages import BatchEnded
 
 SUSPECT_FAILURES = 3
 """It doubles each time that the items turn out to be at fault, so a run with many bad items repeats few of them."""

@@ -19,6 +19,7 @@ from zlb.protocols.calls.attempts import History
 from zlb.protocols.calls.call_times import CallTimes
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.protocols.calls.volunteer import VolunteerFilter, clean_text
+from zlb.wire.call_batches import RunSetup
 from zlb.wire.call_messages import (
     BatchEnded,
     BlobCached,
@@ -31,7 +32,6 @@ from zlb.wire.call_messages import (
     ReleaseBlobs,
     ReleaseResult,
     RunOpened,
-    RunSetup,
     RunStatus,
     SmallBlob,
 )

@@ -48,23 +48,17 @@ from zlb.protocols.calls.placement import is_straggler, list_suitable, list_with
 from zlb.protocols.calls.quarantine import Quarantine
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
 from zlb.protocols.calls.volunteer import VolunteerViolation, clean_text
+from zlb.wire.call_batches import PEER_LEFT, PEER_PAUSED, BatchOutcome, Died, Finished, NotRun, Recalled
 from zlb.wire.call_messages import (
-    PEER_LEFT,
-    PEER_PAUSED,
     TEMPORARY_REFUSALS,
     TOKEN_BYTES,
     BatchEnded,
-    BatchOutcome,
     BlobPiece,
     BlobStored,
     BlobWanted,
     CallOutput,
     ChannelMessage,
-    Died,
-    Finished,
     FrameItem,
-    NotRun,
-    Recalled,
     RunOpen,
     RunOpened,
     RunOrder,
@@ -72,7 +66,7 @@ from zlb.wire.call_messages import (
     derive_token,
     describe_opening,
 )
-from zlb.wire.job_messages import JobGrant
+from zlb.wire.job_grant import JobGrant
 
 TICK_NS = 500 * MS
 PROBE_NS = 5 * SECOND

@@ -14,17 +14,8 @@ from msgspec.structs import astuple, replace
 
 from zlb.core import limits
 from zlb.core.humanize import escape_controls
-from zlb.wire.call_messages import (
-    BatchEnded,
-    BlobPiece,
-    CallBatch,
-    CallOutput,
-    Died,
-    Finished,
-    FrameItem,
-    NotRun,
-    RunStatus,
-)
+from zlb.wire.call_batches import Died, Finished, NotRun
+from zlb.wire.call_messages import BatchEnded, BlobPiece, CallBatch, CallOutput, FrameItem, RunStatus
 
 TRUNCATED = b"\n[zlb: further output of this call is dropped]\n"
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from zlb.core.job_phase import Cancelled, Failed, JobPhase, Paused, Running, Stopping, Waiting
 from zlb.core.job_summary import JobAction, JobSummary
-from zlb.wire.job_messages import JobGrant
+from zlb.wire.job_grant import JobGrant
 
 
 class JobControl(Struct, frozen=True):

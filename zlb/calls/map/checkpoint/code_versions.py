@@ -32,7 +32,6 @@ from zlb.calls.program.digests import (
     digest_files,
 )
 from zlb.calls.program.legacy_digests import AnnotatedWalk, LegacyWalk
-from zlb.calls.program.module_state import list_changed_variables
 from zlb.calls.program.own_code import digest_code, digest_sources
 from zlb.calls.worker.installed import is_installed
 from zlb.core.errors import ExitCode, ZlbError
@@ -185,6 +184,8 @@ class CurrentCode:
             parts = walk.parts | {ORDER: walk.order.digest()}
             # Only one of two runs may have imported such a module, and set its variables.
             for module in walk.late_imports:
+                from zlb.calls.program.module_state import list_changed_variables
+
                 changed = sorted(walk.parts.keys() & list_changed_variables(module))
                 parts[f"the variables of {module}"] = " ".join(changed).encode()
         parts[CONTENTS] = sha256(digest_files(walk.files)).digest()

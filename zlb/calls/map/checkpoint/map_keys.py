@@ -7,7 +7,7 @@ import pickle
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from zlb.calls.client.call_queue import Options
+from zlb.calls.client.options import Options
 from zlb.calls.map.checkpoint.code_versions import CodeVersion, CurrentCode, RowKeys
 from zlb.calls.map.checkpoint.item_keys import KEY, ItemKeys
 from zlb.calls.map.checkpoint.result_keys import ResultKey

@@ -1,0 +1,133 @@
+"""Creates the queues of a `Grid` when they are first used.
+
+Importing them is most of a short program's time. Putting that off until the first call lets it overlap with the start
+of the first worker. `tests/calls/test_early_worker.py` checks that `zlb.Grid()` does not load them.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from zlb.calls.client.program_exit import check_not_exiting
+from zlb.calls.packing.resources import call_depth
+from zlb.calls.worker.import_hooks import FastImports
+
+if TYPE_CHECKING:
+    from zlb.calls.client.call_queue import CallQueue, Runner
+    from zlb.calls.client.single_call import SingleCall
+    from zlb.calls.packing.call_batch import NextBatch, OnOutput
+    from zlb.calls.pool.worker_launch import EarlyWorker
+    from zlb.calls.program.environment import NamedVariables
+    from zlb.calls.program.program_tracker import ProgramTracker
+    from zlb.tasks.task_queue import NamedCallQueue
+
+
+class GridQueues:
+    """The queues for calls of functions and of named tasks. A grid shares them with the views that `options` returns.
+
+    `count_local_slots` returns 0 if calls may run elsewhere.
+    """
+
+    add_call: partial[SingleCall]
+    """Set before `calls`."""
+
+    def __init__(
+        self,
+        start_runner: Callable[[NextBatch, OnOutput], Runner],
+        count_local_slots: Callable[[], int],
+        track_program: Callable[[], ProgramTracker],
+    ) -> None:
+        self.calls: CallQueue | None = None
+        self.named_calls: NamedCallQueue | None = None
+        self.early_worker: EarlyWorker | None = None
+        self._start_runner = start_runner
+        self._count_local_slots = count_local_slots
+        self._track_program = track_program
+        self._lock = threading.RLock()
+
+    def open_for(self, function: object) -> None:
+        """Like `open_calls`, when a call of this function is about to be made."""
+        check_not_exiting()
+        with self._lock:
+            if self.calls is None and (slots := self._count_local_slots()):
+                from zlb.calls.pool.worker_launch import EarlyWorker
+
+                is_sent_by_value = getattr(function, "__module__", None) == "__main__"
+                self.early_worker = EarlyWorker(slots, ("cloudpickle",) if is_sent_by_value else ())
+            self.open_calls()
+
+    def open_calls(self) -> CallQueue:
+        with self._lock:
+            if self.calls is None:
+                with FastImports():
+                    from zlb.calls.client.call_queue import CallQueue
+                    from zlb.calls.client.single_call import SingleCall
+
+                calls = CallQueue(self._start_runner, self._track_program())
+                self.add_call = partial(SingleCall, calls)
+                self.calls = calls
+            return self.calls
+
+    def open_named_calls(self) -> NamedCallQueue:
+        from zlb.tasks.task_queue import NamedCallQueue
+
+        with self._lock:
+            self.named_calls = self.named_calls or NamedCallQueue()
+            return self.named_calls
+
+    def shut_down(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:
+        named_calls = self.named_calls
+        if named_calls is not None:  # cancel them before waiting for anything
+            named_calls.shutdown(False, cancel_waiting, cancel_running)
+        self.open_calls().shutdown(wait, cancel_waiting, cancel_running)
+        if named_calls is not None:
+            named_calls.shutdown(wait, cancel_waiting, cancel_running)
+        if self.early_worker is not None:
+            self.early_worker.close()
+
+
+def plan_tracking(
+    initializer: Callable[..., object] | None,
+    initargs: tuple[Any, ...],
+    max_tasks_per_child: int | None,
+    requirements: Iterable[str] | str | os.PathLike[str] | None,
+    files: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None,
+    variables: NamedVariables,
+) -> Callable[[], ProgramTracker]:
+    """Check these arguments of `Grid`, and return a function that makes the tracker for them."""
+    if initializer is not None and not callable(initializer):
+        raise TypeError(f"initializer must be a callable, not {initializer!r:.40}")
+    if initializer is None and initargs:
+        raise ValueError("initargs needs an initializer")
+    if max_tasks_per_child is not None and type(max_tasks_per_child) is not int:
+        raise TypeError(f"max_tasks_per_child must be an integer, not {max_tasks_per_child!r}")
+    if max_tasks_per_child is not None and max_tasks_per_child <= 0:
+        raise ValueError(f"max_tasks_per_child must be >= 1, not {max_tasks_per_child}")
+    packages = ""
+    if requirements is not None:
+        from zlb.calls.packing.requirements import read_requirements
+
+        packages = "\n".join(read_requirements(requirements))
+    tasks_max = min(max_tasks_per_child or 0, sys.maxsize)
+
+    def track() -> ProgramTracker:
+        from zlb.calls.input_files import CommonFiles
+        from zlb.calls.program.program_tracker import ProgramTracker
+        from zlb.wire.call_batches import RunSetup
+
+        setup = RunSetup(max_tasks_per_child=tasks_max, depth=call_depth(), requirements=packages)
+        common = None if files is None else CommonFiles(files)
+        initialize = None if initializer is None else partial(initializer, *initargs)
+        if common and not common.files:
+            common = None
+        return ProgramTracker(setup, initialize, common, variables)
+
+    if initializer is None and files is None:
+        return track
+    tracker = track()  # these two count as they are now, and `Grid()` raises their errors
+    return lambda: tracker

@@ -1,0 +1,86 @@
+"""The items of `call_messages.py` that local runs use too: how workers are set up, and how a batch can end."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from zlb.core import limits
+from zlb.core.message import Count
+
+PEER_LEFT = "the loss of its peer"
+PEER_PAUSED = f"{PEER_LEFT} (it is resting"
+"""`Died.how` begins with these if the machine has left, or has paused. They are part of the protocol too."""
+BlobIds = tuple[Count, ...]
+
+
+class CallItem(Struct, array_like=True, frozen=True, gc=False):
+    """Base of what a `CallFrame` carries. Each is an array that begins with its tag."""
+
+
+class RunSetup(CallItem, frozen=True, tag=1):
+    """How to prepare the workers for the batches that follow."""
+
+    generation: Count = 0
+    """Workers are replaced when it changes, for example after a module was reloaded."""
+    settings: Count = 0
+    """The blob with the working directory and other process state, which only workers read."""
+    modules: BlobIds = ()
+    """ZIP files."""
+    initializer: BlobIds = ()
+    max_tasks_per_child: Count = 0
+    depth: Count = 0
+    """How deeply the submitter itself is nested in calls."""
+    requirements: Annotated[str, Meta(max_length=limits.REQUIREMENTS_BYTES_MAX)] = ""
+    """Packages to install, one PEP 508 requirement per line. Only those of the first set-up count."""
+    files: BlobIds = ()
+    """Files that all calls find in their working directory: a manifest, then the contents."""
+    fixes_hashes: bool = False
+    """Workers start with the same hash seed everywhere, so that honest machines iterate over a set in one order."""
+
+    @property
+    def blobs(self) -> BlobIds:
+        return *((self.settings,) if self.settings else ()), *self.modules, *self.initializer, *self.files
+
+
+class Finished(CallItem, frozen=True, tag=8):
+    """The worker has answered. `results` are a pickle, or the id of a blob."""
+
+    results: bytes | Count
+    busy_ns: Count
+    interrupted: bool = False
+    load_failed: bool = False
+    """No call has started, because the function, its arguments or the initializer failed to load."""
+    import_failed: bool = False
+    """A call raised `ImportError`."""
+    done: Count = 0
+    failed: Count = 0
+    last_error: str = ""
+    """These three are for dashboards, which cannot read the pickle."""
+    store_failed: bool = False
+    """The calls have run, but their results did not fit the temporary directory."""
+    peak_bytes: Count = 0
+    """The peak resident memory during the batch, if that has `measures_memory` and the system can tell."""
+
+
+class Died(CallItem, frozen=True, tag=9):
+    """The batch may have started, and has no result."""
+
+    how: str
+    peak_bytes: Count = 0
+    memory_bytes: Count = 0
+    """The machine's memory; 0 if the process did not die by itself."""
+
+
+class NotRun(CallItem, frozen=True, tag=10):
+    """The batch cannot be started."""
+
+    why: str
+
+
+class Recalled(CallItem, frozen=True, tag=11):
+    """The batch has not started, and will not start here."""
+
+
+BatchOutcome = Finished | Died | NotRun | Recalled
