@@ -9,6 +9,7 @@ Peers of earlier releases start this module too, so it keeps its name.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import threading
@@ -84,6 +85,7 @@ def _exit_with_parent() -> None:
 
 
 if __name__ == "__main__":
+    gc.freeze()  # the modules stay, so no collection needs to look through them
     if "--with-parent" in sys.argv:
         threading.Thread(target=_exit_with_parent, daemon=True).start()
     if "--held" in sys.argv:
