@@ -2,12 +2,15 @@
 
 import gc
 import os
+import shutil
 import subprocess
 import sys
 import textwrap
 import threading
 from concurrent import futures
+from pathlib import Path
 
+import cloudpickle
 import psutil
 import pytest
 
@@ -141,3 +144,35 @@ def test_loading_leaves_frozen_objects_frozen(monkeypatch):
     with FastImports():
         monkeypatch.setitem(sys.modules, "newly_loaded", sys)
     assert gc.isenabled()
+
+
+@pytest.mark.slow
+def test_it_preloads_from_the_path_of_the_program(tmp_path):
+    copy = shutil.copytree(Path(cloudpickle.__file__).parent, tmp_path / "site-packages" / "cloudpickle")
+    script = f"""
+        import sys, zlb
+        sys.path.insert(0, {str(copy.parent)!r})
+        print(zlb.Grid(1).submit(lambda: sys.modules["cloudpickle"].__file__).result())
+    """
+    assert run(script, tmp_path) == [str(copy / "__init__.py")]
+
+
+@pytest.mark.slow
+def test_a_command_starts_none_on_a_machine_that_has_joined_a_grid(tmp_path, monkeypatch):
+    (tmp_path / "grid.json").touch()
+    monkeypatch.setenv("ZLB_STATE_DIR", str(tmp_path))
+    command = [sys.executable, "-c", LOG_STARTS + RUN.format("run true :::: missing.txt")]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "missing.txt" in done.stderr and not done.stdout
+
+
+@pytest.mark.slow
+def test_a_detached_map_starts_none_and_packs_each_item_before_it_reads_the_next(early_pids, tmp_path):
+    def reuse_one_list():
+        item = []
+        for number in range(20):
+            item[:] = [number]
+            yield item
+
+    job = zlb.Grid(1, state_dir=tmp_path).map(sum, reuse_one_list(), detach=True)
+    assert job.result(120) == list(range(20)) and not early_pids
