@@ -108,6 +108,14 @@ def test_it_ends_with_a_grid_that_has_not_used_it(early_pids):
     assert not psutil.pid_exists(early_pids[1])
 
 
+def test_a_grid_that_was_shut_down_before_its_first_call_starts_none(early_pids):
+    grid = zlb.Grid(1)
+    grid.shutdown()
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        grid.submit(abs, 1)
+    assert not early_pids
+
+
 def test_threads_that_submit_at_once_start_only_one(early_pids):
     with zlb.Grid(1) as grid, futures.ThreadPoolExecutor(8) as threads:
         pids = set(threads.map(lambda _: grid.submit(os.getpid).result(), range(8)))

@@ -48,13 +48,15 @@ class GridQueues:
         self._start_runner = start_runner
         self._count_local_slots = count_local_slots
         self._track_program = track_program
+        self._is_shut = False
         self._lock = threading.RLock()
 
     def open_for(self, function: object) -> None:
         """Like `open_calls`, when a call of this function is about to be made."""
         check_not_exiting()
         with self._lock:
-            if self.calls is None and (slots := self._count_local_slots()):
+            is_first = self.calls is None and not self._is_shut
+            if is_first and (slots := self._count_local_slots()):
                 from zlb.calls.pool.worker_launch import EarlyWorker
 
                 is_sent_by_value = getattr(function, "__module__", None) == "__main__"
@@ -69,6 +71,8 @@ class GridQueues:
                     from zlb.calls.client.single_call import SingleCall
 
                 calls = CallQueue(self._start_runner, self._track_program())
+                if self._is_shut:  # so that it refuses calls
+                    calls.shutdown(wait=False, cancel_waiting=False)
                 self.add_call = partial(SingleCall, calls)
                 self.calls = calls
             return self.calls
@@ -81,10 +85,14 @@ class GridQueues:
             return self.named_calls
 
     def shut_down(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:
+        """This imports nothing: a Ctrl-C or a signal handler may have interrupted the loading."""
+        with self._lock:
+            self._is_shut = True
         named_calls = self.named_calls
         if named_calls is not None:  # cancel them before waiting for anything
             named_calls.shutdown(False, cancel_waiting, cancel_running)
-        self.open_calls().shutdown(wait, cancel_waiting, cancel_running)
+        if self.calls is not None:
+            self.calls.shutdown(wait, cancel_waiting, cancel_running)
         if named_calls is not None:
             named_calls.shutdown(wait, cancel_waiting, cancel_running)
         if self.early_worker is not None:
