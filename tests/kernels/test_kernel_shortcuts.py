@@ -13,7 +13,7 @@ import subprocess
 import sys
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import numpy as np
 import pytest
@@ -24,7 +24,7 @@ from zlb.calls.client.options import Options
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, partial_evaluation, search_loop
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
-from zlb.kernels.hashes.cpu_variants import NUMBA, VARIABLE, VARIANTS, list_supported
+from zlb.kernels.hashes.cpu_variants import NUMBA, SHANI_SHA1, VARIABLE, VARIANTS, list_supported
 from zlb.kernels.hashes.encoding import read_encoding
 from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
 from zlb.kernels.hashes.fips202 import SHA3_256
@@ -195,8 +195,8 @@ def test_early_rejection_needs_only_the_first_rounds(function, varying, rounds, 
         )
         return state
 
-    def find(e, digest, find=search_loop.find_earliest_test):
-        word, value = find(e, digest)
+    def find(e, digest, given, find=search_loop.find_earliest_test):
+        word, value = find(e, digest, given)
         needed.append(word)
         for word in reversed(e.steps):
             if word in needed:
@@ -278,3 +278,47 @@ def test_searches_take_the_shortcuts(monkeypatch):
     assert spec_of("sha1", {"difficulty": 9}).looks_up_schedule
     assert not spec_of("sha1", {"difficulty": 9, "prefix": bytes(58)}).looks_up_schedule
     assert not spec_of("sha1", {"difficulty": 9, "encoding": "[!-~]:7"}).looks_up_schedule
+
+
+@pytest.fixture
+def used_variants(monkeypatch):
+    """Make SHA-1 searches prefer the SHA instructions where they may. Return the variants that they call."""
+    if VARIANTS["shani"] not in cpu_variants.list_supported():
+        pytest.skip("this CPU lacks the SHA instructions of x86")
+    used = set()
+    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (VARIANTS["avx2"], VARIANTS["shani"]))
+    monkeypatch.delenv(VARIABLE, raising=False)
+    monkeypatch.setattr("zlb.kernels.hashes.search.FEW", 0)
+    monkeypatch.setattr(loop_tiers, "RETRY_S", 0)
+    monkeypatch.setattr(loop_tiers.LoopTiers, "record_call", lambda _, finder, *__: used.add(finder._variant))
+    return used
+
+
+@pytest.mark.slow
+def test_the_sha1_instructions_find_a_planted_digest_and_all_samples(used_variants, request):
+    seed = request.config.getoption("--kernel-seed")
+    layouts = [("[a-z]:7", 0), ("dec:8", 9), ("u32le", 64 + 48)]
+    if seed is not None:
+        layouts += [(encoding, prefix) for encoding in ENCODINGS for prefix in range(48)]
+    for encoding, prefix in layouts:
+        check_planted(Random(f"{seed} {prefix}"), "sha1", encoding, prefix, 0)
+    assert used_variants == {SHANI_SHA1}
+
+
+@pytest.mark.slow
+def test_a_variant_that_the_user_names_has_no_alternative(used_variants, monkeypatch):
+    monkeypatch.setenv(VARIABLE, "avx2")
+    check_planted(Random(0), "sha1", "[a-z]:7", 0, 0)
+    assert used_variants == {VARIANTS["avx2"]}
+
+
+@pytest.mark.slow
+def test_vectors_take_over_if_the_sha1_instructions_fail_their_proof(used_variants, monkeypatch):
+    warn = Mock()
+    monkeypatch.setattr("zlb.kernels.hashes.search.warn_of_fault", warn)
+    monkeypatch.setattr("zlb.kernels.hashes.loop_proof._faults", {})
+    wrong_table = property(lambda layout: layout.columns)
+    monkeypatch.setattr("zlb.kernels.hashes.message_rows.Layout.schedule_quads", wrong_table)
+    check_planted(Random(0), "sha1", "[a-z]:7", 0, 0)
+    assert used_variants == {VARIANTS["avx2"]}
+    warn.assert_called_once_with("shani_sha1", "sha1", "a hit in lane 0 of stream 0", "avx2")

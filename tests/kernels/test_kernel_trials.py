@@ -1,16 +1,19 @@
 """Which way through the CPU is taken: the fastest by CPU time, found out once, whatever else the machine does."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
-from zlb.kernels.hashes import compile_cache, cpu_variants, variant_trials
+from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, variant_trials
 from zlb.kernels.hashes.fips180 import SHA1, SHA256
 from zlb.kernels.hashes.kernel import SHA256 as KERNEL
+from zlb.kernels.hashes.loop_tiers import RETRY_S, TIMED_NUMBERS, LoopTiers
 from zlb.kernels.hashes.variant_trials import ROUNDS_MAX, ROUNDS_MIN, find_fastest
 
 WIDE, SHA = (cpu_variants.VARIANTS[name] for name in ("avx2", "shani"))
@@ -177,3 +180,29 @@ def test_ways_are_really_tried(cache: Path) -> None:
     found = KERNEL.prepare({"difficulty": 10}).search(10**9, 10**9 + 5000, np.zeros(1, np.uint8), 1)
     assert found.hits
     assert set(cache.glob("*.o")) == compiled_before
+
+
+def test_each_thread_follows_the_faster_loop(monkeypatch):
+    def measure_share_of_alternative(rates):
+        """Return its share of the numbers in ten periods between retries."""
+        counts = dict.fromkeys(rates, 0)
+        end = clock() + 10 * RETRY_S
+        while clock() < end:
+            finder, numbers = tiers.choose(None, ())
+            seconds = numbers / rates[finder]
+            clock.return_value += seconds
+            counts[finder] += numbers
+            tiers.record_call(finder, numbers, seconds)
+            tiers.record_call(finder, TIMED_NUMBERS - 1, 1.0)  # too short to count
+        return counts[alternative] / sum(counts.values())
+
+    clock = Mock(return_value=0.0)
+    monkeypatch.setattr(loop_tiers, "cpu_clock", clock)
+    fast = Mock(layout=Mock(prefix_count=1, span=676))
+    alternative = Mock()
+    tiers = LoopTiers(fast, alternative=alternative)
+    assert measure_share_of_alternative({fast: 50e6, alternative: 60e6}) > 0.95
+    with ThreadPoolExecutor(1) as other_thread:
+        assert other_thread.submit(tiers.choose, None, ()).result()[0] is fast
+    assert measure_share_of_alternative({fast: 80e6, alternative: 70e6}) < 0.15
+    assert measure_share_of_alternative({fast: 50e6, alternative: 60e6}) > 0.95

@@ -11,7 +11,7 @@ import numpy as np
 import numpy.typing as npt
 
 from zlb.kernels.hashes import compile_cache, search_loop
-from zlb.kernels.hashes.cpu_variants import CpuVariant
+from zlb.kernels.hashes.cpu_variants import SHANI_SHA1, CpuVariant
 from zlb.kernels.hashes.early_reject import can_gain
 from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.matching import WordTest
@@ -52,6 +52,8 @@ class CompiledFinder:
             "tail_blocks": len(layout.tail),
             "more_hashes": max(0, times - 2),
         }
+        if variant == SHANI_SHA1:
+            self._arguments["quads"] = layout.schedule_quads.ctypes.data
         self._digest: Words | None = None
         if digest is not None and can_gain(layout.function, variant):
             self._digest = layout.function.read_words(digest)

@@ -58,6 +58,9 @@ VARIANTS = {
 }
 """By name, those with the widest vectors first. For `generic`, LLVM uses whatever this CPU has, such as NEON."""
 
+SHANI_SHA1 = CpuVariant("shani_sha1", 4, 1, "x86-64-v3", "+sha", ("sha", *_V3))
+"""The variant that uses `sha1_instructions`. `ZLB_SIMD` cannot name it, because it suits only some layouts."""
+
 HASHLIB, NUMBA = "hashlib", "numba"
 """Alternatives to the generated search loop. `hashlib` is slow but needs no compiler. `numba` is the loop in
 `numba_search`, for SHA-256 only."""

@@ -1,7 +1,7 @@
 """Runs the last steps of a hash backwards from a known digest, so that the search loop can skip them.
 
 Most operations of a hash can be undone: if a sum and one of its terms are known, so is the other term. Starting from
-the digest, this gives the values that some intermediate words have in a hit. They are computed once per row. The loop
+the digest, this gives the values that some intermediate words have in a hit. Most are computed once per row. The loop
 compares the earliest such word, and only finishes the hash for a group in which a lane matches.
 
 Nothing here knows a particular hash: it works on the operations that the `Emitter` has recorded. MD5 can be undone up
@@ -14,7 +14,7 @@ uses the ordinary loop.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from zlb.kernels.hashes.cpu_variants import CpuVariant
 from zlb.kernels.hashes.hash_function import HashFunction, rotl
@@ -29,8 +29,13 @@ def can_gain(function: HashFunction, variant: CpuVariant) -> bool:
     return function.schedule is not None and function.finish is None and not variant.sha
 
 
-def find_earliest_test(e: Emitter, digest: Mapping[Lanes, Word]) -> tuple[Lanes, Word]:
-    """Return the earliest word whose value follows from the values in `digest`, and that value."""
+def find_earliest_test(
+    e: Emitter, digest: Mapping[Lanes, Word], given: Collection[Word]
+) -> tuple[Lanes, Word]:
+    """Return the earliest word whose value follows from the values in `digest`, and that value.
+
+    The words in `given` differ between lanes, but do not depend on earlier rounds. The value may be computed from them.
+    """
     depths: dict[Word, int] = defaultdict(int)
     steps_of: dict[Word, list[Step]] = defaultdict(list)
     for step in e.steps.values():
@@ -43,7 +48,7 @@ def find_earliest_test(e: Emitter, digest: Mapping[Lanes, Word]) -> tuple[Lanes,
             unknown = [
                 word
                 for word in (step.result, *step.operands)
-                if isinstance(word, Lanes) and word not in known
+                if isinstance(word, Lanes) and word not in known and word not in given
             ]
             if len(unknown) == 1 and (value := _solve(e, step, unknown[0], known)) is not None:
                 known[unknown[0]] = value
@@ -54,15 +59,19 @@ def find_earliest_test(e: Emitter, digest: Mapping[Lanes, Word]) -> tuple[Lanes,
 
 def _solve(e: Emitter, step: Step, unknown: Lanes, known: Mapping[Lanes, Word]) -> Word | None:
     """Return the value of the only unknown word of a step, or None if the others do not determine it."""
-    others = [known[word] if isinstance(word, Lanes) else word for word in step.operands if word != unknown]
+    others = [
+        known.get(word, word) if isinstance(word, Lanes) else word
+        for word in step.operands
+        if word != unknown
+    ]
     if unknown == step.result:
-        return e.scalar(step.operation, *others)
-    result = known[step.result]
+        return e.apply(step.operation, *others)
+    result = known.get(step.result, step.result)
     match step.operation, others:
         case "add", [term]:
-            return e.scalar("subtract", result, term)
+            return e.apply("subtract", result, term)
         case "xor" | "parity", _:
-            return e.scalar(step.operation, result, *others)
+            return e.apply(step.operation, result, *others)
         case "rotr", [int(bits)]:
             undone: Word = rotl(e, result, bits)
             return undone

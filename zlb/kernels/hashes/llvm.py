@@ -65,6 +65,16 @@ def store(b: ir.IRBuilder, value: ir.Value, pointer: ir.Value, align: int) -> No
     b.store(value, b.bitcast(pointer, value.type.as_pointer()), align=align)
 
 
+def pin(b: ir.IRBuilder, value: ir.Value, register_class: str) -> ir.Value:
+    """Pass a value through an empty assembly statement, which LLVM can neither move, drop nor see through.
+
+    This keeps instructions in the order in which they were emitted. LLVM still chooses the registers, and so follows
+    the platform's calling convention.
+    """
+    constraints = f"={register_class},0,~{{memory}}"
+    return b.asm(ir.FunctionType(value.type, [value.type]), "", constraints, [value], True)
+
+
 def resize(b: ir.IRBuilder, integer: ir.Value, kind: ir.IntType) -> ir.Value:
     """Convert an unsigned integer to another size, which must be large enough for its value."""
     if integer.type.width < kind.width:

@@ -154,6 +154,14 @@ class Layout:
             )
         return prepared
 
+    @cached_property
+    def schedule_quads(self) -> Words:
+        """The columns of a schedule as `sha1_instructions` reads them: all words of each index, reversed in fours."""
+        (words,) = self.varying
+        table = _make_aligned_table(SCHEDULE_COLUMN_WORDS, len(self.function.constants), self.function)
+        table[:, [t ^ 3 for t in words]] = self.columns.T
+        return table
+
     def rows(self, start: int, stop: int) -> Rows:
         """Return the rows for [start, stop), which is not empty. All numbers must have `digits` digits."""
         highs = range(start // self.span, (stop - 1) // self.span + 1)

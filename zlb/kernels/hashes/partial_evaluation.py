@@ -87,18 +87,19 @@ class PartialEvaluator:
         return self.vector("parity", x, y, z)
 
     def ch(self, x: Word, y: Word, z: Word) -> Word:
-        return self._apply("ch", x, y, z)
+        return self.apply("ch", x, y, z)
 
     def maj(self, x: Word, y: Word, z: Word) -> Word:
-        return self._apply("maj", x, y, z)
+        return self.apply("maj", x, y, z)
 
     def rotr(self, x: Word, n: int) -> Word:
-        return self._apply("rotr", x, n)
+        return self.apply("rotr", x, n)
 
     def shr(self, x: Word, n: int) -> Word:
-        return self._apply("shr", x, n)
+        return self.apply("shr", x, n)
 
-    def _apply(self, operation: str, *operands: Word) -> Word:
+    def apply(self, operation: str, *operands: Word) -> Word:
+        """Perform `operation` as early as its operands allow."""
         if any(isinstance(operand, Lanes) for operand in operands):
             return self.vector(operation, *operands)
         if any(isinstance(operand, Uniform) for operand in operands):
@@ -158,13 +159,17 @@ class Emitter(PartialEvaluator):
         self._constants: dict[int, ir.Constant] = {}
 
     def scalar(self, operation: str, *operands: Word) -> Uniform:
-        return Uniform(self._each(self.early, operation, operands, self._as_scalar))
+        return Uniform(self._each(self.early, operation, operands, self.get_scalar))
 
     def vector(self, operation: str, *operands: Word) -> Lanes:
         operation, operands = self._simplify(operation, operands)
         result = Lanes(self._each(self.late, operation, operands, self._as_vector))
         self.steps[result] = Step(result, operation, operands)
         return result
+
+    def get_scalar(self, word: Word, stream: int) -> ir.Value:
+        """Return a word that is not `Lanes` as the scalar of one stream."""
+        return ir.Constant(self.word, word) if isinstance(word, int) else _part(word, stream)
 
     def get_vector(self, word: Word, stream: int) -> ir.Value:
         """Return a word as the vector of one stream."""
@@ -225,9 +230,6 @@ class Emitter(PartialEvaluator):
             self._emit(builder, operation, *(as_value(operand, stream) for operand in operands))
             for stream in range(max(widths))
         )
-
-    def _as_scalar(self, word: Word, stream: int) -> ir.Value:
-        return ir.Constant(self.word, word) if isinstance(word, int) else _part(word, stream)
 
     def _as_vector(self, word: Word, stream: int) -> ir.Value:
         if isinstance(word, int):

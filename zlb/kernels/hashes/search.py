@@ -21,11 +21,12 @@ from msgspec.structs import replace
 
 from zlb.kernels.hashes import cpu_variants
 from zlb.kernels.hashes.bitcoin import NONCES
-from zlb.kernels.hashes.cpu_variants import VARIANTS, CpuVariant
+from zlb.kernels.hashes.cpu_variants import SHANI_SHA1, VARIANTS, CpuVariant
 from zlb.kernels.hashes.fips180 import SHA256
 from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.message_rows import Layout, compute_midstate
 from zlb.kernels.hashes.puzzle import Puzzle
+from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Found, Hit, Pattern
 from zlb.kernels.validation import PATTERNS_MAX, check_request
 
@@ -216,7 +217,9 @@ class HashSearch:
                 continue
             rows = finder.layout.rows(at, min(segment.end, at + call_numbers))
             enough = min(found.hits_max - len(found.hits), ENOUGH_MAX)
+            started = cpu_clock()
             candidates = finder.find(rows, self._test, patterns, stop_flag, enough)
+            finders.record_call(finder, candidates.stopped_at - at, cpu_clock() - started)
             base = self._to_integer(segment, rows.base)
             rule, *others = (
                 [n for offset in passed if (n := base + offset) in integers] for passed in candidates.passed
@@ -302,11 +305,22 @@ class HashSearch:
         variant = self._variant
         digest = self._puzzle.rule.digest
         fast = CompiledFinder(layout, times, variant, digest)
+        alternative = None
+        if self._may_use_sha1_instructions(layout):
+            alternative = CompiledFinder(layout, times, SHANI_SHA1, digest)
         is_slow_to_compile = layout.looks_up_schedule or (self._function.sponge and variant.slices)
         if self._is_long or not is_slow_to_compile:
-            return LoopTiers(fast)
+            return LoopTiers(fast, alternative=alternative)
         quick = CompiledFinder(self._make_layout(segment), times, replace(variant, slices=False), digest)
-        return LoopTiers(fast, quick)
+        return LoopTiers(fast, quick, alternative)
+
+    def _may_use_sha1_instructions(self, layout: Layout) -> bool:
+        """Whether they are allowed and can beat the vectors: those of AVX2, and only for a single block."""
+        if self._implementation is not None or SHANI_SHA1.name in self._rejected:
+            return False
+        if not layout.looks_up_schedule or len(layout.tail) > 0 or self._puzzle.algorithm.times > 1:
+            return False
+        return self._variant.name == "avx2" and VARIANTS["shani"] in cpu_variants.list_supported()
 
     @cached_property
     def _variant(self) -> CpuVariant:

@@ -18,9 +18,10 @@ from functools import cached_property, partial, reduce
 from llvmlite import ir
 from msgspec import Struct
 
+from zlb.kernels.hashes import sha1_instructions
 from zlb.kernels.hashes.bit_slices import SLICES, SlicedCompressor
 from zlb.kernels.hashes.blocks import LaneCompressor, SpongeCompressor, UnrolledCompressor
-from zlb.kernels.hashes.cpu_variants import CpuVariant
+from zlb.kernels.hashes.cpu_variants import SHANI_SHA1, CpuVariant
 from zlb.kernels.hashes.early_reject import find_earliest_test
 from zlb.kernels.hashes.hash_function import HashFunction, State, expand_block
 from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, resize, store
@@ -36,6 +37,11 @@ BATCH_BYTES = 1 << 15
 SHA1_PASSES = (range(28), range(28, 52), range(52, 80))
 """The rounds in each pass of SHA-1 with AVX2. In one loop, two streams take 2,000 instructions, which overflow the
 cache of decoded instructions when two threads share a core."""
+SHA1_UNDONE_ROUNDS = range(76, 80)
+"""With a schedule that is looked up, these rounds cost less backwards from a known digest than forwards, because most
+of their variables are the same for all integers."""
+SHA1_FORWARD_ROUNDS = SHA1_UNDONE_ROUNDS.start - 4
+"""The rounds that then remain: the variable e is a rotation of the a of four rounds earlier."""
 
 FRAME = (
     "rows",
@@ -54,6 +60,7 @@ FRAME = (
     "found",
     "more_hashes",
     "digest",
+    "quads",
 )
 """The arguments of the compiled function `search`, which gets a pointer to them. Each has 64 bits.
 
@@ -67,6 +74,7 @@ FRAME = (
     stopped_row, _index    output: the first integer that was not tested; row_count and 0 at the end
     more_hashes            if `LoopSpec.times` is 3: how often digests are hashed again, not counting the last time
     digest                 if `LoopSpec.rejects_early`: the words of the only digest that is a hit
+    quads                  with `SHANI_SHA1`: `Layout.schedule_quads`
     found                  output: words that passed the rule's test, also of integers beyond the end of a row
 
 A word has as many bits as those of the hash function. `search` returns the number of records, which are in ascending
@@ -114,9 +122,14 @@ class LoopSpec(Struct, frozen=True):
         """The number of vectors that are hashed at the same time."""
         if self.function.sponge and self.variant.slices:
             return SLICES
+        if self.variant == SHANI_SHA1:
+            return 1
         if self.looks_up_schedule and self.variant.name != "sse2":
             # No schedule fills the gaps between rounds. With SSE2, a second stream costs too many copies.
             return 2
+        if self.variant.name == "shani" and self.versions == 1 and not self.tail:
+            # Every block needs registers for each stream's schedule; see `X86Compressor`.
+            return 3
         if self.versions == 1:
             return self.function.streams or self.variant.streams
         return min(self.versions, 4 if self.variant.sha else 2)
@@ -198,6 +211,8 @@ class _LoopEmitter:
         self.groups = slots // spec.sets
         self.digests = b.alloca(self.e.word, state_words * slots)
         self.digests.align = spec.lanes * self.e.word_bytes
+        self.given: list[Word] = []
+        """K_t + W_t of the rounds that `early_reject` may undo for each integer."""
         self.records = b.alloca(I64)
         b.store(I64(0), self.records)
         b.store(I64(0), self._locate_argument("found"))
@@ -323,12 +338,24 @@ class _LoopEmitter:
 
     def _hash_first_block(self, index: ir.Value) -> list[State]:
         """Return the states after the first pass over the first block, for each set of versions."""
+        if self.spec.variant == SHANI_SHA1:
+            return [self._hash_with_sha1_instructions(index)]
         if self.spec.looks_up_schedule:
             return [self._hash_with_schedule_columns(self.spec.first_block_passes[0], self.states[0], index)]
         block = self._make_block(0, index)
         if self.spec.sets > 1:
             return self.blocks.compress_each(self.states, block)
         return [self.blocks.compress(self.states[0], block, whole=bool(self._list_stages()))]
+
+    def _hash_with_sha1_instructions(self, index: ir.Value) -> State:
+        """Return the hash values after the first block. Rounds that `early_reject` may skip are done in lanes."""
+        spec = self.spec
+        rounds = len(spec.function.constants)
+        stop = SHA1_FORWARD_ROUNDS if spec.rejects_early else rounds
+        quads = locate_word(self.b, self._get_pointer("quads"), self.b.mul(index, I64(rounds)))
+        schedule = self._row_schedule[:stop]
+        variables = sha1_instructions.do_rounds(self.e, self.states[0], schedule, spec.varying[0], quads)
+        return self._hash_with_schedule_columns(range(stop, rounds), variables, index)
 
     def _hash_with_schedule_columns(self, rounds: range, variables: State, index: ir.Value) -> State:
         """Return the working variables after these rounds of the first block, or the hash values after its last.
@@ -342,7 +369,10 @@ class _LoopEmitter:
             word = self._row_schedule[t]
             if t in varying:
                 word = e.parity(word, self._load_column(varying.index(t), index), 0)
-            variables = function.round(e, variables, e.add(word, function.constants[t]), t)
+            kw = e.add(word, function.constants[t])
+            if t in SHA1_UNDONE_ROUNDS:
+                self.given.append(kw)
+            variables = function.round(e, variables, kw, t)
         if rounds.stop < len(function.constants):
             return variables
         return tuple(map(e.add, self.states[0], variables))
@@ -430,7 +460,7 @@ class _LoopEmitter:
             word: Uniform((early.load(locate_word(early, pointer, at)),))
             for at, word in enumerate(digest[: self.spec.function.digest_words])
         }
-        word, value = find_earliest_test(e, wanted)
+        word, value = find_earliest_test(e, wanted, self.given)
         differ = [
             b.icmp_unsigned("!=", *pair) for pair in zip(e.flatten([word]), e.flatten([value]), strict=True)
         ]

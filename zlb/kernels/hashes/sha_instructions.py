@@ -4,7 +4,7 @@ Here a vector holds four words of one message (a quad), not one word of many mes
 result of the previous one, which takes about four cycles, but a CPU can start one every cycle or two. So several
 messages (streams) take turns, four rounds at a time, and each schedule runs one quad ahead of its rounds.
 
-This module orders the instructions, because LLVM's own order spills the working variables of four streams. LLVM still
+This module orders the instructions, because LLVM's own order spills the working variables of the streams. LLVM still
 allocates the registers: assembly would need a version for each message layout and calling convention.
 """
 
@@ -19,7 +19,19 @@ from msgspec import Struct
 
 from zlb.kernels.hashes.fips180 import SHA256, sha256_schedule, sigma0, sigma1
 from zlb.kernels.hashes.hash_function import BLOCK_WORDS, State
-from zlb.kernels.hashes.llvm import I32, I64, QUAD, WORD_BYTES, declare, load, locate_word, loop, store, table
+from zlb.kernels.hashes.llvm import (
+    I32,
+    I64,
+    QUAD,
+    WORD_BYTES,
+    declare,
+    load,
+    locate_word,
+    loop,
+    pin,
+    store,
+    table,
+)
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
 
 K = SHA256.constants
@@ -39,6 +51,8 @@ class Quad(Struct):
     """All four words, unless all are known."""
     spilled: ir.Value | None = None
     """The address to reload `vector` from, once it has given up its register."""
+    spilled_with_sigma0: ir.Value | None = None
+    """The address of what `_add_sigma0` makes of this quad and the next, if that was computed ahead."""
 
 
 class ShaCompressor(ABC):
@@ -54,7 +68,7 @@ class ShaCompressor(ABC):
         self._e, self._b = e, e.late
         constants = self._b.bitcast(table(self._b.module, "constants", K), I32.as_pointer())
         # If LLVM knew the constants, it would hoist them into registers that the streams need.
-        self._constants = self._pin(constants, "r")
+        self._constants = pin(self._b, constants, "r")
 
     def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool = True) -> State:
         """Return the hash values after one more block; `whole` makes no difference here."""
@@ -80,10 +94,10 @@ class ShaCompressor(ABC):
                 if len(quads) == number + 1 < QUADS:
                     quads.append(self._extend_schedule(quads[-4:]))
                 quad = quads[number]
+                if width > 1:
+                    self._save_registers(quads, number, stream)
                 if quad.vector is not None:
                     kw = self._b.add(quad.vector, self._load_quad(self._constants, t))
-                    if width > 1 and number < QUADS - 2:
-                        self._release(quad, number, stream)
                     self._do_rounds(pairs, range(stream, e.streams, width), rounds, kw)
                 elif stream == 0:
                     known: Any = quad.words
@@ -121,8 +135,8 @@ class ShaCompressor(ABC):
         """Return `total` + `known` + W_{t-7} + σ_1(W_{t-2}) for four t, from the last two quads."""
 
     @abstractmethod
-    def _release(self, quad: Quad, number: int, stream: int) -> None:
-        """Called when only the schedule still needs a quad."""
+    def _save_registers(self, quads: Sequence[Quad], number: int, stream: int) -> None:
+        """Move older words of a stream's schedule to memory if necessary, before the rounds of quad `number`."""
 
     def _extend_schedule(self, quads: Sequence[Quad]) -> Quad:
         """Return the quad after these four. An instruction is emitted only if it has an unknown input."""
@@ -134,7 +148,9 @@ class ShaCompressor(ABC):
         new = tuple(words[BLOCK_WORDS:])
         if None not in new:
             return Quad(new)
-        if None in words[:5]:
+        if w0.spilled_with_sigma0 is not None:
+            total, known = self._load_quad(w0.spilled_with_sigma0, 0), ZEROS
+        elif None in words[:5]:
             total, known = self._add_sigma0(self._as_vector(w0), self._as_vector(w1)), ZEROS
         else:
             total, known = None, tuple(e.add(words[t], sigma0(e, words[t + 1])) for t in range(4))
@@ -196,20 +212,19 @@ class ShaCompressor(ABC):
         result = self._b.call(declare(self._b, f"llvm.{name}", QUAD, *(QUAD for _ in vectors)), vectors)
         return self._pin(result) if pinned else result
 
-    def _pin(self, value: ir.Value, register_class: str = "") -> ir.Value:
-        """Pass a value through an empty assembly statement, which LLVM can neither move, drop nor see through.
-
-        Left alone, LLVM reorders the streams until their values no longer fit the registers. It still chooses the
-        registers, and so follows the platform's calling convention.
-        """
-        constraints = f"={register_class or self.register_class},0,~{{memory}}"
-        return self._b.asm(ir.FunctionType(value.type, [value.type]), "", constraints, [value], True)
+    def _pin(self, vector: ir.Value) -> ir.Value:
+        return pin(self._b, vector, self.register_class)
 
 
 class X86Compressor(ShaCompressor):
     """Uses Intel's SHA extensions, which can address only 16 registers.
 
-    Four streams take eight for their working variables and four for their newest quads, so older quads live in memory.
+    A stream needs two for its working variables and four for its schedule. When two threads share a core, each load
+    and store costs as much as any other instruction, so as little as possible is kept in memory:
+
+    * Two streams need no memory.
+    * Of three, the first two store their older two quads with σ_0 already added. The next addition reads them there.
+    * Four streams keep only their newest quads in registers.
     """
 
     rounds_per_instruction = 2
@@ -238,10 +253,18 @@ class X86Compressor(ShaCompressor):
     def _add_sigma1(self, total: ir.Value | None, known: Sequence[Word], w2: Quad, w3: Quad) -> ir.Value:
         return self._call("x86.sha256msg2", self._add_seventh_last(total, known, w2, w3), self._as_vector(w3))
 
-    def _release(self, quad: Quad, number: int, stream: int) -> None:
-        if self._e.streams > 2:
-            quad.spilled = locate_word(self._b, self._spills, BLOCK_WORDS * stream + number % 4 * 4)
-            store(self._b, quad.vector, quad.spilled, 16)
+    def _save_registers(self, quads: Sequence[Quad], number: int, stream: int) -> None:
+        streams = self._e.streams
+        quad = quads[number]
+        place = locate_word(self._b, self._spills, BLOCK_WORDS * stream + number % 4 * 4)
+        if streams == 3 and stream < 2 and 0 < number <= QUADS - 4:
+            previous = quads[number - 1]
+            if previous.vector is not None:
+                previous.spilled_with_sigma0 = place
+                store(self._b, self._add_sigma0(previous.vector, self._as_vector(quad)), place, 16)
+        elif streams > 3 and quad.vector is not None and number < QUADS - 2:
+            quad.spilled = place
+            store(self._b, quad.vector, place, 16)
 
 
 class ArmCompressor(ShaCompressor):
@@ -270,7 +293,7 @@ class ArmCompressor(ShaCompressor):
         total = self._add_known(total, known)
         return self._call("aarch64.crypto.sha256su1", total, self._as_vector(w2), self._as_vector(w3))
 
-    def _release(self, quad: Quad, number: int, stream: int) -> None:
+    def _save_registers(self, quads: Sequence[Quad], number: int, stream: int) -> None:
         """Do nothing: 32 registers hold all quads of four streams."""
 
 
