@@ -22,7 +22,6 @@ from hypothesis import strategies as st
 from zlb.kernels.hashes import candidates_compiled, loop_tiers, search
 from zlb.kernels.hashes.cpu_variants import HASHLIB, NUMBA, VARIABLE, list_supported
 from zlb.kernels.hashes.kernel import MD5, SHA1, SHA3_256, SHA256, SHA256D, SHA512
-from zlb.kernels.hashes.search_loop import BATCH_GROUPS
 from zlb.kernels.interface import Found, Hit, Pattern
 
 pytestmark = pytest.mark.slow  # each way through the CPU is compiled
@@ -304,7 +303,7 @@ def check_batch(batch: Batch, window_cases: int) -> int:
         patch.setattr(loop_tiers, "QUICK_S", rng.choice((0, 3600)))
         if batch.piecemeal:
             patch.setattr(loop_tiers, "CALL_NUMBERS", rng.choice((4, 20, 1000)))
-            patch.setattr(candidates_compiled, "RECORDS_MAX", rng.choice((BATCH_GROUPS, BATCH_GROUPS + 1)))
+            patch.setattr(candidates_compiled, "RECORDS_MAX", rng.choice((0, 1)))
             patch.setattr(search, "SLICE_BYTES", rng.choice((1000, 10_000)))
         for window in windows(rng, batch):
             for case in range(window_cases):

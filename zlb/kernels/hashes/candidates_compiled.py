@@ -20,8 +20,8 @@ from zlb.kernels.hashes.words import Words
 from zlb.kernels.interface import Pattern
 from zlb.kernels.validation import PATTERNS_MAX
 
-RECORDS_MAX = 512 + search_loop.BATCH_GROUPS
-"""Groups of lanes that one call can report. Each has one candidate or more."""
+RECORDS_MAX = 512
+"""A call begins no further batch once it has recorded more groups of lanes. Each has one candidate or more."""
 
 
 class Candidates(NamedTuple):
@@ -72,12 +72,12 @@ class CompiledFinder:
         spec = self.choose_spec(test, patterns)
         loop = compile_cache.load(spec)
         tests = pack_tests(layout.function, test, patterns)
-        records = np.empty((RECORDS_MAX, spec.record_words), layout.function.dtype)
+        records = np.empty((RECORDS_MAX + spec.batch_groups, spec.record_words), layout.function.dtype)
         frame = self._make_frame(
             rows,
             tests=tests.ctypes.data,
             records=records.ctypes.data,
-            records_max=RECORDS_MAX,
+            records_max=len(records),
             enough=enough,
             stop_flag=stop_flag.ctypes.data,
         )

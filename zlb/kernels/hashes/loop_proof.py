@@ -24,7 +24,7 @@ from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout, Rows
 from zlb.kernels.hashes.puzzle import Algorithm
-from zlb.kernels.hashes.search_loop import BATCH_GROUPS, LoopSpec
+from zlb.kernels.hashes.search_loop import LoopSpec
 from zlb.kernels.interface import Pattern
 from zlb.kernels.validation import PATTERNS_MAX
 
@@ -60,7 +60,7 @@ def _list_misses(finder: CompiledFinder, spec: LoopSpec, test: WordTest) -> Iter
     layout = finder.layout.shorten()
     times = min(finder.times, TIMES_MAX)
     algorithm = Algorithm(spec.function.name, times, spec.function.digest_words * spec.function.word_bits)
-    rows, numbers = _choose_numbers(layout, spec.step)
+    rows, numbers = _choose_numbers(layout, spec)
     for place, number in enumerate(numbers):
         for version, digest in enumerate(algorithm.digests(b"", layout.write_messages(number))):
             tried = type(finder)(layout, times, spec.variant, digest if spec.rejects_early else None)
@@ -77,13 +77,14 @@ def _list_misses(finder: CompiledFinder, spec: LoopSpec, test: WordTest) -> Iter
                     yield f"a {'sample' if slot else 'hit'} in lane {lane} of stream {stream + version}"
 
 
-def _choose_numbers(layout: Layout, step: int) -> tuple[Rows, list[int]]:
-    """Return the rows to search, and a number for each place in a group of `step`.
+def _choose_numbers(layout: Layout, spec: LoopSpec) -> tuple[Rows, list[int]]:
+    """Return the rows to search, and a number for each place in a group.
 
     The numbers lie in different groups, up to one beyond a batch. They follow a row of one number, if there is room.
     """
+    step = spec.step
     start = layout.capacity // layout.span * 5 // 7 * layout.span  # a row with various leading digits
-    groups = max(1, min(BATCH_GROUPS + 1, layout.span // step))
+    groups = max(1, min(spec.batch_groups + 1, layout.span // step))
     places = range(min(step, layout.span))
     numbers = [start + (groups - 1 - place) % groups * step + place for place in places]
     return layout.rows(max(0, start - 1), start + min(groups * step, layout.span)), numbers

@@ -25,13 +25,13 @@ from zlb.kernels.hashes.cpu_variants import SHANI_SHA1, CpuVariant
 from zlb.kernels.hashes.early_reject import find_earliest_test
 from zlb.kernels.hashes.hash_function import HashFunction, State, expand_block
 from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, resize, store
-from zlb.kernels.hashes.message_rows import SCHEDULE_COLUMN_WORDS
+from zlb.kernels.hashes.message_rows import SCHEDULE_COLUMN_WORDS, SHORT_ROWS
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Uniform, Word
 from zlb.kernels.hashes.sha_instructions import COMPRESSORS, ShaCompressor
 from zlb.kernels.validation import PATTERNS_MAX
 
 BATCH_GROUPS = 16
-"""The most groups in a batch. SHA-256 digests then take 16 KiB with two streams of 512-bit vectors."""
+"""The usual number of groups in a batch. SHA-256 digests then take 16 KiB with two streams of 512-bit vectors."""
 BATCH_BYTES = 1 << 15
 """The most that the states of a batch may take: a first-level cache."""
 SHA1_PASSES = (range(28), range(28, 52), range(52, 80))
@@ -150,6 +150,13 @@ class LoopSpec(Struct, frozen=True):
         return self.lanes * (self.streams if self.versions == 1 else 1)
 
     @property
+    def batch_groups(self) -> int:
+        """The most groups in a batch. The passes over a single block are so short that they take a whole row."""
+        if len(self.first_block_passes) > 1 and self.times == 1 and not self.tail:
+            return SHORT_ROWS[-1] // self.step
+        return BATCH_GROUPS
+
+    @property
     def row_words(self) -> int:
         """The length of a row in words."""
         return len(self.function.initial) * self.versions + self.function.block_words * len(self.varying) + 2
@@ -207,7 +214,7 @@ class _LoopEmitter:
         self.e = Emitter(self.early, b, spec.lanes, spec.streams, variant.ternary, bits)
         self.blocks = make_compressor(self.e, spec.function, variant)
         state_words = self.hashes * spec.streams * spec.lanes
-        slots = min(BATCH_GROUPS, BATCH_BYTES // (state_words * self.e.word_bytes))
+        slots = min(spec.batch_groups, BATCH_BYTES // (state_words * self.e.word_bytes))
         self.groups = slots // spec.sets
         self.digests = b.alloca(self.e.word, state_words * slots)
         self.digests.align = spec.lanes * self.e.word_bytes
@@ -283,7 +290,7 @@ class _LoopEmitter:
         b = self.b
         flag = b.load_atomic(b.inttoptr(self.arguments["stop_flag"], I8.as_pointer()), "monotonic", 1)
         found = b.load(self._locate_argument("found"))
-        room = b.add(b.load(self.records), I64(BATCH_GROUPS))
+        room = b.add(b.load(self.records), I64(self.spec.batch_groups))
         reasons = (
             b.icmp_unsigned("!=", flag, I8(0)),
             b.icmp_unsigned(">=", found, self.arguments["enough"]),
