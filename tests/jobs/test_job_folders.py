@@ -263,6 +263,17 @@ def test_release_frees_a_disk_that_is_too_full_to_record_it(folder, monkeypatch)
     assert not (folder.path / "result-1").exists()
 
 
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
+def test_job_is_controlled_on_a_disk_without_room_for_a_new_file(folder, monkeypatch, code):
+    monkeypatch.setattr("zlb.jobs.folder.replace_file", Mock(side_effect=OSError(code, "full")))
+    for action, wanted in ("pause", "paused"), ("resume", "running"), ("cancel", "cancelled"):
+        control_job(folder, action)
+        assert folder.read_control().wanted == wanted
+    assert not folder.read_control().holds_grant
+    control_job(folder, "forget")
+    assert not folder.exists()
+
+
 def test_keeper_refuses_a_retry_that_would_fail_at_once(folder):
     owners = SimpleNamespace(explain_void_grant=lambda grant, wall_ns: "it was revoked")
     reactor = SimpleNamespace(call=lambda step: step(0))

@@ -13,6 +13,7 @@ the keeper's, and `submitter/collected.py` for the submitter's.
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import shutil
@@ -40,7 +41,7 @@ from zlb.core.limits import (
     KEEPER_FREE_BYTES_MIN,
 )
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
-from zlb.drivers.system.durable_files import move_into_place, replace_file
+from zlb.drivers.system.durable_files import move_into_place, replace_file, sync_file
 from zlb.drivers.system.locks import claim_file, lock_folder
 from zlb.protocols.jobs.life import JobControl, find_current
 
@@ -128,8 +129,16 @@ class JobFolder:
         return self._decode("control.json", lambda: msgspec.json.decode(text, type=JobControl))
 
     def change_control(self, change: Callable[[JobControl], JobControl]) -> None:
+        """On a full disk the file is overwritten, because a job has to be cancelled before its room can be freed."""
+        path = self.path / "control.json"
         with lock_folder(self.path):
-            self._write("control.json", msgspec.json.encode(change(self.read_control())), is_durable=True)
+            content = msgspec.json.encode(change(self.read_control()))
+            try:
+                self._write(path.name, content, is_durable=True)
+            except OSError as error:
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT) or not path.exists():
+                    raise
+                _overwrite_json(path, content)
 
     def write_summary(self, summary: JobSummary) -> None:
         """Only the end of a detached job has to survive a power failure. The journal has the rest."""
@@ -228,6 +237,18 @@ class JobFolder:
             return decode()
         except msgspec.MsgspecError as error:
             raise ZlbError(f"{self.path / name} is damaged: {error}", ExitCode.USAGE) from None
+
+
+def _overwrite_json(path: Path, content: bytes) -> None:
+    """Reuse a small file's disk block. This is one write, but it is not atomic. JSON allows the trailing spaces."""
+    with path.open("r+b") as file:
+        size = file.seek(0, os.SEEK_END)
+        file.write(b" " * max(0, len(content) - size))  # if it cannot grow, the former content stays valid
+        file.flush()
+        file.seek(0)
+        file.write(content.ljust(size))
+        file.flush()
+        sync_file(file.fileno())
 
 
 def mark_ended_early(summary: JobSummary) -> JobSummary:
