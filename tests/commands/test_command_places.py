@@ -3,6 +3,7 @@
 import os
 import pickle
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -377,3 +378,13 @@ def test_a_run_that_needs_its_directory_waits_for_a_peer_with_its_label(start_pe
     if is_detached:
         subprocess.run([*zlb, "wait", "run.db"], check=True)
     assert Path("out").read_text() == "a\n"
+
+
+def test_a_label_that_no_machine_has_is_explained_once(far):
+    words = "--label", "big", "echo", ":::", "a", "b"
+    ended = zlb_run(*far.option, *words)
+    assert ended.code == 6 and ended.err.count("Start zlb peer --label big on one, or pass --wait") == 1
+    ended = zlb_run(*words)
+    assert ended.code == 6 and "--label big needs a peer" in ended.err
+    ended = zlb_run("--label", socket.gethostname(), "false", ":::", "a")
+    assert ended.code == 6 and "needs a peer" not in ended.err

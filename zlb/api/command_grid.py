@@ -125,9 +125,13 @@ class CommandGrid(Grid):
             if_changed=options.if_changed,
             progress=shows_progress,
         )
+        has_failure = False
         with closing(results):
             try:
                 for outcome in list_outcomes(results):
+                    if outcome.error is not None and not has_failure:
+                        has_failure = True
+                        self._warn_of_missing_labels()
                     if attempt := self._last_attempts.pop(outcome.number, None):
                         outcome = outcome._replace(attempt=attempt)
                     yield self._rows.pending.pop(outcome.number), outcome
@@ -192,6 +196,21 @@ class CommandGrid(Grid):
         target = self._find_target()
         has_grid = bool(target.endpoints or target.engine)
         return has_grid and not fits_here(self._options.resources, target.slots)
+
+    def _warn_of_missing_labels(self) -> None:
+        """Name the remedy. Until an item has failed, a peer with the labels may still be found."""
+        labels = self._options.labels
+        target = self._find_target()
+        if not labels or target.engine is not None:
+            return
+        if not self._calls.explain_misfit(self._options._replace(cores=0, memory=0, gpus=0)):
+            return
+        flags = " ".join(f"--label {label}" for label in labels)
+        if target.endpoints:
+            remedy = f"Start zlb peer {flags} on one, or pass --wait to wait for it"
+            log.warning("no machine that answers matches %s. %s", flags, remedy)
+        else:
+            log.warning("%s needs a peer, but this run uses only this machine", flags)
 
     def _choose_shell(self) -> None:
         """Finish a checkpoint of release 0.3.0 in sh, in which it was begun. bash's `echo` prints differently."""
