@@ -86,6 +86,15 @@ def test_a_guest_is_told_so_and_can_become_a_member(tmp_path, monkeypatch, caplo
     assert offline.join("lab").role == GridRole.SUBMITTER
 
 
+def test_an_advertising_owner_is_told_apart_from_a_host_that_shares_its_home(offline, caplog, monkeypatch):
+    monkeypatch.setattr("zlb.membership.grid_membership.list_own_addresses", list)
+    assert not offline.join("owner").record.addresses
+    assert "the invitation was not used" in caplog.messages[-1]
+    monkeypatch.setattr("zlb.membership.grid_membership.read_host_name", lambda: "another-host")
+    assert offline.join("owner").record.addresses
+    assert "meet at 10.0.0.1:7401" in caplog.messages[-1]
+
+
 def test_the_owner_stays_owner_if_it_uses_its_own_invitation(offline, caplog):
     state_dir, line = offline.owner.state_dir, offline.invite(GridRole.WORKER)
     assert join_grid(line, state_dir).role == GridRole.OWNER and "owns the grid" in caplog.text

@@ -251,8 +251,7 @@ def join_grid(
 def _join_as_owner(grid: GridMembership, invitation: InvitationText) -> None:
     """A host that shares the owner's home directory has its keys already, and only has to learn where to dial."""
     inviter = invitation.endpoints
-    own_addresses = list_own_addresses()
-    if all(endpoints.parse(one).host in own_addresses for one in inviter):
+    if _is_inviting_host(grid, invitation):
         log.warning("this machine owns the grid, so the invitation was not used: it is for another machine")
         return
 
@@ -265,6 +264,19 @@ def _join_as_owner(grid: GridMembership, invitation: InvitationText) -> None:
         "zlb grid add gives a host keys of its own",
         invitation.addresses[0],
     )
+
+
+def _is_inviting_host(grid: GridMembership, invitation: InvitationText) -> bool:
+    """An advertised address may be a router's or a tunnel's. The host name in the list of members decides then."""
+    from zlb.membership.member_list import read_members
+
+    own_addresses = list_own_addresses()
+    if all(endpoints.parse(one).host in own_addresses for one in invitation.endpoints):
+        return True
+    if not (grid.record.advertise and grid.is_owner):
+        return False
+    members = read_members(grid.state_dir).members
+    return any(member.curve == grid.curve.public and member.host == read_host_name() for member in members)
 
 
 def _is_demotion(former: Membership | None, invitation: InvitationText) -> bool:
