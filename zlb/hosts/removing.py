@@ -7,7 +7,7 @@ from pathlib import Path
 
 from zlb.calls.stored.file_names import JOURNAL
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.machine_names import NamedMachine, resolve_machine
+from zlb.core.machine_names import resolve_machine
 from zlb.hosts.dialogue import HostDone, HostOrder, UnreleasedJob, UnreleasedJobs, name_grid
 from zlb.hosts.ssh import require_ssh
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
@@ -17,7 +17,6 @@ from zlb.membership import grid_owner
 from zlb.membership.added_hosts import AddedHost, forget_host, read_hosts
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.member_list import find_grid_key
-from zlb.protocols.membership.admission import fingerprint_of
 
 
 def remove_hosts(
@@ -55,7 +54,7 @@ def find_host(grid: GridMembership, name: str) -> AddedHost:
     by_destination = [host for host in hosts if host.destination == name]
     if len(by_destination) == 1:
         return by_destination[0]
-    machines = {NamedMachine(fingerprint_of(host.curve), host.name, host.host): host for host in hosts}
+    machines = {grid_owner.identify_member(host): host for host in hosts}
     found = resolve_machine(name, machines)
     if found is None:
         added = ", ".join(host.name for host in hosts) or "none"

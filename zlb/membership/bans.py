@@ -77,10 +77,9 @@ def lift_ban(state_dir: Path, name: str) -> Ban:
 def _list_hosts(state_dir: Path) -> dict[str, str]:
     """Return the members' host names by fingerprint. Only the grid's owner knows them."""
     from zlb.membership.grid_membership import find_grid
-    from zlb.membership.grid_owner import list_members
-    from zlb.protocols.membership.admission import fingerprint_of
+    from zlb.membership.grid_owner import identify_member, list_members
 
     grid = find_grid(state_dir)
     if grid is None or not grid.is_owner:
         return {}
-    return {fingerprint_of(member.curve): member.host for member in list_members(grid)}
+    return {machine.fingerprint: machine.host for machine in map(identify_member, list_members(grid))}

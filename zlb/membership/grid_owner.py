@@ -21,6 +21,7 @@ from zlb.drivers.curve import new_curve_key, own_curve_key
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import choose_machine_name
 from zlb.drivers.system.host_name import read_host_name
+from zlb.membership.added_hosts import AddedHost
 from zlb.membership.addresses import list_all_endpoints, list_own_endpoints
 from zlb.membership.catch_up import catch_up
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE, GridRecord, change_record
@@ -140,7 +141,7 @@ def admit_own(grid: GridMembership, curve: bytes, request: JoinRequest) -> tuple
     return change_members(grid.state_dir, step)
 
 
-def identify_member(member: Member) -> NamedMachine:
+def identify_member(member: Member | AddedHost) -> NamedMachine:
     """Return the names by which a user may refer to it."""
     return NamedMachine(fingerprint_of(member.curve), member.name, member.host)
 
