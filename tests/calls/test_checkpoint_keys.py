@@ -1,6 +1,7 @@
 """`map(key=...)` says what identifies an item for a checkpoint."""
 
 import itertools
+import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -108,3 +109,25 @@ def test_a_detached_map_takes_a_key_too(tmp_path, monkeypatch):
         second, configs = make_configs(2, 1)
         results = grid.map(dict, configs, checkpoint="c.db", key=by_rate)
         assert [config["run"] for config in results] == [second, first]
+
+
+@pytest.mark.parametrize("make", ["Trial(run)", "read_rate", "lambda run=run: RATE", "grid.put(Trial(run))"])
+@pytest.mark.parametrize("version", [None, "1"])
+def test_a_key_hides_the_data_of_arguments_but_not_their_code(grid, make, version):
+    def resume(rate, run):
+        script = {"__name__": "__main__", "RATE": rate, "run": run, "grid": grid}
+        exec("def read_rate(*_): return RATE\nclass Trial(int): __call__ = read_rate", script)
+        options = {"checkpoint": "c.db", "key": lambda *_: 0, "version": version}
+        return list(grid.map(lambda read, run: (read(), run), [eval(make, script)], [run], **options))
+
+    assert resume(5, run=1) == resume(5, run=2) == [(5, 1)]
+    assert resume(6, run=3) == [(5, 1) if version else (6, 3)]
+
+
+def test_another_file_with_the_same_name_size_and_time_is_a_change(grid, caplog):
+    for text in ("one", "two"):
+        Path("new").write_text(text)
+        os.utime("new", (1, 1))
+        os.replace("new", "input")
+        list(grid.map(len, ["input"], checkpoint="c.db"))
+    assert "a file that an argument names has changed" in caplog.text

@@ -1,5 +1,7 @@
 """Where a copy of a value would differ from the original, calls get plain Python's answer, or there is a warning."""
 
+import mmap
+import multiprocessing
 import pickle
 import random
 import sys
@@ -70,3 +72,31 @@ def test_a_writable_memmap_causes_a_warning_wherever_it_is(send, caplog):
     assert not caplog.text
     send(writable)
     assert "what they write to it is lost" in caplog.text
+
+
+@pytest.mark.parametrize("allocate", [lambda: multiprocessing.RawArray("d", 1), lambda: mmap.mmap(-1, 8)])
+def test_a_writable_array_in_shared_memory_causes_a_warning(allocate, caplog):
+    shared = np.frombuffer(allocate())
+    read_only = shared.view()
+    read_only.flags.writeable = False
+    private = np.frombuffer(mmap.mmap(-1, 8, access=mmap.ACCESS_COPY))
+    pack_calls([(read_only, private, shared.copy())], {}, "f")
+    assert not caplog.text
+    pack_function(lambda: shared)
+    assert "an array in shared memory" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("expression", "warns"),
+    [
+        ("globals().get(x)", True),
+        ("x in globals()", True),
+        ("hasattr(sys.modules[__name__], x)", True),
+        ("x.__subclasses__()", True),
+        ("globals().update(x)", False),
+        ("x in sys.modules", False),
+    ],
+)
+def test_a_function_that_searches_its_script_causes_a_warning(expression, warns, caplog):
+    pack_function(eval(f"lambda x: {expression}", {"__name__": "__main__", "sys": sys}))
+    assert ("gets only the globals" in caplog.text) == warns

@@ -137,3 +137,18 @@ def test_one_file_may_be_named_in_several_ways(grid, folders):
     os.symlink("../before/data", "other/data")
     files = [open_in("before", "data"), open_in("link", "data/a.txt"), open_in("other", "data/a.txt")]
     assert grid.submit(lambda paths: paths[2].read_text(), files).result() == "before"
+
+
+def test_workers_are_not_advised_to_make_their_own_output_file_or_shared_array(tmp_path):
+    script = run_as_script("def f(): return target")
+    with open(tmp_path / "out", "w") as file:
+        for target in (file, multiprocessing.RawArray("i", 1)):
+            script["target"] = target
+            assert explain(script["f"]).endswith("let them return their results")
+
+
+@slow
+def test_a_class_that_only_a_pickle_names_comes_with_advice(grid, monkeypatch):
+    monkeypatch.setattr(sys.modules["__main__"], "Model", object, raising=False)
+    error = grid.submit(pickle.loads, b"c__main__\nModel\n.").exception()
+    assert "move the function and Model to a module" in error.__notes__[0]

@@ -121,6 +121,12 @@ def test_wait_and_retry_name_an_input_that_the_user_has_changed_since(desk):
     assert "and 1 other file as submitted" in desk("wait", code=6).err
 
 
+def test_the_checkpoint_of_a_detached_map_has_what_its_calls_printed(desk):
+    with zlb.Grid(1) as grid:
+        grid.map(lambda text: print(text.upper()), ["loss"], detach=True, checkpoint="k.db").result()
+    assert "LOSS" in desk("logs", "k.db").out
+
+
 def test_program_finds_and_retries_a_job_as_the_commands_do(desk, caplog):
     Path("input").write_text("before")
     with zlb.Grid(1) as grid:

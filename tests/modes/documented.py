@@ -88,7 +88,15 @@ def checkpoint_refuses_or_warns_after_an_edit(scenario: Scenario, difference: Di
     return "helper" in difference.said or "if_changed" in difference.said
 
 
+def call_gets_copies_of_what_it_names(scenario: Scenario, difference: Difference) -> bool:
+    work = scenario.work
+    if not (isinstance(work, Map) and work.feature.warning):
+        return False
+    return difference.aspect == "stdout" and work.feature.warning in difference.said
+
+
 DOCUMENTED = [
+    Documented("guides/python.md#what-a-call-sees", call_gets_copies_of_what_it_names),
     Documented("guides/python.md#when-something-fails", interrupted_item_runs_again, also_between_modes=True),
     Documented("reference/call-files.md#outputs", failed_command_keeps_your_file),
     Documented("reference/call-files.md#inputs", inputs_are_read_at_submission),

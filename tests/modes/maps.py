@@ -33,6 +33,16 @@ class Feature:
     """At the top of the script."""
     module: str = ""
     """In `helper.py`, where `EDITION` stands for a number that an edit changes."""
+    file: str = "helper.py"
+    """Another name for that file."""
+    initializer: str = ""
+    """A statement that runs before the first call."""
+    run: str = ""
+    """The argument that `key=` leaves out. It implies `has_key`."""
+    check: str = ""
+    """An expression that the script prints with each result."""
+    warning: str = ""
+    """Part of the warning that says why zlb's results differ."""
 
 
 FEATURES = {
@@ -76,6 +86,53 @@ FEATURES = {
         "logging.getLogger('zlb').addHandler(logging.StreamHandler())\nlogging.getLogger('zlb').propagate = False",
     ),
 }
+LATE_IMPORT = """\
+SOURCE = Path("helper.py").absolute()
+def load():
+    is_edited = "zlb" in sys.modules and SOURCE.exists()  # as by a user, after the submission
+    if is_edited:
+        submitted = SOURCE.read_text()
+        SOURCE.write_text("RATE = 'too new'")
+    import helper
+    if is_edited:
+        SOURCE.write_text(submitted)
+    return helper.RATE
+"""
+SECOND_GRID = """\
+def load():
+    import helper
+    return helper.RATE
+if "zlb" in sys.modules:  # as in an earlier cell of a notebook
+    Path("helper.py").write_text("RATE = 'too old'")
+    with zlb.Grid() as earlier:
+        earlier.submit(load).result()
+Path("helper.py").write_text("RATE = 2")
+"""
+IDIOMS = {
+    "method of an argument": Feature(
+        "(run or eval('Run')()).scale()",
+        "RATE = Path('rate').read_text()\nclass Run(bytes):\n    def scale(self):\n        return RATE",
+        "EDITION",
+        file="rate",
+        run="Run(os.urandom(4))",
+    ),
+    "late import": Feature("load()", LATE_IMPORT, "RATE = 2"),
+    "second grid": Feature("load()", SECOND_GRID),
+    "function attribute": Feature("getattr(work, 'rate', 0)", initializer="work.rate = 3"),
+    "shared memory": Feature(
+        "TOTALS.fill(1)",
+        "import multiprocessing, numpy\nTOTALS = numpy.frombuffer(multiprocessing.RawArray('d', 2))",
+        check="TOTALS",
+        warning="shared memory",
+    ),
+    "optional global": Feature("globals().get('RATE')", "RATE = 2", warning="uses globals()"),
+    "script's subclass": Feature(
+        "len(Base.__subclasses__())",
+        "class Base:\n    pass\nclass Plugin(Base):\n    pass",
+        warning="uses __subclasses__()",
+    ),
+}
+"""Further features. Each takes the place of the empty one."""
 EFFECTS = {
     "": "",
     "appends": "with open('effect.lst', 'a') as file:\n    file.write('imported\\n')",
@@ -163,6 +220,7 @@ class Map(Work):
     """Whether calls get a second argument that differs in every run, and that `key=` leaves out."""
     pool_method: str = choice("", *POOL_METHODS, rate=0.6)
     """That of `zlb.Pool`, which then takes the place of `Grid.map`."""
+    idiom: str = choice("", *IDIOMS, rate=0.8, is_addition=True)
 
     halt = ""
     retries = False
@@ -174,13 +232,17 @@ class Map(Work):
 
     @property
     def feature(self) -> Feature:
-        return FEATURES[self.feature_name]
+        return IDIOMS.get(self.idiom) or FEATURES[self.feature_name]
 
     @property
     def declares_files(self) -> bool:
         return self.body.reads_item
 
     def is_valid(self) -> bool:
+        if self.idiom and self.feature_name:
+            return False
+        if self.feature.run and not self.checkpoint:
+            return False
         if self.failure == "bad input" and not self.body.reads_item:
             return False
         if self.body.writes in ("own", "input") and self.folder not in ("here", "below", "dot", "absolute"):
@@ -212,7 +274,7 @@ class Map(Work):
             number = (
                 "300" if self.edition == "edited" else "2"
             )  # of another length, or Python might keep its .pyc
-            modules["helper.py"] = self.feature.module.replace("EDITION", number) + "\n"
+            modules[self.feature.file] = self.feature.module.replace("EDITION", number) + "\n"
         if self.effect:
             modules["report.py"] = f"{EFFECTS[self.effect]}\nTITLE = 'report'\n"
         return modules
@@ -224,19 +286,22 @@ class Map(Work):
         return self.list_items(disk)[index] + ".out"
 
     def make_plain_script(self) -> str:
-        return self._make_definitions("") + PLAIN_LOOP
+        return f"{self._make_definitions('')}{self.feature.initializer}\n{PLAIN_LOOP}"
 
     def make_script(self, has_grid: bool) -> str:
         """Return a program that takes `run`, `unread` or `submit` with the items, or `collect` with a job."""
         grid = [] if has_grid else ["1"]
         if self.feature_name == "env option":
             grid.append("env=['STAGE']")
+        if self.feature.initializer:
+            grid.append("initializer=prepare")
         view = "grid"
         if self.body.outputs:
             view = f"grid.options(outputs={self.body.outputs[0]!r})"
         arguments = ["functools.partial(work)" if self.is_partial else "work", "paths"]
-        if self.has_key:
-            arguments += ["[os.urandom(4)] * len(paths)", "key=lambda path, run: path"]
+        if self.has_key or self.feature.run:
+            run = self.feature.run or "os.urandom(4)"
+            arguments += [f"[{run}] * len(paths)", "key=lambda path, run: path"]
         if not self.is_unread:
             arguments += ["return_exceptions=True", "detach=action == 'submit'"]
         if self.checkpoint:
@@ -262,7 +327,8 @@ class Map(Work):
             "class Rejected(Exception):\n    pass" if result_class else "Rejected = LookupError",
             result_class,
             "def work(path, run=None):\n" + indent(self._make_function(make_result), "    "),
-            SHOW.format(check=check),
+            self.feature.initializer and f"def prepare():\n    {self.feature.initializer}",
+            SHOW.format(check=self.feature.check or check),
         ]
         return "\n".join(part for part in parts if part)
 

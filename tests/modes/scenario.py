@@ -95,8 +95,12 @@ class Scenario:
                 return False
             if work.pool_method and mode.is_detached:
                 return False
-            if (work.pool_method or work.has_key) and mode.by_previous_release:
+            if (work.pool_method or work.has_key or work.idiom) and mode.by_previous_release:
                 return False
+            if work.idiom == "late import" and (not mode.peer or work.checkpoint or self.fault.kind):
+                return False  # it needs a copy of the module, and its call must be able to undo the edit
+            if work.idiom == "second grid" and (mode.is_detached or self.fault.kind):
+                return False  # the script that collects would run the first grid again
             has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread
             if has_effects_here and (mode.is_detached or mode.by_previous_release):
                 return False  # the oracle has one program, which is there while the calls run

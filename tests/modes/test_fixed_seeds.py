@@ -1,5 +1,6 @@
 """The seeds of `bin/compare` that every check runs. Together they reach each mode, and most mornings and faults."""
 
+import json
 import subprocess
 import sys
 
@@ -45,3 +46,14 @@ def test_a_faulty_zlb_is_noticed(root, tmp_path):
     assert ended.returncode == 1, ended.stdout + ended.stderr
     assert r"stdout: '9\n0\n', but the oracle has 'a.txt\t9\na.txt\t0\n'" in ended.stdout
     assert "zlb run -k -j1 --tag 'cat {}' ::: a.txt" in ended.stdout
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("mode", "idiom"),
+    [("own-keeper", "late import"), ("own-peer", "second grid"), ("no-grid", "function attribute")],
+)
+def test_an_idiom_shows_no_difference(mode, idiom, root):
+    scenario = json.dumps({"mode": mode, "map": {"idiom": idiom, "count": 2}})
+    ended = run_compare(root, "--no-shrink", "--replay", scenario)
+    assert ended.returncode == 0, ended.stdout + ended.stderr

@@ -252,7 +252,8 @@ class Grid(Executor):
             progress: Draw a bar on stderr or in a notebook. A string replaces the function's name in it.
             version: A string that the checkpoint compares instead of the code.
             key: A function of a call's arguments, whose value identifies the item in the checkpoint. The contents of
-                `zlb.File` arguments still count, and a change to this function counts as a change to the code.
+                `zlb.File` arguments still count, and so do your classes and functions among the arguments.
+                A change to `key` itself counts as a change to the code.
                 Different items of one map with equal keys raise `ValueError`.
             detach: Hand the whole input to a keeper, which runs the map in this program's place, and return a
                 `zlb.DetachedJob` (docs/guides/jobs.md).

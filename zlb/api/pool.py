@@ -90,6 +90,10 @@ class Pool:
     calls are batched whatever the `chunksize`, and a failure affects only its own item. `maxtasksperchild` counts
     calls, not chunks.
 
+    Each call starts with the script's globals as they were submitted, except those that `initializer` has set. Workers
+    run no `multiprocessing.util.Finalize` callbacks, and `current_process()` calls each of them `MainProcess`. Files
+    that calls write on other machines are discarded: use `Grid.options(outputs=...)` instead of a pool.
+
     A `multiprocessing.Lock`, `Queue`, `Value` or `Array` cannot be sent, not even in `initargs`. What cannot be pickled
     raises `TypeError`. Exceptions of callbacks, and those that nobody retrieves, are logged.
 

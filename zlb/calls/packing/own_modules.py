@@ -22,7 +22,7 @@ from zlb.calls.worker.installed import is_installed
 PEERS_HAVE = frozenset({"__main__", "zlb"})
 """What `__main__` defines travels with the function itself."""
 LOOK_S = 5
-"""New files are noticed after this time. Those that change are read again when the program loads a module anew."""
+"""New files are noticed after this time. Those that change are read again by the next `ModulePacker`."""
 MODULES_MAX = 256
 CODE_BYTES = 64 * 1024
 """The start of a pickle, in which any word may name a module. In the data that follows, `find_own_modules` looks."""
@@ -127,41 +127,47 @@ def list_own_names() -> frozenset[str]:
     return frozenset(names | {top.decode() for top in list_own_imported()})
 
 
-def pack_own_modules(function: bytes) -> dict[str, bytes]:
-    """Return a ZIP file for each top-level module of the program that a pickled function may need.
+class ModulePacker:
+    """The archives for one generation of a grid's workers. Files are read once, so that all run the same code."""
 
-    These are the modules that this process has imported, as arguments may need them, those that the function names,
-    and those that these import. Packages are whole, with their data files.
-    """
-    look = _look()
-    return _pack_modules(_select_candidates(find_words(function), look), look)
+    def __init__(self) -> None:
+        self._pack_once = lru_cache(MODULES_MAX)(_pack_archive)
+        self._pack_cached = lru_cache(8)(self._pack_modules)
+
+    def pack(self, function: bytes) -> dict[str, bytes]:
+        """Return a ZIP file for each top-level module of the program that a pickled function may need.
+
+        These are the modules that this process has imported, as arguments may need them, those that the function
+        names, and those that these import. Packages are whole, with their data files.
+        """
+        look = _look()
+        return self._pack_cached(_select_candidates(find_words(function), look), look)
+
+    def _pack_modules(self, named: frozenset[str], look: tuple[object, ...]) -> dict[str, bytes]:
+        """Pack the modules of these names, those that were imported, and those that their source imports."""
+        imported = _list_imported(len(sys.modules), _count_cells())
+        wanted, seen = {*named, *(name for name in list(sys.modules) if "." not in name)}, set(PEERS_HAVE)
+        archives: dict[str, bytes] = {}
+        while wanted := wanted - seen:
+            seen.add(name := wanted.pop())
+            if not (spec := _find_spec(name)) or not is_own_spec(spec):
+                continue
+            specs = (
+                _get_spec(sys.modules.get(other)) for other in imported if other.partition(".")[0] == name
+            )
+            submodules = {member.name: member.origin for member in specs if member and member.origin}
+            if files := find_files(spec, submodules):
+                archives[name], words = self._pack_once(files)
+                wanted |= _select_candidates(words, look)
+        return archives
 
 
 def _look() -> tuple[object, ...]:
     return int(time.monotonic() / LOOK_S), len(sys.modules), see_program()
 
 
-@lru_cache(maxsize=8)
-def _pack_modules(named: frozenset[str], look: tuple[object, ...]) -> dict[str, bytes]:
-    """Pack the modules of these names, those that were imported, and those that their source imports."""
-    imported = _list_imported(len(sys.modules), _count_cells())
-    wanted, seen = {*named, *(name for name in list(sys.modules) if "." not in name)}, set(PEERS_HAVE)
-    archives: dict[str, bytes] = {}
-    while wanted := wanted - seen:
-        seen.add(name := wanted.pop())
-        if not (spec := _find_spec(name)) or not is_own_spec(spec):
-            continue
-        specs = (_get_spec(sys.modules.get(other)) for other in imported if other.partition(".")[0] == name)
-        submodules = {member.name: member.origin for member in specs if member and member.origin}
-        if files := find_files(spec, submodules):
-            archives[name], words = _pack_once(files, look[-1])
-            wanted |= _select_candidates(words, look)
-    return archives
-
-
-@lru_cache(maxsize=MODULES_MAX)
-def _pack_once(files: tuple[PackageFile, ...], _program: object) -> tuple[bytes, set[str]]:
-    """Return a ZIP file and the words in its imports. Files are read once, so that all calls run the same code."""
+def _pack_archive(files: tuple[PackageFile, ...]) -> tuple[bytes, set[str]]:
+    """Return a ZIP file and the words in its imports."""
     archive, source = pack_files(files)
     return archive, find_words(b"\n".join(IMPORT_LINE.findall(source)))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -12,7 +13,11 @@ from typing import NamedTuple
 
 DEPTH_MAX = 12
 """Attributes and items are looked through to this depth for what cannot be pickled."""
-_UNDEFINED = re.compile(r"'(\w+)' is not defined")
+_UNDEFINED = re.compile(
+    r"'(\w+)' is not defined"
+    r"|attribute '(\w+)' on <module '__main__'"
+    r"|module '__main__' has no attribute '(\w+)'"
+)
 
 
 class _Part(NamedTuple):
@@ -37,7 +42,16 @@ def explain_unsendable(value: object, can_travel: Callable[[object], bool]) -> s
     owners = [value, *(part.value for part in path)]
     steps = [f"{part.label} of {_describe_type(owner)}" for part, owner in zip(path, owners, strict=False)]
     advice = next((part.advice for part in path if part.advice), "")
+    if advice and any(map(_is_meant_to_be_shared, owners)):
+        advice = ". Calls cannot share it, so let them return their results"
     return f"{', '.join(steps)}, which is {_describe_type(owners[-1])}{advice}"
+
+
+def _is_meant_to_be_shared(value: object) -> bool:
+    """If each worker made its own, writes would be lost, or a file would be truncated again."""
+    if isinstance(value, io.IOBase):
+        return not value.closed and value.writable()
+    return type(value).__module__.startswith("multiprocessing.")
 
 
 def _find_culprit(
@@ -114,7 +128,7 @@ def _list_names(code: CodeType) -> Iterator[str]:
 def explain_missing_name(trace: str) -> str:
     """Return advice if a call has failed for lack of a global that the script has, as in `query("x > @CUT")`."""
     script = getattr(sys.modules.get("__main__"), "__dict__", {})
-    for name in _UNDEFINED.findall(trace):
+    for name in map("".join, _UNDEFINED.findall(trace)):
         if name in script:
             return (
                 "a function of your script gets only the globals that its code names, and a string does not count: "

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import cached_property, partialmethod, singledispatchmethod
 from hashlib import sha256
-from types import CodeType, FunctionType, ModuleType
+from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -47,8 +47,8 @@ _IMPORTERS = frozenset(("import_module", "__import__", "resolve_name"))
 _GENERATED = frozenset(("_abc_impl", "_value2member_map_", "_is_protocol"))
 """Class attributes that Python fills in as the class is used."""
 
-Cache = WeakKeyDictionary[Any, tuple[bytes, list[File]]]
-"""The digests and files of classes and `put` handles, which would otherwise be walked again for each row."""
+Cache = WeakKeyDictionary[Any, tuple[bytes, list[File], list[FunctionType | type]]]
+"""The digests, files and code of classes and `put` handles, which would otherwise be walked again for each row."""
 Move = tuple[str, str]
 """Paths in the first folder count as those in the second, where the program used to be."""
 
@@ -62,6 +62,8 @@ class RowDigest(NamedTuple):
     files: tuple[tuple[File, FileSnapshot], ...] = ()
     texts: Sequence[str] = ()
     opaque: Sequence[str] = ()
+    code: Sequence[FunctionType | type] = ()
+    """See `ValueWalk.skipped_code`."""
 
     @property
     def key(self) -> bytes:
@@ -118,6 +120,8 @@ class ValueWalk(ValueEncoder):
         """The program's modules that functions import. This process need not have imported them."""
         self.imports_by_name = False
         """Whether code may import modules that it does not name."""
+        self.skipped_code: list[FunctionType | type] = []
+        """The program's classes and functions that an `ArgumentWalk` has not followed."""
         self._cache = cache
         self._move = move
         self._pending: dict[str, object] = {}
@@ -143,9 +147,8 @@ class ValueWalk(ValueEncoder):
                 pass
         walk = cls(cache, move)
         values = sha256(salt + b"#" + walk.digest_whole(row)).digest()[:KEY_BYTES]
-        return RowDigest(
-            values, walk.order.digest()[:ORDER_BYTES], tuple(walk.files), list(walk.texts), walk.opaque
-        )
+        order = walk.order.digest()[:ORDER_BYTES]
+        return RowDigest(values, order, tuple(walk.files), list(walk.texts), walk.opaque, walk.skipped_code)
 
     def add(self, name: str, value: object) -> None:
         """Encode a value as the part `name`, and all that it uses."""
@@ -244,8 +247,10 @@ class ValueWalk(ValueEncoder):
             return self.encode(value.load()) if type(value) is Shared else self._encode_class(value)
         if (known := self._cache.get(value)) is None:
             walk = type(self)(None, self._move)
-            known = self._cache[value] = walk.digest_whole(value), [file for file, _ in walk.files]
-        digest, files = known
+            known = walk.digest_whole(value), [file for file, _ in walk.files], walk.skipped_code
+            self._cache[value] = known
+        digest, files, code = known
+        self.skipped_code += code
         self.files += [(file, file.snapshot()) for file in files]
         return digest
 
@@ -378,10 +383,14 @@ class ArgumentWalk(ValueWalk):
     """The walk for `map(version=...)`: the user vouches for classes and named functions, which count by name."""
 
     def _encode_class(self, kind: type) -> bytes:
+        if is_own(kind.__module__):
+            self.skipped_code.append(kind)
         return join(f"{kind.__module__}.{kind.__qualname__}", ())
 
     def _add_globals(self, function: FunctionType, module: str) -> None:
-        pass
+        """Note a lambda or closure without the values that it holds, which are data."""
+        cells = tuple(CellType() for _ in function.__code__.co_freevars)
+        self.skipped_code.append(FunctionType(function.__code__, function.__globals__, closure=cells))
 
     def _add_whole_module(self, name: str) -> None:
         pass
@@ -389,6 +398,7 @@ class ArgumentWalk(ValueWalk):
     def _encode_function(self, function: FunctionType) -> bytes:
         if "<" in function.__qualname__ or not is_own(function.__globals__.get("__name__") or "__main__"):
             return super()._encode_function(function)  # the name of a lambda or closure does not identify it
+        self.skipped_code.append(function)
         return join(f"{function.__module__}.{function.__qualname__}", ())
 
 

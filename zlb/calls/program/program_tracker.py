@@ -17,10 +17,10 @@ from zlb.calls.packing.blobs import Blob, intern
 from zlb.calls.packing.call_batch import NO_PROGRAM, Program
 from zlb.calls.packing.own_modules import (
     CODE_BYTES,
+    ModulePacker,
     find_own_modules,
     list_own_imported,
     list_own_names,
-    pack_own_modules,
     see_program,
 )
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, pack_function
@@ -96,6 +96,7 @@ class ProgramTracker:
         self._directory = DirectoryReader()
         self._plots = PlotSettingsReader()
         self._modules: dict[str, Blob] = {}
+        self._packer = ModulePacker()
         self.uses_engine = False
         """Its workers are not remote in the sense of `capture`, but may well be on other machines."""
         self._scanned: set[tuple[int, int]] = set()
@@ -216,6 +217,7 @@ class ProgramTracker:
         self._state = None
         self._watcher = NoModules()
         self._modules.clear()
+        self._packer = ModulePacker()
         self._scanned.clear()
         if self._is_remote:
             self._own = list_own_names()
@@ -264,7 +266,7 @@ class ProgramTracker:
         """Watch and pack the modules that a pickle may import. Those that this process has imported always travel."""
         before = dict(self._modules)
         if self._is_remote and has_code:
-            self._modules |= {name: intern(archive) for name, archive in pack_own_modules(pickled).items()}
+            self._modules |= {name: intern(archive) for name, archive in self._packer.pack(pickled).items()}
         if isinstance(self._watcher, NoModules) and list_own_imported():
             from zlb.calls.program.module_state import ModuleWatcher
 

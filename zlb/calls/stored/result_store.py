@@ -20,8 +20,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from zlb.calls.client.lifecycle import DiskFull
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.map.checkpoint.journal_tables import (
@@ -197,9 +195,8 @@ class KeptResultStore(ResultWriter):
                 kept.has_failed_files = kept.files.endswith(FAILED_MARK)
             with self._using():
                 self._add_results(kept, delivery, seen)
-                attempts = self.journal.add_delivery(first, delivery, seen)
-                kept.numbers = [attempt.number for attempt in attempts]
-                kept.attempts = [one if one.cause else replace(one, output="", error="") for one in attempts]
+                kept.attempts = self.journal.add_delivery(first, delivery, seen)
+                kept.numbers = [attempt.number for attempt in kept.attempts]
                 self._add_delivery(kept)
                 rows = [
                     (number, self._round, index in seen.errors) for index, number in enumerate(kept.numbers)

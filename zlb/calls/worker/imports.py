@@ -17,6 +17,7 @@ from types import CodeType, ModuleType
 from zlb.calls.worker.import_hooks import ask_finders, surround_import
 from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.results import notices
+from zlb.calls.worker.source_reports import copies_in_use
 
 IMPORTED = ".imported"
 """The only member of a special archive: a marshalled dict with the source, or code, of each watched module."""
@@ -112,11 +113,24 @@ class ProgramFinder:
         if spec and spec.origin and type(spec.loader) is SourceFileLoader:
             if name in self.imported:
                 spec.loader = _ImportedLoader(name, spec.origin, self.imported[name])
+            elif copy := self._find_unedited_copy(name, spec.origin):
+                spec.loader = _ImportedLoader(name, spec.origin, spec.loader.get_data(copy))
+                copies_in_use[spec.origin] = copy
+                text = f"{spec.origin} was edited after it was submitted, and calls run the submitted code"
+                notices.add(text, f"edited {name}")
             elif _is_newer_than_cache(spec):
                 spec.loader = _ImportedLoader(name, spec.origin, spec.loader.get_data(spec.origin))
         if spec and spec.origin and name in self.own:
             self.check_origin(name, spec.origin)
         return spec
+
+    def _find_unedited_copy(self, name: str, origin: str) -> str:
+        """Return the file that was sent for a module if `origin` differs from it by now, and otherwise nothing."""
+        stem = os.path.join(self._directory, *name.split("."))
+        for copy in (os.path.join(stem, "__init__.py"), f"{stem}.py"):
+            with suppress(OSError), open(copy, "rb") as sent, open(origin, "rb") as present:
+                return "" if sent.read() == present.read() else copy
+        return ""
 
     def check_origin(self, name: str, origin: str) -> None:
         """Warn if one of the program's modules comes from a file that the submitter has not provided."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import partial
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from zlb.calls.worker.snapshots import UNDEFINED, inspect_code, take_fingerprint
@@ -22,12 +22,13 @@ class _Variables(NamedTuple):
 
 
 class InitializedState:
-    """The globals and class attributes that the initializer has set."""
+    """The globals, and the attributes of classes and functions, that the initializer has set."""
 
     def __init__(self) -> None:
         self._globals: dict[str, _Variables] = {}
         """By the name of the module."""
         self.class_attributes: dict[type, set[str]] = {}
+        self._function_attributes: dict[CodeType, _Variables] = {}
         self._lent: dict[int, tuple[dict[str, Any], _Variables, dict[str, object]]] = {}
 
     def run(
@@ -43,7 +44,12 @@ class InitializedState:
         namespaces = {id(function.__globals__): function.__globals__ for function in functions}.values()
         modules = [(namespace, _read(namespace)) for namespace in namespaces]
         attributes = {kind: _read(vars(kind)) for kind in classes}
+        # Closures are left out, because their code does not identify them.
+        named = {one: _read(vars(one)) for one in functions if "<" not in one.__code__.co_qualname}
         initializer()
+        for function, before in named.items():
+            if names := _list_changes(vars(function), before):
+                self._function_attributes[function.__code__] = _Variables(vars(function), names)
         for namespace, before in modules:
             names = _list_changes(namespace, before)
             if getattr(main, "__globals__", None) is namespace:
@@ -68,6 +74,13 @@ class InitializedState:
             namespace.update(values)
             self._lent[id(namespace)] = namespace, variables, values
 
+    def share_attributes(self, function: FunctionType) -> None:
+        """Give a new copy of a function the attributes that the initializer has set, as in `work.model = load()`."""
+        if self._function_attributes and (variables := self._function_attributes.get(function.__code__)):
+            for name in vars(function).keys() - variables.names:
+                variables.namespace[name] = vars(function)[name]
+            function.__dict__ = variables.namespace
+
     def take_back(self) -> None:
         """Keep what calls have assigned to the variables since `lend`."""
         while self._lent:
@@ -77,12 +90,14 @@ class InitializedState:
                     variables.namespace[name] = namespace[name]
 
     def list_names(self) -> set[str]:
-        return set().union(*(names for _, names in self._globals.values()), *self.class_attributes.values())
+        owners = [*self._globals.values(), *self._function_attributes.values()]
+        return set().union(*(names for _, names in owners), *self.class_attributes.values())
 
     def read_values(self) -> dict[int, object]:
         """Return the objects that the variables hold now, by id."""
         owners = [
             *self._globals.values(),
+            *self._function_attributes.values(),
             *((vars(kind), names) for kind, names in self.class_attributes.items()),
         ]
         values = (namespace.get(name) for namespace, names in owners for name in names)

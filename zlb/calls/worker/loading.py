@@ -422,6 +422,7 @@ class _CodeHooks(NamedTuple):
         }
         set_state(function, state)
         self.loaded.loader.initialized.lend(namespace)
+        self.loaded.loader.initialized.share_attributes(function)
 
     def make_class(self, make: Callable[..., type], *given: Any) -> type:
         """Make each class once: cloudpickle would make it for each reference, and its base would note all of them."""

@@ -19,6 +19,9 @@ SOURCE_MARK = "@"
 SOURCES_MAX = 10_000
 """A volunteer could invent any number."""
 
+copies_in_use: dict[str, str] = {}
+"""By the path of an edited module: the submitted copy, which this worker has run instead."""
+
 
 class ImportedFile(NamedTuple):
     """A source file that a worker has imported."""
@@ -79,7 +82,7 @@ class SourceReporter:
             if not (path := find_own_file(module)):
                 continue
             try:
-                with open(path, "rb") as file:
+                with open(copies_in_use.get(path, path), "rb") as file:
                     digest = digest_bytes(file.read())
                     edited_wall_ns = os.fstat(file.fileno()).st_mtime_ns
             except OSError:  # it is in a ZIP file, or was deleted

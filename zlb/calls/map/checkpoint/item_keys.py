@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 
 from zlb.calls.program.digests import ArgumentWalk, Cache, ValueWalk
 
@@ -23,7 +24,7 @@ class ItemKeys:
         """By key: the number of the first call that has it, and the digest of its arguments."""
 
     def list_keys(self, number: int, row: Sequence[object]) -> list[Sequence[object]]:
-        """Return the row that stands for a call's arguments: its key, and its files, whose contents always count.
+        """Return the row that stands for a call's arguments: its key, and the files and own code among them.
 
         Raise what the user's function raises, and `ValueError` if other arguments have had the same key.
         """
@@ -31,6 +32,7 @@ class ItemKeys:
             identity = [KEY, self._key(*row)]
         except StopIteration as error:  # it would look like the end of the input
             raise RuntimeError("key raised StopIteration") from error
+        code: Sequence[object] = ()
         try:
             arguments = ArgumentWalk.digest_row(row, self._argument_cache)
         except RecursionError:  # one reason to give a key
@@ -40,8 +42,9 @@ class ItemKeys:
         else:
             values = arguments.values
             identity += sorted({file for file, _ in arguments.files}, key=lambda file: file.name)
+            code = sorted(dict.fromkeys(arguments.code), key=attrgetter("__qualname__"))
         self._check_unique(number, identity, values)
-        return [identity]
+        return [[*identity, *code]]
 
     def _check_unique(self, number: int, identity: Sequence[object], values: bytes) -> None:
         try:

@@ -52,18 +52,28 @@ def _sign_file(path: str) -> str:
     return f"{status.st_size} {status.st_mtime_ns}" if stat.S_ISREG(status.st_mode) else ""
 
 
+def _identify_file(path: str) -> str:
+    """Return a text that also differs for another file with the same size and time."""
+    with suppress(OSError, ValueError):
+        status = os.stat(path)
+        return f"{status.st_size} {status.st_mtime_ns} {status.st_ino} {status.st_ctime_ns}"
+    return ""
+
+
 def _describe_file(path: str) -> list[str]:
     """Return a file's signature, and the digest of a small one, so that a copy counts as unchanged."""
     if not (signature := _sign_file(path)):
         return []
     if int(signature.split()[0]) <= READ_FILE_BYTES_MAX:
         with suppress(OSError):
-            return [signature, hash_file(path).hex()[:32]]
+            return [_identify_file(path), hash_file(path).hex()[:32]]
     return [signature, signature]
 
 
 def _has_changed(path: str, record: Sequence[str]) -> bool:
-    return _sign_file(path) not in ("", record[0]) and _describe_file(path)[1:] != [record[1]]
+    if _identify_file(path) == record[0]:
+        return False
+    return _describe_file(path)[1:] not in ([], [record[1]])
 
 
 def describe_files(directory: str, texts: Iterable[str]) -> list[list[str]]:
