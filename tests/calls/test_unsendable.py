@@ -65,6 +65,10 @@ def test_a_global_of_the_script_is_found_through_cycles_and_comes_with_advice():
         ("f = (lambda lock: lambda: lock)(threading.Lock())", "variable lock of a function"),
         ("class A: lock = threading.Lock()\nf = A()", "the class of an A, attribute lock of a type"),
         ("class A: __slots__ = 'no', 'lock'\nf = A(); f.lock = threading.Lock()", "attribute lock of an A"),
+        (
+            "class A: __slots__ = 'empty', 'lock'\nf = A(); f.lock = threading.Lock()",
+            "attribute lock of an A",
+        ),
     ],
 )
 def test_other_parts_are_named_without_that_advice(source, part):
