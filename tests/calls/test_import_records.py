@@ -1,11 +1,13 @@
 """What zlb records of the program's modules, wherever `import zlb` stands."""
 
+import importlib
 import subprocess
 import sys
 
 import numpy as np
 import pytest
 
+from zlb.calls.program.watched_modules import WatchedModule
 from zlb.calls.worker import module_digests
 from zlb.calls.worker.module_digests import TooLarge, VariableEncoder
 
@@ -59,3 +61,14 @@ gc.disable()
 assert zlb.Pool and not gc.isenabled()
 """
     subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_only_variables_that_have_changed_are_compared_again(tmp_path, monkeypatch, request):
+    (tmp_path / "watched_settings.py").write_text("RATE = 1\nSIZES = [1]\nNAMES = ['a']\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    settings = importlib.import_module("watched_settings")
+    request.addfinalizer(lambda: sys.modules.pop("watched_settings"))
+    watched = WatchedModule("watched_settings")
+    watched.compare(dict(watched.find_changes()), {})
+    settings.SIZES.append(2)
+    assert watched.find_changes() == {("watched_settings", "", "SIZES"): [1, 2]}

@@ -305,3 +305,12 @@ def test_without_epoll_the_pools_thread_serves_direct_groups(monkeypatch):
     with closing(WorkerPool(1)) as pool:
         assert pool.collect_descriptor is None
         assert run(pool, WorkerGroup(is_direct=True), len, "word") == 4
+
+
+def test_a_peer_hands_back_a_batch_whose_gpu_another_process_has_taken(pool):
+    locks = Mock(claim=lambda devices: False)
+    call = Call(len, "word")
+    call.gpus = 1
+    call.devices = ("0",)
+    pool.submit(WorkerGroup(device_locks=locks), [call])
+    assert isinstance(call.wait(), Recalled)

@@ -2,6 +2,7 @@
 
 import json
 import os
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,7 +12,7 @@ from zlb.cli.output import tables
 from zlb.core.call_progress import CallProgress
 from zlb.core.errors import NobodyAnswers
 from zlb.core.job_phase import Complete
-from zlb.core.job_summary import JobSummary
+from zlb.core.job_summary import Attempt, JobSummary
 from zlb.jobs.folder import JobFolder, JobRecord
 from zlb.membership import grid_membership, open_ports
 from zlb.protocols.tracker import commands
@@ -142,3 +143,21 @@ def test_the_table_keeps_room_for_names(tracked, search, tmp_path):
         "SUBMITTED",
         "NAME",
     ]
+
+
+def test_a_command_closes_its_connection_with_the_trackers(call, tracked, search, monkeypatch):
+    monkeypatch.setattr(type(tracked), "__exit__", close := Mock(return_value=None))
+    assert search in call("jobs").stdout
+    close.assert_called_once()
+
+
+def test_only_a_failure_that_was_run_again_is_superseded():
+    retried, succeeded, failed, failed_meanwhile = (
+        Attempt(position, "a", "returned", True, cause, position=position)
+        for position, cause in enumerate(["exit code 1", "", "exit code 1", "exit code 1"], 1)
+    )
+    journal = {"all": [retried, succeeded, failed, failed_meanwhile], "failed": [failed]}
+    view = Mock(read_attempts=lambda after, only: journal[only][after:])
+    view.read_summary().attempts = 3
+    listed = handles.RunHandle("r-222222", view).list_attempts(False, False, print, print)
+    assert [attempt for attempt, is_superseded in listed if is_superseded] == [retried]

@@ -1,11 +1,12 @@
 """A command does not wait for replies that its role cannot get."""
 
 import random
+from unittest.mock import Mock
 
 from zlb.core.effects import Emit
 from zlb.core.errors import ErrorCode
 from zlb.nodes.job_asker import JobAnswered, JobAsker
-from zlb.protocols.membership.permissions import GridRole, Operation, explain_denial
+from zlb.protocols.membership.permissions import GridRole, Operation, explain_denial, permits
 from zlb.wire.job_messages import JobReply, ListRuns
 from zlb.wire.messages import ErrorReply
 
@@ -23,3 +24,11 @@ def test_a_denial_answers_only_the_requests_to_that_peer():
     assert deny(explain_denial(GridRole.WORKER, Operation.SUBMIT)) == []
     why = explain_denial(GridRole.WORKER, Operation.CONTROL_JOBS)
     assert deny(why) == [JobReply(1, refusal=why)]
+
+
+def test_guests_and_volunteers_are_not_asked_to_keep_a_job_whatever_their_name():
+    asker = JobAsker("u-1", 1, (), random.Random(1))
+    roles = {"lab.a": GridRole.GUEST, "lab.b": GridRole.WORKER, "lab.c": GridRole.SUBMITTER}
+    asker.neighbours = Mock(linked=roles, cluster_of=lambda node: "")
+    asker.neighbours.permits = lambda node, operation: permits(roles[node], operation)
+    assert asker.list_keepers() == ["lab.c"]

@@ -4,7 +4,16 @@ import sys
 
 import pytest
 
-from zlb.drivers.system.gpus import ASSIGNED_VARIABLE, CUDA, GPU_VARIABLES, HIP, ORDINAL, ROCR, find_gpus
+from zlb.drivers.system.gpus import (
+    ASSIGNED_VARIABLE,
+    CUDA,
+    GPU_VARIABLES,
+    HIP,
+    ORDINAL,
+    ROCR,
+    find_gpus,
+    list_assigned_variables,
+)
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="the stand-ins are shell scripts")
 NVIDIA = {
@@ -91,3 +100,10 @@ def test_a_failing_tool_is_reported(install, caplog):
     install(NVIDIA, {}, exit_code=9)
     assert not find_gpus().names
     assert "the GPUs that nvidia-smi lists are not used" in caplog.text
+
+
+def test_the_devices_differ_on_purpose_only_in_a_worker_that_was_given_some(monkeypatch):
+    monkeypatch.delenv(ASSIGNED_VARIABLE, raising=False)
+    assert list_assigned_variables() == ()
+    monkeypatch.setenv(ASSIGNED_VARIABLE, "1")
+    assert CUDA in list_assigned_variables()

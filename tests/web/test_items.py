@@ -11,12 +11,15 @@ from zlb.calls.map.checkpoint import journal_tables
 from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt, open_journal_file
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, PageQuery, RunningItem
+from zlb.core.load import Load
 from zlb.jobs.views.local_run import CheckpointRunView
+from zlb.nodes.observer import PeerWatched
 from zlb.web import items
 from zlb.web.grid_link import TrackerPoll
 from zlb.web.items import PAGE_ITEMS, ItemsForm, read_items
 from zlb.web.live_feed import LiveFeed
 from zlb.web.snapshot import SnapshotBuilder
+from zlb.wire.capabilities import CURRENT, UNANNOUNCED
 
 JOB = "r-222222"
 COUNT = 1000
@@ -129,3 +132,14 @@ def test_a_job_is_one_row_with_the_state_of_its_record_and_the_latest_report(sta
     ).jobs
     assert (row["status"], row["done"], row["coordinator"], row["managed"]) == (state, done, "g-2", True)
     assert row["calls"]["traceback"] == TRACEBACK
+
+
+@pytest.mark.parametrize(
+    ("software", "python"), [(CURRENT, CURRENT.python), (UNANNOUNCED, None), (None, None)]
+)
+def test_a_peer_is_shown_with_its_python_if_it_announces_one(software, python):
+    builder = SnapshotBuilder()
+    builder.update(
+        observe([PeerWatched("p-1", "", Load(0, 0, 0, 0), software=software)]), TrackerPoll(), {}, []
+    )
+    assert [row["python"] for row in builder.latest.peers] == [python]

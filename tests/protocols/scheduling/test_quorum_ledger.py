@@ -331,3 +331,10 @@ def test_what_the_disbelieved_alone_has_told_is_new_when_another_tells_it() -> N
     assert list(lost.spans) == [(0, 10)] and list(lost.hits) == [3]
     news = ledger.report(other, [(0, 10)], [3])
     assert (news.first, news.done, news.hits, news.withheld) == ([(0, 10)], [], [3], [])
+
+
+def test_only_a_third_worker_may_take_over_the_second_copy() -> None:
+    ledger = QuorumLedger([(0, 10)], [], 2)
+    ledger.report(leased(ledger, A), [(0, 10)])
+    second = leased(ledger, B)
+    assert [node for node in (A, B, C) if ledger.may_search(node, second)] == [C]

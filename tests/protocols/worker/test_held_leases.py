@@ -5,7 +5,12 @@ from hypothesis import strategies as st
 
 from zlb.core.ids import JobId, NodeId
 from zlb.core.interval_set import IntervalSet
-from zlb.core.limits import HITS_PER_REPORT_MAX, LEASES_PER_MESSAGE_MAX, PIECES_UNREPORTED_MAX
+from zlb.core.limits import (
+    HITS_PER_REPORT_MAX,
+    LEASES_PER_MESSAGE_MAX,
+    PIECES_UNREPORTED_MAX,
+    SUBWORKER_SPANS_MAX,
+)
 from zlb.core.timers import NEVER
 from zlb.core.work import Hit
 from zlb.protocols.worker.held_leases import HeldJob, Piece
@@ -106,3 +111,11 @@ def test_the_fullest_reports_fit_a_message() -> None:
     for parts in (first, *rest):
         assert len(parts) <= LEASES_PER_MESSAGE_MAX
         assert decode(encode(TaskReport("j", 1, 1, parts)))
+
+
+def test_a_piece_waits_for_a_report_that_can_name_its_author() -> None:
+    held = holding(1)
+    (lease,) = held.leases.values()
+    for n in range(SUBWORKER_SPANS_MAX + 1):
+        held.add_piece(lease, Piece((n, n + 1), (), 1, subworker=NodeId(f"w{n}")))
+    assert [len(part.subworkers) for (part,) in drain(held)] == [SUBWORKER_SPANS_MAX, 1]
