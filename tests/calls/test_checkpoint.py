@@ -403,6 +403,7 @@ def test_a_read_only_lookup_changes_nothing(grid):
     assert (Path("sweep.db").read_bytes(), os.listdir()) == (before, ["sweep.db"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "item"),
     [(Path.read_text, Path("rate")), (os.path.getsize, "rate"), (lambda _: Path("rate").read_text(), 0)],
@@ -817,6 +818,7 @@ def make_frame(size):
     return random.choice([frame, frame[["a"]].assign(b=size)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [

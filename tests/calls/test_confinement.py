@@ -38,6 +38,7 @@ def confinement():
     return Confinement(Sandbox())
 
 
+@pytest.mark.slow
 def test_only_other_keys_are_confined_and_only_with_a_valid_signature(confinement, tmp_path):
     own, friend, stranger = (own_key(tmp_path / name) for name in "abc")
     owners = FunctionOwners([tmp_path / "a"], [friend.fingerprint], confinement=confinement)

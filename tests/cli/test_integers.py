@@ -157,6 +157,7 @@ def test_written_ranges_are_read_back(one: int, other: int) -> None:
         assert parse_range(f"{start}:{stop}") == parse_range(f"{start}:+{stop - start}") == (start, stop)
 
 
+@pytest.mark.slow
 @given(st.one_of(st.text(), st.text(ALPHABET, max_size=30)))
 @example("9" * 100 + "e256" + "**256:" + "9" * 50)
 @example("\ud800:1")

@@ -110,6 +110,7 @@ def test_a_file_without_tasks_is_refused(call: Call, given: list[Task], tmp_path
     assert result.exit_code == ExitCode.USAGE and "no tasks" in result.stderr and not given
 
 
+@pytest.mark.slow
 def test_a_recorded_run_is_shown_and_simulated_again(
     call: Call, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

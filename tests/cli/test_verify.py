@@ -370,6 +370,7 @@ def test_a_certificate_does_not_replace_the_file_that_gets_the_output(
     assert path.exists()
 
 
+@pytest.mark.slow
 def test_without_assertions_a_certificate_is_written_all_the_same(root: Path, tmp_path: Path) -> None:
     test = "from tests.support.certificates import written; from pathlib import Path; import sys\n"
     test += "written(Path(sys.argv[1]))"

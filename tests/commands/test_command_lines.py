@@ -46,6 +46,7 @@ def run_here(command, *item, **options):
     return function(plan.make_call(item, 1).to_row())[0].decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

@@ -77,6 +77,7 @@ def check(intervals: IntervalSet) -> None:
         assert chunks.firsts == [one[0] for one in lists], "the first edges are others"
 
 
+@pytest.mark.slow
 @settings(max_examples=500)
 @given(
     st.sampled_from([2, 4, 8, 16, EDGES_MAX]),

@@ -46,6 +46,7 @@ def connect(endpoint: str) -> socket.socket:
 
 
 # More over TCP than there are descriptors; over ipc libzmq would abort before anybody looks.
+@pytest.mark.slow
 @pytest.mark.parametrize(("transport", "count"), [("tcp", 2 * LIMIT), ("ipc", LIMIT - 30)])
 def test_incoming_connections_do_not_take_the_last_descriptors(
     transport: str, count: int, tmp_path: Path

@@ -160,6 +160,7 @@ def test_system_paths_match_no_neighbours():
         assert not any(map(Path(name).match, mounts.SYSTEM))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

@@ -206,6 +206,7 @@ def test_write_at_the_end_only_if_that_is_the_end(shared: SharedDirectory) -> No
     assert read(shared, handle) == b"one"
 
 
+@pytest.mark.slow
 def test_several_threads_append_and_nothing_is_lost(shared: SharedDirectory) -> None:
     handle = shared.perform(files.CreateFile(b"log", True)).handle  # type: ignore[union-attr]
 

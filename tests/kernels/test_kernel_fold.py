@@ -193,6 +193,7 @@ def digest(
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "function", [MD5, SHA1, SHA256, SHA512, SHA3_256], ids=lambda function: function.name
 )

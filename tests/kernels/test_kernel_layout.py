@@ -87,6 +87,7 @@ def rebuilt(layout: Layout, rows: Rows, beginning: int, n: int) -> tuple[list[in
     return state, [*blocks, *layout.tail.ravel().tolist()]
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(case=cases(), data=st.data())
 def test_rows_and_columns_are_the_padded_messages(case: Case, data: st.DataObject) -> None:

@@ -34,6 +34,7 @@ def example(root: Path, containing: str) -> dict[str, Any]:
     return names
 
 
+@pytest.mark.slow
 def test_hashes_in_a_function_of_ones_own(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     example(root, "def first_square_hit(")
     found = int(capsys.readouterr().out)

@@ -298,6 +298,7 @@ except KernelError as error:
 """
 
 
+@pytest.mark.slow
 @BOTH
 def test_only_who_allows_it_is_crashed(kernel: Any, root: Path) -> None:
     def crash(allowed: str) -> subprocess.CompletedProcess[str]:

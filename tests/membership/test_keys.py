@@ -81,6 +81,7 @@ def test_a_fingerprint_is_short_and_of_the_whole_key(tmp_path: Path) -> None:
     assert fingerprint(key.public[:-1] + bytes([key.public[-1] ^ 1])) != key.fingerprint
 
 
+@pytest.mark.slow
 def test_processes_that_ask_at_once_get_one_key(tmp_path: Path) -> None:
     command = [sys.executable, "-c", ASK, str(tmp_path / "state")]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}

@@ -62,6 +62,7 @@ class Scenario:
         return {worker.node: worker.credit for worker in self.ended.workers}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_browsers_outlast_message_faults_and_their_forwarding_peer(seed):
     faults = Faults(0.03, 0.03, MS, 50 * MS, 0, 0, 0, 0, 0, 0, end_ns=NEVER)
@@ -72,6 +73,7 @@ def test_browsers_outlast_message_faults_and_their_forwarding_peer(seed):
     assert all(credit[browser] > 6 * RATE for browser in BROWSERS)  # 4 s of it can precede the crash
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("verify", "lie"), [(Method.SHARES, "skips half"), (Method.SPOT, "invents hits")])
 def test_a_cheating_browser_is_banned_and_not_the_peer_that_forwards_for_it(verify, lie):
     scenario = Scenario(browsers=BROWSERS[:1], verify=verify)
@@ -87,6 +89,7 @@ def test_a_closed_tab_loses_at_most_a_second():
     assert credit["browser-a"] and hashed - sum(map(credit.get, BROWSERS)) <= RATE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [{"offered": False}, {"verify": Method.NONE}, {"browsers": ("p2", "browser-a.otherkey.tab")}],

@@ -12,6 +12,7 @@ def make(count, duration_ns, peers=1, slots=1, **fields):
     return MixedScenario(1, [Call(duration_ns, 2, **fields) for _ in range(count)], peers=peers, slots=slots)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_running_work_never_exceeds_the_capacity(seed):
     run(seed)

@@ -298,6 +298,7 @@ ROWS = {
 VALUES = ("99", "NULL", "'text'", "x'00'", "1.5")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", VALUES)
 @pytest.mark.parametrize(("table", "column"), [(table, column) for table in ROWS for column in ROWS[table]])
 def test_every_column_is_checked(filled: Path, opened: Open, table: str, column: str, value: str) -> None:

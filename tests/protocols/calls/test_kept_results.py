@@ -107,6 +107,7 @@ def test_peers_that_are_no_neighbours_dial_each_other_and_hang_up_afterwards(mon
     assert not links.is_linked("p2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["changed", "released", "expired", "reserved", "disk full", "crashed"])
 def test_the_submitter_sends_it_at_once_if_the_result_is_of_no_use(how):
     grid = Grid()
@@ -206,6 +207,7 @@ def test_such_peers_keep_nothing_and_get_no_new_items(why):
     assert grid.sent["s"] >= SIZE and not grid.items & {BlobInResult, ReleaseResult}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_calls_get_the_right_data_under_faults(seed):
     grid = Grid(peers=3, seed=seed, siblings=seed % 3)
@@ -223,6 +225,7 @@ def make_shared(size):
     return data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("peers", [2, 9, 20])
 def test_a_shared_object_is_uploaded_once(peers):
     grid = Grid(peers)

@@ -61,6 +61,7 @@ def test_retries_avoid_the_peer_on_which_they_died():
     assert max(call.attempts for call in scenario.calls) == 2
 
 
+@pytest.mark.slow
 def test_only_the_last_retry_waits_for_another_peer_without_limit():
     scenario = make(2, 10 * AVOID_NS, uses=MEMORY)
     scenario.memory["p0"] = 1

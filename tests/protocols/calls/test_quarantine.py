@@ -31,6 +31,7 @@ def list_warnings(scenario):
     return [reason for reason in scenario.reasons if "succeed elsewhere" in reason]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("duration_ns", [5 * MS, 3 * SECOND])
 @pytest.mark.parametrize("broken", [["p0"], ["p0", "p2"]])
 def test_a_broken_peer_fails_no_call_and_is_named_once(broken, duration_ns):

@@ -48,6 +48,7 @@ def finish_without_repeats(scenario):
     assert {(type(call.outcome), call.starts, call.attempts) for call in scenario.calls} == {(Finished, 1, 1)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
 def test_every_call_ends_and_starts_no_more_often_than_allowed(seed):
     run(seed)
@@ -63,6 +64,7 @@ def test_the_scenario_finds_a_submitter_that_repeats_lost_batches(monkeypatch):
         list(map(run, range(25)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("retries", [0, 2])
 @pytest.mark.parametrize("is_suspended", [True, False])
 def test_a_submitter_reattaches(retries, is_suspended):

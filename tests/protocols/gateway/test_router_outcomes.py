@@ -31,6 +31,7 @@ def count_routed(router, status, clients, requests=2_000, now=0):
     return got
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("clients", [1, 12, 100])
 @pytest.mark.parametrize("status", [500, 503, 429])

@@ -357,6 +357,7 @@ def feed_both_sides(data: bytes) -> None:
     assert all("id" in message for message in parse_lines(server.stream.take_output()))
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(JSON)
 def test_fuzzed_fields(value: object) -> None:

@@ -250,6 +250,7 @@ def test_every_truncation_is_refused() -> None:
             decode(data[:length])
 
 
+@pytest.mark.slow
 def test_every_changed_byte_is_refused_or_changes_what_is_signed() -> None:
     data = b"".join(LINES)
     whole = decode(data)

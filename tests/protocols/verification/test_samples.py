@@ -53,6 +53,7 @@ def cut(span: Span, rng: random.Random) -> list[Span]:
     return pieces
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", [Method.SHARES, Method.SPOT, Method.QUORUM])
 @pytest.mark.parametrize(
     ("size", "rate"), [(1, 0.0), (16, 0.0), (16, 1e3), (1000, 0.0), (1000, 1e5), (5000, 1e3)]
