@@ -1,5 +1,6 @@
 """What every test may count on: hypothesis the same in every run, and the list of the project's files."""
 
+import gc
 import os
 import signal
 import subprocess
@@ -12,7 +13,7 @@ import hypothesis
 import pytest
 
 pytest.register_assert_rewrite("tests.support")
-pytest_plugins = ["tests.support.processes", "tests.support.nodes"]
+pytest_plugins = ["tests.support.processes", "tests.support.nodes", "tests.support.own_modules"]
 
 # No deadline: speed is measured in bench/. Derandomised: a test that fails fails again.
 hypothesis.settings.register_profile("zlb", deadline=None, derandomize=True, database=None)
@@ -107,6 +108,17 @@ def project_files(root: Path) -> list[Path]:
     ]
     names = subprocess.run(listing, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
     return [path for name in sorted({*names} - {""}) if (root / (path := Path(name))).is_file()]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Keep the garbage collector away from the collected tests: each full pass over them takes 0.4 s."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)
