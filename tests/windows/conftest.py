@@ -54,9 +54,12 @@ class WindowsMachine:
         )
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def wine_prefix(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """A fresh prefix with its own server, which opens all sockets and so must be in our network namespace."""
+    """A fresh prefix with its own server, which opens all sockets and so must be in our network namespace.
+
+    It ends with the test, and so does every Windows process: Wine can stay busy after a test that kills some.
+    """
     if not (WINESERVER.exists() and (INSTALLED / "wine").exists()):
         pytest.skip("needs Wine and Python for Windows: run .ci/wine-setup")
     prefix = tmp_path_factory.mktemp("wine") / "prefix"
