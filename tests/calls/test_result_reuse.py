@@ -36,9 +36,9 @@ def grid(tmp_path_factory):
 
 @pytest.fixture
 def link(grid, monkeypatch):
-    """Counts what this process sends, once the peers have this module."""
+    """Counts what this process sends, once the workers of both peers have imported this module."""
     link, send = Link(), Bus.send
-    submit_on_both(grid, int, int)
+    submit_on_both(grid, lambda: draw(0).size, lambda: draw(0).size)
 
     def count(self, to, message):
         if isinstance(message, BlobPiece | DataPiece):
