@@ -92,7 +92,8 @@ def forget_copy(folder: JobFolder) -> None:
     if folder.is_collected_here():
         from zlb.jobs.submitter.collected import Collected
 
-        with suppress(OSError, sqlite3.Error), closing(Collected(folder)) as collected:  # it is gone already
+        # The token may be gone already, and a damaged job can be forgotten too.
+        with suppress(OSError, sqlite3.Error, ZlbError), closing(Collected(folder)) as collected:
             if token := collected.read_note().token:
                 os.rmdir(token)
     folder.remove()

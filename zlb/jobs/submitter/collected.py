@@ -25,6 +25,7 @@ from zlb.calls.stored.formats import (
     encode,
 )
 from zlb.core import humanize
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.private_files import create_file
 from zlb.jobs.folder import COLLECTED, FORMAT, JobFolder, list_jobs_of
 from zlb.protocols.jobs.collecting import Holdings, ItemEnd
@@ -79,6 +80,7 @@ class Collected:
     """An open `collected.db`. Changes take effect at `commit`. Methods raise `OSError` and `sqlite3.Error`."""
 
     def __init__(self, folder: JobFolder, is_new: bool = False) -> None:
+        """Raise `ZlbError` if the file is damaged or too new."""
         self.folder = folder
         path = folder.path / COLLECTED
         if is_new:
@@ -94,8 +96,13 @@ class Collected:
                     self._db.execute(statement)
             elif self._read_version() < FORMAT.version:
                 self._migrate()
-        except BaseException:
+        except BaseException as error:
             self._db.close()
+            if (
+                type(error) is sqlite3.DatabaseError
+            ):  # its subclasses are for busy or full disks, and the like
+                remedy = f"restore it, or give the job up with zlb forget {folder.job}"
+                raise ZlbError(f"{path} is damaged ({error}): {remedy}", ExitCode.USAGE) from None
             raise
 
     def _read_version(self) -> int:
