@@ -107,6 +107,8 @@ class MapBuffer:
         self._consumer: ConsumerState = "taking"
         self._end_error: BaseException | None = None
         """Why the input has ended early. It follows the last result."""
+        self.input_error: BaseException | None = None
+        """What the input has raised. The map has then failed, and was not cancelled."""
         self.is_saving = False
         """Whether a `ResultWriter` is open. The consumer's last step waits until all is committed."""
         self._save_error: BaseException | None = None
@@ -294,7 +296,8 @@ class MapBuffer:
         try:
             rows, size = self._input.read(count_max)
         except Exception as error:  # noqa: BLE001 - raised after the results of what came before
-            rows, size, self._end_error = [], 0, _drop_own_frames(error)
+            rows, size = [], 0
+            self._end_error = self.input_error = _drop_own_frames(error)
             self._log_lost_error()
         with self._changed:
             if self._input_state != "open":  # cancelled meanwhile

@@ -272,7 +272,7 @@ class MapCalls:
 
     def _end_journal(self) -> None:
         if self.journal:
-            self.journal.end(self.buffer.is_complete, self._failure)
+            self.journal.end(self.buffer.is_complete, self._failure or self.buffer.input_error)
 
     # -- for the writer's thread
 
