@@ -18,6 +18,7 @@ import logging
 import operator
 import os
 import pickle
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
@@ -634,7 +635,8 @@ def _revive(packed: bytes, trace: str, where: str) -> BaseException:
     try:
         error = _unpack(packed)
     except Exception:  # noqa: BLE001 - its class cannot be had here
-        error = RuntimeError(trace.strip().rpartition("\n")[2])
+        after_last_frame = re.split(r'(?m)^  File ".*\n(?:  .*\n)*', trace)[-1]
+        error = RuntimeError(after_last_frame.strip())
     error.__cause__ = RemoteTraceback(trace)
     if advice := explain_missing_name(trace):
         error.add_note(advice)

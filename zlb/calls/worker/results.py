@@ -123,11 +123,10 @@ def describe_error(error: BaseException) -> tuple[bytes, str]:
         __file__
     ):
         trace = trace.tb_next
-    try:
+    text = message = type(error).__name__
+    with suppress(Exception):  # if only its `__str__` raises, it still has a traceback
         text = "".join(traceback.format_exception(type(error), error, trace))
         message = f"{type(error).__name__}: {error}"
-    except Exception:  # noqa: BLE001 - a stranger's exception that cannot be printed
-        text = message = type(error).__name__
     if result_format.is_data:
         from zlb.calls.worker.plain_data import encode_error
 
