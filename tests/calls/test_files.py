@@ -20,7 +20,7 @@ from tests.support.nodes import RunningNode
 from zlb.calls import input_files
 from zlb.calls.packing import file_memory, pickled_calls
 from zlb.calls.packing.file_memory import sign_file
-from zlb.calls.packing.output_files import write_outputs
+from zlb.calls.packing.output_files import digest_outputs, write_outputs
 from zlb.calls.packing.spool import Spool
 from zlb.calls.worker import work_directory
 from zlb.calls.worker.buffers import OUTPUTS_MARK, join_parts
@@ -358,6 +358,14 @@ def test_names_from_a_peer_never_lead_outside_or_beyond_the_patterns(directory, 
     with pytest.raises((OSError, ValueError)):
         write_outputs(make_container("good.txt", name), str(directory), ["**/*.txt"], lambda: True)
     assert (list_files(), os.listdir(tmp_path)) == ([], ["work"])
+
+
+@pytest.mark.parametrize(
+    ("names", "cause"), [("xx", "lists a file twice"), ("", "does not match the contents")]
+)
+def test_a_vote_with_an_inconsistent_list_of_files_is_refused(names, cause):
+    with pytest.raises(ValueError, match=cause):
+        digest_outputs(make_container(*names))
 
 
 def test_an_output_replaces_a_link_instead_of_following_it(directory, tmp_path):

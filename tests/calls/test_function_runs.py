@@ -60,3 +60,15 @@ def test_a_child_ends_that_was_still_starting_when_its_parent_died() -> None:
     )
     os.close(lifeline)
     assert ended.stdout == b""
+
+
+def test_malformed_untrusted_and_incomplete_tasks_do_not_run(tmp_path) -> None:
+    def explain(params, data=(), refusal=""):
+        return legacy.read_task(CallFunctions(params, data), lambda _: refusal, print).detail
+
+    key = own_key(tmp_path)
+    calls = encode(PythonCalls(b"", b"", 0, 0))
+    signed = encode(SignedCalls(key.public, key.sign(calls), calls))
+    assert "truncated" in explain(signed[:-1])
+    assert explain(signed, refusal="the key is not trusted") == "the key is not trusted"
+    assert explain(signed, data=(b"unsigned",)) == "its arguments could not be fetched"

@@ -51,3 +51,8 @@ def test_a_preference_for_threads_causes_a_warning_whose_remedy_works(caplog):
         joblib.Parallel(prefer="threads")([joblib.delayed(seen.append)(2)])
     assert seen == [1]
     assert 'Pass require="sharedmem"' in caplog.text
+
+
+def test_zero_jobs_are_refused_as_in_joblib():
+    with zlb.Grid(1) as grid, grid.joblib(), pytest.raises(ValueError, match="has no meaning"):
+        joblib.effective_n_jobs(0)

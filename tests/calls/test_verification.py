@@ -13,6 +13,7 @@ from zlb.calls.packing.call_batch import Returned
 from zlb.calls.packing.volunteer_results import DataResults, decode_results
 from zlb.calls.worker.plain_data import encode_results
 from zlb.cli import main
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.state_dir import State
 from zlb.membership.bans import lift_ban
 from zlb.protocols.verification.trust import PROBATION, STRANGER
@@ -48,6 +49,22 @@ def test_the_vote_of_a_machine_that_was_banned_meanwhile_does_not_count(referee,
     assert second.add(say("mallory", 0)) is None
     referee.close()
     assert Referee(State(tmp_path), ME, bool, print).is_banned("eve.key.p-3")
+
+
+def test_a_ban_that_cannot_be_saved_holds_for_this_program(referee, caplog):
+    def fail(ban):
+        raise ZlbError("the disk is full", ExitCode.FAILED)
+
+    referee.save_ban = fail
+    referee.ban("eve.key.p-1", "it lied")
+    assert referee.is_banned("eve.key.p-1")
+    assert "the ban ends with this program: the disk is full" in caplog.text
+
+
+def test_guests_of_unknown_address_share_one_vote(referee):
+    referee.note_guest("eve.one.p-1", "")
+    referee.note_guest("eve.two.p-1", "")
+    assert referee.list_aliases("eve.one.p-1") == {"one", "two"}
 
 
 def test_a_change_of_trust_is_saved_once(referee, monkeypatch):

@@ -1,0 +1,319 @@
+"""What a submitter is told if its keeper is unsuitable, silent or full, or has lost the job. No process runs."""
+
+import errno
+from concurrent.futures import Future
+from contextlib import closing
+from unittest.mock import MagicMock, Mock
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.offline_grid import OfflineGrid
+from zlb.calls.commands.shared_directory import DirectoryNotShared
+from zlb.calls.map.checkpoint.journal_tables import is_being_written, open_journal_file
+from zlb.calls.pool.submitter_environment import SubmitterEnvironment
+from zlb.calls.stored import format_1, formats, result_store
+from zlb.calls.stored.file_names import PLANS
+from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.grid_errors import JobFailed, Refused, Unreachable
+from zlb.core.job_phase import Failed, Waiting
+from zlb.core.limits import RUNNER_CRASHES_MAX
+from zlb.jobs import control, job_peers, keeper_disk
+from zlb.jobs.folder import COLLECTED, JobControl, JobFolder, JobRecord
+from zlb.jobs.keeper.service import KeeperService
+from zlb.jobs.recorder import describe_new_job
+from zlb.jobs.submitter import collection, submission
+from zlb.jobs.submitter.checkpoint_jobs import collect_for_reading
+from zlb.jobs.submitter.collected import Collected
+from zlb.jobs.submitter.keeper_choice import choose_keeper
+from zlb.jobs.submitter.start_report import JobStart, follow_start
+from zlb.jobs.views.local_run import CheckpointRunView
+from zlb.jobs.views.lookup import KeptRunView, ProgramRunView, RunFinder
+from zlb.membership.grid_target import GridTarget
+from zlb.protocols.jobs.keeper import ScanJobs, StartRunner
+from zlb.wire.call_messages import RunOrder
+from zlb.wire.job_messages import NO_SUCH_JOB, JobReply, KeeperOffer, ListRuns
+
+MACHINE = "a" * 16
+NODE = f"lab.{MACHINE}.p-1"
+OFFER = KeeperOffer("lab", b"k" * 32, "", True, 1 << 30, "state", 2)
+
+
+@pytest.fixture
+def folder(tmp_path):
+    """An open job that this machine has submitted and keeps."""
+    summary = describe_new_job("map", "train", keeper="lab")
+    folder = JobFolder.locate(tmp_path, summary.job)
+    folder.make()
+    folder.write_record(JobRecord(summary, checkpoint=str(tmp_path / "run.db"), store_format=2))
+    folder.change_control(lambda _: JobControl(grant=control.sign_grant(folder, OFFER.key)))
+    with closing(Collected(folder, is_new=True)) as collected:
+        collected.write_note(formats.SubmissionNote(formats.Destination(str(tmp_path), 0), ""))
+        collected.commit()
+    return folder
+
+
+@pytest.fixture
+def copy(folder):
+    """The same job, but `NODE` keeps it."""
+    folder.write_record(replace(folder.read_record(), keeper=MACHINE, endpoints=("inproc://lab",)))
+    return folder
+
+
+@pytest.fixture
+def peers(monkeypatch):
+    """Stands for the links to a grid in which `NODE` offers to keep jobs, and lists none."""
+    peers = MagicMock(machine="b" * 16)
+    peers.__enter__.return_value = peers
+    peers.is_owners_key.return_value = True
+    peers.discover.return_value = [NODE]
+    peers.ask_each.return_value = {NODE: JobReply(1, offer=OFFER)}
+    peers.ask.return_value = JobReply(1)
+    monkeypatch.setattr(job_peers, "JobPeers", lambda *_: peers)
+    return peers
+
+
+@pytest.fixture
+def reply(monkeypatch):
+    """The future of every call to the keeper's disk."""
+    reply = Future()
+    for module in (collection, submission):
+        monkeypatch.setattr(module, "open_calls", lambda *_: Mock(submit=lambda *_: reply))
+    return reply
+
+
+@pytest.fixture
+def target(tmp_path, monkeypatch):
+    return GridTarget(OfflineGrid(tmp_path, monkeypatch).owner.state_dir, 1, ("inproc://lab",))
+
+
+# -- submitting
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_owners", "node", "warning"),
+    [
+        ({"refusal": "it is busy"}, True, None, "must stay on, because no other can (lab: it is busy)"),
+        ({"stays_on": False}, True, NODE, "lab may not stay on"),
+        ({}, False, NODE, "lab is not one of the owner's machines"),
+    ],
+)
+def test_drawback_of_the_best_keeper_is_announced(target, peers, caplog, changes, is_owners, node, warning):
+    peers.ask_each.return_value = {NODE: JobReply(1, offer=replace(OFFER, **changes))}
+    peers.is_owners_key.return_value = is_owners
+    assert choose_keeper(target, None).node == node
+    (message,) = caplog.messages
+    assert warning in message
+
+
+def test_no_other_machine_replaces_a_named_keeper(target, peers):
+    with pytest.raises(Unreachable, match="no peer called attic answers"):
+        choose_keeper(target, "attic")
+    peers.ask_each.return_value = {NODE: JobReply(1, offer=replace(OFFER, refusal="it is busy"))}
+    with pytest.raises(Refused, match="lab: it is busy"):
+        choose_keeper(target, "lab")
+
+
+def test_engine_cannot_keep_a_job(tmp_path):
+    with pytest.raises(ValueError, match="cannot be detached on an engine"):
+        submission.Submission(GridTarget(tmp_path, 1, engine=object()), None, "map")
+
+
+def test_keeper_without_the_directory_is_refused_and_no_token_stays(target, peers, reply, tmp_path):
+    work = tmp_path / "work"
+    work.mkdir()
+    reply.set_exception(DirectoryNotShared())
+    with (
+        submission.Submission(target, None, "commands") as job,
+        pytest.raises(ZlbError, match=r"the keeper lab lacks it.*--local"),
+    ):
+        job.require_directory(str(work), "they read a.txt")
+    assert not list(work.iterdir())
+
+
+def test_start_is_unconfirmed_if_the_keeper_falls_silent(target, peers, reply, copy, caplog):
+    with submission.Submission(target, None, "map") as job:
+        job.folder = copy
+        peers.discover.return_value = []
+        assert job.follow_start() is JobStart.UNCONFIRMED
+    assert "is stored, but may start only with zlb wait" in caplog.text
+
+
+def test_job_that_fails_at_its_start_says_why(folder, caplog):
+    assert follow_start(lambda: folder.read_summary().in_phase(Failed("no Python"))) is JobStart.ENDED
+    assert caplog.messages == [f"{folder.job} has failed: no Python"]
+
+
+# -- listing and controlling
+
+
+@pytest.mark.parametrize(
+    ("answer", "phase"),
+    [(JobReply(1), Failed("its keeper no longer has it")), (Unreachable("silence"), Waiting("keeper"))],
+)
+def test_unlisted_job_has_failed_only_if_its_keeper_denies_it(copy, peers, answer, phase):
+    peers.ask.side_effect = [answer]
+    (run,) = RunFinder(copy.state_dir).list_jobs()
+    assert run.summary.phase == phase
+
+
+def test_list_names_a_damaged_job_and_skips_one_that_is_being_stored(folder, caplog):
+    JobFolder.locate(folder.state_dir, "r-222222").make()
+    (folder.path / "control.json").write_text("[")
+    assert RunFinder(folder.state_dir).list_jobs() == []
+    (message,) = caplog.messages
+    assert folder.job in message and "control.json is damaged" in message
+
+
+@pytest.mark.parametrize("error", [Unreachable("silence"), ZlbError(NO_SUCH_JOB, ExitCode.FAILED)])
+def test_job_of_a_lost_keeper_can_be_forgotten(copy, peers, caplog, error):
+    peers.ask.side_effect = error
+    RunFinder(copy.state_dir).find(copy.job).control("forget")
+    assert not copy.exists()
+    assert (f"zlb forget {copy.job} again" in caplog.text) == isinstance(error, Unreachable)
+
+
+def test_copy_stays_if_the_keeper_refuses_to_forget(copy, peers):
+    peers.ask.side_effect = ZlbError("it is running", ExitCode.FAILED)
+    with pytest.raises(ZlbError, match="it is running"):
+        RunFinder(copy.state_dir).find(copy.job).control("forget")
+    assert copy.exists()
+
+
+def test_refusal_to_wake_a_job_is_an_error_unless_it_has_just_ended(copy, peers):
+    waiting = JobReply(1, jobs=(copy.read_summary().in_phase(Waiting("runner")),))
+    ended = JobReply(1, jobs=(copy.read_summary().in_phase(Failed("")),))
+    refusal = ZlbError("not now", ExitCode.FAILED)
+    peers.ask.side_effect = [waiting, refusal, ended, waiting, refusal, waiting]
+    run = KeptRunView(Mock(peers=peers), copy)
+    run.wake()
+    with pytest.raises(ZlbError, match="not now"):
+        run.wake()
+
+
+def test_status_fails_once_no_peer_reports_the_program(peers):
+    with pytest.raises(ZlbError, match="no peer reports r-222222 any more"):
+        ProgramRunView(Mock(peers=peers), "r-222222", NODE).read_summary()
+
+
+def test_question_to_a_silent_peer_times_out(tmp_path, monkeypatch):
+    monkeypatch.setattr(job_peers, "REPLY_S", 0)
+    with (
+        job_peers.JobPeers(["inproc://lab"], tmp_path) as links,
+        pytest.raises(Unreachable, match="not answer"),
+    ):
+        links.ask(NODE, ListRuns(""))
+
+
+def test_order_that_names_a_path_is_only_logged(tmp_path, caplog):
+    control.follow_order(tmp_path, Mock(RunOrder, job="../other", action="cancel"))
+    assert "'../other' is not the id of a map" in caplog.text
+    assert not list(tmp_path.iterdir())
+
+
+def test_machine_cannot_lose_rights_while_its_job_holds_a_grant(folder):
+    with pytest.raises(ZlbError, match=f"would keep them: {folder.job}"):
+        control.refuse_while_granted(folder.state_dir)
+    control.control_job(folder, "cancel")
+    control.refuse_while_granted(folder.state_dir)
+
+
+# -- collecting
+
+
+def test_collecting_fails_if_the_keeper_has_lost_the_job(copy, reply):
+    reply.set_result(None)
+    with closing(collection.Collection(copy)) as job, pytest.raises(JobFailed, match="lab no longer has"):
+        job.collect(waits=True, deadline=None)
+
+
+def test_collecting_gives_up_on_a_runner_that_keeps_crashing(folder, monkeypatch):
+    started = []
+    monkeypatch.setattr(collection, "start_runner", started.append)
+    for name in ("RUNNER_START_S", "POLL_S_MIN", "POLL_S_MAX"):
+        monkeypatch.setattr(collection, name, 0.001)
+    with closing(collection.Collection(folder)) as job, pytest.raises(ZlbError, match="keeps crashing"):
+        job.collect(waits=True, deadline=None)
+    assert len(started) == RUNNER_CRASHES_MAX
+
+
+def test_reader_of_a_checkpoint_is_told_of_a_running_job(folder, tmp_path, caplog):
+    with folder.claim():
+        collect_for_reading(tmp_path, tmp_path / "run.db")
+    assert f"lacks the results that {folder.job} is still computing" in caplog.text
+
+
+def test_reader_of_a_checkpoint_is_told_of_a_silent_keeper(copy, reply, tmp_path, caplog):
+    reply.set_exception(JobFailed("no peer has taken the call"))
+    collect_for_reading(tmp_path, tmp_path / "run.db")
+    assert "lacks what was not collected" in caplog.text and "does not answer" in caplog.text
+
+
+def test_damaged_collection_is_named_and_can_be_forgotten(folder):
+    (folder.path / COLLECTED).write_text("This is not a database.")
+    with pytest.raises(ZlbError, match=f"{COLLECTED} is damaged.*zlb forget"):
+        collection.Collection(folder)
+    for action in ("cancel", "forget"):
+        control.control_job(folder, action)
+    assert not folder.exists()
+
+
+# -- the keeper's disk
+
+
+def test_upload_does_not_replace_a_job(folder):
+    with pytest.raises(FileExistsError, match=folder.job):
+        keeper_disk.begin_job(str(folder.state_dir), folder.job)
+
+
+def test_upload_stops_when_the_disk_fills_up(folder, monkeypatch):
+    monkeypatch.setattr("zlb.jobs.folder.KEEPER_FREE_BYTES_MIN", 1 << 62)
+    with pytest.raises(OSError, match="only 0 bytes left"):
+        keeper_disk.write_pieces(str(folder.state_dir), folder.job, [(control.ENVIRONMENT, 0, b"x")])
+    assert not (folder.path / control.ENVIRONMENT).exists()
+
+
+@pytest.mark.parametrize(("number", "is_full"), [(errno.ENOSPC, True), (errno.EIO, False)])
+def test_store_tells_a_full_disk_from_a_broken_one(folder, monkeypatch, number, is_full):
+    monkeypatch.setattr(result_store, "open_journal_file", Mock(side_effect=OSError(number, "the cause")))
+    with pytest.raises(ZlbError, match="cannot be written: the cause") as raised:
+        result_store.KeptResultStore(folder.path, 0, False, lambda: 1)
+    assert isinstance(raised.value, result_store.DiskFull) == is_full
+
+
+def test_keeper_reports_each_damaged_file_once_and_goes_on(folder, caplog):
+    for name in (*PLANS.values(), "control.json", control.ENVIRONMENT):
+        (folder.path / name).write_text("[")
+    reactor = Mock()
+    with KeeperService(Mock(), reactor, folder.state_dir, Mock(), stays_on=True):
+        for event in (StartRunner(folder.job), ScanJobs(), ScanJobs()):
+            reactor.on_event(event)
+    first, second = caplog.messages
+    assert "environment is damaged" in first and "control.json is damaged" in second
+
+
+def test_runner_does_not_start_with_another_python_than_the_submitters(folder):
+    environment = replace(SubmitterEnvironment.capture(), python=bytes(folder.path / "python"))
+    (folder.path / control.ENVIRONMENT).write_bytes(environment.encode())
+    with pytest.raises(OSError, match="with which the job was submitted, is gone"):
+        control.start_runner(folder)
+
+
+def test_damaged_records_are_disk_errors(folder):
+    with pytest.raises(OSError, match="a record of the job is damaged"):
+        formats.decode(b"\x93\x01", formats.KeptResults)
+    folder.find_journal().write_text("This is not a database.")
+    with pytest.raises(OSError, match=r"journal\.db cannot be written"):
+        format_1.delete_deliveries(folder.path)
+
+
+def test_journal_is_being_written_until_its_writer_closes_it(folder):
+    with closing(open_journal_file(folder.find_journal())):
+        assert is_being_written(folder.find_journal())
+    assert not is_being_written(folder.find_journal())
+
+
+def test_checkpoint_without_a_journal_has_no_status(tmp_path):
+    (tmp_path / "run.db").touch()
+    with pytest.raises(ZlbError, match="has no journal"):
+        CheckpointRunView(tmp_path / "run.db", tmp_path).read_summary()
