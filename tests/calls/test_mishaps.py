@@ -23,11 +23,16 @@ from tests.support.waiting import wait_until
 from zlb.calls.client.printed_output import show_output
 from zlb.calls.map.checkpoint.store import ResultStore
 from zlb.calls.packing import expected_outputs, package_files, pickled_calls
+from zlb.calls.packing.requirements import read_requirements
 from zlb.calls.stored.replay import Replay
+from zlb.calls.worker import call_files
+from zlb.calls.worker.command_errors import CommandFailed
 from zlb.calls.worker.numeric_settings import capture_settings
+from zlb.calls.worker.plain_data import encode_error
 from zlb.core import limits
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Unreachable
+from zlb.core.text_input import InputError
 from zlb.jobs import runner
 from zlb.jobs.control import control_job
 from zlb.jobs.folder import list_folders
@@ -209,7 +214,27 @@ def test_output_that_the_console_cannot_encode_is_escaped(monkeypatch):
     assert sys.stdout.buffer.getvalue() == b"caf\\xe9\n"
 
 
+def test_volunteer_reports_errors_that_are_not_plain_data():
+    class Unprintable(ValueError):
+        def __str__(self):
+            return self.missing
+
+    assert b"Unprintable" in encode_error(Unprintable(), "")
+    assert b"cannot be returned" in encode_error(CommandFailed("exit code 1", 1, object(), b""), "")
+
+
+def test_requirements_beyond_the_limit_are_refused():
+    with pytest.raises(InputError, match="longer than the limit"):
+        read_requirements(["a" * (limits.REQUIREMENTS_BYTES_MAX + 1)])
+
+
 # -- files
+
+
+def test_volunteer_does_not_send_more_files_than_the_submitter_takes(monkeypatch):
+    monkeypatch.setattr(call_files.result_format, "is_data", True)
+    with pytest.raises(OSError, match="output files may have"):
+        call_files.check_data_size(limits.DATA_RESULT_BYTES_MAX + 1)
 
 
 def test_result_that_does_not_fit_the_disk_fails_with_advice():
@@ -456,3 +481,16 @@ def test_job_fails_if_its_stored_input_was_truncated(monkeypatch):
         runner.run_job(folder)
     summary = folder.read_summary()
     assert summary.state == "failed" and "is damaged" in summary.detail
+
+
+def test_job_fails_and_keeps_no_partial_result_if_its_disk_breaks(monkeypatch):
+    def create_partly(path, mode):
+        path.touch()
+        raise OSError(errno.EIO, "Input/output error")
+
+    folder = store_job(monkeypatch, 1, ["a"])
+    monkeypatch.setattr("zlb.calls.stored.result_store.create_file", create_partly)
+    runner.run_job(folder)
+    summary = folder.read_summary()
+    assert summary.state == "failed" and "Input/output error" in summary.detail
+    assert not list(folder.path.glob("result-*"))
