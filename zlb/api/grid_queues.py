@@ -6,6 +6,7 @@ of the first worker. `tests/calls/test_early_worker.py` checks that `zlb.Grid()`
 
 from __future__ import annotations
 
+import datetime  # noqa: F401 - msgspec crashes later if a Ctrl-C interrupts its own import of this
 import os
 import sys
 import threading
