@@ -72,7 +72,8 @@ def test_create_says_the_same_in_a_log_as_on_a_terminal(offline, monkeypatch):
     assert (first.role, first.is_own) == (GridRole.SUBMITTER, False)
 
 
-def test_a_host_with_the_owners_home_remembers_where_the_invitation_came_from(offline):
+def test_a_host_with_the_owners_home_remembers_where_the_invitation_came_from(offline, monkeypatch):
+    monkeypatch.setattr("zlb.membership.grid_membership.read_host_name", lambda: "another-host")
     for _ in range(2):
         joined = offline.join("owner", offline.invite(is_own=True))
     (address,) = find_grid(joined.state_dir).record.addresses

@@ -124,6 +124,8 @@ def environment(tmp_path_factory: pytest.TempPathFactory, kernel_dir: Path) -> d
     """One state directory for all tests, so that machines are measured once."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
     places = {"ZLB_STATE_DIR": str(tmp_path_factory.mktemp("state")), "ZLB_KERNEL_DIR": str(kernel_dir)}
+    # The detached jobs of an account share its cores, so those of parallel tests would wait for each other.
+    places["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("account"))
     return kept | places | {"PYTHONUNBUFFERED": "1"}
 
 
