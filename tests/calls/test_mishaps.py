@@ -22,6 +22,7 @@ from tests.support.processes import ENOUGH_S
 from tests.support.waiting import wait_until
 from zlb.calls.client.printed_output import show_output
 from zlb.calls.map.checkpoint.store import ResultStore
+from zlb.calls.map.journal import Journal
 from zlb.calls.packing import expected_outputs, package_files, pickled_calls
 from zlb.calls.packing.requirements import read_requirements
 from zlb.calls.stored.replay import Replay
@@ -239,7 +240,7 @@ def test_volunteer_does_not_send_more_files_than_the_submitter_takes(monkeypatch
 
 def test_result_that_does_not_fit_the_disk_fails_with_advice():
     def fill():
-        resource.setrlimit(resource.RLIMIT_FSIZE, (1000, 1000))
+        resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 21, 1 << 21))  # enough for any .pyc file
         return bytes(1 << 22)
 
     with zlb.Grid(1) as grid, pytest.raises(OSError, match="set TMPDIR"):
@@ -488,7 +489,12 @@ def test_job_fails_and_keeps_no_partial_result_if_its_disk_breaks(monkeypatch):
         path.touch()
         raise OSError(errno.EIO, "Input/output error")
 
+    def fail_late(journal, error, fail=Journal.fail):
+        time.sleep(0.3)  # the runner must not publish the job's end meanwhile
+        fail(journal, error)
+
     folder = store_job(monkeypatch, 1, ["a"])
+    monkeypatch.setattr(Journal, "fail", fail_late)
     monkeypatch.setattr("zlb.calls.stored.result_store.create_file", create_partly)
     runner.run_job(folder)
     summary = folder.read_summary()

@@ -281,10 +281,10 @@ class MapCalls:
         self._end_if_over()
 
     def _on_saved(self, error: BaseException | None) -> None:
+        if error and self.journal:  # first, because the job's end is published as soon as saving has ended
+            self.journal.fail(error)
         self.buffer.end_saving(error or self._failure)
         if error:  # further results would be lost
-            if self.journal:
-                self.journal.fail(error)
             self.cancel(running=True)
         self._end_if_over()
 
