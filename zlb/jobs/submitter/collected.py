@@ -98,9 +98,8 @@ class Collected:
                 self._migrate()
         except BaseException as error:
             self._db.close()
-            if (
-                type(error) is sqlite3.DatabaseError
-            ):  # its subclasses are for busy or full disks, and the like
+            # Its subclasses are for busy or full disks, and the like.
+            if type(error) is sqlite3.DatabaseError:
                 remedy = f"restore it, or give the job up with zlb forget {folder.job}"
                 raise ZlbError(f"{path} is damaged ({error}): {remedy}", ExitCode.USAGE) from None
             raise

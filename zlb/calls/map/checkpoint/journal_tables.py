@@ -42,8 +42,6 @@ JOURNAL_SCHEMA = (
     f"CREATE INDEX failures ON attempts (position) WHERE {FAILED}",
 )
 
-_decode_summary = msgspec.msgpack.Decoder(JobSummary).decode
-
 
 class NewAttempt(NamedTuple):
     """An attempt that has yet to be written to the journal."""
@@ -151,7 +149,7 @@ def read_summary(db: sqlite3.Connection, job: str = "") -> JobSummary | None:
     row = db.execute(
         "SELECT summary FROM jobs WHERE ? IN (job, '') ORDER BY rowid DESC LIMIT 1", [job]
     ).fetchone()
-    return _decode_summary(row[0]) if row else None
+    return msgspec.msgpack.decode(row[0], type=JobSummary) if row else None
 
 
 def read_attempts(
