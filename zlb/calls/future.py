@@ -34,6 +34,7 @@ class _LazyCondition(RLock):  # type: ignore[misc]  # final only in the stubs
     def notify_all(self) -> None:
         if self._full is not None:
             self._full.notify_all()
+            self._full = None  # the two form a cycle
 
 
 class Future(futures.Future[T]):
@@ -121,7 +122,8 @@ class Future(futures.Future[T]):
         if self._value is not None and self._state == FINISHED:  # final, so it needs no lock
             return self._value[0]
         try:
-            self.exception(timeout)
+            if self.exception(timeout) is None and self._value is not None:
+                return self._value[0]
             return super().result()
         finally:
             del self  # the exception's traceback would form a cycle with this future
