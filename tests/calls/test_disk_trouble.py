@@ -3,17 +3,22 @@
 import errno
 import os
 import shutil
+import tempfile
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from zlb.calls.host import file_cache
-from zlb.calls.packing import blobs, file_memory
+from zlb.calls import input_files
+from zlb.calls.host import file_cache, hosted_runs
+from zlb.calls.packing import blobs, file_memory, scratch
 from zlb.calls.packing.file_blobs import FileBlob
+from zlb.calls.packing.pickled_calls import PackedArguments
 from zlb.calls.packing.spool import Spool
+from zlb.calls.pool import replaced_files
 from zlb.calls.pool.submitter_environment import RUNNING_PROGRAMS, SubmitterEnvironment
 from zlb.calls.runners import peer_runner
+from zlb.calls.stored.map_files import MapWriter
 from zlb.calls.worker.buffers import BUFFER_BYTES_MIN
 
 
@@ -65,3 +70,49 @@ def test_name_from_a_peer_reads_nothing_beside_the_spool(tmp_path):
     (tmp_path / "spool").mkdir()
     (tmp_path / "other").write_text("text")
     assert Spool(tmp_path / "spool").read_tail("../other") == b""
+
+
+def test_peer_keeps_no_results_on_a_disk_that_it_cannot_measure(monkeypatch, fail):
+    monkeypatch.setattr(shutil, "disk_usage", fail)
+    assert not hosted_runs._has_disk_room()
+
+
+def test_shared_memory_stands_in_for_a_missing_temporary_directory(monkeypatch):
+    monkeypatch.setattr(tempfile, "gettempdir", Mock(side_effect=FileNotFoundError))
+    assert scratch.find_scratch_parent() == "/dev/shm"
+
+
+def test_scratch_directory_that_a_cleaner_has_removed_is_replaced(tmp_path, monkeypatch):
+    monkeypatch.setattr(scratch, "_directories", {os.getpid(): (str(tmp_path / "removed"), 0)})
+    monkeypatch.setattr(scratch, "find_scratch_parent", lambda: str(tmp_path))
+    monkeypatch.setattr(scratch, "protect_from_cleaners", Mock())
+    monkeypatch.setattr(scratch, "atexit", Mock())
+    assert os.path.isdir(scratch.scratch_directory())
+    at_exit, *arguments = scratch.atexit.register.call_args.args
+    at_exit(*arguments)
+    assert not os.listdir(tmp_path)
+
+
+def test_input_that_has_vanished_keeps_its_old_snapshot(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("data").touch()
+    file = input_files.File("data")
+    old = file.snapshot()
+    Path("data").unlink()
+    assert file.renew(old, ["data"]) is old
+
+
+def test_file_that_has_changed_is_not_stored_for_a_keeper(tmp_path):
+    path = tmp_path / "data"
+    path.write_text("old")
+    blob = FileBlob(str(path), path.stat())
+    path.write_text("newer")
+    with pytest.raises(OSError, match="data has changed while it was being sent"):
+        MapWriter(Mock(), 2).add_packed(0, "", PackedArguments((), b"", ()), [blob], ())
+
+
+@pytest.mark.parametrize(("number", "why"), [(errno.ENOENT, replaced_files.REPLACED), (errno.EMFILE, "")])
+def test_missing_source_files_mean_an_upgrade_but_unreadable_ones_do_not(monkeypatch, number, why):
+    monkeypatch.setattr(replaced_files, "open", Mock(side_effect=OSError(number, "")), raising=False)
+    monkeypatch.setattr(replaced_files, "_warn", Mock())
+    assert replaced_files.explain_replacement() == why

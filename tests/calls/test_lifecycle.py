@@ -1,5 +1,6 @@
 """The rules that `submit` and `map` share, with a runner that the test operates by hand."""
 
+import errno
 import gc
 import itertools
 import pickle
@@ -12,6 +13,8 @@ from unittest.mock import Mock
 import pytest
 
 import zlb
+from zlb.calls.client import program_exit
+from zlb.calls.client.answer_comparison import PeerAnswer
 from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.client.options import Options
 from zlb.calls.client.single_call import SingleCall
@@ -384,3 +387,50 @@ def test_a_shutdown_starts_no_further_call_of_a_slow_batch(tmp_path):
     grid.shutdown(cancel_futures=True)
     assert [path.name for path in tmp_path.iterdir()] == ["a"]
     assert next(results) is None
+
+
+@both
+def test_no_call_is_taken_once_the_interpreter_exits(runner, how, monkeypatch):
+    monkeypatch.setattr(program_exit, "_exiting", Mock(is_set=lambda: True))
+    runner.queue.count_slots()
+    with pytest.raises(RuntimeError, match="after interpreter shutdown"):
+        runner.start(how, 1)
+    assert runner.take() is None
+
+
+def test_ctrl_c_during_a_shutdown_closes_the_runner(runner, monkeypatch):
+    runner.submit(1)
+    monkeypatch.setattr(runner.queue._changed, "wait", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        runner.queue.shutdown(wait=True, cancel_waiting=False)
+    assert runner.is_closed
+
+
+def test_a_volunteers_answer_fails_if_its_files_cannot_be_stored(runner, monkeypatch):
+    with_files = PeerAnswer("lab", [1], {}, container=b"files")
+    monkeypatch.setattr(SingleCall, "_read_answer", lambda *_: with_files)
+    future = runner.submit(1, hold_files=Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
+    batch = runner.take()
+    batch.data = Mock(packed=b"")
+    answer(batch)
+    with pytest.raises(zlb.JobFailed, match=r"cannot be stored on this machine.*No space left"):
+        future.result(DEADLINE_S)
+    runner.queue.shutdown(wait=True, cancel_waiting=False)
+
+
+def test_closing_a_map_releases_the_consumer_before_its_calls_have_stopped():
+    buffer = map_buffer.MapBuffer(MapInput(([1],), "abs", None), Mock(), None, True, Mock(), Mock())
+    buffer.read(0, None)
+    assert buffer.take(1)
+    buffer.close()
+    with pytest.raises(CancelledError):
+        buffer.wait(0, deadline=0)
+
+
+def test_an_error_that_follows_a_cancellation_is_not_logged_as_unread(runner, caplog):
+    future = runner.submit(1)
+    future.cancel()
+    future.finish(None, ValueError("too late"))
+    future._failure.report()
+    assert future.cancelled()
+    assert "too late" not in caplog.text

@@ -317,3 +317,23 @@ def test_checkpoint_without_a_journal_has_no_status(tmp_path):
     (tmp_path / "run.db").touch()
     with pytest.raises(ZlbError, match="has no journal"):
         CheckpointRunView(tmp_path / "run.db", tmp_path).read_summary()
+
+
+def test_keeper_skips_a_job_that_is_forgotten_during_a_scan(folder, monkeypatch, caplog):
+    (folder.path / PLANS[2]).touch()
+    monkeypatch.setattr(JobFolder, "read_summary", Mock(side_effect=FileNotFoundError))
+    peer, reactor = Mock(), Mock(call=lambda step: step(0))
+    with KeeperService(peer, reactor, folder.state_dir, Mock(), stays_on=True):
+        reactor.on_event(ScanJobs())
+    peer.on_jobs_scanned.assert_called_once_with(0, [])
+    assert not caplog.messages
+
+
+def test_reuse_of_a_lost_keepers_results_is_announced(copy, tmp_path, monkeypatch, caplog):
+    export = Mock()
+    monkeypatch.setattr("zlb.jobs.submitter.checkpoint_export.export_results", export)
+    monkeypatch.setattr(Collected, "count_holdings", lambda _: Mock(succeeded=3))
+    monkeypatch.chdir(tmp_path)
+    assert submission._export_unfinished(copy, tmp_path / "adopted.db")
+    export.assert_called_once()
+    assert f"the keeper of {copy.job} does not answer: its 3 collected results are reused" in caplog.text

@@ -11,15 +11,19 @@ import zlb
 from tests.support.offline_grid import DAY_S
 from tests.support.waiting import wait_until
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.events import Notice
 from zlb.core.limits import SECOND
-from zlb.membership import grid_membership, machine_checks, upkeep
+from zlb.membership import connections, grid_membership, keyed_call, machine_checks, member_list, upkeep
 from zlb.membership.added_hosts import HOSTS_FILE, warn_of_expiry
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_files import GRID_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import find_grid, leave_grid
 from zlb.membership.grid_owner import create_grid, invite
 from zlb.membership.renewal import renew
+from zlb.membership.watch_grid import watch_grid
 from zlb.protocols.membership.permissions import GridRole
+from zlb.wire import codec
+from zlb.wire.messages import ErrorReply
 
 
 def refused(cause):
@@ -126,3 +130,65 @@ def test_process_that_cannot_reach_its_grid_says_that_it_misses_revocations(monk
     monkeypatch.setattr(upkeep, "RETRY_S_MAX", 0)
     upkeep._Contact().keep(["inproc://lab"], Mock(side_effect=ZlbError("no sockets", ExitCode.FAILED)))
     wait_until(lambda: "cannot learn of revocations: no sockets" in caplog.text)
+
+
+def test_inaccessible_state_directory_causes_one_warning(tmp_path, monkeypatch, caplog):
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "stat", Mock(side_effect=PermissionError))  # file modes do not stop root
+        for _ in range(2):
+            connections._warn_if_inaccessible(tmp_path)
+    assert caplog.text.count("is not accessible: running outside any grid") == 1
+
+
+def test_owner_is_told_of_an_invitation_that_an_old_revocation_has_left_valid(offline, caplog):
+    def revoke_without_invitations(authority):
+        (laptop,) = (member for member in authority.members if member.name == "laptop")
+        laptop.is_revoked = True
+
+    invitation = invite(offline.owner, GridRole.WORKER, 2, DAY_S * SECOND, False)
+    offline.join("laptop", invitation)
+    member_list.change_members(offline.owner.state_dir, revoke_without_invitations)
+    offline.join("attic", invitation)
+    assert "attic has joined with an invitation that the revoked machine laptop knows" in caplog.text
+
+
+def test_greetings_cause_one_warning_about_a_damaged_list_of_members(offline, monkeypatch, caplog):
+    member = offline.join("laptop")
+    monkeypatch.setattr(upkeep, "_SHARED", {})
+    monkeypatch.setattr(member_list, "_listed", {})
+    keys = upkeep.Upkeep(offline.owner, (), Mock()).keys
+    monkeypatch.setattr(keys.rules, "find_member", lambda _: member.read_membership())
+    (offline.owner.state_dir / MEMBERS_FILE).write_text("[")
+    for _ in range(2):
+        keys.on_greeting(member.curve.public, Mock(node="u-1", listen=""))
+    assert caplog.text.count("are not listed again") == 1
+
+
+def test_notice_of_an_observer_is_logged(tmp_path, caplog):
+    with watch_grid(("inproc://lab",), tmp_path) as watch:
+        watch._reactor.on_event(Notice("100% of the links are down"))
+    assert "100% of the links are down" in caplog.messages
+
+
+def ask_over(link, monkeypatch, is_readable):
+    """Return the answers to a question, with `link` in place of the socket."""
+    ready = [(link, zmq.POLLIN)] if is_readable else []
+    library = Mock(Again=zmq.Again, Socket=zmq.Socket)
+    library.Context().socket.return_value = link
+    library.Poller().poll.return_value = ready
+    monkeypatch.setattr(keyed_call, "zmq", library)
+    question = ErrorReply(keyed_call.REFUSED.code, "any message")
+    return list(
+        keyed_call.call_peers((b"", b""), ["tcp://127.0.0.1:7401"], [question], (ErrorReply,), 60).values()
+    )
+
+
+def test_peer_that_rejects_our_key_counts_as_a_refusal(monkeypatch):
+    link = Mock(send=Mock(side_effect=zmq.Again))
+    assert ask_over(link, monkeypatch, is_readable=False) == [keyed_call.REFUSED]
+
+
+def test_malformed_message_does_not_hide_the_answer_behind_it(monkeypatch):
+    answer = ErrorReply(keyed_call.REFUSED.code, "not now")
+    link = Mock(recv=Mock(side_effect=[b"\xc1", codec.encode_keyed(answer)]))
+    assert ask_over(link, monkeypatch, is_readable=True) == [answer]
