@@ -1,6 +1,5 @@
 """What every test may count on: hypothesis the same in every run, and the list of the project's files."""
 
-import gc
 import os
 import signal
 import subprocess
@@ -108,17 +107,6 @@ def project_files(root: Path) -> list[Path]:
     ]
     names = subprocess.run(listing, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
     return [path for name in sorted({*names} - {""}) if (root / (path := Path(name))).is_file()]
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Iterator[None]:
-    """Keep the garbage collector away from the collected tests: each full pass over them takes 0.4 s."""
-    gc.disable()
-    try:
-        return (yield)
-    finally:
-        gc.freeze()
-        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)
