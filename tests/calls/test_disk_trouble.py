@@ -57,13 +57,18 @@ def test_digests_are_not_remembered_without_a_cache(monkeypatch, fail):
     assert not file_memory.recall("key")
 
 
-def test_file_that_has_changed_gets_no_digest(tmp_path):
+@pytest.fixture
+def changed_blob(tmp_path):
     path = tmp_path / "data"
     path.write_text("old")
     blob = FileBlob(str(path), path.stat())
     path.write_text("newer")
+    return blob
+
+
+def test_file_that_has_changed_gets_no_digest(changed_blob):
     with pytest.raises(OSError, match="has changed"):
-        _ = blob.digest
+        _ = changed_blob.digest
 
 
 def test_name_from_a_peer_reads_nothing_beside_the_spool(tmp_path):
@@ -102,13 +107,9 @@ def test_input_that_has_vanished_keeps_its_old_snapshot(tmp_path, monkeypatch):
     assert file.renew(old, ["data"]) is old
 
 
-def test_file_that_has_changed_is_not_stored_for_a_keeper(tmp_path):
-    path = tmp_path / "data"
-    path.write_text("old")
-    blob = FileBlob(str(path), path.stat())
-    path.write_text("newer")
+def test_file_that_has_changed_is_not_stored_for_a_keeper(changed_blob):
     with pytest.raises(OSError, match="data has changed while it was being sent"):
-        MapWriter(Mock(), 2).add_packed(0, "", PackedArguments((), b"", ()), [blob], ())
+        MapWriter(Mock(), 2).add_packed(0, "", PackedArguments((), b"", ()), [changed_blob], ())
 
 
 @pytest.mark.parametrize(("number", "why"), [(errno.ENOENT, replaced_files.REPLACED), (errno.EMFILE, "")])

@@ -134,7 +134,7 @@ class KeptResults(Record, tag=1):
     """The name of the file with the batch's output files."""
     has_failed_files: bool = False
     attempts: list[Attempt] = []
-    """For the submitter's checkpoint, without the output of those that have succeeded."""
+    """For the submitter's checkpoint."""
 
 
 class KeptNotice(Record, tag=2):

@@ -20,7 +20,7 @@ from zlb.calls.map.checkpoint.watched_sources import (
     find_edited_source,
     mark_mixed,
 )
-from zlb.calls.packing.file_memory import hash_file
+from zlb.calls.packing.file_memory import hash_file, sign_file
 from zlb.calls.packing.own_modules import list_own_names
 from zlb.calls.packing.package_files import find_files
 from zlb.calls.program.digests import ValueWalk
@@ -55,8 +55,7 @@ def _sign_file(path: str) -> str:
 def _identify_file(path: str) -> str:
     """Return a text that also differs for another file with the same size and time."""
     with suppress(OSError, ValueError):
-        status = os.stat(path)
-        return f"{status.st_size} {status.st_mtime_ns} {status.st_ino} {status.st_ctime_ns}"
+        return " ".join(map(str, sign_file(os.stat(path))))
     return ""
 
 
