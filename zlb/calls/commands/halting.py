@@ -8,9 +8,11 @@ import threading
 from typing import Any, NamedTuple
 
 from zlb.calls.client.map_delivery import MapDelivery
+from zlb.calls.map.map_buffer import CallRows
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.packing.call_batch import Batch
 from zlb.core.job_phase import Halted
+from zlb.protocols.calls.attempts import History
 
 _SHORT_FORMS = {"0": "never", "1": "soon,fail=1", "2": "now,fail=1"}
 
@@ -23,6 +25,9 @@ class HaltRule(NamedTuple):
     counts_failures: bool
     limit: float
     is_percent: bool
+
+    def count_matching(self, ended: int, failed: int) -> int:
+        return failed if self.counts_failures else ended - failed
 
     def count_limit(self, total: int) -> int:
         return max(1, math.ceil(self.limit * total / 100 if self.is_percent else self.limit))
@@ -43,13 +48,23 @@ class HaltingCalls(MapCalls):
     """A map that ends early by a `HaltRule`.
 
     It decides in the thread that ends a call, before the slot is filled again. No call waits in a busy slot.
+
+    A resumed run ends where an undisturbed one would. So an item that has succeeded earlier counts when its turn comes,
+    and a keeper's new runner takes over the failures of its round.
     """
 
     def __init__(self, rule: HaltRule, jobs: int | None, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._jobs = jobs or math.inf
         self._rule = rule
-        self._left = rule.count_limit(self.source.size or 0)
+        earlier = self.buffer.tally.read()
+        self._limit = rule.count_limit(earlier.total or 0)
+        self._earlier_failures = earlier.failed
+        self._started = 0
+        self._counted = 0
+        """The calls of this map that have ended as the rule says."""
+        self._counted_earlier = 0
+        """The same for the items that had ended before, as far as the map has come."""
         self._counting = threading.Lock()
         self.has_halted = False
         self.buffer.is_alone = self.buffer.skips_cancelled = True
@@ -67,19 +82,42 @@ class HaltingCalls(MapCalls):
             batch.may_hold = False  # further calls would start meanwhile
         return batch
 
+    def add_call(self, rows: CallRows, history: History = ()) -> None:
+        position = self.journal.find_number(rows.first) if self.journal else rows.first
+        skipped = max(position - self._started, self._earlier_failures)
+        self._started += len(rows.rows)
+        self._counted_earlier = self._rule.count_matching(skipped, self._earlier_failures)
+        if self._decide(0):
+            self.buffer.drop(len(rows.rows))
+            self.cancel(self._rule.kills)
+        else:
+            super().add_call(rows, history)
+
     def deliver(self, first: int, delivery: MapDelivery, *files: Any) -> None:
         has_failed = bool(delivery.failed) or isinstance(delivery.results, BaseException)
-        with self._counting:
-            self._left -= has_failed == self._rule.counts_failures
-            halts = self._left <= 0 and not self.has_halted
-            self.has_halted |= halts
-        if halts:
-            if self.journal:
-                self.journal.halt = Halted(has_succeeded=not self._rule.counts_failures)
-            self.buffer.withdraw()
+        halts = self._decide(self._rule.count_matching(1, has_failed))
         super().deliver(first, delivery, *files)
         if halts:
             self.cancel(self._rule.kills)
+
+    def _end_journal(self) -> None:
+        if self.buffer.is_complete:  # stored results may follow the last call
+            progress = self.buffer.tally.read()
+            self._counted_earlier = self._rule.count_matching(progress.done, progress.failed) - self._counted
+            self._decide(0)
+        super()._end_journal()
+
+    def _decide(self, counted: int) -> bool:
+        """Count further calls. Return True once, when the limit is reached. No call starts after that."""
+        with self._counting:
+            self._counted += counted
+            if self.has_halted or self._counted + self._counted_earlier < self._limit:
+                return False
+            self.has_halted = True
+        if self.journal:
+            self.journal.halt = Halted(has_succeeded=not self._rule.counts_failures)
+        self.buffer.withdraw()
+        return True
 
 
 def make_map(rule: HaltRule | None, jobs: int | None, *arguments: Any) -> MapCalls:

@@ -155,7 +155,8 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=LIMITS,
     metavar="WHEN",
     default="never",
-    help="Stop early: now,fail=1 kills the other commands, soon,fail=10% lets them finish; also success=N.",
+    help="Stop early: now,fail=1 kills the other commands, soon,fail=10% lets them finish; also success=N. "
+    "A success in the checkpoint counts in its turn, so the failed items before it run again.",
 )
 @shared.option(
     "--max-output",
