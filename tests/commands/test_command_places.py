@@ -322,7 +322,8 @@ def test_path_entries_mean_what_they_do_in_bash(near, directory, monkeypatch, en
 @pytest.mark.parametrize(
     ("words", "announcement"),
     [
-        (["echo"], "run on any machine, in an empty directory"),
+        (["echo"], "run anywhere, in an empty directory"),
+        (["--volunteers", "echo"], ""),
         (["echo data"], "run on machines that share"),
         (["--workdir", ".", "echo"], ""),
         (["--workdir", "...", "echo data"], ""),

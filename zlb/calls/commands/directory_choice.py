@@ -15,8 +15,7 @@ from zlb.calls.shared import Shared
 from zlb.calls.worker.host_variables import THREAD_VARIABLES, belongs_to_host
 
 ANYWHERE = (
-    "commands run on any machine, in an empty directory, because they name no path that exists here. "
-    "Pass --workdir . to run them in this directory, or --workdir ... to confirm the choice"
+    "commands name no path here, so they run anywhere, in an empty directory. To use yours, pass --workdir ."
 )
 TO_RUN_ANYWHERE = "To use any machine, name the files in --send and --return, or pass --workdir ..."
 
@@ -103,9 +102,10 @@ class DirectoryChoice:
         return self._finders[len(item)].find(item, values)
 
     def _note_isolated(self) -> None:
-        if not self._has_isolated_items:
-            self._has_isolated_items = True
+        """Whoever asks for volunteers has chosen machines without the directory."""
+        if not (self._has_isolated_items or self._has_volunteers):
             log.warning(ANYWHERE)
+        self._has_isolated_items = True
 
     def _enter_directory(self, access: DirectoryAccess, reason: str) -> None:
         self._finders.clear()
