@@ -121,6 +121,14 @@ def test_wait_and_retry_name_an_input_that_the_user_has_changed_since(desk):
     assert "and 1 other file as submitted" in desk("wait", code=6).err
 
 
+def test_wait_names_an_edited_file_that_the_script_loads(desk):
+    Path("main.sh").write_text(". ./lib.sh")
+    Path("lib.sh").touch()
+    desk("run", "--detach", "bash main.sh", ":::", "a")
+    Path("lib.sh").write_text("true")
+    assert "lib.sh has changed since" in desk("wait").err
+
+
 def test_the_checkpoint_of_a_detached_map_has_what_its_calls_printed(desk):
     with zlb.Grid(1) as grid:
         grid.map(lambda text: print(text.upper()), ["loss"], detach=True, checkpoint="k.db").result()

@@ -160,7 +160,7 @@ class CommandGrid(Grid):
                 note_item=lambda number, _: _note_item(number, self._rows.pending.pop(number)),
                 holds_commands=True,
             )
-            scripts = self._run.plan.script_paths
+            scripts = self._run.plan.script_paths + self._run.plan.script_files.sources
             submission.submit(
                 detached._replace(request=request, display=self._run.describe(prints_json), scripts=scripts)
             )
@@ -237,7 +237,10 @@ class CommandGrid(Grid):
 
         function, parts = self._run.plan.list_code()
         hooks = CommandHooks(
-            self._rows.list_keys, self._rows.list_own_inputs, self._rows.list_common_inputs()
+            self._rows.list_keys,
+            self._rows.list_own_inputs,
+            self._rows.list_common_inputs(),
+            self._rows.list_sources(),
         )
         return MapCode(list_code(function, self._options, self._calls.program) | parts, hooks)
 

@@ -8,8 +8,10 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zlb.calls.commands.display import RunDisplay
 from zlb.calls.commands.execution import OPTIONLESS_BUILT_INS, CommandCall, CommandCode, ShellCommand
@@ -17,6 +19,7 @@ from zlb.calls.commands.placeholders import Item, PlaceholderSyntax, check_group
 from zlb.calls.commands.references import (
     MACHINE_VARIABLE,
     fill_word,
+    list_inline_code,
     list_inputs,
     list_redirections,
     list_script_variables,
@@ -32,6 +35,9 @@ from zlb.calls.input_files import OutputPatterns
 from zlb.calls.packing.file_memory import hash_file
 from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.drivers.system.private_files import read_umask
+
+if TYPE_CHECKING:
+    from zlb.calls.commands.script_files import ScriptFiles
 
 TEMPORARY = "..."
 """As in GNU parallel, the `--workdir` that stands for a temporary directory on each machine."""
@@ -116,6 +122,18 @@ class CommandPlan:
         """The code of the exported functions that the command may call."""
         variables = self._variables
         return "\n".join(code for name, code in variables.items() if code and name.startswith("BASH_FUNC_"))
+
+    @cached_property
+    def script_files(self) -> ScriptFiles:
+        """Only checkpoints and detached jobs need these. Our own `sys.path` has the user's editable installs."""
+        from zlb.calls.commands.script_files import ScriptFiles, find_script_files
+
+        inline_code = "\n".join([*list_inline_code(self.command), self.functions])
+        if not (inline_code or self.script_paths):
+            return ScriptFiles([], [])
+        python_path = (os.environ | self._forced).get("PYTHONPATH", "").split(os.pathsep)
+        folders = [os.path.join(self.directory, folder) for folder in ("", *python_path, *sys.path)]
+        return find_script_files(self.script_paths, inline_code, folders)
 
     def _find_needed_width(self) -> int:
         texts = self.line.text, *self.transfers.own_sends, *self.transfers.returns

@@ -28,6 +28,7 @@ DIRECTORY_PROGRAMS = frozenset(
 )
 """They use the working directory without naming it."""
 SCRIPT_BYTES_READ = 1 << 20
+SCRIPT_SUFFIX = "sh|bash|py|pl|rb|[Rr]|jl|awk|sed"
 
 _WILDCARD = re.compile(r"[*?]|\[.+\]|\{.*(,|\.\.).*\}")
 _FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`\\]+""")
@@ -37,7 +38,7 @@ _EXPANSION = re.compile(r"\$?\{[^{}]*\}|\$\w+")
 _EVALUATOR = re.compile(r"eval|-c")
 _SYSTEM_PATH = re.compile(r"/+(?:(?:dev|proc|sys)(?:/.*)?)?")
 _INTERPRETER = re.compile(r"(?:ba|da|k|z)?sh|source|\.|(?:python|perl|ruby|php|lua)[\d.]*|Rscript|node|julia")
-_SCRIPT_NAME = re.compile(r".*\.(?:sh|bash|py|pl|rb|[Rr]|jl|awk|sed)")
+_SCRIPT_NAME = re.compile(rf".*\.(?:{SCRIPT_SUFFIX})")
 _BEFORE_COMMAND = re.compile(r"[\n;&|(`!{]?|\|\||do|then|else|elif|if|while|until|time|exec")
 _PREFIX = re.compile(r"\w+=.*|env|nice|nohup|command", re.DOTALL)
 """If this takes the place of a command, so does the next word."""
@@ -242,13 +243,25 @@ def _has_interpreter(path: str) -> bool:
         return file.read(2) == b"#!"
 
 
-def list_script_variables(path: str) -> dict[str, str]:
-    """Return the exported variables that a script appears to read, except those that describe a machine."""
+def list_inline_code(template: CommandTemplate) -> Iterator[str]:
+    """Yield the code that a command passes as an argument, or as a module after `-m`."""
+    for word in _list_words(_mark_values(template)):
+        if word.after == "-m":
+            yield f"-m {word.text}"
+        elif word.after in ("-c", "-e"):
+            yield word.text
+
+
+def read_script(path: str) -> bytes:
+    """Return the start of a script, and nothing of a compiled program."""
     with open(path, "rb") as file:
         code = file.read(SCRIPT_BYTES_READ)
-    if b"\0" in code:  # a compiled program
-        return {}
-    names = {name.decode() for name in _READ_VARIABLE.findall(code)} - {"_"}
+    return b"" if b"\0" in code else code
+
+
+def list_script_variables(path: str) -> dict[str, str]:
+    """Return the exported variables that a script appears to read, except those that describe a machine."""
+    names = {name.decode() for name in _READ_VARIABLE.findall(read_script(path))} - {"_"}
     exported = sorted(name for name in names if name in os.environ)
     return {name: os.environ[name] for name in exported if not MACHINE_VARIABLE.fullmatch(name)}
 

@@ -123,7 +123,10 @@ class CommandRows:
         return self._locate(self._plan.list_own_inputs(self.pending[number], number + 1))
 
     def list_common_inputs(self) -> list[str]:
-        return self._locate(self._plan.common_inputs)
+        return [*self._locate(self._plan.common_inputs), *map(_shorten, self._plan.script_files.settings)]
+
+    def list_sources(self) -> list[str]:
+        return list(map(_shorten, self._plan.script_files.sources))
 
     def _locate(self, words: Sequence[str]) -> list[str]:
         if not self._plan.may_use_directory:
@@ -147,6 +150,11 @@ class CommandRows:
         if settings == NO_ITEM_SETTINGS:
             return call
         return call._replace(settings=settings, environment=self._directories.environment)
+
+
+def _shorten(path: str) -> str:
+    """A checkpoint knows a file by its relative path where it can, because the project may move."""
+    return path.removeprefix(os.getcwd() + os.sep)
 
 
 class _Counted:

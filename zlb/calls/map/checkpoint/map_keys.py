@@ -30,6 +30,8 @@ class CommandHooks(NamedTuple):
     """Given a call's number, returns the paths that it may read. A change to such a file causes a warning."""
     common_inputs: Sequence[str]
     """Those that all calls may read."""
+    sources: Sequence[str]
+    """The code that their scripts refer to."""
 
 
 def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:
@@ -86,7 +88,7 @@ class MapKeys:
             self._inputs = WatchedInputs(walk, code.program.reports, path, code.program.setup.requirements)
         if hooks:
             walk.texts = dict.fromkeys(hooks.common_inputs)
-            self._inputs = WatchedInputs(walk, None, path)
+            self._inputs = WatchedInputs(walk, None, path, sources=hooks.sources)
 
     def choose_version(
         self, stored: Sequence[CodeVersion], counts: Mapping[int, int], if_changed: str, name: str

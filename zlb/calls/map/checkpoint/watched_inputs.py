@@ -91,7 +91,10 @@ def find_changed_file(directory: str, records: Iterable[Sequence[str]], texts: S
 
 
 class WatchedInputs:
-    """The watched inputs of a function as a whole. `walk` has been through its code. Commands have no `reports`."""
+    """The watched inputs of a function as a whole. `walk` has been through its code.
+
+    Commands have no `reports`, and name their `sources` instead. A change to those during a run is the user's edit.
+    """
 
     def __init__(
         self,
@@ -99,20 +102,23 @@ class WatchedInputs:
         reports: WorkerReports | None,
         checkpoint: str | os.PathLike[str],
         requirements: Sequence[str] = (),
+        sources: Sequence[str] = (),
     ) -> None:
         self._requirements = "\n".join(requirements)
         self._walk = walk
         self._reports = reports
         self._modules = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
         named = {text: os.path.abspath(text) for text in walk.texts if _sign_file(text)}
+        read_only = dict(_list_package_files(walk)) | {path: os.path.abspath(path) for path in sources}
         own = os.path.realpath(checkpoint)
         self._files = {
             FILE + name: path
-            for name, path in (named | dict(_list_package_files(walk))).items()
+            for name, path in (named | read_only).items()
             if not os.path.realpath(path).startswith(own)  # also its journal
         }
+        writable = named.keys() - sources
         self._signatures = {
-            name: _sign_file(path) for name, path in self._files.items() if name[len(FILE) :] in named
+            name: _sign_file(path) for name, path in self._files.items() if name[len(FILE) :] in writable
         }
         """Of the files that calls may write too, as long as they have not."""
         self._edited: list[str] = []

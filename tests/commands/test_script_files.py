@@ -1,0 +1,72 @@
+"""Checkpoints warn after an edit to what a command's script loads."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from tests.support.commands import zlb_run
+from zlb.calls.commands.plan import CommandLine, CommandPlan
+
+RUN = "--local", "--checkpoint", "c.db", "bash main.sh", ":::", "a"
+
+
+def write(files):
+    for name, text in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+
+
+@pytest.mark.parametrize(
+    ("command", "script", "loaded"),
+    [
+        ("python s.py", "import first\nplot()", {"first.py": "import second", "second.py": "import first"}),
+        ("python s.py", "from lib import (\n    part,\n)", {"lib/__init__.py": "", "lib/part.py": ""}),
+        ("python s.py", "import lib.deep.part", {"lib/deep/part.py": "from .. import top", "lib/top.py": ""}),
+        ("python bin/s.py", "import beside, größe", {"bin/beside.py": "", "größe.py": ""}),
+        ("python s.py", "import on_path", {"src/on_path.py": ""}),
+        ("python s.py", "open('conf/a.yaml'), open('data.csv')", {"conf/a.yaml": "plot.py"}),
+        ("bash bin/s.sh", '. "$HERE/../lib/a.sh"', {"lib/a.sh": "awk -f b.awk", "lib/b.awk": ""}),
+        ("bash s.sh", "python -m tool.train", {"tool/train.py": ""}),
+        ("bash s.sh", ". PARENT/far/a.sh", {"../far/a.sh": ""}),
+        ("Rscript s.R", 'source("./tools.R")', {"tools.R": ""}),
+        ("python -m tool", "", {"tool/__main__.py": ""}),
+        ("python -c 'import tool'", "", {"tool.py": ""}),
+        ("exported", "", {"inner.sh": ""}),
+        ("echo plot", "", {}),
+    ],
+)
+def test_the_files_that_a_script_names_are_found(command, script, loaded, directory, monkeypatch):
+    monkeypatch.setenv("BASH_FUNC_exported%%", "() { bash inner.sh; }")
+    write(loaded | {"plot.py": "", "data.csv": "", "lib/unused.py": ""})
+    if script:
+        write({command.split()[1]: script.replace("PARENT", str(directory.parent))})
+    found = CommandPlan(CommandLine(command, env=["PYTHONPATH=src"])).script_files
+    assert sorted(map(os.path.relpath, found.sources + found.settings)) == sorted(loaded)
+
+
+def test_installed_packages_and_circular_links_are_not_searched():
+    write({"s.py": "import loop, library", "site-packages/library.py": ""})
+    os.symlink(".", "loop")
+    assert CommandPlan(CommandLine("python s.py", env=["PYTHONPATH=site-packages"])).script_files == ([], [])
+
+
+@pytest.mark.parametrize("name", ["lib.sh", "lab.env"])
+def test_an_edit_is_named_until_it_is_accepted_also_in_a_moved_project(name, directory, monkeypatch):
+    write({"main.sh": f". ./{name}; echo $RATE", name: "RATE=1"})
+    zlb_run(*RUN)
+    monkeypatch.chdir(directory.rename(directory.with_name("moved")))
+    assert name not in zlb_run(*RUN).err
+    write({name: "RATE=2"})
+    ended = zlb_run(*RUN)
+    assert ended.out == "1\n" and f"another state of the file {name}" in ended.err
+    zlb_run("--if-changed", "reuse", *RUN)
+    assert name not in zlb_run(*RUN).err
+
+
+def test_a_change_during_the_run_counts_for_code_but_not_for_what_commands_may_write():
+    write({"main.sh": "echo 1 | tee -a lib.sh cache.json", "lib.sh": "", "cache.json": ""})
+    words = "--local", "--checkpoint", "c.db", "bash main.sh --with=lib.sh", ":::", "a"
+    zlb_run(*words)
+    said = zlb_run(*words).err
+    assert "lib.sh" in said and "cache.json" not in said
