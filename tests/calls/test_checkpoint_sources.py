@@ -11,7 +11,7 @@ import pytest
 
 import zlb
 from zlb.calls.worker.results import notices
-from zlb.calls.worker.source_reports import SourceReporter, note_source
+from zlb.calls.worker.source_reports import SourceReporter, read_source_entry
 
 slow = pytest.mark.slow
 MODEL = "import sweep_extra\ndef f(n):\n    return n * 2\ndef plot():\n    return 'red'\n"
@@ -144,7 +144,7 @@ def test_a_file_that_only_a_worker_has_imported_is_watched(caplog, tmp_path, det
 
 def test_a_file_that_is_edited_while_the_call_runs_matches_nothing(monkeypatch):
     monkeypatch.setattr(notices, "before_next", [])
-    entries, sources = {}, {}
+    entries = {}
     reporter = SourceReporter(entries.update)
     for name in ("json", "sweep_extra", "sweep_missing"):
         reporter.find_spec(name)
@@ -154,5 +154,4 @@ def test_a_file_that_is_edited_while_the_call_runs_matches_nothing(monkeypatch):
     (report,) = notices.before_next
     report()
     ((entry, digest),) = entries.items()
-    note_source(sources, entry, digest, where="peer")
-    assert sources == {"sweep_extra": ("", "")}
+    assert read_source_entry(entry, digest, where="peer") == ("sweep_extra", ("", ""))

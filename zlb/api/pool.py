@@ -91,8 +91,9 @@ class Pool:
     calls, not chunks.
 
     Each call starts with the script's globals as they were submitted, except those that `initializer` has set. Workers
-    run no `multiprocessing.util.Finalize` callbacks, and `current_process()` calls each of them `MainProcess`. Files
-    that calls write on other machines are discarded: use `Grid.options(outputs=...)` instead of a pool.
+    are named `ZlbWorker-PID@HOST`. They are killed at the end, so a `multiprocessing.util.Finalize` callback does not
+    run, and causes a warning. Files that calls write on other machines are discarded: use `Grid.options(outputs=...)`
+    instead of a pool.
 
     A `multiprocessing.Lock`, `Queue`, `Value` or `Array` cannot be sent, not even in `initargs`. What cannot be pickled
     raises `TypeError`. Exceptions of callbacks, and those that nobody retrieves, are logged.

@@ -219,6 +219,7 @@ class ProgramTracker:
         self._modules.clear()
         self._packer = ModulePacker()
         self._scanned.clear()
+        self.reports.current_sources.clear()
         if self._is_remote:
             self._own = list_own_names()
             if not self.setup.requirements:

@@ -11,10 +11,11 @@ from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.calls.program.environment import NamedVariables
 from zlb.calls.worker.module_variables import Variable
 from zlb.calls.worker.reports import digest_text
-from zlb.calls.worker.source_reports import SOURCE_MARK, ImportedFile, note_source
+from zlb.calls.worker.source_reports import SOURCE_MARK, ImportedFile, read_source_entry
 
 VARIABLES_MAX = 1024
-"""A volunteer could invent any number."""
+SOURCES_MAX = 10_000
+"""A volunteer could invent any number of either."""
 
 
 class WorkerReports:
@@ -32,19 +33,33 @@ class WorkerReports:
         """Is told the digest of a module's variable in a worker."""
         self.sources: dict[str, ImportedFile] = {}
         """The user's files that workers have imported, by module."""
+        self.current_sources: dict[str, ImportedFile] = {}
+        """The same since the program has last reloaded a module, after which new code is intended."""
         self.env = env
         report_receivers[self.address] = self
 
     def receive(self, digests: dict[str, str], where: str) -> None:
         for name, digest in digests.items():
             if name.startswith(SOURCE_MARK):
-                note_source(self.sources, name, digest, where)
+                self._note_source(*read_source_entry(name, digest, where))
             elif not name.startswith("$"):
                 self.on_variable(name, digest, where)
             elif (
                 name[1:] not in (*WORKER_VARIABLES, *self.env.names) and len(self.environment) < VARIABLES_MAX
             ):
                 self._compare(name[1:], digest, where)
+
+    def _note_source(self, module: str, file: ImportedFile) -> None:
+        """One process imports a module once, but each worker reads a file that was not sent when it first needs it."""
+        if len(self.sources) >= SOURCES_MAX:
+            return
+        self.sources.setdefault(module, file)
+        first = self.current_sources.setdefault(module, file)
+        if first is file or first.path != file.path:
+            return
+        if first.digest != file.digest or not file.digest:
+            text = f"your module {module} was edited while workers were using it, so calls may run different versions"
+            warn_once(f"edited {module}", f"{text}. To prevent that, import it in your program too.")
 
     def _compare(self, name: str, digest: str, where: str) -> None:
         if self._is_ours(name, digest):

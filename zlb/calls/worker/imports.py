@@ -17,7 +17,7 @@ from types import CodeType, ModuleType
 from zlb.calls.worker.import_hooks import ask_finders, surround_import
 from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.results import notices
-from zlb.calls.worker.source_reports import copies_in_use
+from zlb.calls.worker.source_reports import substituted_sources
 
 IMPORTED = ".imported"
 """The only member of a special archive: a marshalled dict with the source, or code, of each watched module."""
@@ -115,7 +115,6 @@ class ProgramFinder:
                 spec.loader = _ImportedLoader(name, spec.origin, self.imported[name])
             elif copy := self._find_unedited_copy(name, spec.origin):
                 spec.loader = _ImportedLoader(name, spec.origin, spec.loader.get_data(copy))
-                copies_in_use[spec.origin] = copy
                 text = f"{spec.origin} was edited after it was submitted, and calls run the submitted code"
                 notices.add(text, f"edited {name}")
             elif _is_newer_than_cache(spec):
@@ -166,5 +165,7 @@ class _ImportedLoader(SourceFileLoader):
 
     def get_code(self, fullname: str) -> CodeType | None:
         if isinstance(self._imported, CodeType):
+            substituted_sources[self.path] = b""  # its source is gone
             return self._imported
+        substituted_sources[self.path] = self._imported
         return self.source_to_code(self._imported, self.path)

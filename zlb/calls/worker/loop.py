@@ -41,6 +41,7 @@ from zlb.calls.worker.messages import (
     result_path,
     work_path,
 )
+from zlb.calls.worker.process_identity import report_finalizers
 from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.results import describe_error, pack_values
 from zlb.calls.worker.stray_files import StrayFiles
@@ -215,6 +216,7 @@ class WorkerLoop:
                     break
             self._running = False
             self._collect_files(values, errors)
+            report_finalizers()
         except BaseException as error:  # noqa: BLE001 - raised in the submitter
             flags, self._running = LOAD_FAILED if self._running else INTERRUPTED, False
             errors[-1] = describe_error(error)

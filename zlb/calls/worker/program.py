@@ -22,6 +22,7 @@ from zlb.calls.worker.module_changes import ModuleVariables
 from zlb.calls.worker.module_variables import ModuleChanges
 from zlb.calls.worker.numeric_settings import apply_settings
 from zlb.calls.worker.plot_settings import PlotSettingsWriter
+from zlb.calls.worker.process_identity import name_process
 from zlb.calls.worker.reports import ValueReporter
 from zlb.calls.worker.results import notices, report_discarded, result_format
 from zlb.calls.worker.stray_files import SHIPPED_TIMES
@@ -88,7 +89,9 @@ class WorkerProgram:
         self._variables = ModuleVariables()
         self._changes: ModuleChanges = {}, ()
         self._finder.around_import = self._import_watched
-        self._finder.libraries = dict.fromkeys(("logging", "matplotlib"), self._import_library)
+        self._finder.libraries = dict.fromkeys(
+            ("logging", "matplotlib", "multiprocessing"), self._import_library
+        )
         self._log_levels: Mapping[str, int] = {}
         self._forwarder: LogForwarder | None = None
         self._plots = PlotSettingsWriter()
@@ -146,6 +149,7 @@ class WorkerProgram:
     def _configure_libraries(self) -> None:
         """This imports none of them, as that takes time and most calls do not need them."""
         self._plots.apply()
+        name_process()
         if not (self._log_levels and hasattr(sys.modules.get("logging"), "basicConfig")):
             return
         if self._forwarder is None:

@@ -16,11 +16,9 @@ from zlb.calls.worker.results import notices
 
 SOURCE_MARK = "@"
 """A report's entry is `@module:path=digest`."""
-SOURCES_MAX = 10_000
-"""A volunteer could invent any number."""
 
-copies_in_use: dict[str, str] = {}
-"""By the path of an edited module: the submitted copy, which this worker has run instead."""
+substituted_sources: dict[str, bytes] = {}
+"""By its path, until it is reported: what this worker has run for a module, if that did not come from the file."""
 
 
 class ImportedFile(NamedTuple):
@@ -51,14 +49,25 @@ def find_own_file(name: str) -> str:
     return path
 
 
-def note_source(sources: dict[str, ImportedFile], entry: str, digest: str, where: str) -> None:
-    """In the submitter: add an entry of a report to `sources`. `where` is the peer that sent it, if any."""
+def read_source_entry(entry: str, digest: str, where: str) -> tuple[str, ImportedFile]:
+    """In the submitter: return the module and the file of a report. `where` is the peer that sent it, if any."""
     module, _, escaped = entry.removeprefix(SOURCE_MARK).partition(":")
     path = ""
     if not where:
         path = escaped.encode().decode("unicode_escape")
-    if len(sources) < SOURCES_MAX:
-        sources.setdefault(module, ImportedFile(digest, path))
+    return module, ImportedFile(digest, path)
+
+
+def _digest_imported(path: str, began_wall_ns: int) -> str:
+    """See `ImportedFile.digest`."""
+    if path in substituted_sources:
+        return digest_bytes(substituted_sources.pop(path))
+    with open(path, "rb") as file:
+        digest = digest_bytes(file.read())
+        edited_wall_ns = os.fstat(file.fileno()).st_mtime_ns
+    if began_wall_ns < edited_wall_ns <= time.time_ns():
+        return ""
+    return digest
 
 
 class SourceReporter:
@@ -82,13 +91,9 @@ class SourceReporter:
             if not (path := find_own_file(module)):
                 continue
             try:
-                with open(copies_in_use.get(path, path), "rb") as file:
-                    digest = digest_bytes(file.read())
-                    edited_wall_ns = os.fstat(file.fileno()).st_mtime_ns
+                digest = _digest_imported(path, began_wall_ns)
             except OSError:  # it is in a ZIP file, or was deleted
                 continue
-            if began_wall_ns < edited_wall_ns <= time.time_ns():
-                digest = ""
             escaped = path.encode("unicode_escape").decode().replace(" ", r"\x20").replace("=", r"\x3d")
             entries[f"{SOURCE_MARK}{module}:{escaped}"] = digest
         self._send(entries)

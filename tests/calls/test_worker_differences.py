@@ -1,0 +1,68 @@
+"""Where a worker cannot behave like a process of `multiprocessing`, or like one plain process, zlb says so."""
+
+import importlib
+import multiprocessing.connection
+import multiprocessing.util
+import sys
+from pathlib import Path
+
+import pytest
+
+import zlb
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.setattr("zlb.calls.packing.pickled_calls._warned", set())
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    yield
+    sys.modules.pop("late_rate", None)
+
+
+def test_workers_have_names_of_their_own_until_a_call_sets_one(monkeypatch):
+    process = "__import__('multiprocessing').current_process()"
+    with zlb.Grid(1, max_tasks_per_child=3) as grid:
+        first = grid.submit(eval, f"{process}.name").result()
+        grid.submit(exec, f"{process}.name = 'mine'").result()
+        monkeypatch.setattr(sys, "argv", ["the settings are applied again"])
+        assert grid.submit(eval, f"{process}.name").result() == "mine"
+        second = grid.submit(eval, f"{process}.name").result()
+    assert first != second and first.startswith("ZlbWorker-")
+
+
+def test_a_finalizer_is_named_unless_it_is_the_librarys_or_would_not_run_anyway(caplog):
+    def use_library():
+        sys.kept = multiprocessing.connection.Listener()
+        multiprocessing.util.Finalize(sys, print)
+
+    with zlb.Grid(1) as grid:
+        grid.submit(use_library).result()
+        assert "Finalize" not in caplog.text
+        grid.submit(lambda: bool(multiprocessing.util.Finalize(None, print, exitpriority=0))).result()
+    assert "the Finalize callback print will not run" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("program", "rate", "warns"),
+    [("does not import", 30, True), ("imports", 2, False), ("reloads", 30, False)],
+)
+def test_workers_with_different_versions_of_a_module_cause_a_warning(program, rate, warns, caplog):
+    def read_rate():
+        import late_rate
+
+        return late_rate.RATE
+
+    Path("late_rate.py").write_text("RATE = 2")
+    if program != "does not import":
+        importlib.import_module("late_rate")
+    with zlb.Grid(1, max_tasks_per_child=1) as grid:
+        assert [grid.submit(read_rate).result() for _ in range(2)] == [2, 2]
+        assert "edited" not in caplog.text
+        Path("late_rate.py").write_text("RATE = 30")
+        if program == "reloads":
+            importlib.reload(sys.modules["late_rate"])
+        assert grid.submit(read_rate).result() == rate
+    assert ("late_rate was edited" in caplog.text) == warns

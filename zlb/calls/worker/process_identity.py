@@ -1,0 +1,46 @@
+"""What a call sees of its worker through `multiprocessing`, which has not started that process."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from zlb.calls.worker.results import notices
+
+_LIBRARIES = ("multiprocessing", "joblib", "loky")
+"""Their callbacks release their own queues and processes, which end with the worker anyway."""
+
+
+def name_process() -> None:
+    """Programs name files after their workers, so the name must differ between processes and between machines."""
+    current_process = getattr(sys.modules.get("multiprocessing"), "current_process", None)
+    if current_process and current_process().name == "MainProcess":
+        import socket
+
+        current_process().name = f"ZlbWorker-{os.getpid()}@{socket.gethostname()}"
+
+
+def _is_of_library(code: object) -> bool:
+    return str(getattr(code, "__module__", "")).partition(".")[0] in _LIBRARIES
+
+
+def report_finalizers() -> None:
+    """Warn of the callbacks that a worker of `multiprocessing` would run at its exit. Ours are killed."""
+    registry = getattr(sys.modules.get("multiprocessing.util"), "_finalizer_registry", None)
+    if not registry:
+        return
+    for (exit_priority, _), finalizer in list(registry.items()):
+        callback = finalizer._callback
+        owner = finalizer._weakref() if getattr(finalizer, "_weakref", None) else None
+        if (
+            exit_priority is None
+            or callback is None
+            or _is_of_library(callback)
+            or _is_of_library(type(owner))
+        ):
+            continue
+        name = getattr(callback, "__qualname__", type(callback).__name__)
+        remedy = "Write and flush your data within each call."
+        notices.add(
+            f"the Finalize callback {name} will not run, because workers are killed. {remedy}", "finalizers"
+        )
