@@ -81,7 +81,20 @@ class AttachedUser(Player):
         if self.work.checkpoint and is_disturbed and (self.lab.project / "c.db").exists():
             count = self.lab.run(["python", "-c", COUNT_ROWS], self.terminal)
             return replace(outcome, rows=int(count.stdout or -1))
+        if self._has_plain_journal() and (self.lab.project / "c.db").exists():
+            return replace(outcome, logged=self._read_logged())
         return outcome
+
+    def _has_plain_journal(self) -> bool:
+        """Whether one run of this release has written it, with the same text as on stdout."""
+        if self.morning.again or self.scenario.mode.by_previous_release:
+            return False
+        return isinstance(self.work, Commands) and not self.work.tag
+
+    def _read_logged(self) -> str:
+        lines = self.lab.run(["zlb", "logs", "--json", "c.db"], self.terminal).stdout.splitlines()
+        items = sorted(map(json.loads, lines), key=lambda item: item["number"])
+        return "".join(item["stdout"] for item in items if item["status"] == "succeeded")
 
     def arm(self, terminal: Terminal, *folders: Path, in_child: bool = False) -> Terminal:
         """Return a terminal whose next command, or its child, is killed before a write below these folders."""

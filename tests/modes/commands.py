@@ -35,6 +35,12 @@ SETTINGS = {
     "path": "flavour",
 }
 """How a command depends on the terminal. `stage` prints a variable, and `flavour` tells which `PATH` has found it."""
+SCRIPTS = {
+    "python3 -SB main.py": {"main.py": "from lib import helper", "lib/helper.py": "print(EDITION)"},
+    "python3 -SB -m helper": {"helper.py": "print(EDITION)"},
+    "bash main.sh": {"main.sh": '. "$(dirname "$0")/helper.sh"', "helper.sh": "echo EDITION"},
+}
+"""Commands whose code is in a file that they do not name. An edit changes `EDITION`."""
 HARMLESS = (
     "--bar",
     "--progress",
@@ -68,6 +74,11 @@ class Commands(Work):
     job_log: bool = choice(False, True, rate=0.2, is_addition=True)
     style: str = choice("", "no command", "-a", "-n1", "--verbose", "-I", rate=0.25, is_addition=True)
     """Another way to type the same work."""
+    script: str = choice("", *SCRIPTS, rate=0.6, is_addition=True)
+
+    @property
+    def has_editable_code(self) -> bool:
+        return bool(self.script)
 
     @property
     def body(self) -> Body:
@@ -98,6 +109,8 @@ class Commands(Work):
         is_plain_cat = self.body_name == "print" and not (self.visits or self.setting or self.failure)
         if self.own_cat and not (is_plain_cat and self.needs_directory):
             return False
+        if self.script and (self.files != "workdir" or self.style == "no command" or self.own_cat):
+            return False
         if self.tag and self.source.startswith("table"):
             return False
         if self.mistake == "input" and not self.declares_files:
@@ -110,7 +123,7 @@ class Commands(Work):
 
     def suits_previous_release(self) -> bool:
         has_new_option = self.harmless or self.slots not in ("-j1", "-j2") or self.source == "table of tabs"
-        has_new_option = has_new_option or self.job_log or self.style or self.own_cat
+        has_new_option = has_new_option or self.job_log or self.style or self.own_cat or self.script
         return not (has_new_option or self.mistake or self.body_name in ("scratch", "fallback"))
 
     def list_files(self, disk: Path) -> dict[str, str]:
@@ -125,6 +138,10 @@ class Commands(Work):
 
     def list_programs(self, disk: Path) -> dict[str, str]:
         """Return the files that describe the work, and change with it."""
+        scripts = {name: self.fill_edition(text) for name, text in SCRIPTS.get(self.script, {}).items()}
+        return scripts | self._make_item_list(disk)
+
+    def _make_item_list(self, disk: Path) -> dict[str, str]:
         items = self.list_items(disk)
         if self.source == "::::" or self.style == "-a":
             return {"list": "".join(f"{item}\n" for item in items)}
@@ -147,7 +164,7 @@ class Commands(Work):
         return _fill(pattern, self.list_items(disk)[index], index, str)
 
     def make_template(self) -> str:
-        steps = [SETTINGS[self.setting], self.body.text]
+        steps = [SETTINGS[self.setting], self.script, self.body.text]
         if self.visits:
             steps.insert(0, "visit {#} || exit")
         if self.edition == "draft":

@@ -95,7 +95,12 @@ def call_gets_copies_of_what_it_names(scenario: Scenario, difference: Difference
     return difference.aspect == "stdout" and work.feature.warning in difference.said
 
 
+def finalizer_is_skipped_with_a_warning(scenario: Scenario, difference: Difference) -> bool:
+    return difference.name.endswith("flushed") and "Finalize callback" in difference.said
+
+
 DOCUMENTED = [
+    Documented("reference/calls.md#state-that-lasts-in-a-worker", finalizer_is_skipped_with_a_warning),
     Documented("guides/python.md#what-a-call-sees", call_gets_copies_of_what_it_names),
     Documented("guides/python.md#when-something-fails", interrupted_item_runs_again, also_between_modes=True),
     Documented("reference/call-files.md#outputs", failed_command_keeps_your_file),

@@ -37,6 +37,8 @@ class Feature:
     """Another name for that file."""
     initializer: str = ""
     """A statement that runs before the first call."""
+    has_fresh_workers: bool = False
+    """Whether each call gets a new worker."""
     run: str = ""
     """The argument that `key=` leaves out. It implies `has_key`."""
     check: str = ""
@@ -108,6 +110,23 @@ if "zlb" in sys.modules:  # as in an earlier cell of a notebook
         earlier.submit(load).result()
 Path("helper.py").write_text("RATE = 2")
 """
+EDIT_BETWEEN_WORKERS = """\
+def load():
+    import helper
+    Path("helper.py").write_text("RATE = 'too new'")  # as by a user, during the run
+    return helper.RATE
+"""
+FINALIZER = """\
+import multiprocessing.util
+def flush():
+    Path("flushed").touch()
+"""
+WORKER_NAME = """\
+import multiprocessing
+PROGRAM = os.getpid()
+def has_right_name():
+    return (multiprocessing.current_process().name == "MainProcess") == (os.getpid() == PROGRAM)
+"""
 IDIOMS = {
     "method of an argument": Feature(
         "(run or eval('Run')()).scale()",
@@ -131,6 +150,15 @@ IDIOMS = {
         "class Base:\n    pass\nclass Plugin(Base):\n    pass",
         warning="uses __subclasses__()",
     ),
+    "edit between workers": Feature(
+        "load()", EDIT_BETWEEN_WORKERS, "RATE = 2", has_fresh_workers=True, warning="helper was edited"
+    ),
+    "finalizer": Feature(
+        "None",
+        FINALIZER,
+        initializer="multiprocessing.util.Finalize(None, flush, exitpriority=1)",
+    ),
+    "worker's name": Feature("has_right_name()", WORKER_NAME),
 }
 """Further features. Each takes the place of the empty one."""
 EFFECTS = {
@@ -235,12 +263,20 @@ class Map(Work):
         return IDIOMS.get(self.idiom) or FEATURES[self.feature_name]
 
     @property
+    def has_editable_code(self) -> bool:
+        return "EDITION" in self.feature.module
+
+    @property
     def declares_files(self) -> bool:
         return self.body.reads_item
 
     def is_valid(self) -> bool:
         if self.idiom and self.feature_name:
             return False
+        if self.feature.has_fresh_workers and (self.declares_files or self.checkpoint or self.failure):
+            return False
+        if self.idiom == "finalizer" and self.is_unread:
+            return False  # warnings come with the results
         if self.feature.run and not self.checkpoint:
             return False
         if self.failure == "bad input" and not self.body.reads_item:
@@ -271,10 +307,7 @@ class Map(Work):
         """Return the modules. `make_script` gives the script."""
         modules = {}
         if self.feature.module:
-            number = (
-                "300" if self.edition == "edited" else "2"
-            )  # of another length, or Python might keep its .pyc
-            modules[self.feature.file] = self.feature.module.replace("EDITION", number) + "\n"
+            modules[self.feature.file] = self.fill_edition(self.feature.module)
         if self.effect:
             modules["report.py"] = f"{EFFECTS[self.effect]}\nTITLE = 'report'\n"
         return modules
@@ -295,6 +328,8 @@ class Map(Work):
             grid.append("env=['STAGE']")
         if self.feature.initializer:
             grid.append("initializer=prepare")
+        if self.feature.has_fresh_workers:
+            grid.append("max_tasks_per_child=1")
         view = "grid"
         if self.body.outputs:
             view = f"grid.options(outputs={self.body.outputs[0]!r})"

@@ -36,6 +36,8 @@ class Oracle(Player):
             for index, item in enumerate(items):
                 if item == items[0]:
                     self._succeeded.pop(index, None)
+        elif self.morning.hides_edit and 0 in self._succeeded and self.work.style != "no command":
+            return replace(self._do_missing_items(), must_say="has changed")
         return self._do_missing_items()
 
     def retry(self) -> Outcome:
@@ -63,9 +65,14 @@ class Oracle(Player):
                 if "success" in self.work.halt:
                     counts["fail"] = 0
                 break
+        # Stored results are printed even if the run has halted before their turn.
+        for later in sorted(self._succeeded.keys() - range(len(outputs))):
+            outputs.append(self._succeeded[later])
+            log += f"{later + 1} 0\n"
         if self.work.job_log:
             self.write_files({JOB_LOG: log})
-        return self.observe(FAILED if counts["fail"] else 0, "".join(outputs))
+        logged = "".join(output for _, output in sorted(self._succeeded.items()))
+        return self.observe(FAILED if counts["fail"] else 0, "".join(outputs), logged=logged)
 
     def _run_command(self, index: int) -> tuple[str, int]:
         words = ["bash", "-c", self.work.make_shell_line(self.lab.disk, index)]

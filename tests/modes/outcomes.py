@@ -23,6 +23,8 @@ class Outcome:
     """The keys of the items that have started in this round, sorted."""
     rows: int | None = None
     """The number of items in the checkpoint, if that is known."""
+    logged: str | None = None
+    """What the successful items have printed according to `zlb logs CHECKPOINT`, if that is known."""
     stderr: str = ""
     must_say: str = ""
     """Set by the oracle: a word that zlb's messages must contain."""
@@ -31,7 +33,7 @@ class Outcome:
 @dataclass(frozen=True)
 class Difference:
     aspect: str
-    """`exit code`, `stdout`, `file`, `starts`, `rows`, `warning`, `progress` or `result`."""
+    """`exit code`, `stdout`, `file`, `starts`, `rows`, `logs`, `warning`, `progress` or `result`."""
     expected: object
     actual: object
     name: str = ""
@@ -81,3 +83,5 @@ def _list_aspects(wanted: Outcome, got: Outcome, said: str) -> Iterator[tuple]:
     yield "starts", "", wanted.starts, got.starts
     if wanted.rows is not None and got.rows is not None:
         yield "rows", "", wanted.rows, got.rows
+    if wanted.logged is not None and got.logged is not None and wanted.stdout == got.stdout:
+        yield "logs", "", wanted.logged, got.logged

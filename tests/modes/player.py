@@ -73,10 +73,18 @@ class Player:
     def observe(self, code: int, stdout: str, **more) -> Outcome:
         return Outcome(code, stdout, read_files(self.lab.disk), tuple(sorted(self.list_starts())), **more)
 
+    def _hide_edit(self, path: Path) -> None:
+        before = path.stat()
+        self.lab.write(path, "x" + path.read_text()[1:])
+        self.lab.note("# The file gets its earlier modification time back.")
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
     def _make_change(self) -> None:
         """Changes to files concern the first item."""
         disk, change = self.lab.disk, self.morning.change
-        if change == "edit input":
+        if self.morning.hides_edit:
+            self._hide_edit(self.lab.project / self.work.list_items(disk)[0])
+        elif change == "edit input":
             self.write_files({self.work.list_items(disk)[0]: "corrected\n"})
         elif change == "remove output":
             self.lab.remove(self.lab.project / self.work.find_output(disk, 0))

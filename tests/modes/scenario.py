@@ -29,6 +29,8 @@ class Morning:
     from_elsewhere: bool = flag(0.5)
     """Whether the job commands are typed in a terminal with another directory and environment."""
     calls_job: str = choice("by id", "by nothing", "by nothing", "by checkpoint", rate=0.5)
+    hides_edit: bool = choice(False, True, rate=0.7, is_addition=True)
+    """Whether `edit input` keeps the file's size and time, as a copy with `cp -p` may."""
 
 
 @dataclass(frozen=True)
@@ -62,7 +64,7 @@ class Scenario:
 
     def make_twin(self) -> "Scenario":
         """Return the attached, undisturbed scenario that must have the same outcomes."""
-        morning = Morning(self.morning.again, self.morning.change)
+        morning = Morning(self.morning.again, self.morning.change, hides_edit=self.morning.hides_edit)
         if self.morning.beside in ("draft", "collected job", "uncollected job"):
             morning = replace(morning, beside=self.morning.beside)
         twin = Scenario(self.mode.twin, self.work, morning)
@@ -99,6 +101,8 @@ class Scenario:
                 return False
             if work.idiom == "late import" and (not mode.peer or work.checkpoint or self.fault.kind):
                 return False  # it needs a copy of the module, and its call must be able to undo the edit
+            if work.idiom == "edit between workers" and self != Scenario("no-grid", work):
+                return False  # every other mode has a copy of the module
             if work.idiom == "second grid" and (mode.is_detached or self.fault.kind):
                 return False  # the script that collects would run the first grid again
             has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread
@@ -115,10 +119,8 @@ class Scenario:
             return False  # that release has not stored the environment
         if mode.is_detached:
             return True
-        is_attached_morning = replace(morning, again="", change="") == Morning() and morning.again in (
-            "",
-            "repeat",
-        )
+        is_plain = replace(morning, again="", change="", hides_edit=False) == Morning()
+        is_attached_morning = is_plain and morning.again in ("", "repeat")
         return is_attached_morning and not work.mistake
 
     def _fits_morning(self) -> bool:
@@ -127,14 +129,16 @@ class Scenario:
             return False
         if morning.change and morning.again != "repeat":
             return False
-        if "success" in work.halt and morning.again in ("repeat", "retry"):
-            return False  # the manual does not say whether earlier successes count
+        if morning.hides_edit and (morning.change != "edit input" or self.mode.by_previous_release):
+            return False
+        if "success" in work.halt and morning.again == "retry":
+            return False  # a job that has halted on success is complete
         has_own_outputs = work.body.writes == "own" and not work.has_duplicates
         requirements = {
             "retry": work.failure,
             "edit input": work.body.reads_item and work.failure != "bad input",
             "remove output": has_own_outputs and not (work.failure and work.failing_index == 0),
-            "edit code": isinstance(work, Map) and "EDITION" in work.feature.module and work.checkpoint,
+            "edit code": work.has_editable_code and work.checkpoint,
             "collect early": work.visits and not work.halt,
             "pause": work.visits and not work.halt,
             "cancel": work.visits and not work.halt and self._survives_cancel(),
@@ -209,7 +213,7 @@ def draw_scenario(seed: int, modes: list[str], kinds: list[str], without: Sequen
 
 def _rate(scenario: Scenario) -> tuple:
     """A mistake ends a scenario before its morning, so it would never win by its events."""
-    events = len(list_changes(scenario.morning)) + bool(scenario.fault.kind)
+    events = len(list_changes(scenario.morning).keys() - {"hides_edit"}) + bool(scenario.fault.kind)
     return scenario.is_valid(), bool(scenario.work.mistake), events
 
 

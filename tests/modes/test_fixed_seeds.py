@@ -48,12 +48,21 @@ def test_a_faulty_zlb_is_noticed(root, tmp_path):
     assert "zlb run -k -j1 --tag 'cat {}' ::: a.txt" in ended.stdout
 
 
+RARE_SCENARIOS = {
+    "late import": {"mode": "own-keeper", "map": {"idiom": "late import", "count": 2}},
+    "second grid": {"mode": "own-peer", "map": {"idiom": "second grid", "count": 2}},
+    "function attribute": {"mode": "no-grid", "map": {"idiom": "function attribute", "count": 2}},
+    "edit between workers": {"mode": "no-grid", "map": {"idiom": "edit between workers", "count": 2}},
+    "edited library": {
+        "mode": "detached",
+        "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},
+        "morning": {"again": "repeat", "change": "edit code"},
+    },
+}
+
+
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("mode", "idiom"),
-    [("own-keeper", "late import"), ("own-peer", "second grid"), ("no-grid", "function attribute")],
-)
-def test_an_idiom_shows_no_difference(mode, idiom, root):
-    scenario = json.dumps({"mode": mode, "map": {"idiom": idiom, "count": 2}})
-    ended = run_compare(root, "--no-shrink", "--replay", scenario)
+@pytest.mark.parametrize("name", RARE_SCENARIOS)
+def test_a_rarely_drawn_scenario_shows_no_difference(name, root):
+    ended = run_compare(root, "--no-shrink", "--replay", json.dumps(RARE_SCENARIOS[name]))
     assert ended.returncode == 0, ended.stdout + ended.stderr

@@ -52,6 +52,11 @@ class Work:
             inputs[self.list_items(disk)[self.failing_index]] = "bad\n1\n"
         return inputs
 
+    def fill_edition(self, code: str) -> str:
+        """The numbers differ in length, or Python might keep its .pyc."""
+        number = "300" if self.edition == "edited" else "2"
+        return code.replace("EDITION", number) + "\n"
+
     @property
     def failing_index(self) -> int:
         return min(1, self.count - 1)
