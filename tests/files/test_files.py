@@ -1,5 +1,6 @@
 """`zlb files` with real processes: commands, and servers that are killed while they are used."""
 
+import filecmp
 import os
 import signal
 import threading
@@ -17,6 +18,7 @@ from zlb.cli.commands.files import files
 from zlb.core.files import Listing, NamedFile
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.files import FileClient
+from zlb.files.stable_writer import SYNC_BYTES, StableWriter
 from zlb.files.transfers import download, upload
 
 pytestmark = pytest.mark.slow
@@ -211,14 +213,14 @@ class Broken(Exception):
 
 def test_copies_go_on_where_they_broke_off(server: FileServerProcess, tmp_path: Path) -> None:
     source, target = tmp_path / "source", tmp_path / "target"
-    source.write_bytes(os.urandom(5 * MIB) + bytes(30 * MIB) + os.urandom(5 * MIB))
+    source.write_bytes(os.urandom(5 * MIB) + bytes(30 * MIB) + os.urandom(11 * MIB))
 
     def copy(again: Callable[..., None], *arguments: object) -> list[int]:
-        """Where the copy is at each step, if it breaks off after 36 MiB and is begun again."""
+        """Where the copy is at each step, if it breaks off after 44 MiB and is begun again."""
         steps: list[int] = []
 
         def break_off(done: int, _: int) -> None:
-            if done > 36 * MIB:
+            if done > 44 * MIB:  # the writes of the last 8 MiB may still be in flight
                 raise Broken
 
         with pytest.raises(Broken):
@@ -231,4 +233,30 @@ def test_copies_go_on_where_they_broke_off(server: FileServerProcess, tmp_path: 
         assert copy(download, client, b"copy", target)[0] > 32 * MIB
     assert target.read_bytes() == source.read_bytes()
     assert [path.name for path in server.directory.iterdir()] == ["copy"]
-    assert os.stat(server.directory / "copy").st_blocks * 512 < 12 * MIB  # holes stay holes
+    assert os.stat(server.directory / "copy").st_blocks * 512 < 18 * MIB  # holes stay holes
+
+
+@pytest.mark.parametrize("kept", [SYNC_BYTES, SYNC_BYTES + MIB])
+def test_a_resumed_upload_trusts_only_what_was_synced(server, tmp_path, monkeypatch, kept):
+    """After a power cut a file may have its new size, but not the data that was written since the last sync."""
+    source = tmp_path / "source"
+    source.write_bytes(os.urandom(MIB) + bytes(SYNC_BYTES - 11 * MIB) + os.urandom(12 * MIB))
+    durable = [b""]
+    sync = StableWriter.sync
+
+    def sync_and_remember(writer):
+        sync(writer)
+        durable[:] = [path.read_bytes() for path in server.directory.iterdir()]
+
+    def break_off(done, _):
+        if done >= kept:
+            raise Broken
+
+    monkeypatch.setattr(StableWriter, "sync", sync_and_remember)
+    with FileClient(server.address) as client:
+        with pytest.raises(Broken):
+            upload(client, source, b"copy", break_off)
+        (partial,) = server.directory.iterdir()
+        partial.write_bytes(durable[0].ljust(kept, b"\0"))
+        upload(client, source, b"copy", lambda *_: None)
+    assert filecmp.cmp(server.directory / "copy", source, shallow=False)

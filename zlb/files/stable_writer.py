@@ -25,6 +25,10 @@ class StableWriter:
         self._kept_bytes = 0
         self._restarts = connection.restarts
 
+    @property
+    def has_unsynced_data(self) -> bool:
+        return bool(self._kept)
+
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write `data` at `offset`. It is stable after the next `sync`."""
         self.write_all([(offset, data)])

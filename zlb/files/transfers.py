@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import stat
 from collections.abc import Callable, Iterator
@@ -100,14 +101,15 @@ def stage(client: FileClient, source: CopySource, path: bytes, on_progress: OnPr
     name = partial_name(f"{path!r} {source.identity} {mode}") if source.identity else partial_name()
     partial = os.path.dirname(path) + b"/" + name
     there = client.create(partial, shown=path, mode=partial_mode(mode))
-    start = min(there.size, source.size) // SYNC_BYTES * SYNC_BYTES  # what is before it was synced
-    writer, offset = StableWriter(client.connection, there.handle, path), start
+    # The file grows beyond a multiple of `SYNC_BYTES` only after all before that multiple was synced.
+    last_byte = max(min(there.size, source.size) - 1, 0)
+    start = last_byte // SYNC_BYTES * SYNC_BYTES
+    writer = StableWriter(client.connection, there.handle, path)
+    offset = start
 
-    def pieces() -> Iterator[tuple[int, bytes]]:
+    def read_pieces(end: int) -> Iterator[tuple[int, bytes]]:
         nonlocal offset
-        if start:
-            source.file.seek(start)
-        while data := source.file.read(FILE_PIECE_BYTES):
+        while offset < end and (data := source.file.read(min(FILE_PIECE_BYTES, end - offset))):
             if not is_hole(data):
                 yield offset, data
             offset += len(data)
@@ -116,7 +118,14 @@ def stage(client: FileClient, source: CopySource, path: bytes, on_progress: OnPr
     try:
         if there.size > start:
             client.resize(there.handle, start, path)
-        writer.write_all(pieces())
+        if start:
+            source.file.seek(start)
+        for end in itertools.count(start + SYNC_BYTES, SYNC_BYTES):
+            writer.write_all(read_pieces(end))
+            if offset < end:
+                break
+            if writer.has_unsynced_data:  # holes do not count towards the writer's own limit
+                writer.sync()
         client.resize(there.handle, offset, path)
         if source.modified_ns is not None:
             client.connection.ask(files.SetModified(there.handle, source.modified_ns), path)
