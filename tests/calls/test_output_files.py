@@ -12,7 +12,9 @@ import pytest
 
 import zlb
 from tests.support.nodes import RunningNode
+from tests.support.waiting import wait_until
 from zlb.calls.input_files import OutputPatterns, open_placed
+from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.packing import expected_outputs, pickled_calls
 from zlb.calls.packing.places import place_path
 from zlb.calls.packing.spool import Spool
@@ -148,11 +150,27 @@ def test_files_that_are_discarded_beside_outputs_and_above_the_directory_are_nam
     assert "such as ../b.csv, a.csv, are discarded" in caplog.text
 
 
+def test_a_missing_file_is_reported_if_the_program_closes_the_finished_map_first(monkeypatch, caplog):
+    remove = MapCalls.remove
+
+    def remove_late(calls, call):
+        wait_until(lambda: calls.is_cancelled)
+        remove(calls, call)
+
+    monkeypatch.setattr(MapCalls, "remove", remove_late)
+    with zlb.Grid(1) as grid:
+        results = grid.options(outputs="*.svg").map(abs, [1])
+        assert next(results) == 1
+        results.close()
+    assert "'*.svg'" in caplog.text
+
+
 def test_a_pattern_without_any_file_is_reported(grid, directory, caplog):
     list(grid.options(outputs="a.*").map(shell, ["true", "touch a.png"]))
     grid.options(outputs="b.*").submit(Path(directory / "b.png").touch).result()
     assert not caplog.messages
     list(grid.options(outputs=["a.*", "figures/*.svg"]).map(shell, ["touch a.png"]))
+    wait_until(lambda: caplog.messages)  # another thread gives it, after the last result
     grid.options(outputs="c.*").submit(abs, 1).result()
     assert ["'figures/*.svg'" in caplog.messages[0], "'c.*'" in caplog.messages[1]] == [True, True]
 

@@ -258,7 +258,8 @@ class MapCalls:
     def _end_if_over(self) -> None:
         if not self.buffer.is_over:
             return
-        if self.options.outputs and not self.is_cancelled:
+        # A program that has taken the last result closes the map, perhaps before the runner's thread gets here.
+        if self.options.outputs and (self.buffer.is_complete or not self.is_cancelled):
             self._expected.report_missing()
         if self._writer and self.buffer.is_saving:
             self._writer.finish()
