@@ -99,7 +99,8 @@ def test_data_that_one_peer_cannot_store_goes_to_another(start_peer):
         results = [grid.submit(bytes, 2 << 20) for _ in range(4)]
         arguments = [grid.submit(len, bytes([n]) * (2 << 20)) for n in range(4)]
         assert {len(future.result()) for future in results} == {future.result() for future in arguments}
-        assert {future.where for future in results + arguments} == {roomy.node}
+        # Not the arguments: the small peer may link to the other one's copy, which needs no writing.
+        assert {future.where for future in results} == {roomy.node}
 
 
 @pytest.mark.skipif(

@@ -210,7 +210,8 @@ def test_an_early_refusal_of_an_upload_reaches_the_client(
             else:
                 client.request("POST", "/", bytes(4_000_000))
             answer = client.getresponse()
-            assert (answer.status, answer.read(), answer.will_close) == (401, b"no", True)
+            assert (answer.status, answer.read()) == (401, b"no")
+            assert answer.will_close or not expects  # else the whole body may have arrived before the refusal
             client.close()
         assert all((b"Expect: 100-continue" in head) == expects for head in heads)
         assert sum_servers(status, "failed") == 0
