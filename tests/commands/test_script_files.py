@@ -15,6 +15,7 @@ def write(files):
     for name, text in files.items():
         Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text(text)
+        Path(name).chmod(0o755)
 
 
 @pytest.mark.parametrize(
@@ -24,7 +25,7 @@ def write(files):
         ("python s.py", "from lib import (\n    part,\n)", {"lib/__init__.py": "", "lib/part.py": ""}),
         ("python s.py", "import lib.deep.part", {"lib/deep/part.py": "from .. import top", "lib/top.py": ""}),
         ("python bin/s.py", "import beside, größe", {"bin/beside.py": "", "größe.py": ""}),
-        ("python s.py", "import on_path", {"src/on_path.py": ""}),
+        ("python s.py", "import on_path", {"path/on_path.py": ""}),
         ("python s.py", "open('conf/a.yaml'), open('data.csv')", {"conf/a.yaml": "plot.py"}),
         ("bash bin/s.sh", '. "$HERE/../lib/a.sh"', {"lib/a.sh": "awk -f b.awk", "lib/b.awk": ""}),
         ("bash s.sh", "python -m tool.train", {"tool/train.py": ""}),
@@ -33,6 +34,13 @@ def write(files):
         ("python -m tool", "", {"tool/__main__.py": ""}),
         ("python -c 'import tool'", "", {"tool.py": ""}),
         ("exported", "", {"inner.sh": ""}),
+        ("cd sub && python run.py > plot.py", "", {"sub/run.py": "import near", "sub/near.py": ""}),
+        ("PYTHONPATH=code python -m pkg.cli", "", {"code/pkg/cli.py": ""}),
+        ("python s.py", "import editable\n# see plot.py", {"src/editable.py": ""}),
+        ("python s.py", "sys.path.append('../up'); import part", {"../up/part.py": ""}),
+        ("python s.py", "HERE / 'conf' / 'a.toml'", {"conf/a.toml": ""}),
+        ("bash s.sh", 'source "$(dirname "$0")"/config 2>/dev/null; cat data.csv', {"config": ""}),
+        ("bash bin/s.sh", "helper", {"bin/helper": "#!/bin/sh"}),
         ("echo plot", "", {}),
     ],
 )
@@ -41,8 +49,14 @@ def test_the_files_that_a_script_names_are_found(command, script, loaded, direct
     write(loaded | {"plot.py": "", "data.csv": "", "lib/unused.py": ""})
     if script:
         write({command.split()[1]: script.replace("PARENT", str(directory.parent))})
-    found = CommandPlan(CommandLine(command, env=["PYTHONPATH=src"])).script_files
+    found = CommandPlan(CommandLine(command, env=["PYTHONPATH=path"])).script_files
     assert sorted(map(os.path.relpath, found.sources + found.settings)) == sorted(loaded)
+
+
+def test_files_that_every_item_gets_are_not_watched_twice():
+    write({"s.py": "import lib.a, lib2.b", "lib/a.py": "", "lib2/b.py": ""})
+    found = CommandPlan(CommandLine("python s.py", sends=["s.py", "lib"])).script_files
+    assert found.sources == [os.path.abspath("lib2/b.py")]
 
 
 def test_installed_packages_and_circular_links_are_not_searched():

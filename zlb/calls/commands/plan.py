@@ -19,7 +19,7 @@ from zlb.calls.commands.placeholders import Item, PlaceholderSyntax, check_group
 from zlb.calls.commands.references import (
     MACHINE_VARIABLE,
     fill_word,
-    list_inline_code,
+    join_read_words,
     list_inputs,
     list_redirections,
     list_script_variables,
@@ -125,15 +125,19 @@ class CommandPlan:
 
     @cached_property
     def script_files(self) -> ScriptFiles:
-        """Only checkpoints and detached jobs need these. Our own `sys.path` has the user's editable installs."""
+        """Only checkpoints and detached jobs need these. They compare the files of `--send` anyway."""
         from zlb.calls.commands.script_files import ScriptFiles, find_script_files
 
-        inline_code = "\n".join([*list_inline_code(self.command), self.functions])
-        if not (inline_code or self.script_paths):
-            return ScriptFiles([], [])
         python_path = (os.environ | self._forced).get("PYTHONPATH", "").split(os.pathsep)
-        folders = [os.path.join(self.directory, folder) for folder in ("", *python_path, *sys.path)]
-        return find_script_files(self.script_paths, inline_code, folders)
+        editable = "src", *sys.path  # the usual layout, and the installs in our own environment
+        folders = [os.path.join(self.directory, folder) for folder in (*python_path, *editable)]
+        command = f"{join_read_words(self.command)}\n{self.functions}"
+        found = find_script_files(command, self.script_paths, [self.directory, *folders])
+        return ScriptFiles(self._drop_sent(found.sources), self._drop_sent(found.settings))
+
+    def _drop_sent(self, paths: list[str]) -> list[str]:
+        sent = tuple(os.path.realpath(file) + os.sep for file in self.transfers.common)
+        return [path for path in paths if not (path + os.sep).startswith(sent)]
 
     def _find_needed_width(self) -> int:
         texts = self.line.text, *self.transfers.own_sends, *self.transfers.returns

@@ -28,6 +28,7 @@ DIRECTORY_PROGRAMS = frozenset(
 )
 """They use the working directory without naming it."""
 SCRIPT_BYTES_READ = 1 << 20
+SYSTEM_FOLDERS = ("/usr/", "/bin/", "/sbin/")
 SCRIPT_SUFFIX = "sh|bash|py|pl|rb|[Rr]|jl|awk|sed"
 
 _WILDCARD = re.compile(r"[*?]|\[.+\]|\{.*(,|\.\.).*\}")
@@ -226,30 +227,26 @@ def list_scripts(template: CommandTemplate, directory: str) -> dict[str, str]:
         path = os.path.join(directory, word.text)
         if word.is_command and "/" not in word.text:
             path = shutil.which(word.text, path=resolve_search_path(os.environ, directory)) or ""
-            is_program = bool(path) and _has_interpreter(path)
+            is_program = bool(path) and has_interpreter(path)
         else:
             is_run = _INTERPRETER.fullmatch(os.path.basename(word.after)) or _SCRIPT_NAME.fullmatch(path)
             is_program = bool(is_run) or ("/" in word.text and os.access(path, os.X_OK))
-        is_installed = path.startswith(("/usr/", "/bin/", "/sbin/")) and not path.startswith(directory)
+        is_installed = path.startswith(SYSTEM_FOLDERS) and not path.startswith(directory)
         if is_program and os.path.isfile(path) and os.access(path, os.R_OK) and not is_installed:
             scripts[word.text] = path
     return scripts
 
 
-def _has_interpreter(path: str) -> bool:
+def has_interpreter(path: str) -> bool:
     if not os.access(path, os.R_OK):
         return False
     with open(path, "rb") as file:
         return file.read(2) == b"#!"
 
 
-def list_inline_code(template: CommandTemplate) -> Iterator[str]:
-    """Yield the code that a command passes as an argument, or as a module after `-m`."""
-    for word in _list_words(_mark_values(template)):
-        if word.after == "-m":
-            yield f"-m {word.text}"
-        elif word.after in ("-c", "-e"):
-            yield word.text
+def join_read_words(template: CommandTemplate) -> str:
+    """Return a command's words with its variables inserted, and without the files that it writes."""
+    return " ".join(word.text for word in _list_words(_mark_values(template)) if not word.is_written)
 
 
 def read_script(path: str) -> bytes:

@@ -1,8 +1,9 @@
-"""The files that a command's scripts refer to, so that an edit to one of them causes a warning.
+"""The files that a command and its scripts refer to, so that an edit to one of them causes a warning.
 
-zlb cannot see what another program opens, so it reads the scripts as text. A file counts if its name is written there,
-or if it is a Python module in a line with `import`, or after `-m`. Each source file that counts is read in turn. A
-needless match costs only a warning after an edit, and never decides where or whether a command runs.
+zlb cannot see what another program opens, so it reads the command as text. A script or configuration file counts if
+the text has its name. A Python module counts if it is in a line with `import`, or follows `-m`. Each source file that
+counts is read in turn. Files are looked for in every directory that any of these texts names, whether after `cd`, in
+`PYTHONPATH` or in code. A needless match costs only a warning after an edit.
 """
 
 from __future__ import annotations
@@ -13,88 +14,110 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from zlb.calls.commands.references import SCRIPT_SUFFIX, read_script
+from zlb.calls.commands.references import SCRIPT_SUFFIX, SYSTEM_FOLDERS, has_interpreter, read_script
 from zlb.calls.packing.own_modules import IMPORT_LINE
 from zlb.calls.worker.installed import is_installed
 
-_PATH = re.compile(r"[\w./+-]+")
+_COMMENT_LINE = re.compile(rb"(?m)^[ \t]*#.*")
 _MODULE_OPTION = re.compile(rb"(?<!\S)-m +([\w.]+)")
+_SOURCED = re.compile(
+    r"(?m)(?:^|[;&|{(]|then)[ \t]*(?:source|\.) +"
+    r"(?:(?>\$\([^)\n]*\)|[^\s;&|])*/)?"  # a directory, such as "$(dirname "$0")"/
+    r"""["']?([\w.+-]+)"""
+)
+_NAME = re.compile(r"[\w.+-]+")
+_ABSOLUTE_PATH = re.compile(r"(?<![\w./})])~?/\w[\w./+-]*")
+_PARENTS = re.compile(r"(?<![\w.])\.\.(?:/\.\.)*(?![\w.])")
 _SOURCE_NAME = re.compile(rf".*\.(?:{SCRIPT_SUFFIX}|js|lua|php)")
 _SETTINGS_NAME = re.compile(r".*\.(?:ya?ml|toml|json|ini|cfg|conf|env)")
 
 
 class ScriptFiles(NamedTuple):
-    """The real paths of the files that scripts refer to."""
+    """The real paths of the files that a command refers to."""
 
     sources: list[str]
     settings: list[str]
     """Configuration files. Unlike sources, the commands themselves may write them."""
 
 
-def find_script_files(scripts: Iterable[str], inline_code: str, folders: Iterable[str]) -> ScriptFiles:
-    """Look in `folders`, and beside each source file. The `scripts` themselves are left out."""
-    places = _Places(folders)
-    found = ScriptFiles([], [])
+def find_script_files(command: str, scripts: Iterable[str], folders: list[str]) -> ScriptFiles:
+    """Begin in `folders`, of which the first is the working directory. The `scripts` themselves are left out."""
+    search = _Search(folders)
+    search.read_text(os.fsencode(command))
     seen = set(map(os.path.realpath, scripts))
-    texts = [os.fsencode(inline_code), *map(places.read_source, sorted(seen))]
-    while texts:
-        text = texts.pop()
-        for path in map(os.path.realpath, [*places.list_modules(text), *places.list_named(text)]):
-            if path in seen or not (os.path.isfile(path) and os.access(path, os.R_OK)):
-                continue
-            seen.add(path)
+    for path in seen:
+        search.read_source(path)
+    found = ScriptFiles([], [])
+    while paths := set(map(os.path.realpath, search.list_files())) - seen:
+        seen |= paths
+        for path in sorted(paths):
             if _SETTINGS_NAME.fullmatch(path):
                 found.settings.append(path)
             else:
                 found.sources.append(path)
-                texts.append(places.read_source(path))
+                search.read_source(path)
     return found
 
 
-class _Places:
-    """The directories in which a script may find a file. Each is listed once."""
+class _Search:
+    """The names in the texts that were read so far, and the directories in which they may mean a file."""
 
-    def __init__(self, folders: Iterable[str]) -> None:
+    def __init__(self, folders: list[str]) -> None:
+        self._directory = folders[0]
         self._entries: dict[str, set[str]] = {}
+        """The listing of each directory, by its real path."""
+        self._names: set[str] = set()
+        self._modules: set[str] = set()
+        self._sourced: set[str] = set()
+        """The files that a shell reads as code, whatever their suffix."""
         for folder in folders:
-            self._add(folder)
+            self._add_folder(folder)
 
-    def _add(self, folder: str) -> list[str]:
-        """Return the real path of a directory that is new, in a list."""
+    def _add_folder(self, folder: str) -> str:
+        """Return its real path, or nothing if it is known already or is not a directory of the user's."""
         folder = os.path.realpath(folder)
-        if folder in self._entries or is_installed(folder):
-            return []
-        with suppress(OSError):  # it is not a directory, or not ours
-            self._entries[folder] = {os.pardir, *os.listdir(folder)}
-            return [folder]
-        return []
+        is_system = f"{folder}/".startswith((*SYSTEM_FOLDERS, "/dev/", "/proc/", "/sys/"))
+        if is_system and not folder.startswith(self._directory):
+            return ""
+        if folder not in self._entries and not is_installed(folder):
+            with suppress(OSError):  # it is a file, or cannot be read
+                self._entries[folder] = set(os.listdir(folder))
+                return folder
+        return ""
 
-    def read_source(self, path: str) -> bytes:
-        self._add(os.path.dirname(path))
-        return read_script(path)
+    def read_source(self, path: str) -> None:
+        self._add_folder(os.path.dirname(path))
+        self.read_text(read_script(path), os.path.dirname(path))
 
-    def list_modules(self, text: bytes) -> Iterator[str]:
-        """Yield the Python files that the words of import lines name, also inside the directories that they name."""
-        text = _MODULE_OPTION.sub(rb"\nimport \1, __main__\n", text)
-        words = set(re.findall(r"\w+", b" ".join(IMPORT_LINE.findall(text)).decode(errors="replace")))
-        files = {f"{word}.py" for word in words}
+    def read_text(self, code: bytes, folder: str = "") -> None:
+        code = _COMMENT_LINE.sub(b"", code)
+        imports = IMPORT_LINE.findall(_MODULE_OPTION.sub(rb"\nimport \1, __main__\n", code))
+        modules = re.findall(r"\w+", b" ".join(imports).decode(errors="replace"))
+        text = code.decode(errors="replace")
+        self._names.update(_NAME.findall(text), modules, (f"{module}.py" for module in modules))
+        self._modules.update(modules)
+        self._sourced.update(_SOURCED.findall(text))
+        for path in map(os.path.expanduser, set(_ABSOLUTE_PATH.findall(text))):
+            self._add_folder(os.path.dirname(path) if os.path.isfile(path) else path)
+        for parents in set(_PARENTS.findall(text)):
+            self._add_folder(os.path.join(self._directory, parents))
+            self._add_folder(os.path.join(self._directory, folder, parents))
+
+    def list_files(self) -> Iterator[str]:
         folders = list(self._entries)
         for folder in folders:
-            for name in sorted(files & self._entries[folder]):
-                yield os.path.join(folder, name)
-            for name in sorted(words & self._entries[folder]):
-                folders += self._add(os.path.join(folder, name))
-                yield os.path.join(folder, name, "__init__.py")
+            names = self._entries[folder] & self._names
+            if os.path.basename(folder) in self._modules:
+                names.add("__init__.py")
+            for name in names:
+                path = os.path.join(folder, name)
+                if os.path.isfile(path):
+                    if self._counts(name, path):
+                        yield path
+                elif added := self._add_folder(path):
+                    folders.append(added)
 
-    def list_named(self, text: bytes) -> Iterator[str]:
-        """Yield what the file names in a text may mean. Their start may be a variable, as in `$HERE/lib.sh`."""
-        for name in sorted(set(_PATH.findall(text.decode(errors="replace")))):
-            if not (_SOURCE_NAME.fullmatch(name) or _SETTINGS_NAME.fullmatch(name)):
-                continue
-            if os.path.isabs(name):
-                yield name
-            parts = name.split("/")
-            for folder, entries in self._entries.items():
-                for start, part in enumerate(parts):
-                    if part in entries:
-                        yield os.path.join(folder, *parts[start:])
+    def _counts(self, name: str, path: str) -> bool:
+        if _SOURCE_NAME.fullmatch(name) or _SETTINGS_NAME.fullmatch(name) or name in self._sourced:
+            return os.access(path, os.R_OK)
+        return os.access(path, os.X_OK) and has_interpreter(path)

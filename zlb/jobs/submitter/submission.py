@@ -167,7 +167,8 @@ class Submission:
         packer.pack_items()
         packer.finish(self._complete_rules(detached.request.rules))
         upload.finish()
-        collected.add_sent([(path, os.stat(path)) for path in detached.scripts], is_copied=False)
+        scripts = filter(os.path.exists, detached.scripts)  # packing may have taken long
+        collected.add_sent([(path, os.stat(path)) for path in scripts], is_copied=False)
         spool = self.folder.path / "output"
         if detached.checkpoint:
             spool = Path(f"{detached.checkpoint.absolute()}.output")
