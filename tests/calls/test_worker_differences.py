@@ -66,3 +66,33 @@ def test_workers_with_different_versions_of_a_module_cause_a_warning(program, ra
             importlib.reload(sys.modules["late_rate"])
         assert grid.submit(read_rate).result() == rate
     assert ("late_rate was edited" in caplog.text) == warns
+
+
+def test_log_records_have_the_workers_name(caplog):
+    with zlb.Grid(1) as grid:
+        grid.submit(exec, "import logging; logging.warning('seen')").result()
+    assert [record.processName.partition("-")[0] for record in caplog.records] == ["ZlbWorker"]
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_workers_are_replaced_when_an_edited_module_is_recorded_or_imported(is_remote, start_peer, caplog):
+    def run(**options):
+        (result,) = grid.map(lambda _: __import__("late_rate").read(), [0], **options)
+        return result
+
+    def edit(rate):
+        Path("late_rate.py").write_text(f"import os\ndef read(): return {rate}, os.getpid()")
+
+    edit(1)
+    with zlb.Grid(start_peer("--slots", "1").endpoint if is_remote else 1) as grid:
+        first = run()
+        assert run(checkpoint="a.db") == first
+        edit(22)
+        assert run() == first
+        assert run(checkpoint="b.db")[0] == run(checkpoint="b.db")[0] == 22
+        assert not caplog.messages
+        edit(333)
+        importlib.import_module("late_rate")
+        imported = run()
+        edit(4444)
+        assert imported[0] == 333 and run(checkpoint="c.db") == imported

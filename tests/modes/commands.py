@@ -38,9 +38,10 @@ SETTINGS = {
 SCRIPTS = {
     "python3 -SB main.py": {"main.py": "from lib import helper", "lib/helper.py": "print(EDITION)"},
     "python3 -SB -m helper": {"helper.py": "print(EDITION)"},
+    "(cd sub && bash helper.sh)": {"sub/helper.sh": "echo EDITION"},
     "bash main.sh": {"main.sh": '. "$(dirname "$0")/helper.sh"', "helper.sh": "echo EDITION"},
 }
-"""Commands whose code is in a file that they do not name. An edit changes `EDITION`."""
+"""Commands whose code is in a file whose path they do not name. An edit changes `EDITION`."""
 HARMLESS = (
     "--bar",
     "--progress",

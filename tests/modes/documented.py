@@ -4,6 +4,7 @@ An entry is a decision about the product. Never add one to make a seed pass.
 """
 
 import os
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -85,6 +86,8 @@ def worker_imports_the_modules_that_it_needs(scenario: Scenario, difference: Dif
 def checkpoint_refuses_or_warns_after_an_edit(scenario: Scenario, difference: Difference) -> bool:
     if scenario.morning.change != "edit code" or difference.round == 1:
         return False
+    if isinstance(scenario.work, Commands):  # its progress line may name the helper too
+        return bool(re.search(r"the file \S*helper", difference.said))
     return "helper" in difference.said or "if_changed" in difference.said
 
 

@@ -37,6 +37,8 @@ class Feature:
     """Another name for that file."""
     initializer: str = ""
     """A statement that runs before the first call."""
+    earlier_use: str = "pass"
+    """A statement that uses the grid before the map does."""
     has_fresh_workers: bool = False
     """Whether each call gets a new worker."""
     run: str = ""
@@ -110,6 +112,18 @@ if "zlb" in sys.modules:  # as in an earlier cell of a notebook
         earlier.submit(load).result()
 Path("helper.py").write_text("RATE = 2")
 """
+WARM_WORKERS = """\
+def load():
+    import helper
+    return helper.rate()
+def write_helper(rate):
+    Path("helper.py").write_text(f"def rate(): return {rate!r}")
+write_helper(2)
+def use_earlier(grid):
+    write_helper("too old")
+    grid.submit(load).result()
+    write_helper(2)
+"""
 EDIT_BETWEEN_WORKERS = """\
 def load():
     import helper
@@ -153,6 +167,8 @@ IDIOMS = {
     "edit between workers": Feature(
         "load()", EDIT_BETWEEN_WORKERS, "RATE = 2", has_fresh_workers=True, warning="helper was edited"
     ),
+    "edit, then checkpoint": Feature("load()", WARM_WORKERS, earlier_use="use_earlier(grid)"),
+    "edit, then import": Feature("load()", WARM_WORKERS, earlier_use="use_earlier(grid); import helper"),
     "finalizer": Feature(
         "None",
         FINALIZER,
@@ -198,6 +214,7 @@ with zlb.Grid({grid}) as grid:
     if action == "collect":
         results = grid.job(items[0]).result()
     else:
+        {earlier_use}
         paths = [{wrap}(item) for item in items]
         results = {call}
     if action == "submit":
@@ -275,6 +292,8 @@ class Map(Work):
             return False
         if self.feature.has_fresh_workers and (self.declares_files or self.checkpoint or self.failure):
             return False
+        if self.idiom == "edit, then checkpoint" and not self.checkpoint:
+            return False  # a process keeps the module that it has imported
         if self.idiom == "finalizer" and self.is_unread:
             return False  # warnings come with the results
         if self.feature.run and not self.checkpoint:
@@ -345,7 +364,9 @@ class Map(Work):
         if self.pool_method:
             template, call = WITH_POOL, POOL_METHODS[self.pool_method].format(arguments[0])
         wrap = "zlb.File" if self.declares_files else "Path"
-        main = template.format(grid=", ".join(grid), wrap=wrap, call=call)
+        main = template.format(
+            grid=", ".join(grid), wrap=wrap, call=call, earlier_use=self.feature.earlier_use
+        )
         return self._make_definitions("import zlb") + main
 
     def _make_definitions(self, import_zlb: str) -> str:

@@ -103,8 +103,8 @@ class Scenario:
                 return False  # it needs a copy of the module, and its call must be able to undo the edit
             if work.idiom == "edit between workers" and self != Scenario("no-grid", work):
                 return False  # every other mode has a copy of the module
-            if work.idiom == "second grid" and (mode.is_detached or self.fault.kind):
-                return False  # the script that collects would run the first grid again
+            if work.idiom.startswith(("second grid", "edit, then")) and (mode.is_detached or self.fault.kind):
+                return False  # the script that collects would do the earlier work again
             has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread
             if has_effects_here and (mode.is_detached or mode.by_previous_release):
                 return False  # the oracle has one program, which is there while the calls run

@@ -382,6 +382,7 @@ class Grid(Executor):
 
         program = self._calls.program
         force_large_checks()  # the results must belong to the values that the checkpoint records
+        program.check_late_imports(checks_all=True)  # and to the files
         parts = list_code(function, self._options, program)
         return MapCode(parts, version=given.version, program=program, key=given.key)
 

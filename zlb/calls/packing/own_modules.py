@@ -16,6 +16,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from itertools import repeat
 from typing import Any
 
+from zlb.calls.packing.file_memory import sign_file
 from zlb.calls.packing.package_files import PackageFile, find_files, pack_files
 from zlb.calls.worker.installed import is_installed
 
@@ -131,8 +132,11 @@ class ModulePacker:
     """The archives for one generation of a grid's workers. Files are read once, so that all run the same code."""
 
     def __init__(self) -> None:
-        self._pack_once = lru_cache(MODULES_MAX)(_pack_archive)
+        self._pack_once = lru_cache(MODULES_MAX)(self._pack_archive)
         self._pack_cached = lru_cache(8)(self._pack_modules)
+        self.signatures: dict[str, tuple[int, ...]] = {}
+        """Of the code files when they were first packed, by path."""
+        _list_candidates.cache_clear()  # a new grid must find a module that was just written
 
     def pack(self, function: bytes) -> dict[str, bytes]:
         """Return a ZIP file for each top-level module of the program that a pickled function may need.
@@ -161,15 +165,17 @@ class ModulePacker:
                 wanted |= _select_candidates(words, look)
         return archives
 
+    def _pack_archive(self, files: tuple[PackageFile, ...]) -> tuple[bytes, set[str]]:
+        """Return a ZIP file and the words in its imports."""
+        for file in files:
+            if file.is_code:
+                self.signatures.setdefault(str(file.path), sign_file(file.path.stat()))
+        archive, source = pack_files(files)
+        return archive, find_words(b"\n".join(IMPORT_LINE.findall(source)))
+
 
 def _look() -> tuple[object, ...]:
     return int(time.monotonic() / LOOK_S), len(sys.modules), see_program()
-
-
-def _pack_archive(files: tuple[PackageFile, ...]) -> tuple[bytes, set[str]]:
-    """Return a ZIP file and the words in its imports."""
-    archive, source = pack_files(files)
-    return archive, find_words(b"\n".join(IMPORT_LINE.findall(source)))
 
 
 def _select_candidates(words: set[str], look: tuple[object, ...]) -> frozenset[str]:

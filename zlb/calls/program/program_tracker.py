@@ -25,6 +25,7 @@ from zlb.calls.packing.own_modules import (
 )
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, pack_function
 from zlb.calls.program.environment import NamedVariables, Values
+from zlb.calls.program.late_imports import LateImports
 from zlb.calls.program.no_modules import NoModules
 from zlb.calls.program.worker_reports import Expectations, WorkerReports
 from zlb.calls.worker.imports import IMPORTED, list_packages
@@ -97,6 +98,7 @@ class ProgramTracker:
         self._plots = PlotSettingsReader()
         self._modules: dict[str, Blob] = {}
         self._packer = ModulePacker()
+        self._late_imports = LateImports()
         self.uses_engine = False
         """Its workers are not remote in the sense of `capture`, but may well be on other machines."""
         self._scanned: set[tuple[int, int]] = set()
@@ -106,7 +108,10 @@ class ProgramTracker:
     ) -> Program:
         """Return the program as it is now: the same object as before, unless something has changed."""
         with self._lock:
-            if (code := see_program()) != self._code:
+            code = see_program()
+            if len(sys.modules) != self._late_imports.module_count:
+                self.check_late_imports(checks_all=False)
+            if code != self._code:
                 self._code = code
                 self._is_remote = is_remote
                 self._start_generation()
@@ -156,6 +161,13 @@ class ProgramTracker:
                 )
                 self._program = self._complete(self._begin_program(numeric), settings)
             return self._program
+
+    def check_late_imports(self, checks_all: bool) -> None:
+        """Have the next `capture` replace workers whose modules are outdated. See `LateImports`."""
+        with self._lock:
+            if self._late_imports.check(self.reports.current_sources, self._packer.signatures, checks_all):
+                self._code = None
+                self.reports.sources.clear()  # a checkpoint must record what the new workers import
 
     def _begin_program(self, numeric: bytes) -> Program:
         """Return the program without its settings and modules."""

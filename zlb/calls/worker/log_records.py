@@ -11,6 +11,8 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
+from zlb.calls.worker.process_identity import choose_process_name
+
 MARK = b"\x1ezlb-log "
 PIECE_BYTES = 3_900
 """A pipe never splits a write of up to 4,096 bytes. So a longer record is sent as lines `MARK number more piece`."""
@@ -108,6 +110,7 @@ class LogForwarder(logging.Handler):
         if record.exc_info and not record.exc_text:
             record.exc_text = logging.Formatter().formatException(record.exc_info)
         fields = {name: value for name, value in vars(record).items() if name not in _LOCAL_FIELDS}
+        fields["processName"] = choose_process_name(record.processName)
         receivers = list_receivers(logging.getLogger(record.name))
         handled = [logger.name for logger in receivers if any(map(_writes, logger.handlers))]
         parts = {"message": record.getMessage(), "handled": handled, "fields": fields}

@@ -11,13 +11,18 @@ _LIBRARIES = ("multiprocessing", "joblib", "loky")
 """Their callbacks release their own queues and processes, which end with the worker anyway."""
 
 
-def name_process() -> None:
-    """Programs name files after their workers, so the name must differ between processes and between machines."""
-    current_process = getattr(sys.modules.get("multiprocessing"), "current_process", None)
-    if current_process and current_process().name == "MainProcess":
-        import socket
+def choose_process_name(name: str | None) -> str | None:
+    """Replace the default. Programs name files after their workers, so it must also differ between machines."""
+    if name != "MainProcess":
+        return name
+    import socket
 
-        current_process().name = f"ZlbWorker-{os.getpid()}@{socket.gethostname()}"
+    return f"ZlbWorker-{os.getpid()}@{socket.gethostname()}"
+
+
+def name_process() -> None:
+    if current_process := getattr(sys.modules.get("multiprocessing"), "current_process", None):
+        current_process().name = choose_process_name(current_process().name)
 
 
 def _is_of_library(code: object) -> bool:
