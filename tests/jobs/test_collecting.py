@@ -76,6 +76,7 @@ def test_job_stands_for_its_checkpoint_until_collected_and_names_its_missing_dir
 def test_keeper_retains_a_complete_job_of_which_not_every_item_has_succeeded(desk):
     job = desk("run", "--detach", "-j1", "--halt", "soon,success=1", "test {} = b", ":::", *"abc").out.strip()
     desk("wait", job)
+    assert "the successes that --halt asks for" in desk("retry", job, code=6).err
     assert not JobFolder.locate(desk.state_dir, job).read_control().is_released
 
 

@@ -156,7 +156,8 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     metavar="WHEN",
     default="never",
     help="Stop early: now,fail=1 kills the other commands, soon,fail=10% lets them finish; also success=N. "
-    "A success in the checkpoint counts in its turn, so the failed items before it run again.",
+    "A success in the checkpoint counts in its turn, so the failed items before it run again. "
+    "Stored output of later items may be printed too.",
 )
 @shared.option(
     "--max-output",

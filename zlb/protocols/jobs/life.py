@@ -15,7 +15,7 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zlb.core.job_phase import Cancelled, Failed, JobPhase, Paused, Running, Stopping, Waiting
+from zlb.core.job_phase import Cancelled, Failed, Halted, JobPhase, Paused, Running, Stopping, Waiting
 from zlb.core.job_summary import JobAction, JobSummary
 from zlb.wire.job_grant import JobGrant
 
@@ -94,6 +94,8 @@ def _explain_no_retry(current: JobSummary, control: JobControl, grant: JobGrant 
     if not current.keeper:
         remedy = "To run only those that have failed, repeat it with a checkpoint"
         return f"{job} was not detached, so zlb does not have its items. {remedy}"
+    if current.phase == Halted(has_succeeded=True):
+        return f"{job} is complete: it has the successes that --halt asks for"
     may_have_failures = current.progress.failed or current.retries or control.wanted == "cancelled"
     if current.state == "complete" or (current.is_open and not may_have_failures):
         return f"no item of {job} has failed"
