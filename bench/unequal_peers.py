@@ -26,7 +26,7 @@ import zlb
 from zlb.drivers.system.memory import memory_here
 
 CALLS, SLOWNESS = 64, 10
-BUDGET_BYTES, HUNGRY_CALLS, SHARE = 1_000_000_000, 12, 0.4
+HUNGRY_CALLS, SHARE = 12, 0.4
 
 
 def work(seconds: float) -> None:
@@ -66,7 +66,7 @@ def measure_slow_peer(slots: int, seconds: float, rounds: int) -> dict[str, floa
         }
 
 
-def measure_memory(reserves: bool, seconds: float) -> dict[str, float]:
+def measure_memory(reserves: bool, budget_bytes: int, seconds: float) -> dict[str, float]:
     killed: set[int] = set()
     is_over = threading.Event()
 
@@ -76,7 +76,7 @@ def measure_memory(reserves: bool, seconds: float) -> dict[str, float]:
                 sizes = {
                     worker: worker.memory_info().rss for worker in peer.children() if worker.pid not in killed
                 }
-                if sum(sizes.values()) > BUDGET_BYTES:
+                if sum(sizes.values()) > budget_bytes:
                     largest = max(sizes, key=sizes.__getitem__)
                     largest.kill()
                     killed.add(largest.pid)
@@ -88,7 +88,7 @@ def measure_memory(reserves: bool, seconds: float) -> dict[str, float]:
         ).start()
         stack.callback(is_over.set)
         calls = grid.options(memory=int(SHARE * memory_here()), retries=0) if reserves else grid
-        futures = [calls.submit(fill, int(SHARE * BUDGET_BYTES), seconds) for _ in range(HUNGRY_CALLS)]
+        futures = [calls.submit(fill, int(SHARE * budget_bytes), seconds) for _ in range(HUNGRY_CALLS)]
         return {"succeeded": sum(future.exception() is None for future in futures), "kills": len(killed)}
 
 
@@ -97,11 +97,13 @@ def measure_memory(reserves: bool, seconds: float) -> dict[str, float]:
 @click.option(
     "--slots", multiple=True, default=(1, 2, 4), show_default=True, help="Of each peer; repeatable."
 )
-def main(rounds: int, seconds: float, save: bool, slots: tuple[int, ...]) -> None:
+@click.option("--megabytes", default=1000, show_default=True, help="The memory budget.")
+def main(rounds: int, seconds: float, save: bool, slots: tuple[int, ...], megabytes: int) -> None:
     with tempfile.TemporaryDirectory() as os.environ["ZLB_STATE_DIR"]:
         maps = {count: measure_slow_peer(count, seconds, rounds) for count in slots}
         memory = {
-            name: measure_memory(name == "reserved", 5 * seconds) for name in ("reserved", "undeclared")
+            name: measure_memory(name == "reserved", megabytes * 10**6, 5 * seconds)
+            for name in ("reserved", "undeclared")
         }
     common.print_table(
         ("slots per peer", "two peers, s", "with a slow third, s", "ratio"),

@@ -1,5 +1,6 @@
 """What every test may count on: hypothesis the same in every run, and the list of the project's files."""
 
+import gc
 import os
 import signal
 import subprocess
@@ -107,6 +108,19 @@ def project_files(root: Path) -> list[Path]:
     ]
     names = subprocess.run(listing, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
     return [path for name in sorted({*names} - {""}) if (root / (path := Path(name))).is_file()]
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection(session: pytest.Session) -> Iterator[None]:
+    """Keep the garbage collector away from the collected tests: each full pass over them takes 0.4 s."""
+    # Hypothesis looks for the owner of its own generator with `gc.get_referrers`, which skips frozen objects.
+    session.config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -76,7 +76,7 @@ PARTS = {
         "2",
     ),
     "tracker": ("--only", "zlb", "--match", "failover"),
-    "unequal_peers": ("--slots", "4", "--seconds", "0.01"),
+    "unequal_peers": ("--slots", "1", "--seconds", "0.01", "--megabytes", "150"),
     "web": ("kernel", "drawing"),
 }
 """What is run of those that would take long, and how long at least where nothing is measured otherwise."""
