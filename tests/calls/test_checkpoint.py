@@ -31,8 +31,9 @@ from zlb.calls.map.checkpoint.code_versions import CONTENTS, CodeChanged, CodeVe
 from zlb.calls.program.digests import FUNCTION, Cache, ValueWalk
 from zlb.calls.program.legacy_digests import LegacyWalk
 
+pytestmark = pytest.mark.slow
+
 DEADLINE_S = 60
-slow = pytest.mark.slow
 
 
 @pytest.fixture(autouse=True)
@@ -403,7 +404,6 @@ def test_a_read_only_lookup_changes_nothing(grid):
     assert (Path("sweep.db").read_bytes(), os.listdir()) == (before, ["sweep.db"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("function", "item"),
     [(Path.read_text, Path("rate")), (os.path.getsize, "rate"), (lambda _: Path("rate").read_text(), 0)],
@@ -542,7 +542,6 @@ MODULES = {
 }
 
 
-@slow
 def test_an_unchanged_script_resumes_and_each_change_that_matters_is_named():
     def write_modules(old="", new=""):
         for name, source in MODULES.items():
@@ -566,7 +565,6 @@ def test_an_unchanged_script_resumes_and_each_change_that_matters_is_named():
         assert f"before a change to {name}" in run_script(SCRIPT.replace(old, new), seed=3)
 
 
-@slow
 def test_a_killed_program_has_stored_its_results_and_kept_a_second_writer_out(grid):
     source = """
         import os, time, zlb
@@ -594,7 +592,6 @@ def test_a_killed_program_has_stored_its_results_and_kept_a_second_writer_out(gr
     assert resumed[0] == pids[0] != resumed[3]
 
 
-@slow
 def test_a_moved_project_resumes_and_a_changed_environment_is_reported(monkeypatch):
     source = """
         import os, zlb
@@ -626,7 +623,6 @@ def count_committed():
             return 0
 
 
-@slow
 def test_a_full_disk_ends_the_map_and_keeps_earlier_results():
     def limit_files():
         signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
@@ -818,7 +814,6 @@ def make_frame(size):
     return random.choice([frame, frame[["a"]].assign(b=size)])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [

@@ -19,6 +19,7 @@ KNOWN = "tcp://192.0.2.1:7101"
         (False, False, (), DEFAULT_TRACKER),
     ],
 )
+@pytest.mark.slow
 def test_a_member_asks_the_trackers_of_its_peer(
     call, tracked, monkeypatch, tmp_path, is_member, runs_here, options, asked
 ) -> None:

@@ -51,6 +51,7 @@ def test_jobs(call: Call, tracked: Any) -> None:
     assert tracked.endpoints == ("tcp://127.0.0.1:7101",)
 
 
+@pytest.mark.slow
 def test_open_jobs_as_json(call: Call, tracked: Any) -> None:
     tracked.job("j-1")
     tracked.work("j-1", hits=())
@@ -78,6 +79,7 @@ def test_open_jobs_as_json(call: Call, tracked: Any) -> None:
     }
 
 
+@pytest.mark.slow
 def test_nothing_to_list(call: Call, tracked: Any) -> None:
     for command, said in (("jobs", "no jobs\n"), ("jobs --open", "no open jobs\n"), ("peers", "no peers\n")):
         result = call(*command.split(), env={"ZLB_TRACKERS": "ipc://a,ipc://b"})

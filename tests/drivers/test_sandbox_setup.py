@@ -41,6 +41,7 @@ def list_visible(sandbox, home, needed=()):
     return set(run_inside(sandbox, ["find", str(home), "-type", "f", "-printf", "%P\n"], needed).split())
 
 
+@pytest.mark.slow
 def test_programs_find_their_user_and_host_but_no_account_of_the_machine():
     program = """
 import grp, os, pwd, socket

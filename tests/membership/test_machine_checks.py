@@ -42,6 +42,7 @@ def test_an_owner_without_a_running_peer_has_no_problem(tmp_path: Path) -> None:
     assert any(one.text == "brave-otter, its owner" for one in findings)
 
 
+@pytest.mark.slow
 def test_a_machine_that_answers_at_one_of_its_addresses_is_no_problem(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -233,6 +233,7 @@ def test_a_revoked_key_gets_no_connection(services, service_name) -> None:
 
 
 @pytest.mark.parametrize("service_name", NODES)
+@pytest.mark.slow
 def test_an_account_without_the_key_is_told_that_a_members_loopback_needs_it(services, service_name) -> None:
     service = services(service_name, "closed")
     received = service.bus.received
