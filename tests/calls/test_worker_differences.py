@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import zlb
+from zlb.calls.packing.own_modules import ModulePacker
 
 pytestmark = pytest.mark.slow
 
@@ -96,3 +97,23 @@ def test_workers_are_replaced_when_an_edited_module_is_recorded_or_imported(is_r
         imported = run()
         edit(4444)
         assert imported[0] == 333 and run(checkpoint="c.db") == imported
+
+
+def test_modules_of_one_name_in_two_directories_are_no_edit(caplog):
+    def read_rate(folder):
+        sys.path.insert(0, folder)
+        return importlib.import_module("late_rate").RATE
+
+    for folder in "12":
+        Path(folder).mkdir()
+        Path(folder, "late_rate.py").write_text(f"RATE = {folder}")
+    with zlb.Grid(1, max_tasks_per_child=1) as grid:
+        assert list(grid.map(read_rate, "12")) == [1, 2]
+    assert not caplog.messages
+
+
+def test_a_new_grid_sends_a_module_that_was_just_written():
+    for name in ("generated_1", "generated_2", "generated_3"):
+        Path(f"{name}.py").touch()
+        importlib.invalidate_caches()
+        assert name in ModulePacker().pack(name.encode())

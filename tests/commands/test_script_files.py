@@ -41,6 +41,7 @@ def write(files):
         ("python s.py", "HERE / 'conf' / 'a.toml'", {"conf/a.toml": ""}),
         ("bash s.sh", 'source "$(dirname "$0")"/config 2>/dev/null; cat data.csv', {"config": ""}),
         ("bash bin/s.sh", "helper", {"bin/helper": "#!/bin/sh"}),
+        ("bash s.sh", "/usr/bin/ldd", {}),
         ("echo plot", "", {}),
     ],
 )
@@ -57,6 +58,12 @@ def test_files_that_every_item_gets_are_not_watched_twice():
     write({"s.py": "import lib.a, lib2.b", "lib/a.py": "", "lib2/b.py": ""})
     found = CommandPlan(CommandLine("python s.py", sends=["s.py", "lib"])).script_files
     assert found.sources == [os.path.abspath("lib2/b.py")]
+
+
+def test_a_tool_on_the_path_finds_its_library_through_its_parent_directory(monkeypatch):
+    write({"../tools/bin/tool": '#!/bin/sh\n. "$HERE/../share/a.sh"', "../tools/share/a.sh": ""})
+    monkeypatch.setenv("PATH", os.path.abspath("../tools/bin"))
+    assert CommandPlan(CommandLine("tool")).script_files.sources == [os.path.abspath("../tools/share/a.sh")]
 
 
 def test_installed_packages_and_circular_links_are_not_searched():

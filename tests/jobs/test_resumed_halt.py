@@ -27,6 +27,12 @@ def test_stored_successes_count_in_their_turn(desk, is_detached, rule, codes, re
     assert Path("ran").read_text() == repeated and "stopped by --halt" in ended.err
 
 
+def test_a_run_with_too_few_successes_fails_each_time(desk):
+    words = "--checkpoint", "c.db", "--halt", "soon,success=2", "exit {}", ":::", "0", "1"
+    for _ in range(2):
+        assert "--halt" not in desk("run", *words, code=6).err
+
+
 @pytest.mark.parametrize(
     ("rule", "codes", "exit_code"), [("soon,fail=50%", "101111", 6), ("soon,success=3", "100000", 0)]
 )

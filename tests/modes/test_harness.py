@@ -30,6 +30,9 @@ def test_the_generator_draws_every_choice():
     """A choice that `is_valid` always rejects would test nothing."""
     scenarios = [draw(seed) for seed in range(1000)]
     assert {scenario.mode_name for scenario in scenarios} == set(MODES)
+    scenarios += [
+        draw_scenario(seed, ["no-grid"], ["map"], ["feature_name"]) for seed in range(300)
+    ]  # idioms
     parts = [part for one in scenarios for part in (one.work, one.morning, one.fault)]
     for kind in (Commands, Map, Morning, Fault):
         for field in list_choices(kind):
@@ -53,7 +56,7 @@ def test_the_generator_draws_every_choice():
     ],
 )
 def test_each_aspect_of_an_outcome_is_compared(aspect, change):
-    right = Outcome(0, "out", {"a": "1"}, ("1",), 1, "model.bin is discarded")
+    right = Outcome(0, "out", {"a": "1"}, ("1",), 1, stderr="model.bin is discarded")
     differences = compare([right, right], [replace(right, **change), right], "the oracle")
     assert [(one.aspect, one.round) for one in differences] == [(aspect, 1)]
 

@@ -42,7 +42,7 @@ class ScriptFiles(NamedTuple):
 
 def find_script_files(command: str, scripts: Iterable[str], folders: list[str]) -> ScriptFiles:
     """Begin in `folders`, of which the first is the working directory. The `scripts` themselves are left out."""
-    search = _Search(folders)
+    search = _NameSearch(folders)
     search.read_text(os.fsencode(command))
     seen = set(map(os.path.realpath, scripts))
     for path in seen:
@@ -59,7 +59,7 @@ def find_script_files(command: str, scripts: Iterable[str], folders: list[str]) 
     return found
 
 
-class _Search:
+class _NameSearch:
     """The names in the texts that were read so far, and the directories in which they may mean a file."""
 
     def __init__(self, folders: list[str]) -> None:

@@ -36,16 +36,12 @@ def report_finalizers() -> None:
         return
     for (exit_priority, _), finalizer in list(registry.items()):
         callback = finalizer._callback
-        owner = finalizer._weakref() if getattr(finalizer, "_weakref", None) else None
-        if (
-            exit_priority is None
-            or callback is None
-            or _is_of_library(callback)
-            or _is_of_library(type(owner))
-        ):
+        if exit_priority is None or callback is None:
+            continue
+        reference = getattr(finalizer, "_weakref", None)
+        owner = reference and reference()
+        if _is_of_library(callback) or _is_of_library(type(owner)):
             continue
         name = getattr(callback, "__qualname__", type(callback).__name__)
-        remedy = "Write and flush your data within each call."
-        notices.add(
-            f"the Finalize callback {name} will not run, because workers are killed. {remedy}", "finalizers"
-        )
+        text = f"the Finalize callback {name} will not run, because workers are killed"
+        notices.add(f"{text}: write and flush your data within each call", "finalizers")
