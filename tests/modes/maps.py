@@ -137,9 +137,8 @@ def flush():
 """
 WORKER_NAME = """\
 import multiprocessing
-PROGRAM = os.getpid()
 def has_right_name():
-    return (multiprocessing.current_process().name == "MainProcess") == (os.getpid() == PROGRAM)
+    return (multiprocessing.current_process().name == "MainProcess") == ("zlb" not in sys.modules)
 """
 IDIOMS = {
     "method of an argument": Feature(
@@ -174,7 +173,7 @@ IDIOMS = {
         FINALIZER,
         initializer="multiprocessing.util.Finalize(None, flush, exitpriority=1)",
     ),
-    "worker's name": Feature("has_right_name()", WORKER_NAME),
+    "process name": Feature("has_right_name()", WORKER_NAME),
 }
 """Further features. Each takes the place of the empty one."""
 EFFECTS = {

@@ -53,6 +53,11 @@ RARE_SCENARIOS = {
     "second grid": {"mode": "own-peer", "map": {"idiom": "second grid", "count": 2}},
     "function attribute": {"mode": "no-grid", "map": {"idiom": "function attribute", "count": 2}},
     "edit between workers": {"mode": "no-grid", "map": {"idiom": "edit between workers", "count": 2}},
+    "edit that the previous release cannot see": {
+        "mode": "upgraded",
+        "map": {"checkpoint": True, "feature_name": "cached call"},
+        "morning": {"again": "repeat", "change": "edit code"},
+    },
     "edited library": {
         "mode": "detached",
         "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},

@@ -127,6 +127,8 @@ class ValueWalk(ValueEncoder):
         self._pending: dict[str, object] = {}
         self._whole: set[str] = set()
         self._wrapped_methods: dict[str, object] = {}
+        self.method_parts: set[str] = set()
+        """The parts that only `add_wrapped_methods` has found. Releases before 0.5.0 did not store them."""
         self._documented: list[FunctionType | type] = []
         self._reads_docs = False
 
@@ -174,6 +176,7 @@ class ValueWalk(ValueEncoder):
         walk._wrapped_methods = dict(self._wrapped_methods)
         while names := sorted(walk._wrapped_methods.keys() - walk.parts.keys()):
             walk.add(names[0], walk._wrapped_methods[names[0]])
+        self.method_parts = walk.parts.keys() - self.parts.keys()
         self.parts = walk.parts | self.parts
         self.opaque_parts = walk.opaque_parts | self.opaque_parts
         self.sources |= walk.sources

@@ -295,6 +295,9 @@ class CurrentCode:
             legacy = self._walk_code(LegacyWalk, None)
             unknown |= legacy.opaque_parts
             unknown |= dict.fromkeys(self.walk.data_parts - legacy.parts.keys(), "")
+        has_sources = any(record.startswith(SOURCE) for record in version.inputs)
+        if not (has_sources or self._is_vouched):  # nothing else would show an edit to these
+            unknown |= dict.fromkeys(self.walk.method_parts - version.parts.keys(), "")
         if unknown:
             text = "reusing %s, although %s cannot be compared with the run that wrote it. %s"
             remedy = 'If that is right, pass if_changed="reuse" or vouch for the code with version=.'
