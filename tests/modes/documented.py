@@ -40,6 +40,11 @@ def failed_command_keeps_your_file(scenario: Scenario, difference: Difference) -
     return bool(is_failed_writer and work.declares_files and difference.aspect == "file")
 
 
+def detached_job_returns_the_last_attempt(scenario: Scenario, difference: Difference) -> bool:
+    is_warned = "the files of an item's last attempt" in difference.said
+    return is_warned and scenario.work.body.writes == "log" and difference.name.endswith("all.log")
+
+
 def inputs_are_read_at_submission(scenario: Scenario, difference: Difference) -> bool:
     work = scenario.work
     edits_twice = work.has_duplicates and work.body.writes == "input" and work.declares_files
@@ -107,6 +112,9 @@ DOCUMENTED = [
     Documented("guides/python.md#what-a-call-sees", call_gets_copies_of_what_it_names),
     Documented("guides/python.md#when-something-fails", interrupted_item_runs_again, also_between_modes=True),
     Documented("reference/call-files.md#outputs", failed_command_keeps_your_file),
+    Documented(
+        "reference/call-files.md#outputs", detached_job_returns_the_last_attempt, also_between_modes=True
+    ),
     Documented("reference/call-files.md#inputs", inputs_are_read_at_submission),
     Documented(
         "reference/call-files.md#outputs", input_of_several_writers_is_warned_about, also_between_modes=True

@@ -50,6 +50,7 @@ from zlb.calls.packing.pickled_calls import (
     ResultSnapshot,
     insert_results,
     name_of,
+    warn_once,
 )
 from zlb.calls.packing.volunteer_setup import ask_for_data
 from zlb.calls.packing.written_files import Written, has_outputs
@@ -376,6 +377,12 @@ class Call(ABC):
 
         options = self._spec.options
         if options.hold_files:
+            if self.outputs.spooled and self._patterns and options.keeps_failed_outputs:
+                text = "a detached job returns only the files of an item's last attempt"
+                warn_once(
+                    "earlier attempts",
+                    f"{text}: what its failed attempts have written or appended is left out",
+                )
             whole = Blob(container) if isinstance(container, bytes) else container
             results, self.outputs = options.hold_files(whole, has_failed)
             return results
