@@ -11,6 +11,12 @@ from zlb.calls.commands.plan import CommandLine, CommandPlan
 RUN = "--local", "--checkpoint", "c.db", "bash main.sh", ":::", "a"
 
 
+@pytest.fixture(autouse=True)
+def system_path(monkeypatch):
+    """With pyenv, `python` is itself a script that names further ones."""
+    monkeypatch.setenv("PATH", os.defpath)
+
+
 def write(files):
     for name, text in files.items():
         Path(name).parent.mkdir(parents=True, exist_ok=True)
