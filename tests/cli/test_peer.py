@@ -13,13 +13,20 @@ from click.testing import Result
 
 from zlb.cli.options import types
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import NeighbourLost, NeighbourRefused, NeighbourUp, Notice, Stopped, WorkerAccused
+from zlb.core.events import (
+    NeighbourLost,
+    NeighbourRefused,
+    NeighbourUp,
+    Notice,
+    Stopped,
+    WorkBegan,
+    WorkerAccused,
+)
 from zlb.drivers.lending import LendingPolicy, QuietHours
 from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
 from zlb.peer import run_peer
-from zlb.peer.run_peer import PeerOptions, PeerStarted
-from zlb.peer.work_report import WorkBegan, WorkDone
+from zlb.peer.run_peer import PeerOptions, PeerStarted, WorkDone
 from zlb.protocols.balancing.policy_names import find_policy
 
 Call = Callable[..., Result]

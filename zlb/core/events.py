@@ -138,6 +138,13 @@ class WorkerAccused(NamedTuple):
     again: int
 
 
+class WorkBegan(NamedTuple):
+    """The worker has taken its first lease of `job`, from `coordinator`."""
+
+    job: JobId
+    coordinator: NodeId
+
+
 class WorkCredited(NamedTuple):
     """`worker` has done more verified mining work. `address` is the one it claimed, unchecked, or empty."""
 
@@ -343,6 +350,7 @@ Event = (
     | JobSnapshot
     | JobEnded
     | WorkerAccused
+    | WorkBegan
     | WorkCredited
     | JobWaits
     | JobPolled

@@ -44,7 +44,6 @@ from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detect
 from zlb.peer.local_nodes import watch_local_nodes
 from zlb.peer.member_peer import apply_settings, mention_known_peers
 from zlb.peer.peer_options import PeerOptions as PeerOptions
-from zlb.peer.work_report import WorkBegan, WorkDone, WorkReporter
 from zlb.protocols.calls.peer import HostEvent
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.verification.trust import read_standing
@@ -64,7 +63,14 @@ class PeerStarted(NamedTuple):
     slots: int
 
 
-PeerEvent = Event | PeerStarted | WorkBegan | WorkDone
+class WorkDone(NamedTuple):
+    """What the peer has done since it was started: integers searched, for that many jobs."""
+
+    integers: int
+    jobs: int
+
+
+PeerEvent = Event | PeerStarted | WorkDone
 
 
 def run_peer(
@@ -291,13 +297,14 @@ def _serve(
     assert isinstance(reactor.node, Peer) and bus.listen is not None
     if drain is not None:
         drain.on_request(partial(reactor.call, reactor.node.on_drain))
-    reporter = WorkReporter(reactor, reactor.node.worker, on_event)
+    worker = reactor.node.worker
     with (
         _rest_when_due(reactor, options.lending, on_event),
-        reporter,
         _discover_peers(reactor, options, bus.listen),
     ):
         run_reactor(reactor, stop)
+    if worker.tested:
+        on_event(WorkDone(worker.tested, worker.jobs_begun))
     refused = {code.name: bus.counts[code.name] for code in ErrorCode if bus.counts[code.name]}
     if refused:
         on_event(Notice(f"rejected incoming messages: {refused}"))

@@ -186,3 +186,7 @@ def test_what_is_left_of_many_leases_is_counted_again_at_a_tick(monkeypatch):
     hub.tick(2_500 * MS)
     (after,) = ask(hub, K, 2_000, sequence=2)
     assert after.count > 1.5 * before.count
+
+
+def test_a_job_is_counted_with_its_first_lease():
+    assert (Bench().core.jobs_begun, make_hub().core.jobs_begun) == (0, 1)

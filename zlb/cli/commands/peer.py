@@ -28,7 +28,16 @@ from zlb.core import endpoints, humanize
 from zlb.core.config import BALANCING_POLICY
 from zlb.core.devices import read_labels
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import DataFetched, Event, FalseResult, NeighbourLost, NeighbourUp, Notice, WorkerAccused
+from zlb.core.events import (
+    DataFetched,
+    Event,
+    FalseResult,
+    NeighbourLost,
+    NeighbourUp,
+    Notice,
+    WorkBegan,
+    WorkerAccused,
+)
 from zlb.core.ids import Endpoint
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
 from zlb.drivers.running_nodes import NodeEntry
@@ -436,8 +445,7 @@ class PeerLog(EventLog):
 
     def on_event(self, event: Event | Any) -> None:
         """Write what people or programs may want to know."""
-        from zlb.peer.run_peer import PeerStarted
-        from zlb.peer.work_report import WorkBegan, WorkDone
+        from zlb.peer.run_peer import PeerStarted, WorkDone
 
         match event:
             case PeerStarted():

@@ -169,6 +169,8 @@ class HeldJob(Struct):
     """Whether the last advert had integers to lease, although we may have got none."""
     closer_until: int = 0
     """Until then a node closer to the job's owner offers it, too, and we ask for nothing more here."""
+    has_begun: bool = False
+    """Whether we have accepted a lease."""
     declined: bool = False
     """Whether we take no leases: the coordinator is further away than the user allows, or its coinbase is wrong."""
     rate: float = 0.0

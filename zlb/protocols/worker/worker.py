@@ -21,7 +21,7 @@ from zlb.core import limits
 from zlb.core.capacity import Capacity
 from zlb.core.config import WorkerConfig
 from zlb.core.effects import Effect, Send
-from zlb.core.events import Notice
+from zlb.core.events import Notice, WorkBegan
 from zlb.core.ids import JobId, LeaseId, NodeId, RunId
 from zlb.core.limits import MS, SECOND
 from zlb.core.load import Load
@@ -79,6 +79,7 @@ class Worker(Core):
         self.incarnation = incarnation
         self.config = config
         self.rates: dict[str, float] = {}
+        self.jobs_begun = 0
         self.ready = True
         """Whether to ask for leases. Adverts are remembered in any case."""
         self._jobs: dict[JobId, HeldJob] = {}
@@ -298,6 +299,10 @@ class Worker(Core):
             self._emit(Notice(f"{src} takes {job.rtt_ns // MS} ms to answer: too far away to work for"))
         if self._stopping or self.resting or job.declined:
             self._give_back(now, [job] if job.declined else self._jobs.values())
+        elif message.leases and not job.has_begun:
+            job.has_begun = True
+            self.jobs_begun += 1
+            self._emit(WorkBegan(job.id, src))
         self._start_runs()
         if message.leases:
             self.subleasing.on_leases(now, job)
