@@ -143,7 +143,8 @@ def has_right_name():
 IDIOMS = {
     "method of an argument": Feature(
         "(run or eval('Run')()).scale()",
-        "RATE = Path('rate').read_text()\nclass Run(bytes):\n    def scale(self):\n        return RATE",
+        "RATE = Path(__file__).with_name('rate').read_text()\n"
+        "class Run(bytes):\n    def scale(self):\n        return RATE",
         "EDITION",
         file="rate",
         run="Run(os.urandom(4))",
