@@ -49,6 +49,20 @@ def write(files):
         ("bash bin/s.sh", "helper", {"bin/helper": "#!/bin/sh"}),
         ("bash s.sh", "/usr/bin/ldd", {}),
         ("echo plot", "", {}),
+        (
+            "nice make -C sub",
+            "",
+            {"sub/Makefile": "include rules.mk", "sub/rules.mk": "\tsh a.sh", "a.sh": ""},
+        ),
+        ("python s.py", "run(['snakemake'])", {"workflow/Snakefile": ""}),
+        (
+            "node s.js",
+            "require('./lib/a.util')",
+            {"lib/a.util.js": "require('./b')", "lib/b/index.js": ""},
+        ),
+        ("perl s.pl", "use lib 'lib';\nuse Lab::Tools;", {"lib/Lab/Tools.pm": ""}),
+        ("lua s.lua", 'require "lib.my-tools"', {"lib/my-tools.lua": ""}),
+        ("ruby s.rb", "require_relative 'tools'", {"tools.rb": ""}),
     ],
 )
 def test_the_files_that_a_script_names_are_found(command, script, loaded, directory, monkeypatch):
@@ -58,6 +72,16 @@ def test_the_files_that_a_script_names_are_found(command, script, loaded, direct
         write({command.split()[1]: script.replace("PARENT", str(directory.parent))})
     found = CommandPlan(CommandLine(command, env=["PYTHONPATH=path"])).script_files
     assert sorted(map(os.path.relpath, found.sources + found.settings)) == sorted(loaded)
+
+
+def test_the_prose_and_imports_of_python_name_no_files_of_other_languages():
+    write({"s.py": '"""Use this to make plots."""\nimport plots', "Makefile": "", "plots.js": ""})
+    assert CommandPlan(CommandLine("python s.py")).script_files == ([], [])
+
+
+def test_a_video_is_not_taken_for_typescript():
+    write({"s.sh": "tsx cut.ts film.ts", "cut.ts": "cut()", "film.ts": "G@\0\x10" * 2**20})
+    assert CommandPlan(CommandLine("bash s.sh")).script_files.sources == [os.path.abspath("cut.ts")]
 
 
 def test_files_that_every_item_gets_are_not_watched_twice():

@@ -40,6 +40,8 @@ SCRIPTS = {
     "python3 -SB -m helper": {"helper.py": "print(EDITION)"},
     "(cd sub && bash helper.sh)": {"sub/helper.sh": "echo EDITION"},
     "bash main.sh": {"main.sh": '. "$(dirname "$0")/helper.sh"', "helper.sh": "echo EDITION"},
+    "make -s": {"Makefile": "include helper.mk", "helper.mk": "all:\n\techo EDITION"},
+    "perl -I. main.pl": {"main.pl": "use helper;", "helper.pm": 'print "EDITION\\n";'},
 }
 """Commands whose code is in a file whose path they do not name. An edit changes `EDITION`."""
 HARMLESS = (

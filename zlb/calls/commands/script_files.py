@@ -1,9 +1,9 @@
 """The files that a command and its scripts refer to, so that an edit to one of them causes a warning.
 
 zlb cannot see what another program opens, so it reads the command as text. A script or configuration file counts if
-the text has its name. A Python module counts if it is in a line with `import`, or follows `-m`. Each source file that
-counts is read in turn. Files are looked for in every directory that any of these texts names, whether after `cd`, in
-`PYTHONPATH` or in code. A needless match costs only a warning after an edit.
+the text has its name. A module counts if it is in a line that imports, or follows `-m`. A build file counts if the text
+names its tool. Each source file that counts is read in turn. Files are looked for in every directory that any of these
+texts names, whether after `cd`, in `PYTHONPATH` or in code. A needless match costs only a warning after an edit.
 """
 
 from __future__ import annotations
@@ -28,7 +28,19 @@ _SOURCED = re.compile(
 _NAME = re.compile(r"[\w.+-]+")
 _ABSOLUTE_PATH = re.compile(r"(?<![\w./})])~?/\w[\w./+-]*")
 _PARENTS = re.compile(r"(?<![\w.])\.\.(?:/\.\.)*(?![\w.])")
-_SOURCE_NAME = re.compile(rf".*\.(?:{SCRIPT_SUFFIX}|js|lua|php)")
+_REQUIRED = re.compile(r"""\b(?:require|require_relative|use|from|import)[ ("']+([\w./:-]+)""")
+_MODULE_SUFFIXES = "js", "mjs", "cjs", "ts", "rb", "lua", "pm"
+"""Those that imports omit, in languages other than Python."""
+_BUILD_FILES = {
+    "make": ("GNUmakefile", "makefile", "Makefile"),
+    "snakemake": ("Snakefile", "snakefile", "workflow"),  # the last is a directory
+    "just": ("justfile", "Justfile"),
+    "rake": ("Rakefile",),
+    "npm": ("package.json",),
+}
+"""What each tool reads by default."""
+_FIRST_WORD_OF_STRING = re.compile(r"""["'](\w+)""")
+_SOURCE_NAME = re.compile(rf".*\.(?:{SCRIPT_SUFFIX}|{'|'.join(_MODULE_SUFFIXES)}|php|mk|smk)")
 _SETTINGS_NAME = re.compile(r".*\.(?:ya?ml|toml|json|ini|cfg|conf|env)")
 
 
@@ -69,7 +81,7 @@ class _NameSearch:
         self._names: set[str] = set()
         self._modules: set[str] = set()
         self._sourced: set[str] = set()
-        """The files that a shell reads as code, whatever their suffix."""
+        """The files that a shell or a build tool reads as code, whatever their suffix."""
         for folder in folders:
             self._add_folder(folder)
 
@@ -87,9 +99,9 @@ class _NameSearch:
 
     def read_source(self, path: str) -> None:
         self._add_folder(os.path.dirname(path))
-        self.read_text(read_script(path), os.path.dirname(path))
+        self.read_text(read_script(path), os.path.dirname(path), is_python=path.endswith(".py"))
 
-    def read_text(self, code: bytes, folder: str = "") -> None:
+    def read_text(self, code: bytes, folder: str = "", is_python: bool = False) -> None:
         code = _COMMENT_LINE.sub(b"", code)
         imports = IMPORT_LINE.findall(_MODULE_OPTION.sub(rb"\nimport \1, __main__\n", code))
         modules = re.findall(r"\w+", b" ".join(imports).decode(errors="replace"))
@@ -97,18 +109,35 @@ class _NameSearch:
         self._names.update(_NAME.findall(text), modules, (f"{module}.py" for module in modules))
         self._modules.update(modules)
         self._sourced.update(_SOURCED.findall(text))
+        if is_python:
+            self._add_build_files(_FIRST_WORD_OF_STRING.findall(text))  # docstrings say "make" too
+        else:
+            self._add_build_files(_NAME.findall(text))
+            self._add_required_modules(text)
         for path in map(os.path.expanduser, set(_ABSOLUTE_PATH.findall(text))):
             self._add_folder(os.path.dirname(path) if os.path.isfile(path) else path)
         for parents in set(_PARENTS.findall(text)):
             self._add_folder(os.path.join(self._directory, parents))
             self._add_folder(os.path.join(self._directory, folder, parents))
 
+    def _add_build_files(self, words: list[str]) -> None:
+        for tool in _BUILD_FILES.keys() & words:
+            self._names.update(_BUILD_FILES[tool])
+            self._sourced.update(_BUILD_FILES[tool])
+
+    def _add_required_modules(self, text: str) -> None:
+        for module in _REQUIRED.findall(text):
+            parts = {*re.split("[./:]+", module), os.path.basename(module)}
+            self._names.update(parts)
+            self._modules.update(parts)
+            self._names.update(f"{part}.{suffix}" for part in parts for suffix in _MODULE_SUFFIXES)
+
     def list_files(self) -> Iterator[str]:
         folders = list(self._entries)
         for folder in folders:
             names = self._entries[folder] & self._names
             if os.path.basename(folder) in self._modules:
-                names.add("__init__.py")
+                names.update(("__init__.py", "index.js", "index.ts", "init.lua"))
             for name in names:
                 path = os.path.join(folder, name)
                 if os.path.isfile(path):
@@ -118,6 +147,8 @@ class _NameSearch:
                     folders.append(added)
 
     def _counts(self, name: str, path: str) -> bool:
+        if name.endswith(".ts"):  # TypeScript, or a video
+            return os.access(path, os.R_OK) and bool(read_script(path))
         if _SOURCE_NAME.fullmatch(name) or _SETTINGS_NAME.fullmatch(name) or name in self._sourced:
             return os.access(path, os.R_OK)
         return os.access(path, os.X_OK) and has_interpreter(path)
