@@ -483,7 +483,7 @@ def test_a_variable_that_format_1_has_not_recorded_causes_a_warning(caplog, monk
     stored = CodeVersion.from_format_1(walk.parts | {CONTENTS: bytes.fromhex(today.parts[CONTENTS])}, [])
     assert today.choose_version([stored], {1: 1}, "error", "sweep.db") is stored
     del sys.modules["looked_up"]
-    assert "looked_up.RATE cannot be compared" in caplog.text
+    assert f"looked_up.RATE, the source of {__name__} cannot be compared" in caplog.text
 
 
 # -- whole programs

@@ -20,7 +20,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.map.checkpoint.watched_sources import SOURCE, locate_source
+from zlb.calls.map.checkpoint.watched_sources import SOURCE, describe_sources, locate_source
 from zlb.calls.program.digests import (
     FUNCTION,
     MODULE,
@@ -298,6 +298,9 @@ class CurrentCode:
         has_sources = any(record.startswith(SOURCE) for record in version.inputs)
         if not (has_sources or self._is_vouched):  # nothing else would show an edit to these
             unknown |= dict.fromkeys(self.walk.method_parts - version.parts.keys(), "")
+            modules = {name for name in self.walk.modules if isinstance(name, str)}
+            partly_compared = modules - self.walk.sources - {"__main__"}  # workers do not import the script
+            unknown |= dict.fromkeys(describe_sources(partly_compared, {}), "")
         if unknown:
             text = "reusing %s, although %s cannot be compared with the run that wrote it. %s"
             remedy = 'If that is right, pass if_changed="reuse" or vouch for the code with version=.'
