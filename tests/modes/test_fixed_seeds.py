@@ -58,6 +58,15 @@ RARE_SCENARIOS = {
         "map": {"checkpoint": True, "feature_name": "cached call"},
         "morning": {"again": "repeat", "change": "edit code"},
     },
+    "edit to a source file that the previous release has not recorded": {
+        "mode": "upgraded",
+        "map": {"checkpoint": True, "feature_name": "subclass"},
+        "morning": {"again": "repeat", "change": "edit code"},
+    },
+    "retry before the next item": {
+        "mode": "own-keeper",
+        "commands": {"count": 3, "failure": "bad input", "body_name": "overwrite", "retries": True},
+    },
     "edited library": {
         "mode": "detached",
         "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},

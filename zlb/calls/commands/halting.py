@@ -7,10 +7,12 @@ import re
 import threading
 from typing import Any, NamedTuple
 
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.lifecycle import CallSpec
 from zlb.calls.client.map_delivery import MapDelivery
+from zlb.calls.commands.job_limit import LimitedCalls
 from zlb.calls.map.map_buffer import CallRows
 from zlb.calls.map.map_calls import MapCalls
-from zlb.calls.packing.call_batch import Batch
 from zlb.core.job_phase import Halted
 from zlb.protocols.calls.attempts import History
 
@@ -44,7 +46,7 @@ def parse_halt(text: str) -> HaltRule | None:
     return HaltRule(found[1] == "now", found[2] == "fail", int(found[3]), bool(found[4]))
 
 
-class HaltingCalls(MapCalls):
+class HaltingCalls(LimitedCalls):
     """A map that ends early by a `HaltRule`.
 
     It decides in the thread that ends a call, before the slot is filled again. No call waits in a busy slot.
@@ -54,8 +56,7 @@ class HaltingCalls(MapCalls):
     """
 
     def __init__(self, rule: HaltRule, jobs: int | None, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._jobs = jobs or math.inf
+        super().__init__(jobs, *arguments)
         self._rule = rule
         earlier = self.buffer.tally.read()
         self._limit = rule.count_limit(earlier.total or 0)
@@ -68,19 +69,6 @@ class HaltingCalls(MapCalls):
         self._counting = threading.Lock()
         self.has_halted = False
         self.buffer.is_alone = self.buffer.skips_cancelled = True
-
-    def can_wait(self, ahead_ns: int) -> bool:
-        return False
-
-    def take(self) -> Batch | None:
-        """A slot is free a moment before its call has been counted. With -j1, nothing may start in that moment."""
-        if len(self._calls) >= self._jobs and not self._ready:
-            self._is_queued = False  # `remove` queues this map again
-            if len(self._calls) >= self._jobs:  # else another thread has just called it
-                return None
-        if batch := super().take():
-            batch.may_hold = False  # further calls would start meanwhile
-        return batch
 
     def add_call(self, rows: CallRows, history: History = ()) -> None:
         position = self.journal.find_number(rows.first) if self.journal else rows.first
@@ -120,8 +108,12 @@ class HaltingCalls(MapCalls):
         return True
 
 
-def make_map(rule: HaltRule | None, jobs: int | None, *arguments: Any) -> MapCalls:
-    """Return the map for the `arguments` of `MapCalls`. At most `jobs` of its calls run at once."""
-    if rule is None:
-        return MapCalls(*arguments)
-    return HaltingCalls(rule, jobs, *arguments)
+def make_map(
+    rule: HaltRule | None, jobs: int | None, queue: CallQueue, spec: CallSpec, *others: Any
+) -> MapCalls:
+    """Return the map for these arguments of `MapCalls`. At most `jobs` of its calls run at once."""
+    if rule is not None:
+        return HaltingCalls(rule, jobs, queue, spec, *others)
+    if jobs == 1 and spec.options.tries > 1:  # the next item must not overtake a retry
+        return LimitedCalls(jobs, queue, spec, *others)
+    return MapCalls(queue, spec, *others)
