@@ -28,6 +28,7 @@ def list_printed(desk):
     return [
         (item.output, item.error)
         for one in list_folders(desk.state_dir)
+        if one.exists()
         for item in one.read_summary().running
     ]
 
