@@ -17,7 +17,11 @@ from tests.support.old_sources import adapt_to_this_python
 from tests.support.processes import Answer, Peer
 
 ROOT = Path(__file__).resolve().parents[2]
-FIRST, SECOND, THIRD, PREVIOUS, CURRENT = "1415f22", "6cafd2f", "d1581b6", "aacb65c", "current"
+FIRST, SECOND, THIRD = "1415f22", "6cafd2f", "d1581b6"
+RELEASE_0_3, RELEASE_0_4, RELEASE_0_5 = "aacb65c", "d8c8262", "9abce9f"
+PREVIOUS = RELEASE_0_5
+"""The latest release. A test of one release's peculiarity names that release instead."""
+CURRENT = "current"
 DEADLINE_S = 200
 ZLB = "-c", "from zlb.cli.main import main; main()"
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import CURRENT, PREVIOUS, open_releases
+from tests.compat.releases import CURRENT, RELEASE_0_3, open_releases
 
 pytestmark = pytest.mark.slow
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 def old_and_new(tmp_path_factory, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with open_releases(tmp_path_factory) as releases:
-        yield releases.install(PREVIOUS, "desk"), releases.install(CURRENT, "desk")
+        yield releases.install(RELEASE_0_3, "desk"), releases.install(CURRENT, "desk")
 
 
 @pytest.mark.parametrize(

@@ -5,13 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import CURRENT, open_releases
+from tests.compat.releases import CURRENT, RELEASE_0_4, open_releases
 from tests.support.grid_machines import GridMachines
 from tests.support.internet import Internet, explain_unavailable
 from zlb.protocols.membership.admission import GridRole
 
 pytestmark = pytest.mark.slow
-FIRST_WITH_JOBS = "d8c8262"
 MAP = """
 import zlb
 job = zlb.Grid().map(lambda n: [n] * 2, range(3), detach=True, keeper="lab")
@@ -70,9 +69,7 @@ def finish(submitter, job, words):
     assert "2 items came from c.db" in submitter.run("run", "--local", *words).err
 
 
-@pytest.mark.parametrize(
-    ("of_keeper", "of_submitter"), [(FIRST_WITH_JOBS, CURRENT), (CURRENT, FIRST_WITH_JOBS)]
-)
+@pytest.mark.parametrize(("of_keeper", "of_submitter"), [(RELEASE_0_4, CURRENT), (CURRENT, RELEASE_0_4)])
 def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
     submitter = lab.install_submitter(of_submitter)
     lab.start_keeper(of_keeper)
@@ -81,9 +78,9 @@ def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
     assert answer.out == "[[0, 0], [1, 1], [2, 2]]\n", answer.err
 
 
-@pytest.mark.parametrize("of_submitter", [FIRST_WITH_JOBS, CURRENT])
+@pytest.mark.parametrize("of_submitter", [RELEASE_0_4, CURRENT])
 def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_submitter):
-    peer = lab.start_keeper(FIRST_WITH_JOBS)
+    peer = lab.start_keeper(RELEASE_0_4)
     job, words = detach(lab.install_submitter(of_submitter), tmp_path)
     peer.end(signal.SIGTERM)
     lab.start_keeper(CURRENT)
@@ -91,7 +88,7 @@ def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_submitter
 
 
 def test_a_job_keeps_its_name_on_an_old_keeper(lab):
-    lab.start_keeper(FIRST_WITH_JOBS)
+    lab.start_keeper(RELEASE_0_4)
     submitter = lab.install_submitter(CURRENT)
     submitter.run("run", "--detach", "--keeper", "lab", "--name", "nightly", "echo", ":::", "a")
     assert submitter.run("wait", "nightly").out == "a\n"

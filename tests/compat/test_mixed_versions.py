@@ -11,7 +11,7 @@ from bench.rivals import free_ports
 from tests.compat.releases import (
     CURRENT,
     FIRST,
-    PREVIOUS,
+    RELEASE_0_3,
     SECOND,
     THIRD,
     Installation,
@@ -74,7 +74,7 @@ def test_without_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path
     assert server.run(*SEARCH, "--tracker", tracker.endpoint).integers == HITS
 
 
-@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT), (SECOND, CURRENT)])
+@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, RELEASE_0_3), (PREVIOUS, CURRENT), (SECOND, CURRENT)])
 def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
     with network(2) as net:
         client = releases.install(ours, prefix=("ip", "netns", "exec", net.namespace(0)))
@@ -93,7 +93,7 @@ def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -
 
 
 def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_path: Path) -> None:
-    old, third, previous, new = map(releases.install, (SECOND, THIRD, PREVIOUS, CURRENT))
+    old, third, previous, new = map(releases.install, (SECOND, THIRD, RELEASE_0_3, CURRENT))
     endpoints = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     cluster = ",".join(f"{name}={endpoint}" for name, endpoint in endpoints.items())
     at = [word for endpoint in endpoints.values() for word in ("--tracker", endpoint)]
