@@ -11,7 +11,9 @@ from bench.rivals import free_ports
 from tests.compat.releases import (
     CURRENT,
     FIRST,
+    PREVIOUS,
     RELEASE_0_3,
+    RELEASE_0_4,
     SECOND,
     THIRD,
     Installation,
@@ -65,7 +67,9 @@ def run_every_kind_of_job(client: Installation, peer: str, tmp_path: Path) -> No
 
 
 # Each pair costs several processes, so the two tests share out the releases and directions between them.
-@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, SECOND), (THIRD, CURRENT)])
+@pytest.mark.parametrize(
+    ("ours", "theirs"), [(CURRENT, SECOND), (THIRD, CURRENT), (CURRENT, RELEASE_0_3), (RELEASE_0_4, CURRENT)]
+)
 def test_without_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
     client, server = releases.install(ours), releases.install(theirs)
     tracker = client.serve("tracker", "--data", str(tmp_path / "log"), "--bootstrap")
@@ -74,7 +78,16 @@ def test_without_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path
     assert server.run(*SEARCH, "--tracker", tracker.endpoint).integers == HITS
 
 
-@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, RELEASE_0_3), (PREVIOUS, CURRENT), (SECOND, CURRENT)])
+@pytest.mark.parametrize(
+    ("ours", "theirs"),
+    [
+        (CURRENT, PREVIOUS),
+        (PREVIOUS, CURRENT),
+        (CURRENT, RELEASE_0_4),
+        (RELEASE_0_3, CURRENT),
+        (SECOND, CURRENT),
+    ],
+)
 def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
     with network(2) as net:
         client = releases.install(ours, prefix=("ip", "netns", "exec", net.namespace(0)))
@@ -93,7 +106,7 @@ def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -
 
 
 def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_path: Path) -> None:
-    old, third, previous, new = map(releases.install, (SECOND, THIRD, RELEASE_0_3, CURRENT))
+    old, third, previous, new = map(releases.install, (SECOND, THIRD, PREVIOUS, CURRENT))
     endpoints = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     cluster = ",".join(f"{name}={endpoint}" for name, endpoint in endpoints.items())
     at = [word for endpoint in endpoints.values() for word in ("--tracker", endpoint)]
