@@ -3,7 +3,6 @@
 import gc
 import os
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +12,12 @@ import hypothesis
 import pytest
 
 pytest.register_assert_rewrite("tests.support")
-pytest_plugins = ["tests.support.processes", "tests.support.nodes", "tests.support.own_modules"]
+pytest_plugins = [
+    "tests.support.processes",
+    "tests.support.nodes",
+    "tests.support.own_modules",
+    "tests.support.skips",
+]
 
 # No deadline: speed is measured in bench/. Derandomised: a test that fails fails again.
 hypothesis.settings.register_profile("zlb", deadline=None, derandomize=True, database=None)
@@ -95,19 +99,9 @@ def root() -> Path:
 
 @pytest.fixture(scope="session")
 def project_files(root: Path) -> list[Path]:
-    """What a clone holds or soon will, relative to the root: files that git tracks, or would with `git add`."""
-    listing = [
-        "git",
-        "-c",
-        "safe.directory=*",
-        "ls-files",
-        "-z",
-        "--cached",
-        "--others",
-        "--exclude-standard",
-    ]
-    names = subprocess.run(listing, cwd=root, check=True, capture_output=True, text=True).stdout.split("\0")
-    return [path for name in sorted({*names} - {""}) if (root / (path := Path(name))).is_file()]
+    from tests.support.source_tree import list_project_files
+
+    return list_project_files(root)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.source_tree import list_project_files
+
 FUNCTION_LINES_MAX = 60
 
 # PURE is what must do the same in every process: the simulator and what it runs.
@@ -271,6 +273,16 @@ def test_every_rule_is_seen_failing() -> None:
 
 # Absolute, and of one machine: a URL's path follows a host, and ~ or $HOME say what is meant.
 MACHINE_PATH = re.compile(r"(?<![\w.~$}-])/(?:work|root|home|Users)/\w")
+
+
+def test_the_files_are_listed_without_git(root: Path, tmp_path: Path) -> None:
+    kept = [".gitignore", "examples/data/input.txt", "zlb/core/ids.py"]
+    ignored = ["data/input.txt", "env/pyvenv.cfg", "env/lib/a.py", "zlb/__pycache__/a.pyc", ".venv.lock"]
+    for name in kept + ignored:
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    (tmp_path / ".gitignore").write_text((root / ".gitignore").read_text())
+    assert list_project_files(tmp_path) == list(map(Path, kept))
 
 
 def test_no_file_knows_one_machine(root: Path, project_files: list[Path]) -> None:

@@ -25,7 +25,7 @@ jobs:
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
 
-  versions: # without the programs that .ci/run installs, so the tests that need them are skipped
+  versions: # without most programs that .ci/run installs, so the tests that need them are skipped
     strategy:
       fail-fast: false
       matrix:
@@ -40,8 +40,20 @@ jobs:
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
-      - run: apt-get -qq update && apt-get -qq install --yes --no-install-recommends iproute2
+      - run: apt-get -qq update && apt-get -qq install --yes --no-install-recommends bubblewrap iproute2 nftables
       - run: bin/check
+
+  sdist: # an ordinary account with only Python, in a container that forbids user namespaces
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      image: python:3.11-slim-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v5
+      - run: python -m pip install --quiet build && python -m build --sdist --outdir /tmp/dist
+      - run: useradd --create-home tester
+      - run: su --login tester --command 'tar -xf /tmp/dist/*.tar.gz && zlb-*/bin/check'
 
   desktop:
     strategy:

@@ -32,7 +32,7 @@ NOT_IN_A_SANDBOX = {
 @pytest.fixture(autouse=True)
 def skip_exceptions(request, where):
     if request.node.callspec.params["where"] == "sandbox" and request.node.originalname in NOT_IN_A_SANDBOX:
-        pytest.skip(NOT_IN_A_SANDBOX[request.node.originalname])
+        pytest.skip(f"not applicable: {NOT_IN_A_SANDBOX[request.node.originalname]}")
 
 
 @pytest.fixture(scope="module", params=["nat"] if REMOTE else ["local", "peers", "tracker", "sandbox"])
@@ -50,8 +50,7 @@ def where(request, state_dir, tmp_path_factory):
             return node
 
         if request.param == "sandbox":
-            if sys.platform != "linux":
-                pytest.skip("the sandbox needs Linux")
+            request.getfixturevalue("working_sandbox")
             with pytest.MonkeyPatch.context() as patch:  # another key, so that it does not trust ours
                 patch.setenv("ZLB_STATE_DIR", str(tmp_path_factory.mktemp("volunteer")))
                 gates = "--allow-read", str(tmp_path_factory.getbasetemp())

@@ -299,7 +299,9 @@ def test_exceptions_and_sentinels_survive_arguments_results_and_checkpoints(
 
 def since(minor, source):
     is_older = sys.version_info < (3, minor)
-    return pytest.param(source, marks=pytest.mark.skipif(is_older, reason=f"needs Python 3.{minor}"))
+    return pytest.param(
+        source, marks=pytest.mark.skipif(is_older, reason=f"not applicable: needs Python 3.{minor}")
+    )
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import sqlite3
 import subprocess
 import time
@@ -14,6 +13,7 @@ import pytest
 from tests.support.grid_machines import GridMachines
 from tests.support.internet import Internet, explain_unavailable
 from tests.support.processes import Peer
+from tests.support.skips import needs_programs
 
 DEADLINE_S = 200
 NAMES = [f"{number}.log" for number in range(200)]
@@ -59,7 +59,7 @@ def wait_for_files(directory, count, program):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("xz"), reason="needs xz")
+@needs_programs("xz")
 @pytest.mark.parametrize("arguments", [RUN, ("-c", SCRIPT)], ids=["zlb run", "map"])
 def test_the_outputs_are_exact_and_no_stored_item_runs_again(spawn, tmp_path, arguments):
     if why := explain_unavailable():

@@ -1,7 +1,6 @@
 """zlb on Dask and Ray, and Dask on zlb. These need the extra `test-engines`."""
 
 import os
-import shutil
 import subprocess
 import sys
 import time
@@ -12,6 +11,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 import zlb
+from tests.support.skips import require_command
 from zlb.calls.packing import pickled_calls
 from zlb.drivers.extras import describe_missing
 
@@ -33,8 +33,7 @@ def require(module):
 @pytest.mark.parametrize(("engine", "module"), [("dask", "distributed"), ("ray", "ray")])
 def test_calls_and_searches_on_a_cluster_that_loses_workers(engine, module, environment, root):
     require(module)
-    if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.call([*ISOLATED, "true"]):
-        pytest.skip("needs unshare, ip and user namespaces")
+    require_command(*ISOLATED, "ip", "link", "set", "lo", "up")
     program = sys.executable, Path(__file__).with_name("engine_program.py"), engine
     with TemporaryDirectory() as home:  # tmp_path is too long for Ray's sockets
         subprocess.run(

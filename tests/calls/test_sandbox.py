@@ -129,7 +129,9 @@ def test_it_sees_no_variables_processes_or_terminal_of_the_owner(peer, call):
     assert os.getsid(worker.pid) != os.getsid(peer.pid) and worker.nice() >= 1 and worker.uids().real != 0
 
 
-@pytest.mark.skipif(not os.path.exists("/proc/self/autogroup"), reason="the kernel has no autogroups")
+@pytest.mark.skipif(
+    not os.path.exists("/proc/self/autogroup"), reason="not applicable: the kernel has no autogroups"
+)
 def test_nice_reaches_every_session_although_the_kernel_refuses_changes_in_quick_succession(call):
     def wait_until_all_are_lowered():
         children = [subprocess.Popen(["sleep", "60"], start_new_session=True) for _ in range(3)]

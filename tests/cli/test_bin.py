@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 import zlb
+from tests.support.skips import require_command
 
 pytestmark = pytest.mark.slow
 
@@ -39,6 +40,8 @@ def clone(tmp_path: Path, root: Path, project_files: list[Path]) -> Path:
     for path in project_files:
         (clone / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(root / path, clone / path)
+    for launcher in (clone / "bin").iterdir():
+        launcher.chmod(0o755)  # some programs drop the modes when they unpack a ZIP
     return clone
 
 
@@ -199,6 +202,8 @@ def test_shows_why_pip_failed_and_tries_again_next_time(
 def first_calls(clone: Path, env: dict[str, str], tmp_path: Path) -> Iterator[list[subprocess.Popen[str]]]:
     """Two calls that find a half-made .venv. What zlb needs is taken from here: CI itself begins with a call that
     fetches it."""
+    download = "download", "--retries=1", "--dest", str(tmp_path), "setuptools"
+    require_command(sys.executable, "-m", "pip", *download)
     furnish(clone)
     (clone / ".venv/zlb-building").touch()
     change_setup(clone)

@@ -4,7 +4,6 @@ import json
 import os
 import plistlib
 import shlex
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+from tests.support.skips import needs_programs
 from zlb.cli.commands import service
 from zlb.core.errors import ZlbError
 from zlb.drivers.system.services import base
@@ -156,7 +156,7 @@ def test_a_definition_written_by_hand_is_kept(login, call) -> None:
     assert login.path.read_text() == "mine"
 
 
-@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
+@needs_programs("systemd-analyze")
 @pytest.mark.parametrize("login", ["systemctl"], indirect=True)
 def test_systemd_accepts_the_unit(login, call) -> None:
     call("service", "install", "--state-dir", AWKWARD)

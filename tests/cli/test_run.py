@@ -3,7 +3,6 @@
 import json
 import lzma
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -14,6 +13,7 @@ import psutil
 import pytest
 
 from tests.support.nodes import RunningNode
+from tests.support.skips import needs_programs
 
 DEADLINE_S = 60
 RUN = sys.executable, "-m", "zlb", "run"
@@ -100,7 +100,7 @@ def test_a_command_that_fits_no_machine_is_not_said_to_have_run():
 
 
 @slow
-@pytest.mark.skipif(not shutil.which("xz"), reason="needs xz")
+@needs_programs("xz")
 def test_files_are_sent_and_returned_and_a_peer_without_the_program_passes_its_items_on(monkeypatch, request):
     names = ["a [1].log", "deep/b.log", *(f"{n}.log" for n in range(6))]
     Path("deep").mkdir()

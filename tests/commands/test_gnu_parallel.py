@@ -1,12 +1,12 @@
 """Command lines in the style of GNU parallel's manual give its output and files wherever they run, or are refused."""
 
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.support.commands import split_line, zlb_run
+from tests.support.skips import needs_programs
 
 pytestmark = pytest.mark.slow
 FILES = {
@@ -109,7 +109,7 @@ def read_files(directory):
     }
 
 
-@pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")
+@needs_programs("parallel")
 @pytest.mark.parametrize("line", SAME)
 def test_a_line_gives_the_same_result_in_every_place(line, directory, far, near, monkeypatch):
     for name, value in (

@@ -1,7 +1,6 @@
 """`--joblog` in attached, resumed and detached runs."""
 
 import os
-import shutil
 import subprocess
 import sys
 import time
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import zlb_run
+from tests.support.skips import needs_programs
 
 pytestmark = pytest.mark.slow
 
@@ -18,7 +18,7 @@ def read_log(path="log"):
     return [line.split("\t") for line in Path(path).read_text().splitlines()]
 
 
-@pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")
+@needs_programs("parallel")
 def test_the_columns_are_those_of_gnu_parallel(directory, monkeypatch):
     monkeypatch.setenv("PARALLEL_HOME", str(directory))
     commands = "sleep 0.1", "exit 137", "kill $$", "seq 300000"

@@ -4,7 +4,6 @@ Most are compared through `--dry-run`, whose commands bash then runs, because th
 """
 
 import os
-import shutil
 import subprocess
 import time
 from pathlib import Path
@@ -12,10 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import split_line, zlb_run
+from tests.support.skips import needs_programs
 from zlb.calls.packing.resources import CORES_VARIABLE
 from zlb.cli.options.run_request import ALTERNATIVES, CommandLimitType
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")]
+pytestmark = [pytest.mark.slow, needs_programs("parallel")]
 FILES = {
     "ids": "7\n8\n9\n",
     "rows": "a b\n\n'c  d' \"e\\\" \nf #g\nh \n",

@@ -13,7 +13,9 @@ import pytest
 HERE = Path(__file__).parent
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="digests depend on the bytecode"),
+    pytest.mark.skipif(
+        sys.version_info[:2] != (3, 11), reason="not applicable: digests depend on the bytecode"
+    ),
 ]
 
 

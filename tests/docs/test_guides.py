@@ -13,6 +13,7 @@ from typing import NamedTuple
 import pytest
 
 from bench import bitcoind
+from tests.support.skips import require_command
 from zlb.core.range_syntax import parse_range
 
 PATH = f"{os.environ['PATH']}:{bitcoind.CACHE}"
@@ -105,8 +106,7 @@ def make_clone(home: Path) -> dict[str, str]:
 
 def run_page(text: str, home: Path) -> None:
     steps = list(parse_page(text))
-    if subprocess.run([*ISOLATED, "true"], check=False, capture_output=True).returncode:
-        pytest.skip("needs permission to create namespaces")
+    require_command(*ISOLATED, "ip", "link", "set", "lo", "up")
     logs = [home / f".step{number}" for number in range(len(steps))]
     script = PRELUDE
     for step, log in zip(steps, logs, strict=True):

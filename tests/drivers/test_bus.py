@@ -289,7 +289,7 @@ def ipv6() -> None:
         with socket.socket(socket.AF_INET6) as probe:
             probe.bind(("::1", 0))
     except OSError:
-        pytest.skip("this machine has no IPv6")
+        pytest.skip("not applicable: this machine has no IPv6")
 
 
 @pytest.mark.usefixtures("ipv6")

@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 from tests.support.accounts import needs_root
+from tests.support.skips import require_command
 
 REDIAL = """
 import subprocess, time, zmq
@@ -32,6 +33,7 @@ listener.close()
 
 @needs_root
 def test_a_redial_leaves_the_port_free_for_the_listener() -> None:
+    require_command("unshare", "-n", "ip", "link", "set", "lo", "up")
     done = subprocess.run(
         ["unshare", "-n", sys.executable, "-c", REDIAL],
         capture_output=True,

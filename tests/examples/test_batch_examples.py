@@ -3,7 +3,6 @@
 import os
 import random
 import runpy
-import shutil
 import subprocess
 import sys
 import wave
@@ -12,6 +11,8 @@ from pathlib import Path
 from statistics import mean
 
 import pytest
+
+from tests.support.skips import needs_programs
 
 pytestmark = pytest.mark.slow
 Run = Callable[..., str]
@@ -31,7 +32,7 @@ def write_noise(path: Path) -> None:
         sound.writeframes(random.Random(path.name).randbytes(8_000))
 
 
-@pytest.mark.skipif(not shutil.which("flac"), reason="needs flac")
+@needs_programs("flac")
 def test_audio_is_converted_losslessly_and_once(root: Path, run: Run, tmp_path: Path) -> None:
     album = tmp_path / "my album"
     album.mkdir()

@@ -14,6 +14,7 @@ from typing import Any
 import psutil
 import pytest
 
+from tests.support.skips import require_command
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -61,8 +62,7 @@ def owner(environment: dict[str, str], tmp_path: Path) -> Iterator[dict[str, str
 def test_a_pod_and_a_node_share_one_membership_and_run_commands(
     root: Path, environment: dict[str, str], owner: dict[str, str], tmp_path: Path
 ) -> None:
-    if not shutil.which("unshare") or subprocess.call([*AS_PROCESS_ONE, "true"]):
-        pytest.skip("no PID namespaces here")
+    require_command(*AS_PROCESS_ONE, "true")
     (tmp_path / "secret").mkdir()
     for name in ("grid.json", "curve.key", "key.pem"):
         shutil.copyfile(tmp_path / "zlb-cluster" / name, tmp_path / "secret" / name)

@@ -182,7 +182,9 @@ def test_a_change_that_keeps_size_and_time_is_read_with_a_newer_time(watcher: Wa
     assert watcher.file.look(2 * SECOND, modified_ns + 2 * SECOND) == (b"other", modified_ns + 2 * SECOND)
 
 
-@pytest.mark.skipif(not os.path.exists("/proc/self/io"), reason="needs /proc")
+@pytest.mark.skipif(
+    not os.path.exists("/proc/self/io"), reason="not applicable: the kernel does not count I/O"
+)
 def test_a_file_under_proc_is_read_at_each_change() -> None:
     file = WatchedFile(Path("/proc/self/io"))  # it counts the bytes that we have read
     found = [file.look(now, now) for now in range(3)]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import signal
-import subprocess
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import Answer, Process, free_endpoints
+from tests.support.skips import require_command
 from zlb.files import FileClient
 
 pytestmark = pytest.mark.slow
@@ -37,16 +37,11 @@ def serve(tmp_path: Path, spawn: Callable[..., Process]) -> Callable[..., str]:
     return start
 
 
-def can_run(*command: str) -> bool:
-    return subprocess.run([*command, "true"], capture_output=True, check=False).returncode == 0
-
-
 def test_a_full_disk_is_one_clear_line_and_room_again(
     serve: Callable[..., str], tmp_path: Path, zlb: Callable[..., Answer]
 ) -> None:
     disk = "unshare", "--map-root-user", "--mount", "sh", "-c", SMALL_DISK, str(tmp_path / "shared")
-    if not can_run(*disk):
-        pytest.skip("no file system can be mounted here")
+    require_command(*disk, "true")
     at = serve(*disk)
     (tmp_path / "large").write_bytes(os.urandom(6 * MIB))
     (tmp_path / "small").write_bytes(os.urandom(3 * MIB))
@@ -85,8 +80,7 @@ def test_missing_rights_are_told_and_disturb_nobody_else(
     serve: Callable[..., str], tmp_path: Path, zlb: Callable[..., Answer]
 ) -> None:
     prefix = NO_PRIVILEGE if os.geteuid() == 0 else ()
-    if prefix and not can_run(*prefix):
-        pytest.skip("root may read everything here")
+    require_command(*prefix, "true")
     at = serve(*prefix)
     for name, mode in (("secret", 0o000), ("readable", 0o444)):
         (tmp_path / "shared" / name).write_text(name)

@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 from llvmlite import binding
 
+from tests.support.skips import needs_programs
 from zlb.kernels.hashes import compile_cache, cpu_variants, search_loop
 from zlb.kernels.hashes import search as hash_search
 from zlb.kernels.hashes.cpu_variants import VARIABLE, VARIANTS
@@ -179,7 +180,7 @@ def test_arm_finds_what_hashlib_finds(
     assert {spec.variant.name for spec in called} == {variant}
 
 
-@pytest.mark.skipif(not shutil.which("llvm-mca"), reason="llvm-mca is not installed")
+@needs_programs("llvm-mca")
 def test_the_model_runs_and_favours_the_sha_instructions(root):
     table = subprocess.check_output(
         [sys.executable, root / "bench/arm_model.py", "--core", "cortex-a55"], text=True

@@ -36,7 +36,7 @@ print(*(name for name in ("numba", "llvmlite") if name in sys.modules))
 WAYS = [path.name for path in cpu_variants.list_supported()]
 TWO_WAYS = pytest.mark.skipif(
     len(cpu_variants.choose_for_trials(sha256=True)) < 2,
-    reason="this CPU has but one way, which nothing is remembered of",
+    reason="not applicable: this CPU has but one way, which nothing is remembered of",
 )
 
 

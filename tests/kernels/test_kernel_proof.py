@@ -63,7 +63,7 @@ def find(params, patterns=()):
     return [hit.n for hit in found.hits]
 
 
-@pytest.mark.skipif(len(VECTORS) < 2, reason="this CPU has one variant")
+@pytest.mark.skipif(len(VECTORS) < 2, reason="not applicable: this CPU has one variant")
 def test_a_fault_in_one_lane_costs_no_hit_even_if_the_loop_comes_from_the_cache(monkeypatch, caplog):
     hits = [n for n, digest in DIGESTS.items() if not digest[-1]]
     with monkeypatch.context() as faulty:

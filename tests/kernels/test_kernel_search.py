@@ -54,7 +54,7 @@ def path(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str
     """Has all searches go one way through the CPU. Each kind of messages takes each way a quarter second to compile."""
     name: str = request.param
     if name in VARIANTS and VARIANTS[name] not in list_supported():
-        pytest.skip(f"this CPU has no {name}")
+        pytest.skip(f"not applicable: this CPU has no {name}")
     monkeypatch.setenv(VARIABLE, name)
     return name
 

@@ -284,7 +284,7 @@ def test_searches_take_the_shortcuts(monkeypatch):
 def used_variants(monkeypatch):
     """Make SHA-1 searches prefer the SHA instructions where they may. Return the variants that they call."""
     if VARIANTS["shani"] not in cpu_variants.list_supported():
-        pytest.skip("this CPU lacks the SHA instructions of x86")
+        pytest.skip("not applicable: this CPU lacks the SHA instructions of x86")
     used = set()
     monkeypatch.setattr(cpu_variants, "list_supported", lambda: (VARIANTS["avx2"], VARIANTS["shani"]))
     monkeypatch.delenv(VARIABLE, raising=False)

@@ -167,7 +167,9 @@ def test_a_memory_that_makes_no_sense_is_made_anew(cache: Path, machine: Machine
 # --- this machine --------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.skipif(len(cpu_variants.choose_for_trials(sha256=True)) < 2, reason="this CPU has but one way")
+@pytest.mark.skipif(
+    len(cpu_variants.choose_for_trials(sha256=True)) < 2, reason="not applicable: this CPU has but one way"
+)
 def test_ways_are_really_tried(cache: Path) -> None:
     best = find_fastest(SHA256)
     (file,) = cache.glob("*.json")

@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import pytest
 from click.testing import CliRunner
 
+from tests.support.skips import require_command
 from zlb.cli.commands.run import run
 from zlb.cli.options.command import log_lines
 
@@ -68,8 +68,7 @@ def start_machine(
     home: Path, state_dir: str, hidden: Path | None, **variables: str
 ) -> Iterator[OtherMachine]:
     """Start a peer with a host name and variables of its own. At the path `hidden` it has another, empty directory."""
-    if sys.platform != "linux" or subprocess.run(["unshare", "-mu", "true"], check=False).returncode:
-        pytest.skip("needs mount namespaces")
+    require_command("unshare", "-mu", "hostname")
     hide = f'mount -t tmpfs none "{hidden}"' if hidden else ":"
     prefix = "unshare", "-mu", "sh", "-ec", f'hostname "{home.name}"; {hide}; exec "$@"', "sh"
     options = "--slots", "1", "--nice", "0", "--listen", "tcp://127.0.0.1:*"

@@ -14,7 +14,7 @@ import pytest
 import zlb
 from tests.support.accounts import NOBODY
 
-needs_sandbox = pytest.mark.skipif(sys.platform != "linux", reason="the sandbox needs Linux")
+needs_sandbox = pytest.mark.usefixtures("working_sandbox")
 MEMORY, PROCESSES, DISK = 400 << 20, 24, 64 << 20
 SCRATCH = MEMORY // 2
 START = f"""

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
@@ -10,6 +9,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+
+from tests.support.skips import require_command
 
 UNSHARE = ["unshare", "--map-root-user", "--mount", "--uts"]
 START = 'hostname "$0"; mount -t tmpfs none "$TMPDIR"; mount -t tmpfs none "$1"; shift; exec "$@"'
@@ -26,8 +27,7 @@ class SeparatePeers(NamedTuple):
 
 @contextmanager
 def start_separate_peers(root, count):
-    if not shutil.which("unshare") or subprocess.call([*UNSHARE, "true"]):
-        pytest.skip("needs unshare and user namespaces")
+    require_command(*UNSHARE, "hostname")
     peers = SeparatePeers([], root / "state", root / "home", root / "peer" / "site-packages")
     for folder in (peers.home, peers.site, root / "tmp"):
         folder.mkdir(parents=True)

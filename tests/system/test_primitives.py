@@ -24,7 +24,7 @@ from zlb.drivers.system.sockets import allow_rebinding, list_interface_addresses
 ENOUGH_S = 60
 ALL_BYTES = bytes(range(256)) + b"\r\n"
 windows_only = pytest.mark.skipif(
-    sys.platform != "win32", reason="Windows only; tests/windows/ runs it under Wine"
+    sys.platform != "win32", reason="not applicable: Windows only; tests/windows/ runs it under Wine"
 )
 
 

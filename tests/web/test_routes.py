@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import json
-import shutil
 import socket
 import ssl
 import subprocess
@@ -16,6 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.compat.releases import open_releases
 from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
+from tests.support.skips import needs_programs
 from tests.support.web import HOSTILE, WebServer, detach_failing_run
 from zlb import Grid, __version__
 from zlb.core.limits import WEB_MESSAGE_BYTES_MAX
@@ -172,7 +172,7 @@ def test_python_calls_and_their_failures_are_counted(grid, environment, monkeypa
     assert 'zlb_grid_calls_total{outcome="failed"} 1.0' in server.request("/metrics").text
 
 
-@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+@needs_programs("promtool")
 def test_metrics_are_clean_and_labels_are_text(server):
     name = HOSTILE + '"} 1\nforged{a="\\'
     job = server.submit(**ENDLESS, name=name)
@@ -207,7 +207,7 @@ def test_tracked_jobs_have_the_command_lines_fields(cluster, spawn, zlb):
     server.wait_for("trackers", lambda row: row["node"] != leader, role="leader", lag=0)
 
 
-@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+@needs_programs("openssl")
 def test_tls_allows_remote_changes_and_links_expire(grid, spawn, tmp_path):
     command = "openssl req -x509 -newkey ed25519 -nodes -keyout key -out cert -subj /CN=test"
     subprocess.run([*command.split(), "-addext", "subjectAltName=IP:127.0.0.1"], cwd=tmp_path, check=True)
