@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.offline_grid import OfflineGrid
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.hosts import adding, dialogue
-from zlb.hosts.remote import agent, bootstrap
+from zlb.hosts import adding, dialogue, ssh
+from zlb.hosts.remote import agent, bootstrap, installer
 from zlb.membership import grid_owner
 from zlb.membership.added_hosts import AddedHost, store_host
 from zlb.membership.grid_membership import find_grid, leave_grid
@@ -24,7 +24,7 @@ class PretendedHost:
         self.offline = OfflineGrid(folder, monkeypatch)
         self.folder = folder / f"lab1-{dialogue.name_grid(self.offline.owner.record.grid)}"
         self.folder.mkdir()
-        self.peer = Mock(service_obstacle="", restart="boot")
+        self.peer = Mock(find_restart=lambda: ("boot", ""), list_environment_changes=list)
         self._monkeypatch = monkeypatch
         monkeypatch.setenv("HOME", str(folder))
         monkeypatch.setenv("ZLB_STATE_DIR", str(folder / "usual"))
@@ -119,10 +119,10 @@ def test_a_missing_or_truncated_file_is_damage(tmp_path):
     info = tmp_path / "lib/python3/site-packages/a-1.dist-info"
     info.mkdir(parents=True)
     (info / "RECORD").write_text("a.py,,4\na-1.dist-info/RECORD,,\n")
-    assert not bootstrap.is_intact(tmp_path)
+    assert not installer.is_intact(tmp_path)
     for text, is_intact in (("", False), ("pass", True)):
         (info.parent / "a.py").write_text(text)
-        assert bootstrap.is_intact(tmp_path) == is_intact
+        assert installer.is_intact(tmp_path) == is_intact
 
 
 def test_the_shared_files_go_with_the_last_host_of_a_home(tmp_path):
@@ -136,7 +136,10 @@ def test_the_shared_files_go_with_the_last_host_of_a_home(tmp_path):
 
 
 def test_the_bootstrap_program_has_old_syntax_and_only_standard_imports():
-    nodes = list(ast.walk(ast.parse(Path(bootstrap.__file__).read_text(), feature_version=(3, 6))))
-    modules = {node.module for node in nodes if isinstance(node, ast.ImportFrom)}
-    modules |= {node.names[0].name for node in nodes if isinstance(node, ast.Import)}
-    assert modules <= sys.stdlib_module_names - {"__future__"}
+    available = set(sys.stdlib_module_names) - {"__future__"}
+    for sent in ssh.SENT_MODULES:
+        nodes = list(ast.walk(ast.parse(Path(sent.__file__).read_text(), feature_version=(3, 6))))
+        modules = {node.module for node in nodes if isinstance(node, ast.ImportFrom)}
+        modules |= {node.names[0].name for node in nodes if isinstance(node, ast.Import)}
+        assert modules <= available
+        available.add(sent.__name__)

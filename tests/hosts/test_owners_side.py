@@ -28,7 +28,7 @@ from zlb.hosts.dialogue import (
     UnreleasedJob,
     UnreleasedJobs,
 )
-from zlb.hosts.remote.bootstrap import MARK
+from zlb.hosts.remote.owner_line import MARK
 from zlb.hosts.removing import is_collected
 from zlb.hosts.ssh import REMOTE_COMMAND
 from zlb.hosts.wheel import build_wheel
@@ -78,7 +78,9 @@ def lab1(offline):
 
 def say(*messages):
     """Return a script that answers as a host."""
-    return "\n".join(f"echo '{MARK}{msgspec.json.encode(message).decode()}'" for message in messages)
+    return "echo ZLB-READY\n" + "\n".join(
+        f"echo '{MARK}{msgspec.json.encode(message).decode()}'" for message in messages
+    )
 
 
 def admit(offline, member, **changes):

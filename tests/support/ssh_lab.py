@@ -37,7 +37,10 @@ mount -t tmpfs -o mode=755 none /srv
 mkdir {HOME} {COMMON}
 mount --bind "$2" {HOME}
 mount --bind "$3" {COMMON}
-for name in passwd hosts; do mount --bind {COMMON}/$name /etc/$name; done
+printf %s "$1" | md5sum | cut -c-32 >/srv/machine-id
+for file in {COMMON}/passwd {COMMON}/hosts {COMMON}/fstab /srv/machine-id; do
+    [ ! -e /etc/$(basename $file) ] || mount --bind $file /etc/$(basename $file)
+done
 mount -t tmpfs -o mode=755 none /run
 if [ "$1" != laptop ]; then
     for directory in /tmp /dev/shm /usr/local/bin; do mount -t tmpfs none $directory; done
@@ -50,6 +53,7 @@ read line
 """
 COMMON_FILES = {
     "passwd": f"root:*:0:0::{HOME}:/bin/bash\nsshd:*:99:99::/:/bin/false\nann:*:{UID}:{UID}::{HOME}:/bin/bash\n",
+    "fstab": f"/dev/home {HOME} auto defaults\n",
     "hosts": "127.0.0.1 localhost\n",
     "sshd_config": f"HostKey {COMMON}/host_key\nPasswordAuthentication no\nAllowUsers ann\n",
 }
@@ -58,6 +62,9 @@ HOME_FILES = {
     ".config/pip/pip.conf": f"[global]\nno-index = true\nfind-links = {COMMON}/wheels\n",
     ".config/uv/uv.toml": f"offline = true\nno-index = true\nfind-links = ['{COMMON}/wheels']\n",
 }
+FIREWALL = """nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }
+add rule inet wall in iif != lo %s tcp flags & (syn|ack) == syn drop'"""
+FROM_LAPTOP, NOT_SSH = "ip saddr 10.1.1.2", "tcp dport != 22"
 
 
 def explain_unavailable() -> str:
@@ -146,6 +153,25 @@ class LabMachine:
         return [
             json.loads(line) for line in self.run(f"zlb grid {action} --json {arguments}", code).splitlines()
         ]
+
+    def block(self, *conditions: str) -> None:
+        """Silently drop the incoming connections that meet all of these nftables conditions."""
+        self.network.namespace.run(FIREWALL % " ".join(conditions))
+
+    def unblock(self) -> None:
+        self.network.namespace.run("nft delete table inet wall")
+
+    def remove_index(self) -> None:
+        self.run("sed -i /find-links/d .config/pip/pip.conf .config/uv/uv.toml")
+
+    def install_systemd(self, may_linger: bool = True) -> None:
+        """Provide the stand-in for systemd until the next boot."""
+        shutil.copy(Path(__file__).with_name("pretended_systemd.py"), self._common)
+        for program in ("systemctl", "loginctl"):
+            script = f"(echo '#!{PYTHON} -I'; cat {COMMON}/pretended_systemd.py)"
+            self.run(f"cd /usr/local/bin; {script} >{program}; chmod +x {program}", as_root=True)
+        if may_linger:
+            self.run("touch /tmp/may-linger")
 
     def list_peers(self) -> list[str]:
         """Return the process id and command line of each peer."""

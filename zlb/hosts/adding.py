@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import hashlib
 import sysconfig
-import threading
+import tempfile
 import time
-import zlib
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, find_machine
 from zlb.hosts import dialogue
 from zlb.hosts.dialogue import AgentReady, FileWanted, GridTerms, HostOrder, HostStarted, PeerAddresses
+from zlb.hosts.packages import WheelSupply, list_own_versions
 from zlb.hosts.reach import remember_peer
-from zlb.hosts.remote.bootstrap import describe_platform
 from zlb.hosts.ssh import require_ssh
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
 from zlb.hosts.wheel import build_wheel
@@ -36,11 +37,13 @@ POLL_S = 0.1
 
 
 class PeerWishes(NamedTuple):
-    """The options for the hosts' peers. None keeps the former ones."""
+    """What the user asks of the hosts and their peers. None keeps a host's former value."""
 
     options: tuple[str, ...] | None = None
     advertise: str = ""
     """The value of --advertise among them."""
+    packages: tuple[str, ...] | None = None
+    install_dir: str | None = None
 
 
 def add_hosts(
@@ -55,10 +58,11 @@ def add_hosts(
     grid = existing or grid_owner.create_grid(state_dir, listen, None, None, is_open=False)
     try:
         find_grid_key(state_dir)
-        addition = HostAddition(grid, wishes)
-        with visit_hosts(destinations, on_step) as visits:
-            run_step(visits, addition.set_up)
-            run_step(visits, addition.finish)
+        with tempfile.TemporaryDirectory(prefix="zlb-wheels-") as downloads:
+            addition = HostAddition(grid, wishes, Path(downloads))
+            with visit_hosts(destinations, on_step) as visits:
+                run_step(visits, addition.set_up)
+                run_step(visits, addition.finish)
         addition.check_peers(visits)  # after the logout, which ends all of a user's processes on some systems
     finally:
         if existing is None and not read_hosts(grid):
@@ -69,24 +73,27 @@ def add_hosts(
 class HostAddition:
     """One `zlb grid add`. `set_up` and `finish` run in a thread per host, and share files that have locks."""
 
-    def __init__(self, grid: GridMembership, wishes: PeerWishes) -> None:
+    def __init__(self, grid: GridMembership, wishes: PeerWishes, downloads: Path) -> None:
         self._grid = grid
         self._advertise = wishes.advertise
         self._terms = _make_terms(grid, wishes.options)
-        self._wheel = build_wheel()
-        self._uv = _find_own_uv()
+        wheel = build_wheel()
         self._order = HostOrder(
             "add",
             dialogue.name_grid(grid.record.grid),
-            self._wheel.name,
-            hashlib.sha256(self._wheel.content).hexdigest(),
-            sysconfig.get_python_version(),
-            self._wheel.requires_python,
-            describe_platform() if self._uv else "",
+            digest=hashlib.sha256(wheel.content).hexdigest(),
+            python=sysconfig.get_python_version(),
+            requires_python=wheel.requires_python,
+            requirements=wheel.requirements,
+            versions=list_own_versions(),
+            packages=wishes.packages,
+            install_dir=wishes.install_dir,
         )
+        self._supply = WheelSupply(downloads, wheel, self._order.versions)
+        self._folders = {
+            one.destination: dialogue.name_folder(grid.record.grid, one) for one in read_hosts(grid)
+        }
         self._added: dict[HostVisit, AddedHost] = {}
-        self._compressed: dict[str, bytes] = {}
-        self._compressing = threading.Lock()
 
     def set_up(self, visit: HostVisit) -> None:
         self._install(visit)
@@ -121,23 +128,16 @@ class HostAddition:
             visit.report.error = ZlbError(_explain_silence(self._added[visit]), ExitCode.UNREACHABLE)
 
     def _install(self, visit: HostVisit) -> None:
-        visit.session.send(self._order)
+        visit.session.send(replace(self._order, folder=self._folders.get(visit.report.destination, "")))
         message = visit.session.receive(FileWanted, AgentReady)
         while isinstance(message, FileWanted):
-            visit.session.send(self._compress(message.name))
+            visit.session.send_files(self._supply.provide(message))
             message = visit.session.receive(FileWanted, AgentReady)
         assert isinstance(message, AgentReady)
         visit.report.python = message.python
         if message.python != self._order.python:
             lack = f"it runs commands, but your functions need Python {self._order.python}, which it cannot fetch"
             visit.report.notes.append(f"{lack}: install that there, and repeat zlb grid add")
-
-    def _compress(self, name: str) -> bytes:
-        with self._compressing:
-            if name not in self._compressed:
-                content = self._uv.read_bytes() if name == "uv" and self._uv else self._wheel.content
-                self._compressed[name] = zlib.compress(content)
-            return self._compressed[name]
 
     def _admit_and_start(self, visit: HostVisit) -> AddedHost:
         session = visit.session
@@ -158,7 +158,9 @@ class HostAddition:
         report.outcome = started.outcome
         report.restart = started.restart
         candidates = self._list_candidates(started, session.address, curve)
-        return AddedHost(report.destination, report.host, member.name, curve, member.expires_s, candidates)
+        return AddedHost(
+            report.destination, report.host, member.name, curve, member.expires_s, candidates, started.folder
+        )
 
     def _list_candidates(self, started: HostStarted, ssh_address: str, curve: bytes) -> tuple[str, ...]:
         """A rented machine does not know its public address, but ssh does."""
@@ -203,15 +205,6 @@ def _make_terms(grid: GridMembership, options: tuple[str, ...] | None) -> GridTe
     listening = list_own_endpoints(record) if record.local else []
     keyed = tuple(endpoints.with_key(one, grid.curve.public) for one in listening)
     return GridTerms(record.grid, record.is_open, keyed, record.revocations, by_hand, options)
-
-
-def _find_own_uv() -> Path | None:
-    try:
-        from uv import find_uv_bin
-
-        return Path(find_uv_bin())
-    except (ImportError, FileNotFoundError):  # hosts have other ways to get it
-        return None
 
 
 def _list_tunnels(host: AddedHost) -> tuple[str, ...]:

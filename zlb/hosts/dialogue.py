@@ -3,8 +3,8 @@
     host                            owner
     HostHello                ──►
                              ◄──    HostOrder
-    add:    FileWanted       ──►                       if it needs the wheel or uv
-                             ◄──    the file, compressed
+    add:    FileWanted       ──►                       if it needs zlb, uv or other packages
+                             ◄──    the names and sizes of wheels, and then their bytes
             AgentReady       ──►
                              ◄──    GridTerms
             HostApplication  ──►
@@ -13,6 +13,7 @@
                              ◄──    PeerAddresses      repeatedly, until the owner closes stdin
     remove: UnreleasedJobs   ──►
                              ◄──    true               or it closes stdin to refuse
+    check:  HostFailure      ──►                       if its peer does not answer there
     HostDone                 ──►
 
 A host may send `SetupStep`, `SetupNote` and `HostFailure` at any time. `remove` talks to the release that is installed
@@ -25,10 +26,11 @@ from typing import Literal
 
 from msgspec import Struct
 
+from zlb.membership.added_hosts import AddedHost
 from zlb.wire.membership_messages import JoinRequest, Public, SignedByGrid
 
 NO_INVITATION = SignedByGrid(b"", bytes(64))
-PeerRestart = Literal["boot", "login", "never"]
+PeerRestart = Literal["boot", "login", "never", "uncertain"]
 """When a peer starts again after a reboot."""
 PeerAddresses = list[tuple[str, ...]]
 """For each peer, the endpoints at which it may listen."""
@@ -39,17 +41,26 @@ def name_grid(key: bytes) -> str:
     return key[:4].hex()
 
 
-class HostOrder(Struct):
-    """What the bootstrap program is to do. Only "add" uses the fields with defaults."""
+def name_folder(grid: bytes, host: AddedHost) -> str:
+    return host.folder or f"{host.host}-{name_grid(grid)}"
 
-    action: Literal["add", "remove"]
+
+class HostOrder(Struct):
+    """What the bootstrap program is to do. Only "add" uses the fields after `folder`."""
+
+    action: Literal["add", "remove", "check"]
     grid: str
-    wheel: str = ""
+    folder: str = ""
+    """The folder to which this destination has led before."""
     digest: str = ""
     python: str = ""
     requires_python: str = ""
-    uv_platform: str = ""
-    """Where the owner's uv runs; empty if it has none."""
+    requirements: tuple[str, ...] = ()
+    versions: dict[str, str] = {}
+    """The owner's versions of packages, which the host prefers."""
+    packages: tuple[str, ...] | None = None
+    install_dir: str | None = None
+    """For these two, None keeps the former value."""
 
 
 class GridTerms(Struct):
@@ -94,9 +105,14 @@ class HostFailure(HostMessage):
 
 
 class FileWanted(HostMessage):
-    """A request for a file from the owner's machine."""
+    """A request for wheels from the owner's machine."""
 
-    name: Literal["wheel", "uv"]
+    name: Literal["wheel", "uv", "packages"]
+    platform: tuple[str, str, str] = ("", "", "")
+    python: str = ""
+    requirements: tuple[str, ...] = ()
+    error: str = ""
+    """Why the host could not fetch them itself."""
 
 
 class AgentReady(HostMessage):
@@ -118,6 +134,7 @@ class HostStarted(HostMessage):
     outcome: Literal["added", "updated", "unchanged"]
     restart: PeerRestart
     endpoints: tuple[str, ...]
+    folder: str
 
 
 class UnreleasedJob(Struct):

@@ -8,7 +8,7 @@ from pathlib import Path
 from zlb.calls.stored.file_names import JOURNAL
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.machine_names import resolve_machine
-from zlb.hosts.dialogue import HostDone, HostOrder, UnreleasedJob, UnreleasedJobs, name_grid
+from zlb.hosts.dialogue import HostDone, HostOrder, UnreleasedJob, UnreleasedJobs, name_folder, name_grid
 from zlb.hosts.ssh import require_ssh
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
 from zlb.jobs.folder import JobFolder
@@ -72,10 +72,11 @@ def is_collected(state_dir: Path, held: UnreleasedJob) -> bool:
 
 
 def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: bool) -> None:
-    if visit.report.host != host.host:
-        raise ZlbError(f"ssh now leads to {visit.report.host}, not to {host.host}", ExitCode.FAILED)
-    visit.session.send(HostOrder("remove", name_grid(grid.record.grid)))
+    visit.session.send(HostOrder("remove", name_grid(grid.record.grid), name_folder(grid.record.grid, host)))
     message = visit.session.receive(UnreleasedJobs, HostDone)
+    has_its_key = isinstance(message, UnreleasedJobs) and message.curve == host.curve
+    if visit.report.host != host.host and not has_its_key:
+        raise ZlbError(f"ssh now leads to {visit.report.host}, not to {host.host}", ExitCode.FAILED)
     if isinstance(message, UnreleasedJobs):
         if message.curve not in (b"", host.curve):
             raise ZlbError(f"ssh now leads to another member than {host.name}", ExitCode.FAILED)

@@ -1,15 +1,19 @@
 """Runs the bootstrap program on hosts through the user's `ssh`, and exchanges messages with it.
 
 The remote command line is a constant that every shell reads alike. Everything else travels over stdin, so it appears
-in no process list and is never read as shell code.
+in no process list and is never read as shell code: nothing is sent before Python has greeted.
 """
 
 from __future__ import annotations
 
+import inspect
+import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable
+import threading
+import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, TypeVar
@@ -17,12 +21,33 @@ from typing import IO, TypeVar
 import msgspec
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers import pip_settings
 from zlb.hosts.destinations import check_destination
 from zlb.hosts.dialogue import AnyHostMessage, HostFailure, HostMessage, SetupNote, SetupStep
-from zlb.hosts.remote import bootstrap
+from zlb.hosts.remote import bootstrap, installer, machine, owner_line
 
-REMOTE_COMMAND = "python3 -I -c 'import sys; s = sys.stdin.buffer; exec(s.read(int(s.readline())))'"
-OPTIONS = "-T", "-oClearAllForwardings=yes", "-oRemoteCommand=none"
+GREETING = b"ZLB-READY"
+REMOTE_COMMAND = (
+    """python3 -I -c 'import sys; print("zlb-ready".upper(), flush=True); """
+    "s = sys.stdin.buffer; exec(s.read(int(s.readline())))'; exit"
+)
+"""Because of `exit`, the shell stays Python's parent, and `login_shell` can read its initial environment."""
+SENT_MODULES = pip_settings, owner_line, machine, installer, bootstrap
+"""Each imports only earlier ones."""
+LOADER = """
+import sys, types
+for name, source in %a:
+    module = sys.modules[name] = types.ModuleType(name)
+    exec(compile(source, name, "exec"), vars(module))
+module.main()
+"""
+GREETING_S, GREETING_WITH_PROMPTS_S = 60, 150
+"""How long a login may take. By default sshd waits 120 s for a password."""
+POLL_S = 0.5
+NO_COMMANDS = (
+    "If a start-up file there runs another shell, as with exec zsh, let it do so only in interactive shells"
+)
+OPTIONS = "-T", "-a", "-x", "-oClearAllForwardings=yes", "-oRemoteCommand=none", "-oPermitLocalCommand=no"
 """As with scp, the settings for interactive logins do not apply."""
 TIMEOUTS_S = {"connecttimeout": 20, "serveraliveinterval": 20}
 """Unless the user has configured them. Without these, a host that is switched off would hold up the command."""
@@ -34,6 +59,10 @@ Expected = TypeVar("Expected", bound=HostMessage)
 def require_ssh() -> None:
     if shutil.which("ssh") is None:
         raise ZlbError("ssh was not found: install the OpenSSH client", ExitCode.FAILED)
+
+
+def has_terminal() -> bool:
+    return os.isatty(0) or os.isatty(2)
 
 
 class SshSession:
@@ -49,14 +78,48 @@ class SshSession:
         ]
         command = "ssh", *OPTIONS, *timeouts, "--", destination, REMOTE_COMMAND
         # A file, because ssh's ControlPersist keeps stderr open after the command.
-        self._errors = tempfile.TemporaryFile()  # noqa: SIM115
+        self._errors = tempfile.TemporaryFile("a+b")  # noqa: SIM115
         pipe = subprocess.PIPE
         self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=self._errors)
         assert self._process.stdin is not None and self._process.stdout is not None
         self._input: IO[bytes] = self._process.stdin
         self._output: IO[bytes] = self._process.stdout
-        program = Path(bootstrap.__file__).read_bytes()
+
+    def start_bootstrap(self) -> None:
+        """Wait for the login, and send the program. Meanwhile show what ssh says, such as a banner."""
+        greeted = threading.Event()
+
+        def read_greeting() -> None:
+            # Unbuffered, because `close` would wait for the lock of a buffer.
+            with open(os.dup(self._output.fileno()), "rb", buffering=0) as output:
+                if any(line.rstrip().endswith(GREETING) for line in output):
+                    greeted.set()
+
+        reader = threading.Thread(target=read_greeting, name="greeting", daemon=True)
+        reader.start()
+        patience_s = GREETING_WITH_PROMPTS_S if has_terminal() else GREETING_S
+        deadline = time.monotonic() + patience_s
+        shown = 0
+        while not greeted.is_set():
+            if time.monotonic() > deadline:
+                self.abort()
+                raise ZlbError(f"python3 did not start within {patience_s} s. {NO_COMMANDS}", ExitCode.FAILED)
+            reader.join(POLL_S)
+            if not reader.is_alive() and not greeted.is_set():
+                raise self._explain_exit()
+            for line in self._read_errors()[shown:]:
+                self._on_remark(SetupStep(line))
+                shown += 1
+        sources = [(module.__name__, inspect.getsource(module)) for module in SENT_MODULES]
+        program = (LOADER % (sources,)).encode()
         self._write(b"%d\n%s" % (len(program), program))
+
+    def send_files(self, paths: Sequence[Path]) -> None:
+        self.send([(path.name, path.stat().st_size) for path in paths])
+        for path in paths:
+            with path.open("rb") as file:
+                while chunk := file.read(owner_line.CHUNK_BYTES):
+                    self._write(chunk)
 
     def send(self, message: object) -> None:
         self._write(msgspec.json.encode(message) + b"\n")
@@ -97,11 +160,13 @@ class SshSession:
             self._input.write(data)
             self._input.flush()
 
+    def _read_errors(self) -> list[str]:
+        self._errors.seek(0)
+        return [line for line in self._errors.read().decode(errors="replace").splitlines() if line.strip()]
+
     def _explain_exit(self) -> ZlbError:
         code = self._process.wait()
-        self._errors.seek(0)
-        lines = self._errors.read().decode(errors="replace").strip().splitlines()
-        lines = lines or [f"ssh exited with code {code}"]
+        lines = self._read_errors() or [f"ssh exited with code {code}"]
         if code == SSH_FAILED:
             return ZlbError(" ".join(lines[-2:]), ExitCode.UNREACHABLE)
         if code == COMMAND_NOT_FOUND or lines[-1].startswith("SyntaxError"):
@@ -119,7 +184,7 @@ def _read_settings(destination: str) -> dict[str, str]:
 
 
 def _decode(line: bytes) -> HostMessage | None:
-    _, mark, text = line.partition(bootstrap.MARK.encode())
+    _, mark, text = line.partition(owner_line.MARK.encode())
     if not mark:
         return None
     try:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -11,7 +10,7 @@ from typing import Literal
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.hosts.dialogue import HostHello, PeerRestart, SetupNote, SetupStep
-from zlb.hosts.ssh import SshSession
+from zlb.hosts.ssh import SshSession, has_terminal
 
 LOGINS_MAX = 8
 """By default the sshd of a jump host drops logins beyond 10 unfinished ones."""
@@ -57,6 +56,7 @@ class HostVisit:
     def connect(self) -> None:
         self.say("connecting")
         self._session = SshSession(self.report.destination, self._on_remark)
+        self._session.start_bootstrap()
         self.report.host = self._session.receive(HostHello).host
 
     def attempt(self, step: Callable[[HostVisit], None]) -> None:
@@ -107,9 +107,8 @@ def run_step(
 def visit_hosts(destinations: Sequence[str], on_step: OnStep) -> Iterator[list[HostVisit]]:
     """Log in to all hosts. On a terminal they take turns, because ssh may ask for a password or about a host key."""
     visits = [HostVisit(destination, on_step) for destination in destinations]
-    has_terminal = os.isatty(0) or os.isatty(2)
     try:
-        run_step(visits, HostVisit.connect, 1 if has_terminal else LOGINS_MAX)
+        run_step(visits, HostVisit.connect, 1 if has_terminal() else LOGINS_MAX)
         yield visits
     finally:
         for visit in visits:

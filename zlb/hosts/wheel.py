@@ -6,26 +6,38 @@ import base64
 import hashlib
 import io
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable
 from importlib.metadata import Distribution, PackageNotFoundError, distribution
 from pathlib import Path
-from typing import NamedTuple
-from zipfile import ZipFile, ZipInfo
+from typing import IO, NamedTuple
+from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.version import __version__
 
 PACKAGE = Path(__file__).parent.parent
+UNIX = 3
+"""Marks an entry of a ZIP file whose attributes are a file mode."""
 _LEFT_OUT = re.compile(r"/\.|/__pycache__/|~$")
 """Hidden files, bytecode, and the backups of editors."""
 
 
 class OwnWheel(NamedTuple):
-    """An uncompressed wheel. The same files always give the same `content`."""
+    """The wheel of this zlb. The same files always give the same `content`."""
 
     name: str
     content: bytes
     requires_python: str
+    requirements: tuple[str, ...]
+    """Its dependencies, without those of extras."""
+
+
+class WheelEntry(NamedTuple):
+    """A file in a wheel."""
+
+    name: str
+    content: bytes
+    is_executable: bool = False
 
 
 def build_wheel() -> OwnWheel:
@@ -46,21 +58,25 @@ def build_wheel() -> OwnWheel:
     files[f"{info}/METADATA"] = _write_metadata(installed).encode()
     files[f"{info}/entry_points.txt"] = (installed.read_text("entry_points.txt") or "").encode()
     files[f"{info}/WHEEL"] = b"Wheel-Version: 1.0\nGenerator: zlb\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
-    content = pack_wheel(files, info)
-    return OwnWheel(f"zlb-{__version__}-py3-none-any.whl", content, installed.metadata["Requires-Python"])
-
-
-def pack_wheel(files: Mapping[str, bytes], info: str) -> bytes:
-    """Return an archive of these files, with their RECORD in the directory `info`."""
     buffer = io.BytesIO()
+    pack_wheel(buffer, (WheelEntry(*file) for file in files.items()), info)
+    requirements = tuple(one for one in installed.requires or () if not re.search(r"\bextra *==", one))
+    python = installed.metadata["Requires-Python"]
+    return OwnWheel(f"zlb-{__version__}-py3-none-any.whl", buffer.getvalue(), python, requirements)
+
+
+def pack_wheel(target: Path | IO[bytes], files: Iterable[WheelEntry], info: str) -> None:
+    """Write an archive of these files, with their RECORD in the directory `info`."""
     record = []
-    with ZipFile(buffer, "w") as archive:
-        for name, content in files.items():
-            archive.writestr(ZipInfo(name), content)  # a ZipInfo has a fixed date
+    with ZipFile(target, "w") as archive:
+        for name, content, is_executable in files:
+            entry = ZipInfo(name)  # it has a fixed date
+            entry.create_system = UNIX
+            entry.external_attr = (0o100755 if is_executable else 0o100644) << 16
+            archive.writestr(entry, content, ZIP_DEFLATED, compresslevel=1)
             digest = base64.urlsafe_b64encode(hashlib.sha256(content).digest()).decode().rstrip("=")
             record.append(f'"{name}",sha256={digest},{len(content)}\n')
         archive.writestr(ZipInfo(f"{info}/RECORD"), "".join(record) + f"{info}/RECORD,,\n")
-    return buffer.getvalue()
 
 
 def _write_metadata(installed: Distribution) -> str:

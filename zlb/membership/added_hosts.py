@@ -28,13 +28,15 @@ class AddedHost(Struct, frozen=True):
     destination: str
     """What the user has given to ssh."""
     host: str
-    """Its host name, which is part of its directory's name."""
+    """Its host name at the last `add`."""
     name: str
     curve: bytes
     expires_s: int
     """Its certificate lasts at least until then. The list of members knows of later renewals."""
     endpoints: tuple[str, ...]
     """Where its peer may listen."""
+    folder: str = ""
+    """The name of its directory. Release 0.5.0 left it empty, and named that after `host`."""
 
 
 class HostsRecord(Struct):
@@ -47,6 +49,15 @@ class HostsRecord(Struct):
 def read_hosts(grid: GridMembership) -> list[AddedHost]:
     """Raise `ZlbError` if the file is damaged or too new."""
     return _list_valid(grid, read_record(grid.state_dir / HOSTS_FILE, HostsRecord, FORMAT))
+
+
+def read_current_hosts(grid: GridMembership) -> list[AddedHost]:
+    """Return the hosts that are not revoked, by name. Raise `ZlbError` as `read_hosts` does."""
+    hosts = sorted(read_hosts(grid), key=lambda host: host.name)
+    if not hosts or not grid.record.revocations:
+        return hosts
+    rules = grid.make_keys().rules
+    return [host for host in hosts if not rules.is_revoked(host.curve)]
 
 
 def store_host(grid: GridMembership, host: AddedHost) -> None:

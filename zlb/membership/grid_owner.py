@@ -129,6 +129,8 @@ def admit_own(grid: GridMembership, curve: bytes, request: JoinRequest) -> tuple
         # No CURVE handshake has proved this key, so only the signing key ties the request to a member.
         if not request.proof or (known is not None and known.signing != request.signing):
             raise ZlbError("its signing key is not the one that it has joined with", ExitCode.FAILED)
+        if known is None:
+            authority.release_name(request.name, request.host)
         reply = authority.admit(now_s, curve, request)
         if isinstance(reply, str) or (known is not None and not known.is_own):
             role = GridRole.SUBMITTER if known is None else GridRole(max(known.role, GridRole.SUBMITTER))

@@ -34,6 +34,7 @@ from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.core import humanize, limits
 from zlb.core.grid_errors import InstallFailed
 from zlb.drivers.extras import install_command
+from zlb.drivers.pip_settings import FOLLOWS_PIP, translate_pip_settings
 from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.process_trees import ProcessTree
 from zlb.wire.capabilities import CURRENT
@@ -175,6 +176,10 @@ class RunEnvironment:
     def _run_uv(self, *arguments: str, prefix: Sequence[str] = ()) -> str:
         """Return uv's output. Its input is the requirements."""
         variables = self._base.list_variables() | {"UV_NO_WRAP": "1"}
+        if arguments[0] == "pip" and Path(sys.prefix, FOLLOWS_PIP).exists():
+            index = translate_pip_settings()
+            variables |= index.variables
+            arguments += tuple(index.options)
         if self._sandbox:
             variables.pop("UV_COMPILE_BYTECODE", None)  # uv rejects it beside the opposite option
         # Files, not pipes: a build backend may outlive a killed uv, and SIGPIPE may be fatal in the user's program.

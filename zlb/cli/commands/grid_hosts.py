@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 PEER_WORDS = "zlb.peer_words"
 """The key in `click.Context.meta` of the arguments after `--`."""
 NOT_FOR_HOSTS = "join", "name", "state_dir", "insecure", "save", "remember", "help", "version"
+NO_NAMES = "name at least one host, or use --hosts FILE"
 EPILOG = """\b
 Examples:
   zlb grid add lab1 lab2 me@gpu-box
@@ -49,28 +51,46 @@ _json_option = option("--json", is_flag=True, help="One JSON object per host.")
 
 
 @click.command("add", cls=AddCommand, epilog=EPILOG)
-@click.argument("names", nargs=-1, metavar="HOST... [-- PEER_OPTIONS]")
+@click.argument("names", nargs=-1, metavar="[HOST]... [-- PEER_OPTIONS]")
 @_hosts_option
+@option(
+    "--package",
+    multiple=True,
+    metavar="REQUIREMENT",
+    help="Also install this package for your functions, in this machine's version. Repeatable; '' means none.",
+)
+@option(
+    "--install-dir",
+    metavar="DIR",
+    help="Install the packages in this directory of each host; '' means its home directory.",
+)
 @_state_option
 @_json_option
 @click.pass_context
 def add(ctx: click.Context, /, **given: Any) -> None:
     """Install this zlb on your own machines over SSH, and keep a peer running on each.
 
-    It creates the grid if there is none. A host needs Linux or macOS, python3 and a package index, but no root. Your
-    machines can then run any code on each other.
+    It creates the grid if there is none. A host needs Linux or macOS, and python3, but no root, open port or internet.
+    Your machines can then run any code on each other.
 
-    Repeat it to upgrade, repair or restart hosts. The options of zlb peer after -- replace a host's former ones.
+    Repeat it to upgrade or repair hosts, or to apply a changed environment. Without names, it visits all added hosts.
+    A host keeps its --package, its --install-dir and the options of zlb peer after -- until you give new ones.
     """
     from zlb.cli.output.host_reports import print_step
     from zlb.hosts.adding import add_hosts
     from zlb.hosts.destinations import check_destination
+    from zlb.hosts.packages import check_packages
 
     try:
-        destinations = [check_destination(name) for name in _list_names(given)]
+        destinations = [
+            check_destination(name) for name in _list_names(given) or _list_added(given["state_dir"])
+        ]
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     wishes = _read_peer_options(ctx.meta.get(PEER_WORDS))
+    wishes = wishes._replace(install_dir=_check_install_dir(given["install_dir"]))
+    if given["package"]:
+        wishes = wishes._replace(packages=check_packages([text for text in given["package"] if text]))
     if wishes.advertise and len(destinations) > 1:
         raise click.UsageError("--advertise is the address of one host: add that host alone")
     listen = Endpoint(types.DEFAULT_OPEN_PEER)
@@ -91,6 +111,8 @@ def remove(ctx: click.Context, /, **given: Any) -> None:
     from zlb.membership.grid_membership import require_grid
 
     names = _list_names(given)
+    if not names:
+        raise click.UsageError(NO_NAMES)
     _finish(ctx, remove_hosts(require_grid(given["state_dir"]), names, given["force"], print_step))
 
 
@@ -100,9 +122,25 @@ def _list_names(given: Mapping[str, Any]) -> list[str]:
     names = list(given["names"])
     if given["hosts"] is not None:
         names += read_destinations(given["hosts"])
-    if not names:
-        raise click.UsageError("name at least one host, or use --hosts FILE")
     return list(dict.fromkeys(names))
+
+
+def _list_added(state_dir: Path) -> list[str]:
+    from zlb.membership.added_hosts import read_current_hosts
+    from zlb.membership.grid_membership import find_grid
+
+    grid = find_grid(state_dir)
+    hosts = [] if grid is None else read_current_hosts(grid)
+    if not hosts:
+        raise click.UsageError(NO_NAMES)
+    return [host.destination for host in hosts]
+
+
+def _check_install_dir(text: str | None) -> str | None:
+    """The path becomes an argument of `env` in a service definition, and no shell expands it."""
+    if text and (not text.isprintable() or "=" in text or "$" in text):
+        raise click.UsageError("--install-dir cannot contain $, = or control characters")
+    return text
 
 
 def _read_peer_options(words: list[str] | None) -> PeerWishes:

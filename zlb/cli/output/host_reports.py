@@ -10,7 +10,13 @@ from zlb.cli.options.command import as_json
 from zlb.core import humanize
 from zlb.hosts.visits import HostReport
 
-AFTER_REBOOT = {"boot": "yes", "login": "from the next login", "never": "no", None: "-"}
+AFTER_REBOOT = {
+    "boot": "yes",
+    "login": "from the next login",
+    "never": "no",
+    "uncertain": "uncertain",
+    None: "-",
+}
 
 
 def print_step(destination: str, text: str) -> None:

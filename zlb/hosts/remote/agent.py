@@ -1,7 +1,8 @@
-"""The steps on a host that need zlb: `python -m zlb.hosts.remote.agent add|restore|remove FOLDER`.
+"""The steps on a host that need zlb: `python -m zlb.hosts.remote.agent add|restore|check|remove FOLDER`.
 
     FOLDER/state       the state directory of this host's peer, with its keys and the jobs that it keeps
     FOLDER/peer.json   the options of the peer
+    FOLDER/peer.sh     starts it through the account's shell
     FOLDER/peer.log    its output, unless it is a service
 
 If the host had joined by hand, `state` is a link to its usual state directory, so it stays the same member and keeper.
@@ -18,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -26,6 +27,7 @@ from msgspec import Struct
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
+from zlb.core.ids import Endpoint
 from zlb.core.limits import ADDRESSES_KEPT_MAX
 from zlb.drivers.curve import own_curve_key
 from zlb.drivers.random_names import choose_machine_name
@@ -35,13 +37,15 @@ from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.services import find_login_service
 from zlb.hosts import dialogue
 from zlb.hosts.dialogue import GridTerms, HostMessage, HostStarted, PeerAddresses, SetupNote, UnreleasedJob
-from zlb.hosts.reach import find_answering, remember_peer
-from zlb.hosts.remote.bootstrap import MARK
+from zlb.hosts.reach import CONNECT_S, find_answering, remember_peer
 from zlb.hosts.remote.lasting_peer import LastingPeer, find_peer_processes
+from zlb.hosts.remote.machine import read_ssh_address
+from zlb.hosts.remote.owner_line import MARK
 from zlb.jobs.folder import list_folders
 from zlb.membership.addresses import list_own_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
 from zlb.membership.grid_membership import GridMembership, find_grid, leave_grid, merge_revocation
+from zlb.membership.open_ports import find_listening
 from zlb.wire.membership_messages import JoinReply
 
 FORMAT = StoredFormat("options of an added host", 1)
@@ -104,6 +108,11 @@ class HostAgent:
         if find_grid(self._state_dir) is not None and not find_peer_processes(self._state_dir):
             self._peer.start(self._read_options())
             send(SetupNote("its former peer runs again"))
+
+    def check(self) -> None:
+        """Say why the peer is silent, if it is so here too."""
+        if why := self._peer.explain_silence():
+            raise ZlbError(why, ExitCode.FAILED)
 
     def remove(self) -> None:
         grid = find_grid(self._state_dir)
@@ -216,29 +225,45 @@ class HostAgent:
         if options is None:
             options = saved
         is_current = (self._folder / "current").resolve() == Path(sys.prefix).resolve()
+        changes = self._peer.list_environment_changes()
         is_unchanged = is_current and options == saved and self._peer.is_healthy()
+        if is_unchanged and changes:
+            send(SetupNote(f"its environment has changed: {', '.join(changes)}"))
+            is_unchanged = False
         if not is_unchanged:
             self._replace_peer(options)
-        if self._peer.service_obstacle:
-            send(SetupNote(f"repeat zlb grid add after a reboot, because {self._peer.service_obstacle}"))
-        return HostStarted(
-            "unchanged" if is_unchanged else "updated", self._peer.restart, self._list_endpoints()
-        )
+        restart, note = self._peer.find_restart()
+        if note:
+            send(SetupNote(note))
+        outcome: Literal["unchanged", "updated"] = "unchanged" if is_unchanged else "updated"
+        return HostStarted(outcome, restart, self._list_endpoints(), self._folder.name)
 
     def _replace_peer(self, options: tuple[str, ...]) -> None:
         send(dialogue.SetupStep("starting its peer"))
         self._peer.stop()
+        self._give_up_taken_port()
         try:
             self._peer.start(options)
             self._remove_usual_service()
             replace_file(self._folder / "peer.json", FORMAT.encode_json(SavedPeer(options)))
             link = self._folder / "current.new"
             link.unlink(missing_ok=True)
-            link.symlink_to(Path(sys.prefix).name)
+            link.symlink_to(sys.prefix)
             link.replace(self._folder / "current")
         except BaseException:
             self._peer.stop()
             raise
+
+    def _give_up_taken_port(self) -> None:
+        """Let the stopped peer choose a port again if another program has its former one. `add` tells all hosts."""
+        grid = self._read_grid()
+        if grid.record.local and find_listening([Endpoint(grid.record.local)], CONNECT_S):
+            send(SetupNote(f"another program has taken its port {endpoints.parse(grid.record.local).port}"))
+
+            def forget(record: GridRecord) -> None:
+                record.listen = record.local = ""
+
+            grid.change(forget, must_save=True)
 
     def _remove_usual_service(self) -> None:
         """At the next login, the service of a host that had joined by hand would start a second peer."""
@@ -254,9 +279,9 @@ class HostAgent:
         if not grid.record.listen:
             return ()
         found = list_own_endpoints(grid.record)
-        connection = os.environ.get("SSH_CONNECTION", "").split()
-        if len(connection) == 4 and "%" not in connection[2]:  # a link-local address is of no use to others
-            found.insert(0, endpoints.with_host(grid.record.listen, connection[2]))
+        address = read_ssh_address()
+        if address and "%" not in address:  # a link-local address is of no use to others
+            found.insert(0, endpoints.with_host(grid.record.listen, address))
         remote = [one for one in dict.fromkeys(found) if not endpoints.is_local(one)]
         return tuple(endpoints.with_key(one, grid.curve.public) for one in remote)
 
@@ -277,7 +302,7 @@ def main() -> None:
     agent = HostAgent(Path(folder))
     try:
         agent.unlink_foreign_state()
-        {"add": agent.add, "restore": agent.restore, "remove": agent.remove}[action]()
+        {"add": agent.add, "restore": agent.restore, "check": agent.check, "remove": agent.remove}[action]()
     except (ZlbError, OSError) as error:
         send(dialogue.HostFailure(str(error)))
         sys.exit(ExitCode.FAILED)

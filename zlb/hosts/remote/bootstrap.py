@@ -1,11 +1,14 @@
-"""Installs zlb on a host, or deletes it. It is sent as source, and needs only the standard library of Python 3.6.
+"""Installs zlb on a host, or deletes it. It is sent as source with the modules that it imports, and runs in Python 3.6.
 
     ~/.local/share/zlb-hosts/
         .shared/          uv's cache, and a Python that it has downloaded; deleted with the last host
-        HOST-GRID/        several hosts may share this home directory
+        HOST-GRID/        several hosts may share this home directory. HOST is the host name at the first `add`
+            host.json     whose folder it is, and the --package and --install-dir that it was given
             current       a link to the environment in use
             env-XXXX/
             state/ ...    see agent.py
+
+With --install-dir, `.shared` and `HOST-GRID/env-XXXX` are in DIR/zlb-hosts-UID instead.
 
 A new environment is built beside the one in use, and `current` moves only after its peer has answered. So no file
 changes under a running peer, and after a failure the former one can start again.
@@ -14,85 +17,70 @@ stdin and stdout carry the messages of `zlb.hosts.dialogue`. The agent inherits 
 sends nothing before it is asked.
 """
 
-import base64
-import csv
 import json
 import os
-import platform
 import re
 import shutil
 import socket
 import subprocess
 import sys
-import tempfile
-import zlib
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
-MARK = "zlb-host: "
-"""Precedes each message of a host, because the start-up files of its shell may print anything."""
+from zlb.hosts.remote.installer import DISK_FULL, SHARED, HostInstaller
+from zlb.hosts.remote.machine import may_be_shared, read_machine_id, read_ssh_address
+from zlb.hosts.remote.owner_line import SetupFailed, receive, send
+
 AGENT = "-I", "-m", "zlb.hosts.remote.agent"
-SHARED = ".shared"
 NOT_POSIX = "zlb grid add needs Linux or macOS there: use zlb grid invite --own"
-UV_VENV = "venv", "--no-project", "--allow-existing"
+SETTINGS_FILE = "host.json"
+NO_SETTINGS = {"format": 1, "machine": "", "address": "", "packages": [], "install_dir": ""}
 
 
-class SetupFailed(Exception):
-    """A step has failed. The text is for the user."""
-
-
-def send(kind: str, **fields: object) -> None:
-    sys.stdout.write(MARK + json.dumps(dict(fields, type=kind)) + "\n")
-    sys.stdout.flush()
-
-
-def receive() -> Any:
-    line = sys.stdin.buffer.readline()
-    if not line.endswith(b"\n"):
-        raise SetupFailed("the connection was closed")
-    return json.loads(line.decode())
-
-
-def fetch(name: str, path: Path) -> None:
-    send("FileWanted", name=name)
-    path.write_bytes(zlib.decompress(base64.b64decode(receive())))
-
-
-def describe_platform() -> str:
-    return f"{platform.system()} {platform.machine()}"
-
-
-def try_command(*words: object, **variables: str) -> str:
-    """Run a command with these defaults for environment variables. Return its error; empty if it has succeeded."""
+def read_settings(folder: Path) -> "dict[str, Any]":
+    path = folder / SETTINGS_FILE
     try:
-        done = subprocess.run(
-            [str(word) for word in words],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            env=dict(variables, **os.environ),
-            cwd="/",  # uv reads the configuration of a project in its working directory
-            check=False,
-        )
-    except OSError as error:
-        return str(error)
-    if done.returncode == 0:
-        return ""
-    return " ".join(done.stdout.decode(errors="replace").split())[-600:] or f"exit code {done.returncode}"
+        settings = dict(NO_SETTINGS, **json.loads(path.read_text()))
+    except FileNotFoundError:  # it is new, or from release 0.5.0
+        return dict(NO_SETTINGS)
+    except (ValueError, TypeError):
+        raise SetupFailed(f"{path} is damaged: delete it") from None
+    if settings["format"] != NO_SETTINGS["format"]:
+        raise SetupFailed(f"{path} was written by a newer zlb: upgrade zlb on this machine")
+    return settings
 
 
-def is_intact(environment: Path) -> bool:
-    """Return whether all installed files are there, with their recorded sizes."""
-    records = list(environment.glob("lib/*/site-packages/*.dist-info/RECORD"))
-    try:
-        for record in records:
-            for name, _, size in csv.reader(record.read_text("utf-8").splitlines()):
-                if size and (record.parent.parent / name).stat().st_size != int(size):
-                    return False
-    except (OSError, ValueError):
-        return False
-    return bool(records)
+def choose_folder(root: Path, host: str, order: "dict[str, Any]") -> Path:
+    """Return this host's folder, which may bear a former host name."""
+    named = root / f"{host}-{order['grid']}"
+    if (named / "state").exists():
+        return named
+    for folder in sorted(root.glob(f"*-{order['grid']}")):
+        if _is_renamed(folder, folder.name == order["folder"]):
+            return folder
+    return named
+
+
+def _is_renamed(folder: Path, is_same_destination: bool) -> bool:
+    """Cloned hosts with one home may have one machine id, so the destination or the address must match as well."""
+    settings = read_settings(folder)
+    if not settings["machine"]:
+        return is_same_destination and not may_be_shared(folder)
+    address = read_ssh_address()
+    is_same_address = address == settings["address"] and address not in ("", "127.0.0.1", "::1")
+    return settings["machine"] == read_machine_id() and (is_same_destination or is_same_address)
+
+
+def delete_place(place: Path) -> None:
+    """Delete a host's directory, and what it shares with other hosts if it is the last."""
+    with suppress(FileNotFoundError):  # a scratch disk was purged
+        shutil.rmtree(place)
+    root = place.parent
+    with suppress(OSError):  # another host with this directory is doing the same, or has just come
+        if os.listdir(root) == [SHARED]:
+            shutil.rmtree(root / SHARED, ignore_errors=True)
+        root.rmdir()
 
 
 class HostFolder:
@@ -102,8 +90,6 @@ class HostFolder:
         self._path = path
         self._order = order
         self._current = path / "current"
-        self._scratch = path / "scratch"
-        self._shared = path.parent / SHARED
 
     def lock(self) -> IO[str]:
         if sys.platform == "win32":
@@ -122,105 +108,82 @@ class HostFolder:
 
     def add(self) -> bool:
         """Return whether the peer runs. If not, the agent has said why."""
+        settings = self._merge_settings()
+        former_place = self._find_place()
+        place = self._make_place(settings["install_dir"])
+        shutil.rmtree(place / "scratch", ignore_errors=True)
         try:
-            environment = self._install()
+            installer = HostInstaller(place, self._current, self._order, settings["packages"])
+            environment = installer.install()
+            installer.report_differences(environment)
             if self._run_agent(environment, "add"):
+                draft = self._path / f"{SETTINGS_FILE}.new"
+                draft.write_text(json.dumps(settings))
+                draft.replace(self._path / SETTINGS_FILE)
                 return True
             if self._current.exists():
                 self._run_agent(self._current.resolve(), "restore")
             return False
         finally:
-            for path in [*self._path.glob("env-*"), *self._path.glob("scratch")]:
-                if path.resolve() != self._current.resolve():
-                    shutil.rmtree(path)
+            self._delete_unused(place)
+            self._delete_unused(former_place)
 
-    def remove(self) -> bool:
-        """Return whether the peer has stopped, and its files may be deleted."""
+    def ask_agent(self, action: str) -> bool:
+        """Have the installed zlb carry out an order, and return whether it has."""
         if not self.has_state():
             return True
         if not (self._current / "bin/python").exists():
             raise SetupFailed("its installation is damaged: repair it with zlb grid add first")
-        return self._run_agent(self._current.resolve(), "remove")
+        return self._run_agent(self._current.resolve(), action)
 
     def has_state(self) -> bool:
         return (self._path / "state").exists()
 
     def delete(self) -> None:
-        shutil.rmtree(self._path)
-        root = self._path.parent
-        with suppress(OSError):  # another host with this home directory is doing the same, or has just come
-            if os.listdir(root) == [SHARED]:
-                shutil.rmtree(self._shared, ignore_errors=True)
-            root.rmdir()
+        delete_place(self._find_place())
+        delete_place(self._path)
+
+    def _merge_settings(self) -> "dict[str, Any]":
+        settings = dict(read_settings(self._path), machine=read_machine_id(), address=read_ssh_address())
+        for name in ("packages", "install_dir"):
+            if self._order[name] is not None:
+                settings[name] = self._order[name]
+        return settings
+
+    def _find_place(self) -> Path:
+        """Return the directory that holds the current environment."""
+        place = self._current.resolve().parent
+        is_moved = place.name == self._path.name and place != self._path.resolve()
+        return place if is_moved else self._path
+
+    def _make_place(self, install_dir: str) -> Path:
+        """Others may be able to write to `install_dir`, as to /scratch, and must not supply the peer's code."""
+        if sys.platform == "win32":
+            raise SetupFailed(NOT_POSIX)
+        if not install_dir:
+            return self._path
+        root = Path(Path.home(), os.path.expanduser(install_dir)).resolve() / f"zlb-hosts-{os.getuid()}"
+        root.mkdir(0o700, parents=True, exist_ok=True)
+        status = root.lstat()
+        if status.st_uid != os.getuid() or status.st_mode & 0o022:
+            raise SetupFailed(f"other accounts can change {root}: choose another --install-dir")
+        place = root / self._path.name
+        place.mkdir(exist_ok=True)
+        return place
+
+    def _delete_unused(self, place: Path) -> None:
+        for path in [*place.glob("env-*"), *place.glob("scratch")]:
+            if path.resolve() != self._current.resolve():
+                shutil.rmtree(path)
+        if place == self._find_place():
+            return
+        if place != self._path:
+            delete_place(place)
+        elif not any(place.parent.glob("*/env-*")):  # the last installation has left the home directory
+            shutil.rmtree(place.parent / SHARED, ignore_errors=True)
 
     def _run_agent(self, environment: Path, action: str) -> bool:
         return subprocess.call([str(environment / "bin/python"), *AGENT, action, str(self._path)]) == 0
-
-    def _install(self) -> Path:
-        """Return an environment with the owner's zlb: the current one if it is the same and intact."""
-        shutil.rmtree(self._scratch, ignore_errors=True)
-        self._scratch.mkdir()
-        uv = self._find_uv()
-        environment = Path(tempfile.mkdtemp(prefix="env-", dir=str(self._path)))
-        self._create_environment(uv, environment)
-        python = environment / "bin/python"
-        origin = json.dumps([self._order["digest"], str(python.resolve())])
-        is_damaged = self._current.exists() and not self._is_usable(uv)
-        with suppress(FileNotFoundError):
-            if not is_damaged and (self._current / "origin").read_text() == origin:
-                return self._current.resolve()
-        send("SetupStep", text="installing zlb and its dependencies")
-        wheel = self._scratch / self._order["wheel"]
-        fetch("wheel", wheel)
-        options = ["--python", python, "--no-build"]
-        if is_damaged:  # the cache has hard links to the same files
-            options.append("--no-cache")
-        error = self._try_uv(uv, "pip", "install", *options, wheel)
-        if error:
-            remedy = "If it cannot reach PyPI, name an index or find-links in ~/.config/uv/uv.toml there"
-            raise SetupFailed(f"cannot install zlb's dependencies. {remedy}. uv said: {error}")
-        (environment / "origin").write_text(origin)
-        return environment
-
-    def _is_usable(self, uv: Path) -> bool:
-        python = self._current / "bin/python"
-        return is_intact(self._current) and not self._try_uv(uv, "pip", "check", "--python", python)
-
-    def _find_uv(self) -> Path:
-        """Use the host's uv, or get one from pip, or from the owner. Many systems have Python without pip."""
-        for uv in (self._current / "bin/uv", Path("uv"), Path.home() / ".local/bin/uv"):
-            if not try_command(uv, *UV_VENV, "--no-python-downloads", "--help"):  # an old one refuses these
-                return uv
-        send("SetupStep", text="fetching uv")
-        options = "--quiet", "--no-cache-dir", "--retries=1", "--only-binary=:all:", "--target", self._scratch
-        error = try_command(sys.executable, "-m", "pip", "install", *options, "uv")
-        if not error:
-            return self._scratch / "bin/uv"
-        if self._order["uv_platform"] == describe_platform():
-            uv = self._scratch / "owners-uv"
-            fetch("uv", uv)
-            uv.chmod(0o700)
-            if not try_command(uv, "--version"):
-                return uv
-        remedy = "Install pip there, or put uv (https://docs.astral.sh/uv/) in ~/.local/bin"
-        raise SetupFailed(f"it has no uv, and cannot fetch it. {remedy}. pip said: {error}")
-
-    def _create_environment(self, uv: Path, environment: Path) -> None:
-        """Prefer the owner's version of Python, installed or else downloaded, to any other that zlb supports."""
-        create = *UV_VENV, environment, "--python"
-        wanted = self._order["python"]
-        supported = self._order["requires_python"]
-        if not self._try_uv(uv, *create, wanted, "--no-python-downloads"):
-            return
-        send("SetupStep", text=f"fetching Python {wanted}")
-        error = self._try_uv(uv, *create, wanted, UV_PYTHON_INSTALL_DIR=str(self._shared / "python"))
-        if error and self._try_uv(uv, *create, supported, "--no-python-downloads"):
-            remedy = f"Install Python {wanted} there, on the PATH of ssh commands"
-            raise SetupFailed(f"it has no usable Python {supported}. {remedy}. uv said: {error}")
-
-    def _try_uv(self, uv: Path, *words: object, **variables: str) -> str:
-        cache = str(self._shared / "cache")
-        return try_command(uv, "--quiet", "--color=never", *words, UV_CACHE_DIR=cache, **variables)
 
 
 def serve() -> None:
@@ -229,28 +192,29 @@ def serve() -> None:
     host = re.sub(r"[^A-Za-z0-9._-]", "_", socket.gethostname())
     send("HostHello", host=host)
     order = receive()
-    path = Path.home() / ".local/share/zlb-hosts" / f"{host}-{order['grid']}"
+    action = order["action"]
+    path = choose_folder(Path.home() / ".local/share/zlb-hosts", host, order)
     for other in path.parent.glob(f"{host}-{'[0-9a-f]' * len(order['grid'])}"):
-        if other != path:
+        if not other.name.endswith(order["grid"]):
             send("SetupNote", text=f"it also has the peer of another grid, in {other}")
     folder = HostFolder(path, order)
     lock = folder.lock()
-    is_removed = False
+    is_done = False
     try:
-        if order["action"] == "add":
-            is_done = folder.add()
-        else:
-            is_done = is_removed = folder.remove()
+        is_done = folder.add() if action == "add" else folder.ask_agent(action)
     finally:
         lock.close()  # NFS cannot delete a directory with an open file
-        if is_removed or not folder.has_state():
+        if (is_done and action == "remove") or not folder.has_state():
             folder.delete()
     if is_done:
         send("HostDone")
 
 
-if __name__ == "__main__":
+def main() -> None:
     try:
         serve()
     except (SetupFailed, OSError) as failure:
-        send("HostFailure", text=str(failure))
+        text = str(failure)
+        if DISK_FULL.search(text):
+            text = f"its disk is full ({text}): free 600 MB, or name another disk with --install-dir"
+        send("HostFailure", text=text)

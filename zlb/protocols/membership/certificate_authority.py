@@ -229,6 +229,12 @@ class CertificateAuthority:
         self._remove(now_s, [one for one in others if one in found or one.signing in keys])
         return self.revoked.lists[0]
 
+    def release_name(self, name: str, host: str) -> None:
+        """Rename a revoked member, so that its host can return under the same name with new keys."""
+        for member in self.members:
+            if member.is_revoked and (member.name, member.host) == (name, host):
+                member.name = self._find_free_name(f"{name[: GRID_NAME_MAX - 8]}-old")
+
     def merge(self, now_s: int, lists: Iterable[SignedByGrid]) -> None:
         """Apply lists that the grid has brought back to us, and sign their union if there is no such list yet."""
         for signed in lists:

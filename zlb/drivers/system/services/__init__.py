@@ -3,13 +3,13 @@
 import os
 import sys
 
-from zlb.drivers.system.services.base import LoginService
+from zlb.drivers.system.services.base import LoginService, ServiceInstance
 
 
-def find_login_service(instance: str = "") -> LoginService:
+def find_login_service(instance: ServiceInstance | None = None) -> LoginService:
     """Return this system's kind of service, whether or not it is installed.
 
-    An `instance` has a name of its own, beside the service of `zlb service`. Windows has no instances.
+    Without an `instance`, it is the one of `zlb service`. Windows has no instances.
     """
     if sys.platform == "win32":
         from zlb.drivers.system.services.scheduled_task import ScheduledTask

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
+from typing import NamedTuple
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
@@ -22,6 +23,18 @@ MANAGER_TIMEOUT_S = 120
 """Longer than the 90 s that systemd waits for a unit to stop."""
 START_S, SETTLE_S, POLL_S = 10, 5, 0.1
 """A peer has come up if it runs within `START_S`, and then for `SETTLE_S`. Managers report only its start."""
+
+
+class ServiceInstance(NamedTuple):
+    """A service of `zlb grid add`. It has a name of its own, and its command sets up its own environment."""
+
+    name: str
+    role: str
+    """The zlb command that it runs: peer or tracker."""
+    make_command: Callable[[Sequence[str]], Sequence[str]]
+    """Returns the whole command line for the arguments of `LoginService.install`."""
+    machine_id: str = ""
+    """If given, the service also starts after this machine's host name has changed."""
 
 
 class LoginService(ABC):
@@ -73,6 +86,14 @@ class LoginService(ABC):
 
     @abstractmethod
     def is_running(self) -> bool: ...
+
+    def is_enabled(self) -> bool:
+        """Return whether the manager would start it again by itself."""
+        return self.path.exists()
+
+    def kills_at_logout(self) -> bool:
+        """Return whether the system ends the processes of a login that are no services."""
+        return False
 
     def prepare_unattended(self) -> str:
         """Let a service that is installed over SSH outlive that login. Return why it cannot; empty if it can."""

@@ -8,9 +8,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from zlb.core.errors import ZlbError
-from zlb.drivers.system.services.base import MARKER, POLL_S, LoginService, read_search_path, run_manager
+from zlb.drivers.system.services.base import (
+    MARKER,
+    POLL_S,
+    LoginService,
+    ServiceInstance,
+    read_search_path,
+    run_manager,
+)
 
-LABEL = "local.zlb.peer"
 EXIT_TIMEOUT_S = 10
 PROTECTED_FOLDERS = "Desktop", "Documents", "Downloads"
 
@@ -20,16 +26,22 @@ class LaunchAgent(LoginService):
 
     kind = "launchd agent"
 
-    def __init__(self, uid: int, instance: str = "") -> None:
-        suffix = f"-{instance}" if instance else ""
-        self._label = LABEL + suffix
+    def __init__(self, uid: int, instance: ServiceInstance | None = None) -> None:
+        self._instance = instance
+        name = f"{instance.role}-{instance.name}" if instance else "peer"
+        self._label = f"local.zlb.{name}"
         self.path = Path.home() / "Library" / "LaunchAgents" / f"{self._label}.plist"
-        self.log = str(Path.home() / "Library" / "Logs" / f"zlb-peer{suffix}.log")
+        self.log = str(Path.home() / "Library" / "Logs" / f"zlb-{name}.log")
         self._domain = f"gui/{uid}"
         self._target = f"gui/{uid}/{self._label}"
 
     def is_running(self) -> bool:
         return "state = running" in (self._describe() or "")
+
+    def find_warning(self) -> str:
+        if self._instance is None:
+            return ""
+        return "from macOS 15, allow Python under Privacy & Security > Local Network there, or it reaches no other host"
 
     def _define(self, arguments: Sequence[str]) -> str:
         agent = {
@@ -43,6 +55,9 @@ class LaunchAgent(LoginService):
             "StandardOutPath": self.log,
             "StandardErrorPath": self.log,
         }
+        if self._instance:
+            agent["ProgramArguments"] = list(self._instance.make_command(arguments))
+            del agent["EnvironmentVariables"]
         return plistlib.dumps(agent).decode().replace("<plist", f"<!-- {MARKER} -->\n<plist", 1)
 
     def _start(self) -> None:

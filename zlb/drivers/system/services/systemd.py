@@ -9,24 +9,37 @@ from functools import partial
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.drivers.system.services.base import DESCRIPTION, MARKER, LoginService, read_search_path, run_manager
+from zlb.drivers.system.services.base import (
+    DESCRIPTION,
+    MARKER,
+    LoginService,
+    ServiceInstance,
+    read_search_path,
+    run_manager,
+)
 
 NAME = "zlb-peer.service"
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
 _systemctl = partial(run_manager, "systemctl", "--user")
 
 
-def define_unit(command: str, search_path: str) -> str:
-    """Return the unit of a peer with this `ExecStart` and `PATH`. examples/zlb-peer.service is made from it too."""
+def define_unit(command: str, search_path: str | None, description: str = DESCRIPTION) -> str:
+    """Return the unit with this `ExecStart` and `PATH`. examples/zlb-peer.service is made from it too.
+
+    Without a `search_path`, the command sets up its own environment, and has all the rights of a login.
+    """
+    environment = privileges = ""
+    if search_path is not None:
+        environment = f'Environment="PATH={search_path}"\n'
+        privileges = "NoNewPrivileges=yes\n"
     return f"""\
 [Unit]
-Description={DESCRIPTION}
+Description={description}
 
 [Service]
 Type=exec
 ExecStart={command}
-Environment="PATH={search_path}"
-Restart=on-failure
+{environment}Restart=on-failure
 RestartSec=10
 RestartPreventExitStatus={ExitCode.USAGE:d}
 TimeoutStopSec=10
@@ -36,11 +49,16 @@ CPUWeight=10
 OOMPolicy=continue
 # Lets the kernel enforce the limits of --sandbox.
 Delegate=yes
-NoNewPrivileges=yes
-
+{privileges}
 [Install]
 WantedBy=default.target
 """
+
+
+def _join_words(program: str, *arguments: str) -> str:
+    """Variables are expanded in arguments, but not in the program's path."""
+    words = program, *(word.replace("$", "$$") for word in arguments)
+    return " ".join(f'"{word.translate(_ESCAPES)}"' for word in words)
 
 
 class SystemdUnit(LoginService):
@@ -49,14 +67,10 @@ class SystemdUnit(LoginService):
     kind = "systemd user unit"
     starts_at_boot = True
 
-    def __init__(self, uid: int, instance: str = "") -> None:
+    def __init__(self, uid: int, instance: ServiceInstance | None = None) -> None:
         self._uid = uid
-        self._name = NAME
-        self._header = f"# {MARKER}"
-        if instance:
-            self._name = f"zlb-peer-{instance}.service"
-            # All hosts that share this home directory read the unit.
-            self._header += f"\n[Unit]\nConditionHost={socket.gethostname()}\n"
+        self._instance = instance
+        self._name = f"zlb-{instance.role}-{instance.name}.service" if instance else NAME
         self.log = f"journalctl --user -u {self._name}"
         self.path = Path(
             os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "systemd", "user", self._name
@@ -64,6 +78,15 @@ class SystemdUnit(LoginService):
 
     def is_running(self) -> bool:
         return _systemctl("is-active", self._name, check=False) is not None
+
+    def is_enabled(self) -> bool:
+        return self.path.exists() and _systemctl("is-enabled", self._name, check=False) is not None
+
+    def kills_at_logout(self) -> bool:
+        logind = "org.freedesktop.login1", "/org/freedesktop/login1", "org.freedesktop.login1.Manager"
+        with suppress(ZlbError):  # there is no logind
+            return run_manager("busctl", "get-property", *logind, "KillUserProcesses") == "b true\n"
+        return False
 
     def prepare_unattended(self) -> str:
         try:
@@ -90,11 +113,17 @@ class SystemdUnit(LoginService):
         return ""
 
     def _define(self, arguments: Sequence[str]) -> str:
-        # Variables are expanded in arguments, but not in the program's path.
-        words = sys.executable, "-P", "-m", "zlb", "peer", *(word.replace("$", "$$") for word in arguments)
-        command = " ".join(f'"{word.translate(_ESCAPES)}"' for word in words)
-        search_path = read_search_path().translate(_ESCAPES)
-        return f"{self._header}\n{define_unit(command, search_path)}"
+        instance = self._instance
+        if instance is None:
+            command = _join_words(sys.executable, "-P", "-m", "zlb", "peer", *arguments)
+            return f"# {MARKER}\n{define_unit(command, read_search_path().translate(_ESCAPES))}"
+        # All hosts that share this home directory read the unit. Of conditions with "|", one must hold.
+        condition = f"ConditionHost={socket.gethostname()}"
+        if instance.machine_id:
+            condition = f"ConditionHost=|{socket.gethostname()}\nConditionHost=|{instance.machine_id}"
+        command = _join_words(*instance.make_command(arguments))
+        unit = define_unit(command, None, f"zlb {instance.role}, installed by zlb grid add")
+        return f"# {MARKER}\n[Unit]\n{condition}\n\n{unit}"
 
     def _start(self) -> None:
         _systemctl("daemon-reload")
