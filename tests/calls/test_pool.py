@@ -53,8 +53,9 @@ def test_starmap_takes_rows_of_any_length(pool, rows):
 
 
 def test_map_raises_the_first_exception_after_all_calls(pool, tmp_path):
-    with pytest.raises(FileNotFoundError, match="first"):
+    with pytest.raises(FileNotFoundError) as raised:
         pool.map(os.mkdir, [tmp_path / "first/a", tmp_path / "second/a", tmp_path / "last"])
+    assert raised.value.filename == str(tmp_path / "first/a")
     assert (tmp_path / "last").is_dir()
 
 

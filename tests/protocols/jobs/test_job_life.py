@@ -113,3 +113,8 @@ def test_machines_that_share_a_key_keep_nothing():
         "desk.cccccccccccccccc.p-2": offer("desk"),
     }
     assert explain_refusals(offers) == dict.fromkeys(list(offers)[:4], SHARES_KEY)
+
+
+def test_a_retry_forgets_why_the_keeper_had_stopped_the_job():
+    retried = life.apply_action(life.fail_job(life.JobControl(), "its grant has expired"), "retry", None)
+    assert life.find_ending(life.apply_action(retried, "cancel", None)) == Cancelled()
