@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from zlb.calls.commands.directory_choice import DirectoryChoice
 from zlb.calls.commands.execution import CommandFailed
+from zlb.calls.commands.halting import parse_halt
 from zlb.calls.commands.items import STDIN, ItemFormat, ItemList, read_items
 from zlb.calls.commands.plan import CommandLine, CommandPlan
 from zlb.calls.commands.references import PathFinder, list_script_variables, list_scripts
@@ -150,7 +152,14 @@ def test_another_shell_can_be_chosen_if_it_takes_items_like_sh():
         ("tool 2>/dev/null >&2 </proc/version", "x", None),
         ("/bin/echo $HOME / '*' $((2 * 3 > 1))", "x", None),
         ("case {} in *) awk '$1 > 2';; esac", "x", None),
-        ("cat /tmp/not-here/{} > /tmp/not-here", "x", None),
+        ("cat /tmp/not-here > /tmp/not-here/{}", "x", None),
+        ("tool > /etc/{}.new", "x", "/etc"),
+        ("tool 2>>{}.new", "/etc/x", "/etc"),
+        ('tool | tee "/etc/{} new"', "x", "/etc"),
+        ("tool > /etc/$(basename {}).new", "a/x", "/etc"),
+        ('tool > "/etc/$(basename {}).new"', "a/x", "/etc"),
+        ("f={}; tool > /etc/${f##*/}.new", "x", "/etc"),
+        ("sh -c 'tool > /etc/{}.new'", "x", "/etc"),
         ("cat /etc/passwd", "x", "/etc/passwd"),
         ("tool {} # it's not in.txt", "x", None),
         ("false || ls", "x", "."),
@@ -312,3 +321,26 @@ def test_running_a_command_leaves_its_function_unchanged_as_workers_assume(comma
     before = pickle.dumps(vars(function))
     assert function(plan.make_call(("a",), 2).to_row())[0] == b"a\n"
     assert type(function) in read_only_types and pickle.dumps(vars(function)) == before
+
+
+@pytest.mark.parametrize(
+    ("command", "items", "named"),
+    [
+        ("dd if=/dev/zero of=/etc/{}.new", "ab", "'/etc/a.new'"),
+        ("/bin/cat /peer/{} > /peer/out/{}", "ab", "'/peer/a', '/peer/out/a'"),
+        ("sed /x/d /etc/{}.new", "a", "'/etc/a.new'"),
+        ("tool", ["a", "/peer/b"], "'/peer/b'"),
+        ("curl https://example.org/{} | awk '/x/ {print (1+2)/3}'", "a", None),
+    ],
+)
+def test_the_notice_names_the_paths_that_mean_the_peers_own(command, items, named, caplog):
+    plan = CommandPlan(CommandLine(command))
+    choice = DirectoryChoice(plan, pytest.fail, False, None, False)
+    for item in items:
+        assert choice.choose((item,), plan.command.read((item,), 1)) == ""
+    assert caplog.text.count("peer's own") == caplog.text.count(f"peer's own: {named}. ") == bool(named)
+
+
+@pytest.mark.parametrize(("total", "count"), [(1, 1), (10, 3), (11, 4)])
+def test_a_halt_percentage_must_be_reached_in_full(total, count):
+    assert parse_halt("now,fail=30%").count_limit(total) == count

@@ -284,7 +284,7 @@ def test_only_a_command_in_the_submitters_directory_gets_its_environment(far, tm
     found = read_environment(*far.option, "--workdir", ".")
     assert mine.items() <= found.items()
     assert not of_host.items() & found.items()
-    assert "OWN_VALUE" not in found and "far" in found["TMPDIR"]
+    assert "OWN_VALUE" in found and "far" in found["TMPDIR"]
     assert "SECRET" not in read_environment(*far.option)
     assert "SECRET" not in read_environment(*far.option, "--workdir", ".", "--volunteers")
 
@@ -299,8 +299,8 @@ def test_programs_are_found_on_the_submitters_path_and_then_on_the_peers(near, d
     monkeypatch.setenv("PATH", str(directory))
     (item,) = zlb_run(*near.option, "--json", "--workdir", ".", "mine", ":::", "a").items
     assert (item["stdout"], item["peer"]) == ("mine\n", near.node)
-    ended = zlb_run(*near.option, "--workdir", ".", "basename", ":::", "a")
-    assert ended.out == "a\n" and "basename is not on your PATH there" in ended.err
+    ended = zlb_run(*near.option, "--workdir", ".", "mine {} | tr a-z A-Z", ":::", "a")
+    assert ended.out == "MINE\n"
 
 
 @pytest.mark.parametrize(("entry", "name"), [("bin", "basename"), ("bin", "mine"), ("~/sub/bin", "basename")])
@@ -389,3 +389,11 @@ def test_a_label_that_no_machine_has_is_explained_once(far):
     assert ended.code == 6 and "--label big needs a peer" in ended.err
     ended = zlb_run("--label", socket.gethostname(), "false", ":::", "a")
     assert ended.code == 6 and "needs a peer" not in ended.err
+
+
+def test_output_that_is_redirected_into_an_absolute_directory_arrives_here(
+    far, directory, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)  # which that peer shares, unlike `directory`
+    assert zlb_run(*far.option, f"echo {{}} > {directory}/{{}}.txt", ":::", "p").code == 0
+    assert (directory / "p.txt").read_text() == "p\n"

@@ -34,3 +34,20 @@ def test_the_submitters_choice_of_gpus_holds_on_its_own_peer(monkeypatch):
     submitter = SubmitterEnvironment.capture()
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0,1")
     assert submitter.list_worker_variables()["CUDA_VISIBLE_DEVICES"] == "1"
+
+
+def test_the_peers_path_follows_the_submitters_unless_one_is_forced(monkeypatch):
+    monkeypatch.setenv("PATH", "/both:/peer")
+    assert adopt_environment(CommandSettings(), {"PATH": "/mine:/both"})["PATH"] == "/mine:/both:/peer"
+    forced = CommandSettings(forced_variables=(("PATH", "/only"),))
+    assert adopt_environment(forced, {"PATH": "/mine"})["PATH"] == "/only"
+
+
+def test_a_time_zone_that_only_the_peer_sets_is_reported(monkeypatch):
+    texts = {}
+    monkeypatch.setattr("zlb.calls.commands.variables.notices.add", texts.setdefault)
+    monkeypatch.setenv("TZ", "Asia/Tokyo")
+    assert adopt_environment(CommandSettings(), {"TZ": "UTC"})["TZ"] == "UTC"
+    assert "variable TZ" not in texts.values()
+    assert adopt_environment(CommandSettings(), {})["TZ"] == "Asia/Tokyo"
+    assert "variable TZ" in texts.values()

@@ -17,6 +17,11 @@ from zlb.calls.worker.host_variables import THREAD_VARIABLES, belongs_to_host
 ANYWHERE = (
     "commands name no path here, so they run anywhere, in an empty directory. To use yours, pass --workdir ."
 )
+PEERS_PATHS = (
+    "commands run anywhere, in an empty directory, and a path that does not exist here means the peer's own: %s. "
+    "To use yours, pass --workdir ."
+)
+PATHS_NAMED_MAX = 5
 TO_RUN_ANYWHERE = "To use any machine, name the files in --send and --return, or pass --workdir ..."
 
 log = logging.getLogger("zlb")
@@ -59,6 +64,7 @@ class DirectoryChoice:
         self._assigned = THREAD_VARIABLES if cores else ()
         self._access: DirectoryAccess | None = None
         self._has_isolated_items = False
+        self._has_named_peers_paths = False
         self._finders: dict[int, PathFinder] = {}
         """By the width of the item."""
 
@@ -72,25 +78,25 @@ class DirectoryChoice:
         if self._access is None:
             reason = self._explain_need(item, values)
             if not reason:
-                self._note_isolated()
+                self._note_isolated(item, values)
                 return ""
             self._access = self._require_directory(plan.directory, reason)
             self._enter_directory(self._access, reason)
         if self._access.proof is None:
             return plan.directory
-        return self._access.proof.add_paths(self._find_paths(item, values))
+        return self._access.proof.add_paths(self._open_finder(item).find(item, values))
 
     def _explain_need(self, item: Item, values: Sequence[str]) -> str:
         if self._plan.line.workdir:
             return "they have a --workdir"
         if self._items_are_commands:  # the variables that they name would not travel elsewhere
             return "the items are command lines"
-        paths = self._find_paths(item, values)
+        paths = self._open_finder(item).find(item, values)
         if not paths:
             return ""
         return f"they name the path {paths[0]!r}"
 
-    def _find_paths(self, item: Item, values: Sequence[str]) -> list[str]:
+    def _open_finder(self, item: Item) -> PathFinder:
         plan = self._plan
         if len(item) not in self._finders:
             self._finders[len(item)] = PathFinder(
@@ -99,11 +105,16 @@ class DirectoryChoice:
                 plan.functions,
                 takes_any_ancestor=self._access is not None,
             )
-        return self._finders[len(item)].find(item, values)
+        return self._finders[len(item)]
 
-    def _note_isolated(self) -> None:
-        """Whoever asks for volunteers has chosen machines without the directory."""
-        if not (self._has_isolated_items or self._has_volunteers):
+    def _note_isolated(self, item: Item, values: Sequence[str]) -> None:
+        """Whoever asks for volunteers has chosen machines without the directory, but may expect other files here."""
+        if self._has_named_peers_paths:
+            return
+        if paths := self._open_finder(item).list_absolute(values):
+            log.warning(PEERS_PATHS, ", ".join(map(repr, paths[:PATHS_NAMED_MAX])))
+            self._has_named_peers_paths = True
+        elif not (self._has_isolated_items or self._has_volunteers):
             log.warning(ANYWHERE)
         self._has_isolated_items = True
 

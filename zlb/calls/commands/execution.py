@@ -228,12 +228,6 @@ class ShellCommand:
         environment = adopt_environment(settings, submitted)
         report_differences(settings, environment)
         path = resolve_search_path(environment, directory)
-        if self._program and not shutil.which(self._program, path=path):
-            notices.add(
-                f"{self._program} is not on your PATH there, so that machine's own PATH follows yours"
-            )
-            environment["PATH"] = os.pathsep.join(os.get_exec_path(environment) + os.get_exec_path())
-            path = resolve_search_path(environment, directory)
         return _Launch(*self._find_programs(path), environment=environment)
 
     def _find_programs(self, path: str) -> tuple[str, str]:

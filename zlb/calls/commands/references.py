@@ -36,8 +36,14 @@ _FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`\\]+""")
 _VALUE = re.compile(r"\0(\d+)\0")
 _VARIABLE = re.compile(r"\$(?:(\w+)|\{(\w+)\})(/?)")
 _EXPANSION = re.compile(r"\$?\{[^{}]*\}|\$\w+")
+_COMPUTED_PART = re.compile(r"\$\(.*\)|`.*`|\$\{.*?\}")
+"""A slash in it does not end a directory."""
 _EVALUATOR = re.compile(r"eval|-c")
 _SYSTEM_PATH = re.compile(r"/+(?:(?:dev|proc|sys)(?:/.*)?)?")
+_INSTALLED = re.compile(r"/(.*/)?s?bin(/[^/]*)?")
+_ABSOLUTE_PATH = re.compile(r"""(?:^|^-\w|[\s=,@'"(<>])(/[\w.][^\s,:'"()<>|;&`]*)""")
+_PATTERN_PROGRAM = re.compile(r"sed|[gm]?awk|perl")
+"""Their `/x/` is no path."""
 _INTERPRETER = re.compile(r"(?:ba|da|k|z)?sh|source|\.|(?:python|perl|ruby|php|lua)[\d.]*|Rscript|node|julia")
 _SCRIPT_NAME = re.compile(rf".*\.(?:{SCRIPT_SUFFIX})")
 _BEFORE_COMMAND = re.compile(r"[\n;&|(`!{]?|\|\||do|then|else|elif|if|while|until|time|exec")
@@ -107,6 +113,15 @@ def _list_candidates(line: str) -> Iterator[_Word]:
             yield whole._replace(is_pattern=word.is_pattern or bool(is_specific))
 
 
+def _list_outputs(line: str) -> Iterator[str]:
+    """Yield the words to which output is redirected, also in the script of `sh -c`."""
+    for word in _list_words(line):
+        if word.is_written:
+            yield word.text
+        elif _EVALUATOR.fullmatch(word.after):
+            yield from (inner.text for inner in _list_words(word.text) if inner.is_written)
+
+
 def _list_implied_paths(word: _Word) -> Iterator[str]:
     """Yield what a program finds in the working directory because of this word."""
     is_recursive_grep = word.program.endswith("grep") and _RECURSIVE.fullmatch(word.text)
@@ -145,11 +160,17 @@ def _expand(word: str) -> str:
     return _VARIABLE.sub(read, os.path.expanduser(word) if word.startswith("~/") else word)
 
 
+def _expand_inner(word: str) -> str:
+    """`/scratch/$USER/out` may be a directory here, while `$TMPDIR/out` is each machine's own."""
+    return os.path.expandvars(word) if word.startswith("/") else word
+
+
 class PathFinder:
     """A search for the paths that a command names, and that exist in `directory` or whose own directory does.
 
     An absolute path outside `directory` must exist itself, because each machine has a `/tmp` or `/data` of its own.
-    With `takes_any_ancestor` it need not: that finds all that a peer must share besides `directory`.
+    For redirected output it is enough that its directory does. With `takes_any_ancestor`, any ancestor is enough: that
+    finds all that a peer must share besides `directory`.
     `functions` is the code of the exported functions that the command calls.
     """
 
@@ -158,7 +179,10 @@ class PathFinder:
     ) -> None:
         self._directory = directory
         self._takes_any_ancestor = takes_any_ancestor
-        candidates = list(_list_candidates(f"{_mark_values(template)}\n{functions}"))
+        line = f"{_mark_values(template)}\n{functions}"
+        self._words = list(_list_words(line))
+        self._outputs = [_COMPUTED_PART.sub("?", _expand_inner(word)) for word in _list_outputs(line)]
+        candidates = list(_list_candidates(line))
         self._varying = [word for word in candidates if "\0" in word.text]
         self._fixed = self._resolve_all([word for word in candidates if "\0" not in word.text], ())
         """What the command names whatever the item."""
@@ -166,11 +190,28 @@ class PathFinder:
 
     def find(self, item: Item, values: Sequence[str]) -> list[str]:
         found = self._fixed + self._resolve_all(self._varying, values)
+        outputs = [fill_word(word, values) for word in self._outputs]
         for value in item:
             found += self._find_nearest(value)
             if self._runs_items:
                 found += self._resolve_all(_list_candidates(value), ())
+                outputs += _list_outputs(value)
+        for folder in map(os.path.dirname, outputs):
+            if os.path.isabs(folder) and not _SYSTEM_PATH.fullmatch(folder) and os.path.isdir(folder):
+                found.append(folder)
         return found
+
+    def list_absolute(self, values: Sequence[str]) -> list[str]:
+        """Return the absolute paths in a command, except those of devices and installed programs."""
+        paths: list[str] = []
+        for word in self._words:
+            found = _ABSOLUTE_PATH.findall(fill_word(word.text, values))
+            if found and _PATTERN_PROGRAM.fullmatch(word.program) and not word.is_written:
+                found = [path for path in found if os.path.isdir("/" + path.split("/")[1])]
+            paths += (
+                path for path in found if not (_SYSTEM_PATH.fullmatch(path) or _INSTALLED.fullmatch(path))
+            )
+        return list(dict.fromkeys(paths))
 
     def _resolve_all(self, words: Iterable[_Word], values: Sequence[str]) -> list[str]:
         return [path for word in words for path in self._resolve(word, values)]
@@ -195,8 +236,7 @@ class PathFinder:
             return []
         if not os.path.isabs(nearest) or self._is_inside(nearest):
             return [nearest]
-        is_installed = re.fullmatch(r"/(.*/)?s?bin(/[^/]*)?", nearest)
-        if is_installed or not (nearest == path or self._takes_any_ancestor):
+        if _INSTALLED.fullmatch(nearest) or not (nearest == path or self._takes_any_ancestor):
             return []
         return [nearest]
 

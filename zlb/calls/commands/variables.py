@@ -1,7 +1,8 @@
 """Chooses the environment of a command, in its worker.
 
 On the submitter's machine the worker has the submitter's environment already. On another one, a command in the
-submitter's directory is given that environment, and any other command only the variables that it names.
+submitter's directory is given that environment on top of the machine's, and any other command only the variables that
+it names.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ import sys
 from collections.abc import Mapping
 
 from zlb.calls.commands.settings import IMPLIED_VARIABLES, CommandSettings
-from zlb.calls.worker.host_variables import THREAD_VARIABLES, belongs_to_host
 from zlb.calls.worker.results import notices
 from zlb.drivers.system.gpus import list_assigned_variables
 
@@ -25,14 +25,16 @@ def choose_additions(settings: CommandSettings) -> dict[str, str]:
 
 
 def adopt_environment(settings: CommandSettings, submitted: Mapping[str, str]) -> dict[str, str]:
-    """Return the submitter's whole environment, with the variables that belong to this host.
-
-    A variable that the command names and the submitter lacks can only mean this machine's.
-    """
+    """Return the submitter's whole environment on top of this machine's. Both contribute to `PATH`."""
     here = os.environ | choose_additions(settings)
-    defaults = {*THREAD_VARIABLES, *dict(settings.named_variables)}
-    variables = {name: value for name, value in here.items() if belongs_to_host(name) or name in defaults}
-    variables |= submitted
+    variables = {**here, **submitted}
+    path = os.get_exec_path(variables)
+    path += [folder for folder in os.get_exec_path() if folder not in path]
+    variables["PATH"] = os.pathsep.join(path)
+    for name in IMPLIED_VARIABLES:
+        if here.get(name) and name not in submitted and name not in dict(settings.forced_variables):
+            remedy = f"pass --env {name}=VALUE to choose another"
+            notices.add(f"{name} is set only there, and commands use its value: {remedy}", f"variable {name}")
     if "LANG" in submitted and "LANG" in here:  # it is the submitter's if that is installed
         variables["LANG"] = here["LANG"]
     if "HOME" in here and not os.access(submitted.get("HOME", ""), os.W_OK):
