@@ -92,7 +92,41 @@ def test_wait_takes_ended_jobs_first_and_unreachable_ones_last():
         run("ended", FAILED, is_uncollected=True),
     ]
     listing = JobListing(entries, [Silence("keeper", DOWN, True)])
-    assert [entry.job for entry in choose_awaited(listing)] == ["ended", "open", "search", "silent"]
+    assert [entry.job for entry in choose_awaited(listing, None)] == ["ended", "open", "search", "silent"]
+
+
+def left(job, directory, phase=COMPLETE):
+    return run(job, phase, directory=directory, is_uncollected=True)
+
+
+@pytest.mark.parametrize(
+    ("entries", "directory", "chosen"),
+    [
+        ([left("a", "/x"), left("b", "/y"), left("c", "/x")], "/x", "ac"),
+        ([left("a", "/x"), left("b", "/y")], "/z", "ab"),
+        ([left("a", "/x"), left("b", "/y")], None, "ab"),
+        ([left("a", "/y"), search("b")], "/x", "b"),
+        ([left("a", "/x", Cancelled()), left("b", "/x")], "/x", "b"),
+        ([left("a", "/x"), left("b", "/x", Stopping())], None, "a"),
+        ([left("a", "/x", Cancelled()), left("b", "/y")], "/x", "a"),
+        ([left("a", "/x", Cancelled()), run("b", COMPLETE, directory="/x")], "/x", "b"),
+        ([left("a", "/y", Cancelled()), run("b", COMPLETE, directory="/x")], "/x", "b"),
+        ([run("a", COMPLETE, directory="/x"), left("b", "/x", Cancelled())], "/x", "b"),
+    ],
+)
+def test_wait_prefers_the_current_directory_and_leaves_out_cancelled_jobs(entries, directory, chosen):
+    assert [entry.job for entry in choose_awaited(JobListing(entries), directory)] == list(chosen)
+
+
+def test_wait_does_not_choose_among_cancelled_jobs():
+    with pytest.raises(ZlbError, match="name one of: a b"):
+        choose_awaited(JobListing([left(job, "/x", Cancelled()) for job in "ab"]), "/x")
+
+
+@pytest.mark.parametrize("purpose", ["steer", "retry", "forget"])
+def test_a_name_means_the_own_job_although_another_member_uses_it_too(purpose):
+    listing = JobListing([run("theirs", name="x", is_own=False), run("mine", name="x")])
+    assert choose_named(listing, "x", purpose).job == "mine"
 
 
 def test_a_name_that_several_jobs_have():

@@ -14,3 +14,16 @@ def test_wait_collects_every_job_and_reports_any_failure(desk):
     assert desk("jobs").out.count(", not collected") == 2
     assert desk("wait", code=6).out == "did 3\ndid 0\n"
     assert [job["uncollected"] for job in desk("jobs", "--json").events] == [False, False]
+
+
+@pytest.mark.slow
+def test_wait_names_the_jobs_of_other_directories_and_collects_them_with_all(desk, tmp_path, monkeypatch):
+    old = desk("run", "--detach", "echo {}; false", ":::", "old").out.strip()
+    monkeypatch.chdir(tmp_path)
+    desk("run", "--detach", "echo", ":::", "new")
+    answer = desk("wait")
+    assert answer.out == "new\n"
+    assert f"Pass --all, or name one of: {old}" in answer.err
+    desk("run", "--detach", "echo", ":::", "newer")
+    assert sorted(desk("wait", "--all", code=6).out.split()) == ["newer", "old"]
+    assert "takes no JOB" in desk("wait", "--all", old, code=2).err

@@ -9,7 +9,8 @@ import re
 import sqlite3
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Self
 
@@ -30,7 +31,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.jobs.control import explain_revocation
-from zlb.jobs.folder import list_jobs_of
+from zlb.jobs.folder import JOB_ID, JobFolder, list_jobs_of
 from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.jobs.views.lookup import ListedRun, RunFinder
 from zlb.search.search_notes import SearchNotes
@@ -123,13 +124,17 @@ class Catalog:
     def open_run(self, job: str) -> RunHandle:
         return RunHandle(job, self.finder.find(job))
 
-    def list_awaited(self, deadline: float | None, say: Callable[[str], None]) -> list[CatalogEntry]:
-        """Return the jobs of plain `zlb wait`. This waits for a source that prevents the choice, and tells `say`."""
+    def list_awaited(
+        self, directory: str | None, deadline: float | None, say: Callable[[str], None]
+    ) -> list[CatalogEntry]:
+        """See `choose_awaited`. This waits for a source that prevents the choice. `say` is told what is left out."""
         said = ""
         while True:
             listing = self.list_jobs()
+            if any(entry.is_uncollected for entry in listing.entries):
+                listing = listing._replace(entries=list(map(self._add_directory, listing.entries)))
             try:
-                awaited = choice.choose_awaited(listing)
+                awaited = choice.choose_awaited(listing, directory)
             except IncompleteList:
                 if not self._trackers.is_outage:
                     raise
@@ -138,6 +143,8 @@ class Catalog:
                     # Other silences come up in their jobs' turn.
                     if silence.may_hide_own and not silence.jobs:
                         say(f"{silence.error}; its jobs are left out")
+                for sentence in choice.explain_left_out(listing, awaited):
+                    say(sentence)
                 return awaited
             silence = next(silence for silence in listing.silences if silence.may_hide_own)
             if str(silence.error) != said:
@@ -146,6 +153,22 @@ class Catalog:
             if deadline is not None and time.monotonic() >= deadline:
                 raise ZlbError(f"{silence.error}; the time is up", ExitCode.TIMEOUT)
             time.sleep(POLL_S)
+
+    def _add_directory(self, entry: CatalogEntry) -> CatalogEntry:
+        from zlb.jobs.submitter.collected import Collected
+
+        if not JOB_ID.fullmatch(entry.job):
+            return entry
+        folder = JobFolder.locate(self._state_dir, entry.job)
+        if not folder.is_collected_here():
+            return entry
+        try:
+            with closing(Collected(folder)) as collected:
+                directory = collected.read_note().destination.directory
+        except (OSError, sqlite3.Error, ZlbError) as error:
+            log.warning("cannot tell where %s was submitted: %s", entry.job, error)
+            return entry
+        return replace(entry, directory=os.path.realpath(directory))
 
     def _open_checkpoint(self, path: Path, purpose: Purpose) -> RunHandle:
         from zlb.jobs.submitter.collected import find_uncollected

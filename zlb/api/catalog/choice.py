@@ -11,7 +11,7 @@ from typing import Literal
 
 from zlb.api.catalog.listing import CatalogEntry, JobListing
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.job_phase import Stopping
+from zlb.core.job_phase import Cancelled, Stopping
 
 Purpose = Literal["read", "collect", "logs", "steer", "retry", "forget"]
 """`read` is for status, and `collect` for wait and result. `steer` is for cancel, pause, resume and priority."""
@@ -52,19 +52,55 @@ def choose_named(listing: JobListing, name: str, purpose: Purpose) -> CatalogEnt
     return _choose(named, purpose)
 
 
-def choose_awaited(listing: JobListing) -> list[CatalogEntry]:
-    """Return the jobs that plain `zlb wait` follows, in order. Raise as `choose_default` does.
+def choose_awaited(listing: JobListing, directory: str | None) -> list[CatalogEntry]:
+    """Return the jobs that plain `zlb wait` follows in a directory, or with None in all. Raise `ZlbError`.
 
     What has ended comes first, and what cannot be reached comes last, so that neither waits behind the other.
     """
-    if not any(entry.is_uncollected for entry in listing.entries):
-        return [choose_default(listing, "read")]
+    entries = listing.entries
     awaited = [
         entry
-        for entry in listing.entries
-        if entry.is_uncollected or (entry.is_tracked and entry.is_own and entry.is_open)
+        for position, entry in enumerate(entries)
+        if (entry.is_uncollected or (entry.is_tracked and entry.is_own and entry.is_open))
+        and not (is_cancelled(entry) and _is_superseded(entry, entries[position + 1 :], directory))
     ]
-    return sorted(awaited, key=lambda entry: (entry.is_stale, entry.is_open))
+    if not any(entry.is_uncollected for entry in awaited):
+        return [choose_default(listing, "read")]
+    if directory is not None:  # a search has no directory, so it belongs to each
+        awaited = [entry for entry in awaited if entry.directory == directory or entry.is_tracked] or awaited
+    if len(awaited) == 1:
+        return awaited
+    wanted = [entry for entry in awaited if not is_cancelled(entry)]
+    if not wanted:
+        raise _refuse("only cancelled jobs are left to collect", awaited)
+    return sorted(wanted, key=lambda entry: (entry.is_stale, entry.is_open))
+
+
+def is_cancelled(entry: CatalogEntry) -> bool:
+    """Return whether the user has cancelled a run, even if it has not stopped yet."""
+    return entry.summary is not None and isinstance(entry.summary.phase, Cancelled | Stopping)
+
+
+def _is_superseded(cancelled: CatalogEntry, later: Sequence[CatalogEntry], directory: str | None) -> bool:
+    """A mistake must not become the only job once its correction has been collected."""
+    directories = [entry.directory for entry in later if entry.directory and not is_cancelled(entry)]
+    if cancelled.directory == directory:
+        return directory in directories
+    return bool(directories)
+
+
+def explain_left_out(listing: JobListing, awaited: Sequence[CatalogEntry]) -> list[str]:
+    """Return sentences that name the uncollected jobs which `zlb wait` does not follow."""
+    followed = {entry.job for entry in awaited}
+    left = [entry for entry in listing.entries if entry.is_uncollected and entry.job not in followed]
+    sentences = []
+    if others := [entry for entry in left if not is_cancelled(entry)]:
+        sentences.append(f"not collected: jobs of other directories. Pass --all, or {_ask_for_name(others)}")
+    if cancelled := [entry for entry in left if is_cancelled(entry)]:
+        sentences.append(
+            f"not collected: cancelled jobs. To collect or forget them, {_ask_for_name(cancelled)}"
+        )
+    return sentences
 
 
 def _choose(entries: Sequence[CatalogEntry], purpose: Purpose) -> CatalogEntry:
@@ -117,6 +153,10 @@ def _require_one(entries: Sequence[CatalogEntry]) -> CatalogEntry:
 
 
 def _refuse(why: str, candidates: Sequence[CatalogEntry]) -> ZlbError:
+    return ZlbError(f"{why}; {_ask_for_name(candidates)}", ExitCode.USAGE)
+
+
+def _ask_for_name(candidates: Sequence[CatalogEntry]) -> str:
     jobs = " ".join(entry.job for entry in candidates[-NAMED_MAX:])
     more = ", or see zlb jobs" if len(candidates) > NAMED_MAX else ""
-    return ZlbError(f"{why}; name one of: {jobs}{more}", ExitCode.USAGE)
+    return f"name one of: {jobs}{more}"

@@ -27,6 +27,8 @@ class CatalogEntry:
     """Whether this is only its last known state, because its keeper or its trackers do not answer."""
     is_uncollected: bool = False
     """Whether it is a detached run of this machine that has, or will have, results which are not here yet."""
+    directory: str = ""
+    """Where this machine has submitted it, if it is a detached run. Only `zlb wait` looks that up."""
 
     @property
     def job(self) -> str:

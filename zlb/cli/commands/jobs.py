@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 import threading
@@ -170,6 +171,7 @@ def status(job: str | None, tracker: Endpoints, json: bool) -> None:
 
 @shared.command("wait")
 @_job_argument(open_only=True, required=False, takes_files=True)
+@option("--all", "takes_all", heading="Which", is_flag=True, help="Collect the jobs of all directories.")
 @option(
     "--timeout",
     heading=AT,
@@ -189,6 +191,7 @@ def status(job: str | None, tracker: Endpoints, json: bool) -> None:
 def wait(
     ctx: click.Context,
     job: str | None,
+    takes_all: bool,
     timeout: int | None,
     tracker: Endpoints,
     json: bool,
@@ -198,17 +201,28 @@ def wait(
 ) -> None:
     """Follow a job to its end. Print the hits of a search, or collect the output and files of a detached job.
 
-    Without JOB, collect every uncollected job of this machine, ended ones first. If there is none, follow the only
-    open job, or else the newest. Ctrl-C leaves the jobs running.
+    Without JOB, collect the uncollected jobs of the current directory, or those of all directories if it has none. A
+    cancelled job is collected only if it is named, or is the only one. With nothing to collect, follow the only open
+    job, or else the newest. Ctrl-C leaves the jobs running.
     """
+    if takes_all and job is not None:
+        raise click.UsageError("--all takes no JOB")
     deadline = None if timeout is None else time.monotonic() + timeout / SECOND
     with open_catalog() as catalog:
         if job is not None:
             ctx.exit(_follow(ctx, catalog.find(job, "collect"), deadline))
-        awaited = catalog.list_awaited(deadline, partial(shared.complain, ctx))
+        directory = None if takes_all else _find_working_directory()
+        awaited = catalog.list_awaited(directory, deadline, partial(shared.complain, ctx))
         if len(awaited) == 1:
             ctx.exit(_follow(ctx, catalog.open(awaited[0].job), deadline))
         ctx.exit(_follow_each(ctx, catalog, awaited, deadline))
+
+
+def _find_working_directory() -> str | None:
+    try:
+        return os.path.realpath(os.getcwd())
+    except FileNotFoundError:  # it was deleted, so it has no jobs
+        return None
 
 
 def _follow_each(
