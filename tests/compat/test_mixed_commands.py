@@ -1,10 +1,10 @@
-"""`zlb run` with the checkpoints, submitters and peers of release 0.3.0."""
+"""`zlb run` with the checkpoints, submitters and peers of earlier releases. "Old" is 0.3.0, which differs most."""
 
 from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import CURRENT, RELEASE_0_3, open_releases
+from tests.compat.releases import CURRENT, PREVIOUS, RELEASE_0_3, RELEASE_0_4, open_releases
 
 pytestmark = pytest.mark.slow
 
@@ -72,3 +72,36 @@ def test_an_old_checkpoint_finishes_in_sh_unless_its_command_has_changed(old_and
     assert new.run(*run, "echo $0", ":::", "a", "b").out == "sh a\nsh b\n"
     assert new.run(*run, "echo $0", ":::", "b", "c").out == "sh b\nsh c\n"
     assert new.run(*run, "--if-changed", "restart", "echo $0 new", ":::", "a").out == "bash new a\n"
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs"),
+    [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT), (CURRENT, RELEASE_0_4), (RELEASE_0_4, CURRENT)],
+)
+def test_recent_releases_share_files_directories_and_checkpoints(
+    tmp_path_factory, tmp_path, monkeypatch, ours, theirs
+):
+    monkeypatch.chdir(tmp_path)
+    Path("in").write_text("input")
+    with open_releases(tmp_path_factory) as releases:
+        client = releases.install(ours, "desk")
+        run = "run", "--peer", releases.install(theirs, "desk").serve("peer").endpoint
+        words = (
+            "--checkpoint",
+            "run.db",
+            "--send",
+            "{}",
+            "--return",
+            "{}.out",
+            "cp {} {}.out; date +%N",
+            ":::",
+            "in",
+        )
+        first = client.run(*run, *words)
+        answer = client.run(
+            *run, "--json", "--env", "K=v", "cat {}; echo $K >&2; exit 3", ":::", "in.out", code=6
+        )
+        (item,) = [event for event in answer.events if "stdout" in event]
+        assert (item["stdout"], item["stderr"]) == ("input", "v\n")
+        assert item["peer"]
+        assert releases.install(CURRENT, "desk").run(*run, *words).out == first.out

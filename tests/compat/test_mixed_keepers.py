@@ -1,11 +1,11 @@
-"""Detached jobs between release 0.4.0 and this one: as submitter, as keeper, and across an upgrade of both."""
+"""Detached jobs between earlier releases and this one: as submitter, as keeper, and across an upgrade of both."""
 
 import signal
 from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import CURRENT, RELEASE_0_4, open_releases
+from tests.compat.releases import CURRENT, PREVIOUS, RELEASE_0_4, open_releases
 from tests.support.grid_machines import GridMachines
 from tests.support.internet import Internet, explain_unavailable
 from zlb.protocols.membership.admission import GridRole
@@ -69,7 +69,10 @@ def finish(submitter, job, words):
     assert "2 items came from c.db" in submitter.run("run", "--local", *words).err
 
 
-@pytest.mark.parametrize(("of_keeper", "of_submitter"), [(RELEASE_0_4, CURRENT), (CURRENT, RELEASE_0_4)])
+@pytest.mark.parametrize(
+    ("of_keeper", "of_submitter"),
+    [(RELEASE_0_4, CURRENT), (CURRENT, RELEASE_0_4), (PREVIOUS, CURRENT), (CURRENT, PREVIOUS)],
+)
 def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
     submitter = lab.install_submitter(of_submitter)
     lab.start_keeper(of_keeper)
@@ -78,9 +81,11 @@ def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
     assert answer.out == "[[0, 0], [1, 1], [2, 2]]\n", answer.err
 
 
-@pytest.mark.parametrize("of_submitter", [RELEASE_0_4, CURRENT])
-def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_submitter):
-    peer = lab.start_keeper(RELEASE_0_4)
+@pytest.mark.parametrize(
+    ("of_keeper", "of_submitter"), [(RELEASE_0_4, RELEASE_0_4), (RELEASE_0_4, CURRENT), (PREVIOUS, PREVIOUS)]
+)
+def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_keeper, of_submitter):
+    peer = lab.start_keeper(of_keeper)
     job, words = detach(lab.install_submitter(of_submitter), tmp_path)
     peer.end(signal.SIGTERM)
     lab.start_keeper(CURRENT)
