@@ -105,7 +105,7 @@ def test_calls_may_reach_any_variable_behind_a_value_that_cannot_be_read(monkeyp
     for _ in range(sys.getrecursionlimit()):
         model.table = [model.table, abs]
     monkeypatch.setitem(sys.modules, "deep_model", model)
-    doubts = Doubts(lambda: ["deep_model"], Mock())
+    doubts = Doubts(lambda: ["deep_model"], Mock(differing={}))
     doubts.add(("deep_model", "", "rate"), Doubt("rate", "the rate may differ"))
     assert "the rate may differ" not in caplog.messages
     doubts.note_pickle(pickle.dumps("table"))

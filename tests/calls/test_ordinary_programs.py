@@ -5,6 +5,7 @@ That holds on this machine and on peers, and for fresh and resumed maps. A progr
 
 import copy
 import importlib
+import os
 import re
 import socket
 import sys
@@ -154,6 +155,7 @@ def test_the_programs_value_wins_in_a_module_that_was_imported_before_zlb(
     assert answers == program.expect()
     warnings = [message for message in caplog.messages if program.prefix in message]
     assert all(place == "peer" and "calls use yours" in warning for warning in warnings)
+    assert all("own value instead, import zlb before" in warning for warning in warnings)
     if place == "peer" and program.idiom.warns_on_peers:
         assert f"{program.rename(program.idiom.warns_on_peers)} has another value" in caplog.text
 
@@ -171,6 +173,7 @@ def make_program(peers, request, monkeypatch):
         monkeypatch.setitem(sys.modules, "__main__", program.script)
         if is_before_zlb and not changes_first:
             program.import_zlb()
+            program.script.__file__ = os.devnull  # so it has done nothing before
         program.change(2)
         if changes_first:
             program.import_zlb()
@@ -368,7 +371,6 @@ def test_volunteers_get_changes_but_no_secret_that_an_import_has_read(
         assert not [blob for blob in blobs if b"hunter2" in blob.to_bytes()]
     assert not has_secret
     assert "config.KEY" in caplog.text
-    assert ("import zlb before" in caplog.text) == is_before_zlb
     assert rate == 2
 
 

@@ -271,6 +271,8 @@ DATA_VALUES_MAX = 2_000_000
 """The values in them, where an array counts as a few. It bounds the time and memory of decoding."""
 DATA_DEPTH_MAX = 100
 """How deeply they may be nested. Decoding and comparing recurse."""
+DATA_NOTICES_MAX = 256
+"""Notices with one batch of a volunteer's results. So its first batch can report about 4,000 module variables."""
 DATA_TEXT_MAX = 16 * 1024
 """Characters of the message, and of the traceback, of an exception among them."""
 VOLUNTEER_BLOB_BYTES_MAX = DATA_RESULT_BYTES_MAX + (16 << 20)

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.output_files import digest_outputs
 from zlb.calls.packing.pickled_calls import ADVICE, pass_on_report, warn_once
-from zlb.calls.packing.volunteer_results import NOTICES_MAX, DataResults, decode_results
+from zlb.calls.packing.volunteer_results import DataResults, decode_results
 from zlb.calls.packing.written_files import has_outputs
 from zlb.calls.worker.command_errors import CommandFailed
 from zlb.calls.worker.plain_data import DataWriter
@@ -24,6 +24,8 @@ from zlb.core.grid_errors import JobFailed, WorkerLost
 ROUNDING = 1e-5
 """Floats that differ by less than this, relatively or absolutely, may both be honest."""
 
+WARNINGS_MAX = 8
+"""How many of one peer's notices are shown."""
 _notice_counts: Counter[str] = Counter()
 """By peer, so that none can flood the log."""
 
@@ -66,7 +68,7 @@ def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, take
     except (OSError, ValueError, MemoryError) as error:
         return make_failure(where, calls, JobFailed(f"the result from {where} is not valid data: {error}"))
     for text in notices:
-        if not pass_on_report(text, where) and _notice_counts[where] < NOTICES_MAX:
+        if not pass_on_report(text, where) and _notice_counts[where] < WARNINGS_MAX:
             _notice_counts[where] += 1
             warn_once(text, f"{where}: {text}" if where else text)
     for raised in set(errors.values()) if where else ():

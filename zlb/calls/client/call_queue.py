@@ -121,6 +121,7 @@ class CallQueue:
     ) -> None:
         self._program = program
         """None if another process has packed all calls."""
+        self.reports = program.reports if program else None
         self.tallies = ProgramTallies()
         self.functions = FunctionCache()
         self.recent = RecentBlobs()

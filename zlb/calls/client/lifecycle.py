@@ -512,8 +512,13 @@ class Call(ABC):
             if self._move(ACCEPTED, UNCONFIRMED):
                 self._enqueue(is_retry=True)
             return
+        reports = self._queue.reports
+        if reports and reports.refusal:
+            error = JobFailed(
+                f"the result of {self._describe()} is discarded: {reports.refusal}", reports.refusal
+            )
         try:
-            if answer.container:
+            if answer.container and not error:
                 self._store_files(answer.container, bool(answer.errors), lambda: self.state is ACCEPTED)
         except Exception as raised:  # noqa: BLE001 - the call fails
             error = self._explain_unstored(raised)

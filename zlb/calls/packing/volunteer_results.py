@@ -30,7 +30,6 @@ ENVELOPE_VALUES, VALUES_PER_CALL = 1024, 16
 """What the lists of values, errors and notices may add to the limits."""
 EQUAL_HASHES_MAX = 256
 """Keys with one hash make a dict or set take quadratic time."""
-NOTICES_MAX = 8
 
 _NUMBERS = {
     formats.FLOAT: struct.Struct(">d"),
@@ -182,7 +181,7 @@ def _open_envelope(envelope: object, calls: int) -> Decoded:
         case [list(values), dict(errors), list(notices)] if len(values) <= calls and (values or -1 in errors):
             if not all(type(index) is int and -1 <= index < len(values) for index in errors):
                 raise ValueError("it reports an error for an unknown call")
-            texts = [_clean(text)[: limits.TEXT_BYTES_MAX] for _, text in notices[:NOTICES_MAX]]
+            texts = [_clean(text)[: limits.TEXT_BYTES_MAX] for _, text in notices[: limits.DATA_NOTICES_MAX]]
             if -1 in errors:
                 return Decoded([None] * calls, dict.fromkeys(range(calls), _make_error(errors[-1])), texts)
             return Decoded(values, {index: _make_error(error) for index, error in errors.items()}, texts)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from zlb.calls.packing.blobs import Blob, intern
 from zlb.calls.packing.call_batch import Program
+from zlb.core.limits import DATA_NOTICES_MAX
 from zlb.wire.call_batches import RunSetup
 
 WITHHELD = "<zlb withholds sys.argv when volunteers are used>"
@@ -26,7 +27,7 @@ def ask_for_data(program: Program, for_volunteers: bool = False) -> Program:
     original = program.blobs[program.setup.settings]
     variants, key = _variants.setdefault(original, {}), (program.setup, for_volunteers)
     if key not in variants:
-        fields = pickle.loads(original.view()) | {"returns_data": True}
+        fields = pickle.loads(original.view()) | {"returns_data": True, "notices_max": DATA_NOTICES_MAX}
         if for_volunteers and (argv := fields["argv"]):
             fields["argv"] = (os.path.basename(argv[0]), *[WITHHELD] * (len(argv) > 1))
         settings = intern(pickle.dumps(fields))

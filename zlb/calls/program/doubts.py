@@ -17,6 +17,7 @@ from zlb.calls.input_files import File
 from zlb.calls.packing.own_modules import find_words
 from zlb.calls.packing.pickled_calls import warn_once
 from zlb.calls.program.digests import ValueWalk, name_variable
+from zlb.calls.program.worker_reports import WorkerReports
 from zlb.calls.shared import Shared
 from zlb.calls.worker.module_digests import read_variables
 from zlb.calls.worker.module_variables import Variable
@@ -36,6 +37,8 @@ class Doubt(NamedTuple):
     """Whether calls may see another value than the program has, which a checkpoint must remember."""
     generator: str = ""
     """The name of a random generator. There is no doubt about one that calls seed."""
+    is_fatal: bool = False
+    """Whether calls fail with `text` instead."""
 
 
 class _ReachWalk(ValueWalk):
@@ -66,11 +69,9 @@ class _ReachWalk(ValueWalk):
 class Doubts:
     """The doubts of one grid. `list_modules` returns the watched modules. Several threads may use it."""
 
-    def __init__(
-        self, list_modules: Callable[[], Iterable[str]], on_warning: Callable[[str, Variable], None]
-    ) -> None:
+    def __init__(self, list_modules: Callable[[], Iterable[str]], reports: WorkerReports) -> None:
         self._list_modules = list_modules
-        self._on_warning = on_warning
+        self._reports = reports
         self._pickles: deque[bytes] = deque(maxlen=PICKLES_MAX)
         """The starts of the latest functions and arguments that the walk has not seen."""
         self._walk = _ReachWalk()
@@ -89,7 +90,8 @@ class Doubts:
 
     def add(self, variable: Variable, doubt: Doubt) -> None:
         with self._lock:
-            self._texts.setdefault(variable, doubt)
+            if doubt.is_fatal or variable not in self._texts:
+                self._texts[variable] = doubt
             self._warn_about_reached()
 
     def count_reached(self) -> int:
@@ -112,10 +114,12 @@ class Doubts:
             self._checked_at = self.count_reached()
             for variable in self.select_reached(self._texts):
                 doubt = self._texts.pop(variable)
-                if doubt.generator not in self._walk.reseeded:
+                if doubt.is_fatal:
+                    self._reports.refusal = doubt.text
+                elif doubt.generator not in self._walk.reseeded:
                     warn_once(doubt.topic, doubt.text)
                 if doubt.may_differ:
-                    self._on_warning(doubt.topic, variable)
+                    self._reports.differing[doubt.topic] = variable
 
     def _walk_pickles(self) -> None:
         """Start from the variables whose names occur in the pickles."""

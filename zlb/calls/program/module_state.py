@@ -10,7 +10,8 @@ a worker takes it only where its own differs (`worker/offers.py`). These are off
 
 Peers get only the offers that calls can reach. Of any other variable a peer keeps its own value, such as a device or a
 password of that machine. It reports a digest, and a warning names the variable if that differs and calls can reach it.
-Volunteers get no offers, because any of them may hold a secret that the import has read.
+Volunteers get no offers, because any of them may hold a secret that the import has read. If that may lose a
+setting, their calls fail (`early_settings.py`).
 
 Checking costs time at every `submit`, so only modules that calls may import are watched: those that their pickles
 name, and those that these import.
@@ -22,6 +23,7 @@ import marshal
 import operator
 import sys
 from collections.abc import Callable, Collection, Iterator
+from functools import cached_property
 from hashlib import sha256
 
 from zlb.calls.packing.own_modules import find_words, identify_import, list_own_imported, see_program
@@ -29,12 +31,20 @@ from zlb.calls.packing.package_files import zip_files
 from zlb.calls.packing.pickled_calls import pack_value
 from zlb.calls.program import watched_modules
 from zlb.calls.program.doubts import LIBRARY_GENERATOR, Doubt, Doubts
+from zlb.calls.program.early_settings import may_have_early_settings
 from zlb.calls.program.environment import NamedVariables
 from zlb.calls.program.import_statements import DRAWN, ENVIRONMENT, find_derived
 from zlb.calls.program.object_graph import ObjectGraph
 from zlb.calls.program.variable_changes import PASS_SEEDS, SAME_STATE, SET_UP, Comparison, format_variable
 from zlb.calls.program.watched_modules import OFFERED_BYTES_MAX, WatchedModule, is_code, is_data
-from zlb.calls.program.worker_reports import VARIABLES_MAX, ExpectedVariable, WorkerReports, explain_variable
+from zlb.calls.program.worker_reports import (
+    VARIABLES_MAX,
+    ExpectedVariable,
+    WorkerReports,
+    explain_lost_setting,
+    explain_variable,
+)
+from zlb.calls.worker.import_records import import_records
 from zlb.calls.worker.imports import IMPORTED
 from zlb.calls.worker.module_digests import digest_entry, name_entry
 from zlb.calls.worker.module_variables import IN_PLACE, Change, Keys, ModuleChanges, Place, Variable
@@ -43,20 +53,19 @@ from zlb.calls.worker.snapshots import GLOBAL_GENERATOR, IMMUTABLE, UNDEFINED
 
 LOCAL_BYTES_MAX = 64 << 10
 """The limit for data that is offered only because workers are local."""
-UNRECORDED = (
-    "Volunteers get only what zlb has seen your program change, so import zlb before your own modules."
-)
 
 
 class ModuleWatcher:
     """The modules that the calls of one grid can reach. It must be replaced when a module is reloaded."""
 
-    def __init__(self, reports: WorkerReports, is_local: bool = False) -> None:
+    def __init__(self, reports: WorkerReports, is_local: bool = False, stays_here: bool = False) -> None:
+        """`stays_here` is for a map that is packed as for peers, but runs on this machine's own cores."""
+        self._stays_here = is_local or stays_here
         self._is_local = is_local
         self.modules: dict[str, WatchedModule] = {}
         self.places: dict[int, Place] = {}
         """Where they hold mutable objects, by id. It is replaced when that changes."""
-        self.doubts = Doubts(self.modules.keys, reports.differing.__setitem__)
+        self.doubts = Doubts(self.modules.keys, reports)
         self._reports = reports
         reports.on_variable = self._compare_worker
         self._comparisons: dict[Variable, Comparison] = {}
@@ -201,11 +210,14 @@ class ModuleWatcher:
         derived = find_derived(statements, DRAWN | changed) - find_derived(statements, ENVIRONMENT)
         differing_env = self._reports.env.list_differing()
         self._set_by_env = find_derived(statements, differing_env)
-        if self._reports.env.has_volunteers:
+        has_volunteers = self._reports.env.has_volunteers
+        if has_volunteers and not self._stays_here:
             return
         offers = {}
         for variable, known in self._comparisons.items():
             if not known.kept or variable[2] in self._set_by_env:
+                continue
+            if has_volunteers and not self._may_be_early_setting(known):
                 continue
             is_derived = variable[2] in derived
             if is_derived and known.is_changed:  # `from config import cfg` elsewhere derives only that copy
@@ -219,6 +231,17 @@ class ModuleWatcher:
         self._offers = offers
         if self._withheld:
             self._release_reached()
+
+    def _may_be_early_setting(self, known: Comparison) -> bool:
+        """Return whether a program with volunteers may have set this variable before `import zlb`."""
+        module, _, name = known.variable
+        if not self._reports.env.has_volunteers or import_records.has_seen_end(module):
+            return False
+        return name not in self._set_by_env and self._may_have_early_settings
+
+    @cached_property
+    def _may_have_early_settings(self) -> bool:
+        return may_have_early_settings(self.modules)
 
     def _is_made_from(self, variable: Variable, words: Collection[str]) -> bool:
         """Return whether its own module assigns it with one of the words."""
@@ -325,10 +348,12 @@ class ModuleWatcher:
             if digest == digest_entry(known.generators[keys]):
                 self._doubt_generator(known.variable, keys)
         elif digest != digest_entry(known.kept[keys]) and (expected := self._expect(known, keys)):
-            text = explain_variable(expected, where)
-            if not known.is_recorded and self._reports.env.has_volunteers:
-                text += f" {UNRECORDED}"
-            self.doubts.add(known.variable, Doubt(expected.name, text, may_differ=not expected.is_sent))
+            is_fatal = not self._stays_here and self._may_be_early_setting(known)
+            explain = explain_lost_setting if is_fatal else explain_variable
+            doubt = Doubt(
+                expected.name, explain(expected, where), may_differ=not expected.is_sent, is_fatal=is_fatal
+            )
+            self.doubts.add(known.variable, doubt)
 
     def _compare_random_state(self, report: str) -> None:
         state, _, worker = report.partition("/")
@@ -356,6 +381,17 @@ class ModuleWatcher:
             entry: expected
             for entry, (known, keys) in self._entries.items()
             if known.variable in reached and keys in known.kept and (expected := self._expect(known, keys))
+        }
+
+    def list_early_settings(self) -> dict[str, ExpectedVariable]:
+        """Return the part of `list_expected` in which a difference fails the calls."""
+        if self._stays_here or not self._reports.env.has_volunteers:
+            return {}
+        expected = self.list_expected()
+        return {
+            entry: expected[entry]
+            for entry in expected
+            if self._may_be_early_setting(self._entries[entry][0])
         }
 
 

@@ -33,5 +33,8 @@ class NoModules:
     def list_expected(self) -> dict[str, ExpectedVariable]:
         return {}
 
+    def list_early_settings(self) -> dict[str, ExpectedVariable]:
+        return {}
+
     def finish(self) -> None:
         pass

@@ -27,7 +27,7 @@ from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, pac
 from zlb.calls.program.environment import NamedVariables, Values
 from zlb.calls.program.late_imports import LateImports
 from zlb.calls.program.no_modules import NoModules
-from zlb.calls.program.worker_reports import Expectations, WorkerReports
+from zlb.calls.program.worker_reports import Expectations, ExpectedVariable, WorkerReports
 from zlb.calls.worker.imports import IMPORTED, list_packages
 from zlb.calls.worker.installed import is_installed
 from zlb.calls.worker.log_records import capture_levels
@@ -101,6 +101,8 @@ class ProgramTracker:
         self._late_imports = LateImports()
         self.uses_engine = False
         """Its workers are not remote in the sense of `capture`, but may well be on other machines."""
+        self.stays_here = False
+        """See `ModuleWatcher`."""
         self._scanned: set[tuple[int, int]] = set()
 
     def capture(
@@ -189,6 +191,10 @@ class ProgramTracker:
     def freeze_expectations(self) -> Expectations:
         with self._lock:
             return Expectations.freeze(self.reports, self._watcher.list_expected())
+
+    def list_early_settings(self) -> dict[str, ExpectedVariable]:
+        with self._lock:
+            return self._watcher.list_early_settings()
 
     def extend(
         self, program: Program, arguments: PackedArguments | None = None, modules: Collection[str] = ()
@@ -283,7 +289,9 @@ class ProgramTracker:
         if isinstance(self._watcher, NoModules) and list_own_imported():
             from zlb.calls.program.module_state import ModuleWatcher
 
-            self._watcher = ModuleWatcher(self.reports, not (self._is_remote or self.uses_engine))
+            self._watcher = ModuleWatcher(
+                self.reports, not (self._is_remote or self.uses_engine), self.stays_here
+            )
         if not isinstance(self._watcher, NoModules) and self._watcher.watch(pickled):
             self._modules[IMPORTED] = intern(self._watcher.pack_imported())
         if self._modules != before:

@@ -35,6 +35,8 @@ class WorkerReports:
         """The user's files that workers have imported, by module."""
         self.current_sources: dict[str, ImportedFile] = {}
         """The same since the program has last reloaded a module, after which new code is intended."""
+        self.refusal = ""
+        """Why no further result counts: a worker may lack one of the program's settings. See `early_settings.py`."""
         self.env = env
         report_receivers[self.address] = self
 
@@ -129,12 +131,38 @@ class LateReports(WorkerReports):
         return not name.isascii() or digest == self._expected.environment.get(name, digest_text(None))
 
 
+class KeeperReports(WorkerReports):
+    """The reports that a detached map's runner gets from volunteers. It compares only `early_settings`."""
+
+    def __init__(self, address: str, early_settings: dict[str, ExpectedVariable]) -> None:
+        super().__init__(NamedVariables())
+        self._early_settings = early_settings
+        report_receivers[address] = self
+
+    def receive(self, digests: dict[str, str], where: str) -> None:
+        for entry, digest in digests.items():
+            variable = self._early_settings.get(entry)
+            if variable and digest != variable.digest:
+                self.refusal = explain_lost_setting(variable, where)
+
+
+def explain_lost_setting(variable: ExpectedVariable, where: str) -> str:
+    return (
+        f"{_describe_difference(variable, where)}, and your program may have set it before import zlb. With "
+        "volunteers, calls get only the changes that zlb has seen: import zlb before your own modules"
+    )
+
+
+def _describe_difference(variable: ExpectedVariable, where: str) -> str:
+    return f"{variable.name} has another value {f'on {where}' if where else 'in the workers'}"
+
+
 def explain_variable(variable: ExpectedVariable, where: str) -> str:
-    start = f"{variable.name} has another value {f'on {where}' if where else 'in the workers'}"
+    start = _describe_difference(variable, where)
     if variable.is_sent:
         return (
-            f"{start}, and calls use yours. Import zlb before your own modules, so that it sends only what your "
-            "program has changed."
+            f"{start}, and calls use yours, from this machine, because its module was imported before zlb. "
+            "To use each peer's own value instead, import zlb before your own modules."
         )
     return (
         f"{start}, and calls use that. "

@@ -19,7 +19,7 @@ from zlb.calls.commands.display import RunDisplay
 from zlb.calls.commands.halting import HaltRule
 from zlb.calls.map.checkpoint.result_keys import ResultKey
 from zlb.calls.map.checkpoint.stored_outputs import StoredOutput
-from zlb.calls.program.worker_reports import Expectations
+from zlb.calls.program.worker_reports import Expectations, ExpectedVariable
 from zlb.calls.stored.file_names import PLANS, ROWS
 from zlb.core.job_summary import Attempt
 from zlb.membership.bans import Ban
@@ -91,6 +91,9 @@ class RunRules(Record):
     """These two are a `CheckRule`."""
     chunksize: int = 1
     halt: HaltRule | None = None
+    report_address: str = ""
+    early_settings: dict[str, ExpectedVariable] = {}
+    """These two are for `KeeperReports`."""
 
     @property
     def check_rule(self) -> CheckRule:

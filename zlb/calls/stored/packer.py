@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import WeakSet
 
+from msgspec.structs import replace
+
 from zlb.calls.client.lifecycle import CallSpec
 from zlb.calls.client.options import Options
 from zlb.calls.commands.display import RunDisplay
@@ -147,6 +149,8 @@ class MapPacker:
         common = self.program.files
         if common:
             self._note_sent(file.snapshot() for file in common.files)
+        if early_settings := self.program.list_early_settings():
+            rules = replace(rules, report_address=self.program.reports.address, early_settings=early_settings)
         self._writer.finish(self._spec, rules)
         self.program.finish()
 

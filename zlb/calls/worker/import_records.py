@@ -56,6 +56,10 @@ class ImportRecords:
         """By name: the spec of a module's latest import, and its summary."""
         self._recorded_late: set[str] = set()
         self._homes = _LiveHomes()
+        self.earlier_modules: list[str] = []
+        """Those whose imports began before zlb's."""
+        self.script_line = sys.maxsize
+        """How far the script had run by then."""
 
     @contextmanager
     def recording(self, module: ModuleType, is_limited: bool = False) -> Iterator[None]:
@@ -66,8 +70,13 @@ class ImportRecords:
 
     def record_earlier(self, modules: dict[str, ModuleType]) -> None:
         """Record modules whose imports began before zlb's: at once if they have ended, and otherwise when they end."""
-        frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
-        running = {frame.f_globals.get("__name__") for frame in frames if frame.f_code.co_name == "<module>"}
+        running = {
+            frame.f_globals.get("__name__"): line
+            for frame, line in traceback.walk_stack(sys._getframe())
+            if frame.f_code.co_name == "<module>"
+        }
+        self.earlier_modules = list(modules)
+        self.script_line = running.get("__main__", sys.maxsize)
         for name, module in modules.items():
             spec: Any = module.__spec__
             if getattr(spec, "_initializing", False):

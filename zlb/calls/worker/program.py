@@ -57,6 +57,8 @@ class Settings(NamedTuple):
     log_levels: Mapping[str, int] = {}
     """Empty if the submitter takes no log records, as before release 0.5.0."""
     plots: Mapping[str, bytes] = {}
+    notices_max: int = 8
+    """See `ResultFormat`. The default is that of submitters before release 0.6.0."""
 
 
 def _is_valid_path(path: str) -> bool:
@@ -114,6 +116,7 @@ class WorkerProgram:
         settings = Settings(**{name: fields[name] for name in Settings._fields if name in fields})
         notices.are_understood = settings.takes_notices
         result_format.is_data = settings.returns_data
+        result_format.notices_max = settings.notices_max
         is_same_machine = not self._is_confined and (is_at_home() or settings.machine == identify_machine())
         if is_same_machine and os.access(settings.directory, os.X_OK):
             directory = settings.directory

@@ -15,8 +15,6 @@ SCALARS = frozenset((int, float, bool, type(None)))
 DISCARDED_TOPIC = "zlb: discarded files"
 REPORT_MARK = "zlb-report"
 """The first word of a notice that is no warning: see `reports.py`."""
-NOTICES_MAX = 8
-"""A submitter reads no more with the results of a volunteer."""
 
 
 class Notices:
@@ -42,7 +40,7 @@ class Notices:
             self.before_next.pop()()
         if not self._pending:
             return []
-        count = NOTICES_MAX if result_format.is_data else len(self._pending)
+        count = result_format.notices_max if result_format.is_data else len(self._pending)
         taken, self._pending = self._pending[:count], self._pending[count:]
         return taken
 
@@ -50,6 +48,8 @@ class Notices:
 class ResultFormat:
     is_data = False
     """See `plain_data.py`."""
+    notices_max = 0
+    """How many notices the submitter reads with such results."""
 
 
 notices, result_format = Notices(), ResultFormat()

@@ -127,6 +127,7 @@ class Submission:
         with runner, closing(Collected(self.folder, is_new=True)) as collected:
             ledger = SubmissionLedger(collected, os.getcwd())
             packer = MapPacker(detached.request, upload.append, self._store_format, ledger)
+            packer.program.stays_here = self.is_local_only
             store = partial(self._store, detached, collected, packer, upload)
             if detached.checkpoint:
                 code = detached.describe_code()
