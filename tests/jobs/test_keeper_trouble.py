@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from tests.support.offline_grid import OfflineGrid
 from zlb.calls.commands.shared_directory import DirectoryNotShared
 from zlb.calls.map.checkpoint.journal_tables import is_being_written, open_journal_file
-from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.calls.stored import format_1, formats, result_store
 from zlb.calls.stored.file_names import PLANS
 from zlb.core.errors import ExitCode, ZlbError
@@ -290,13 +289,6 @@ def test_keeper_reports_each_damaged_file_once_and_goes_on(folder, caplog):
             reactor.on_event(event)
     first, second = caplog.messages
     assert "environment is damaged" in first and "control.json is damaged" in second
-
-
-def test_runner_does_not_start_with_another_python_than_the_submitters(folder):
-    environment = replace(SubmitterEnvironment.capture(), python=bytes(folder.path / "python"))
-    (folder.path / control.ENVIRONMENT).write_bytes(environment.encode())
-    with pytest.raises(OSError, match="with which the job was submitted, is gone"):
-        control.start_runner(folder)
 
 
 def test_damaged_records_are_disk_errors(folder):

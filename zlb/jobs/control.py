@@ -173,4 +173,10 @@ def _read_environment(folder: JobFolder) -> tuple[str, dict[str, Any]]:
     stored = SubmitterEnvironment.read(folder.path / ENVIRONMENT)
     if stored is None:  # another machine or release 0.4.0 has submitted it
         return sys.executable, {}
+    if warning := stored.explain_missing(needs_zlb=True):
+        from zlb.jobs.submitter.job_warnings import show_warnings
+
+        show_warnings(folder.job, [warning])
+        folder.add_warnings([warning])
+        stored = stored.use_present_installation()
     return stored.find_python(), {"env": stored.list_variables(), "umask": stored.umask}

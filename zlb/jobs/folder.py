@@ -174,11 +174,14 @@ class JobFolder:
         return self._decode(WARNINGS, lambda: msgspec.json.decode(text, type=list[str]))
 
     def add_warnings(self, texts: Iterable[str]) -> None:
-        """Only the process that is submitting or collecting may call this."""
-        known = self.read_warnings()
-        merged = list(dict.fromkeys([*known, *map(clip, texts)]))[:JOB_WARNINGS_KEPT_MAX]
-        if merged != known:
-            self._write(WARNINGS, msgspec.json.encode(merged), is_durable=True)
+        added = list(map(clip, texts))
+        if not added:
+            return
+        with lock_folder(self.path):
+            known = self.read_warnings()
+            merged = list(dict.fromkeys([*known, *added]))[:JOB_WARNINGS_KEPT_MAX]
+            if merged != known:
+                self._write(WARNINGS, msgspec.json.encode(merged), is_durable=True)
 
     def add_local_facts(self, summary: JobSummary) -> JobSummary:
         """Return a keeper's summary with the submitter's warnings, and the name, which a keeper of 0.4.0 drops."""

@@ -10,6 +10,7 @@ Peers of earlier releases start this module too, so it keeps its name.
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import sys
 import threading
@@ -18,7 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from zlb.calls.stored.replay import Replay, Supervisor
-from zlb.jobs.control import ENVIRONMENT, follow_order
+from zlb.jobs.control import ENVIRONMENT, follow_order, start_runner
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.keeper_disk import measure_room
 from zlb.jobs.recorder import record_detached
@@ -30,6 +31,7 @@ FULL_DISK_S = 30
 """How long to wait after a write has found the disk full. Its items run again then."""
 
 _has_committed = threading.Event()
+_is_outdated = threading.Event()
 
 
 def run_job(folder: JobFolder) -> None:
@@ -59,6 +61,7 @@ def _run_round(folder: JobFolder, round_number: int) -> bool:
         write_summary=folder.write_summary,
         watch=partial(record_detached, folder),
         on_committed=_has_committed.set,
+        on_replaced=_is_outdated.set,
     )
     return Replay(folder.path, record.store_format, record.first_summary, round_number, supervisor).run()
 
@@ -74,14 +77,31 @@ def _wait_for_room(folder: JobFolder) -> None:
         waited_s += 1
 
 
-def _exit_with_parent() -> None:
-    """Store the results that have arrived first: a peer that was drained exits right after its last ones."""
-    os.read(0, 1)
+def _await_commit() -> None:
     for _ in range(2):  # the first commit may have begun before they arrived
         _has_committed.clear()
         if not _has_committed.wait(LAST_COMMIT_S):
             break
+
+
+def _exit_with_parent() -> None:
+    """Store the results that have arrived first: a peer that was drained exits right after its last ones."""
+    os.read(0, 1)
+    _await_commit()
     os._exit(0)
+
+
+def _exit_after_upgrade(folder: JobFolder) -> None:
+    """Leave the job to a runner with the new code. A peer or `zlb wait` starts one too, as after a crash."""
+    _is_outdated.wait()
+    _await_commit()
+    try:
+        if "--with-parent" not in sys.argv and os.path.exists(__file__):
+            start_runner(folder)
+    except OSError as error:
+        logging.getLogger("zlb").warning("cannot start the next runner: %s", error)
+    finally:
+        os._exit(0)
 
 
 if __name__ == "__main__":
@@ -90,4 +110,6 @@ if __name__ == "__main__":
         threading.Thread(target=_exit_with_parent, daemon=True).start()
     if "--held" in sys.argv:
         os.read(0, 1)
-    run_job(JobFolder(Path(sys.argv[1])))
+    job_folder = JobFolder(Path(sys.argv[1]))
+    threading.Thread(target=_exit_after_upgrade, args=[job_folder], daemon=True).start()
+    run_job(job_folder)

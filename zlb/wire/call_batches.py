@@ -12,6 +12,9 @@ from zlb.core.message import Count
 PEER_LEFT = "the loss of its peer"
 PEER_PAUSED = f"{PEER_LEFT} (it is resting"
 """`Died.how` begins with these if the machine has left, or has paused. They are part of the protocol too."""
+REPLACED = "zlb was upgraded or changed on disk after this process started: restart it"
+REPLACED_IN_WORKER = b" under a running peer or program: restart that"
+"""After an upgrade in place, `NotRun.why` ends with the first, and a worker prints the second before it exits."""
 BlobIds = tuple[Count, ...]
 
 

@@ -108,11 +108,11 @@ class FunctionOwners:
 
     def _check_interpreter(self, request: RunOpen) -> str | None:
         try:
-            if submitter := self.find_submitter(request.submitter_key, request.environment):
-                submitter.find_python()
-                return ""
+            submitter = self.find_submitter(request.submitter_key, request.environment)
         except OSError as error:
             return clip(str(error))
+        if submitter and not submitter.explain_missing(needs_zlb=False):
+            return ""
         mismatch = _explain_mismatch(request.needed_python)
         return mismatch and self._other_pythons.explain_refusal(request.python, mismatch)
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from zlb.calls.host.file_cache import CacheThread
-from zlb.calls.host.function_owners import PYTHON, FunctionOwners
+from zlb.calls.host.function_owners import FunctionOwners
 from zlb.calls.packing.blobs import Blob, create_file_blob, link_file_blob
 from zlb.calls.packing.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
@@ -106,8 +106,7 @@ class HostedRuns:
             run = self._runs[number] = self._open_run(number)
         match event:
             case StartBatches():
-                if run.group.submitter is None and event.python != PYTHON:
-                    run.group.python_version = event.python
+                run.group.needed_python = event.python
                 batches = [self._make_batch(number, run, *pair) for pair in event.batches]
                 if event.devices:
                     for batch in filter(None, batches):

@@ -12,10 +12,9 @@ import zlib
 from functools import cache
 
 from zlb.calls.worker.own_files import list_own_files
+from zlb.wire.call_batches import REPLACED
 
 log = logging.getLogger(__name__)
-
-REPLACED = "zlb was upgraded or changed on disk after this process started: restart it"
 
 
 def _checksum_files() -> int:

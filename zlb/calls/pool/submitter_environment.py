@@ -20,7 +20,9 @@ from pathlib import Path
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
+from zlb import version
 from zlb.calls.worker.host_variables import is_allocated
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.locks import claim_file, lock_descriptor
@@ -43,6 +45,8 @@ class SubmitterEnvironment(Struct, array_like=True):
     """`sys.path`."""
     sites: list[bytes] = []
     """The entries of `path` whose `.pth` files count."""
+    package_file: bytes = b""
+    """A file of its zlb, which can be uninstalled while `python` stays."""
 
     @classmethod
     def capture(cls) -> SubmitterEnvironment:
@@ -55,6 +59,7 @@ class SubmitterEnvironment(Struct, array_like=True):
             CURRENT.python,
             [os.fsencode(str(folder)) for folder in sys.path],
             [os.fsencode(folder) for folder in sys.path if folder in sites],
+            os.fsencode(version.__file__),
         )
 
     @classmethod
@@ -70,12 +75,30 @@ class SubmitterEnvironment(Struct, array_like=True):
     def encode(self) -> bytes:
         return msgspec.msgpack.encode(self)
 
+    def explain_missing(self, needs_zlb: bool) -> str:
+        """Return a warning if its installation is gone; else nothing. Workers get zlb from their parent."""
+        has_zlb = not self.package_file or os.path.exists(self.package_file)
+        if os.path.exists(self.python) and (has_zlb or not needs_zlb):
+            return ""
+        return (
+            f"the installation with which the job was submitted is gone ({os.fsdecode(self.python)}), "
+            f"so it continues with {sys.executable}"
+        )
+
+    def use_present_installation(self) -> SubmitterEnvironment:
+        """Return it with this process's interpreter and packages. On `PATH`, their programs follow the former ones."""
+        present = self.capture()
+        variables = dict(self.variables)
+        separator = os.fsencode(os.pathsep)
+        folders = variables.get(b"PATH", b"").split(separator)
+        former = os.path.dirname(self.python)
+        if former in folders:
+            folders.insert(folders.index(former) + 1, os.path.dirname(present.python))
+            variables[b"PATH"] = separator.join(folders)
+        return replace(present, variables=variables, umask=self.umask)
+
     def find_python(self) -> str:
-        """Raise `OSError` if it no longer exists."""
-        python = os.fsdecode(self.python)
-        if not os.path.exists(python):
-            raise OSError(f"{python}, with which the job was submitted, is gone: restore it, or submit again")
-        return python
+        return os.fsdecode(self.python)
 
     def list_variables(self) -> dict[str, str]:
         return {os.fsdecode(name): os.fsdecode(value) for name, value in self.variables.items()}

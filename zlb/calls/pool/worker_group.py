@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import socket
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -50,8 +52,10 @@ class WorkerGroup:
     group has no `feed`."""
     confinement: Confinement | None = None
     """Set if its workers run in a sandbox."""
-    python_version: str = ""
-    """Empty if its workers run on the version of `submitter`, or else of this process."""
+    needed_python: str = ""
+    """The minor version that has made its pickles; empty if any will do."""
+    on_replaced: Callable[[], None] | None = None
+    """If set, batches do not fail after an upgrade of zlb. They wait, and this is called when none is running."""
     submitter: SubmitterEnvironment | None = None
     """Set on the submitter's own peer."""
     is_at_home: bool = False
@@ -84,6 +88,20 @@ class WorkerGroup:
     @property
     def is_preparing(self) -> bool:
         return self.environment is not None and not self.environment.python.done()
+
+    @property
+    def other_python(self) -> str:
+        """The version to look for. It is empty if that of `submitter`, or else of this process, will do."""
+        present = self.submitter.python_version if self.submitter else "{}.{}".format(*sys.version_info)
+        return "" if self.needed_python == present else self.needed_python
+
+    def replace_missing_installation(self) -> None:
+        if self.submitter and (warning := self.submitter.explain_missing(needs_zlb=False)):
+            logging.getLogger("zlb").warning("%s", warning)
+            self.submitter = self.submitter.use_present_installation()
+            if self.environment:  # it was built on the former one
+                self.environment.close()
+                self.environment = None
 
     def assign_variables(self, batch: Batch) -> dict[str, str]:
         """Return what an unconfined worker for this batch is told through its environment."""

@@ -298,11 +298,14 @@ class WorkerPool:
                     return worker
                 self._retire(worker)  # what its last call has left running may use the device
         if why := explain_replacement():
-            raise OSError(errno.ESTALE, why)
+            if group.on_replaced is None:
+                raise OSError(errno.ESTALE, why)
+            if not group.count_busy():
+                group.on_replaced()
+            return None
         if batch.gpus and not self._vacate_devices(group, batch):
             return None
-        if not group.scratch:
-            self._prepare_run(group, setup)
+        self._prepare_run(group, setup)
         if group.is_preparing:
             return None
         python = "" if group.environment is None else group.environment.python.result()
@@ -332,17 +335,19 @@ class WorkerPool:
         return worker
 
     def _prepare_run(self, group: WorkerGroup, setup: RunSetup) -> None:
-        """Make its scratch directory, and begin to install what it requires."""
-        name = group.early_worker.run_name if group.early_worker else draw_run_name()
-        scratch = os.path.join(scratch_directory(), name)
-        os.mkdir(scratch, 0o700)
-        group.scratch = scratch
-        if setup.requirements or group.python_version:
+        """Make its scratch directory, and begin to install what it requires, unless that is done."""
+        if not group.scratch:
+            name = group.early_worker.run_name if group.early_worker else draw_run_name()
+            scratch = os.path.join(scratch_directory(), name)
+            os.mkdir(scratch, 0o700)
+            group.scratch = scratch
+        group.replace_missing_installation()
+        if group.environment is None and (setup.requirements or group.other_python):
             from zlb.calls.pool.environments import RunEnvironment
 
             sandbox = group.confinement.sandbox if group.confinement else None
             group.environment = RunEnvironment(
-                setup.requirements.splitlines(), group.python_version, sandbox, group.submitter
+                setup.requirements.splitlines(), group.other_python, sandbox, group.submitter
             )
             group.environment.python.add_done_callback(lambda _: self.wake())
 

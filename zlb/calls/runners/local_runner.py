@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from collections.abc import Callable
 
 from zlb.calls.client.call_queue import Runner
 from zlb.calls.packing.call_batch import Batch, NextBatch, OnOutput
@@ -23,6 +24,7 @@ class LocalRunner(Runner):
 
     All runners with `shares_cores` together use at most the machine's cores, or the `slots` of one that has more.
     It is meant for detached jobs, so it does not log why calls wait: their status has that from `explain_wait`.
+    See `WorkerGroup` for the other keywords.
     """
 
     def __init__(
@@ -34,10 +36,14 @@ class LocalRunner(Runner):
         shares_cores: bool = False,
         is_at_home: bool = True,
         early_worker: EarlyWorker | None = None,
+        needed_python: str = "",
+        on_replaced: Callable[[], None] | None = None,
     ) -> None:
         self._slots = slots
         self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data), is_at_home=is_at_home)
         self._group.early_worker = early_worker
+        self._group.needed_python = needed_python
+        self._group.on_replaced = on_replaced
         if shares_cores:
             self._group.core_locks = CoreLocks(max(slots, count_cores()))
         else:

@@ -26,6 +26,7 @@ from zlb.calls.map.journal import ItemNote, Journal, read_exception
 from zlb.calls.map.map_calls import MapCalls
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
+from zlb.calls.program.worker_reports import KeeperReports
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.calls.stored.formats import KeptBan, KeptNotice, StoredItem
 from zlb.calls.stored.map_files import MapReader
@@ -64,6 +65,8 @@ class Supervisor(NamedTuple):
     watch: Callable[[Journal, MapCalls, Callable[[], bool]], None]
     """Is given the map before it starts, and a function that says whether there is room for results."""
     on_committed: Callable[[], None]
+    on_replaced: Callable[[], None]
+    """See `WorkerGroup.on_replaced`."""
 
 
 class _Cancelled(Exception):
@@ -108,6 +111,8 @@ class Replay:
         self._store.journal = self._journal
         self._queue = CallQueue(self._start_runner, None)
         self._queue.tallies.script = first.script
+        if self._rules.early_settings:
+            self._queue.reports = KeeperReports(self._rules.report_address, self._rules.early_settings)
 
     def _resume_summary(self, first: JobSummary, last: JobSummary | None) -> JobSummary:
         ended, failed = self._store.count_ended()
@@ -187,7 +192,12 @@ class Replay:
         """Wait for a first peer. What calls print is in the journal."""
         if self._rules.endpoints == ():
             return LocalRunner(
-                self._rules.workers_max or cores_here(), feed, _ignore_output, shares_cores=True
+                self._rules.workers_max or cores_here(),
+                feed,
+                _ignore_output,
+                shares_cores=True,
+                needed_python="" if self._holds_commands else self._reader.plan.python,
+                on_replaced=self._supervisor.on_replaced,
             )
         pauses = Backoff(RECONNECT_S_MIN, RECONNECT_S_MAX)
         while not self._supervisor.is_cancelled():

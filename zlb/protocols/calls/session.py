@@ -19,7 +19,7 @@ from zlb.protocols.calls.attempts import History
 from zlb.protocols.calls.call_times import CallTimes
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.protocols.calls.volunteer import VolunteerFilter, clean_text
-from zlb.wire.call_batches import RunSetup
+from zlb.wire.call_batches import REPLACED, RunSetup
 from zlb.wire.call_messages import (
     BatchEnded,
     BlobCached,
@@ -98,6 +98,8 @@ class CallAttempt:
     """How long it has spent there in pauses that are over."""
     is_interrupted: bool = False
     """Whether its peer has interrupted it, so that whatever it returns may be partial."""
+    has_met_upgrade: bool = False
+    """Whether its worker has said that zlb was upgraded under the peer."""
     share: Needs = ONE_SLOT
     """What it occupies on its present peer."""
     sent_at: int = 0
@@ -170,6 +172,7 @@ class PeerSession:
         """Whether it is new enough to encode results as data."""
         self.filter: VolunteerFilter | None = None
         """Set if the peer is a volunteer."""
+        self._is_outdated = False
 
     def distrust(self) -> None:
         """Treat the peer as a volunteer. It gets all blobs directly from us, and supplies none to another peer."""
@@ -186,7 +189,14 @@ class PeerSession:
         """Return how long a batch is known to have run."""
         return max(0, min(now, self.stalled_at) - attempt.started_at - attempt.frozen_ns)
 
+    def mark_outdated(self, now: int) -> None:
+        """The peer was upgraded in place, and cannot start workers. It counts as draining until it is restarted."""
+        self._is_outdated = True
+        self.update_status(now, self.status)
+
     def update_status(self, now: int, status: RunStatus) -> None:
+        if self._is_outdated and status.slots:
+            status = replace(status, slots=0, reason=REPLACED, is_draining=True)
         self.status = status
         if status.is_frozen:
             self.frozen_at = min(self.frozen_at, now)

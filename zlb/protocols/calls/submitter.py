@@ -48,7 +48,17 @@ from zlb.protocols.calls.placement import is_straggler, list_suitable, list_with
 from zlb.protocols.calls.quarantine import Quarantine
 from zlb.protocols.calls.session import CallAttempt, OfferBlob, PeerSession
 from zlb.protocols.calls.volunteer import VolunteerViolation, clean_text
-from zlb.wire.call_batches import PEER_LEFT, PEER_PAUSED, BatchOutcome, Died, Finished, NotRun, Recalled
+from zlb.wire.call_batches import (
+    PEER_LEFT,
+    PEER_PAUSED,
+    REPLACED,
+    REPLACED_IN_WORKER,
+    BatchOutcome,
+    Died,
+    Finished,
+    NotRun,
+    Recalled,
+)
 from zlb.wire.call_messages import (
     TEMPORARY_REFUSALS,
     TOKEN_BYTES,
@@ -362,6 +372,8 @@ class CallScheduler(Core):
 
     def _on_data(self, now: int, session: PeerSession, data: CallOutput | BlobPiece) -> None:
         self._emit(DataReceived(session.node, data))
+        if isinstance(data, CallOutput) and (attempt := session.attempts.get(data.number)):
+            attempt.has_met_upgrade |= REPLACED_IN_WORKER in data.data
         if isinstance(data, BlobPiece) and data.is_last:
             ended = session.results.get(data.blob)
             session.results[data.blob] = None
@@ -392,10 +404,16 @@ class CallScheduler(Core):
         outcome = ended.outcome
         key = attempt.batch.function_key
         if not isinstance(outcome, Finished):
-            if not isinstance(outcome, Died):
+            if isinstance(outcome, NotRun) and outcome.why.endswith(REPLACED):
+                self._on_outdated(now, session)
+                self._place_again(session, attempt, BatchEnded(ended.number, Recalled()))
+            elif not isinstance(outcome, Died):
                 self._place_again(session, attempt, ended)
             elif outcome.how.startswith(PEER_LEFT):
                 self._lose(now, session, attempt, outcome)
+            elif attempt.has_met_upgrade:
+                self._on_outdated(now, session)
+                self._lose(now, session, attempt, Died(f"{PEER_LEFT} ({REPLACED})"))
             else:
                 self._on_failed(now, session, attempt, ended, is_inline)
             return
@@ -425,6 +443,11 @@ class CallScheduler(Core):
                 if self._quarantine.streaks:
                     self._quarantine.on_success(session.node, attempt)
             self._emit(AttemptEnded(session.node, ended, attempt.started_at))
+
+    def _on_outdated(self, now: int, session: PeerSession) -> None:
+        if session.status.slots:
+            self._emit(CallsNotice(f"{session.node} gets no more calls: {REPLACED}"))
+        session.mark_outdated(now)
 
     def _place_again(self, session: PeerSession, attempt: CallAttempt, ended: BatchEnded) -> None:
         """Handle a batch that has not started."""
