@@ -94,7 +94,7 @@ def test_results_and_exceptions_arrive_as_data(open_grid):
         assert list(grid.map(abs, range(-2000, 0))) == list(range(2000, 0, -1))
         error = grid.submit(fail).exception()
         assert type(error) is ZeroDivisionError and str(error) == r"Odd: \x1b[2Jno"
-        assert "in fail" in str(error.__cause__) and "raised on ann." in error.__notes__[0]
+        assert "in fail" in str(error.__cause__) and error.__notes__[0] == "raised on ann"
         assert type(grid.submit(sys.exit, 3).exception()) is RuntimeError
         first, second = grid.map(lambda n: [OrderedDict()] * n, [1, 0], return_exceptions=True)
         assert type(first) is TypeError and "collections.OrderedDict" in str(first) and second == []

@@ -309,6 +309,8 @@ ADDRESSES_KEPT_MAX = 64
 """Addresses of other members in a grid file. They also tell which key to expect at a host."""
 ADDRESSES_DIALLED_MAX = 6
 """The first of those are always dialled, and the rest if none answers. One that does leads to all others."""
+HOST_ROUTES_MAX = 16
+"""Endpoints of one added host that a process checks and dials through SSH. Any neighbour can name further ones."""
 MEMBERS_MAX = 100_000
 """Certificates a grid's owner keeps track of: some 20 MB of JSON."""
 CERTIFICATES_KNOWN_MAX = 4_096

@@ -109,6 +109,8 @@ class Bus:
         self._dealers: dict[Endpoint, Socket] = {}
         self._dialled: dict[Socket, Endpoint] = {}
         """The same the other way round."""
+        self._detours: dict[Route, Endpoint] = {}
+        """Where those DEALERs are really connected that `Keys.find_detour` has sent elsewhere."""
         self._routes: Routes[Route] = Routes()
         self._to, self._nodes = self._routes.to, self._routes.nodes
         self.yields = False
@@ -132,13 +134,15 @@ class Bus:
         self._lanes: BulkLanes[Route] = BulkLanes(self._send_unpaced, self.guard.find_holder)
         self._tunnels = Tunnels(me, self.poller, self.send, self._listen_for_tunnels)
         self._accepts_circuits = False
-        """Whether our node has offered that in a HELLO."""
+        """Whether our node has offered that in a greeting."""
         self._tunnel_router: Socket | None = None
         """Apart from `_router`, because the addresses of its connections say nothing about their senders."""
         self._held_goodbyes: dict[Address, Message] = {}
         """A relay closes our circuits at GOODBYE, so it gets that after the nodes behind it have had theirs."""
         self._greeting: tuple[Route, Hello] | None = None
         """The HELLO that the node is answering."""
+        self._welcome: tuple[Route, Welcome] | None = None
+        """The WELCOME that the node is handling."""
         self._router: Socket | None = None
         self._publications = Publications(self._socket, self._resolver)
         self.listen, self.publish_endpoint = self._bind_all(listen, publish)
@@ -166,7 +170,11 @@ class Bus:
 
     def send(self, to: Address, message: Message) -> None:
         """Send to a linked node, to one that is not linked yet, or to an endpoint, which is dialled first if needed."""
-        route = self._to.get(to) or self._find_route(to)
+        route = self._to.get(to)
+        if route is None:
+            if type(message) is Hello:
+                self._drop_if_rerouted(Endpoint(to))
+            route = self._find_route(to)
         if route is None:
             self.counts["lost"] += 1
             return
@@ -230,10 +238,15 @@ class Bus:
             capabilities = *message.software.capabilities, INSECURE_MARK
             software = msgspec.structs.replace(message.software, capabilities=capabilities)
             message = msgspec.structs.replace(message, software=software)
+        if isinstance(message, Hello | Welcome):
+            self._accepts_circuits |= message.accepts_circuits
         if isinstance(message, Goodbye):
             self._lanes.flush(time.monotonic_ns(), route)
         elif isinstance(message, Hello):
-            self._accepts_circuits |= message.accepts_circuits
+            if route in self._detours and endpoints.is_wildcard(
+                message.listen
+            ):  # it would seem to be on that host
+                return msgspec.structs.replace(message, listen="")
         elif (
             self._greeting is not None and self._greeting[0] == route and (key := self._find_relay_key(route))
         ):
@@ -267,6 +280,11 @@ class Bus:
         if self._insecure and is_endpoint(connection) and not endpoints.is_local(connection):
             _warn_insecure()
         self.guard.link(node, route)
+        is_offered = (
+            self._welcome is not None and self._welcome[0] is route and self._welcome[1].accepts_circuits
+        )
+        if is_offered and (key := self._find_relay_key(route)):
+            self._tunnels.relay.add_target(node, key, self.guard.may_return_pickles(node))
         if self.keys is None or not self.guard.is_keyed(route):
             if publish and not self._publications.subscribe(node, publish):
                 self.counts["unsubscribed"] += 1
@@ -290,6 +308,7 @@ class Bus:
             if endpoints.is_relayed(who):
                 self._tunnels.close_entrance(endpoints.split_relayed(who))
             del self._dialled[dealer]
+            self._detours.pop(dealer, None)
             self._resting.pop(dealer, None)
             self.poller.unregister(dealer)
             LINK_DESCRIPTORS.release(_count_descriptors(who))
@@ -507,7 +526,7 @@ class Bus:
     def _on_unlinked(self, route: Route, part: zmq.Frame, visitor: Visitor, message: Message) -> Arrival:
         """Check a greeting, or a message over a connection that is no link yet. Its source is the connection."""
         if isinstance(message, Hello | Welcome):
-            if self._is_tunnel(route):  # Its address here is ours, and says nothing about the sender.
+            if self._is_tunnel(route) or route in self._detours:  # Its address here is one of ours.
                 message = msgspec.structs.replace(message, listen="", publish="")
             message = _name_hosts(message, part)
             if _is_first_release(message, route, part):
@@ -520,6 +539,8 @@ class Bus:
         self._lanes.on_unlinked(route, message)
         if isinstance(message, Hello):
             self._greeting = route, message
+        elif isinstance(message, Welcome):
+            self._welcome = route, message
         if isinstance(route, Tunnelled):
             return Connection(TUNNELLED + route.routing_id.hex()), message
         return Connection(IN + route.hex()) if isinstance(route, bytes) else self._dialled[route], message
@@ -600,7 +621,8 @@ class Bus:
         try:
             if len(self._dealers) >= limits.SOCKETS_MAX:
                 raise ValueError("too many endpoints")
-            where, key = self._locate(endpoint)
+            detour = self.keys.find_detour(endpoint) if self.keys else None
+            where, key = self._locate(endpoint, detour)
             if where is None:  # not known yet; HELLO is repeated
                 return None
             with LINK_DESCRIPTORS.acquire(_count_descriptors(endpoint)):
@@ -609,6 +631,8 @@ class Bus:
             self.counts["undialled"] += 1
             return None
         self._dealers[endpoint], self._dialled[dealer] = dealer, endpoint
+        if detour is not None:
+            self._detours[dealer] = detour
         try:
             self.guard.protect_dialler(dealer, where, key)
             if endpoints.is_relayed(where):
@@ -621,8 +645,10 @@ class Bus:
             return None
         return dealer
 
-    def _locate(self, endpoint: Endpoint) -> tuple[Endpoint | None, bytes]:
+    def _locate(self, endpoint: Endpoint, detour: Endpoint | None) -> tuple[Endpoint | None, bytes]:
         """Return the resolved endpoint, or None if it cannot be dialled yet, and its key. Raises `ValueError`."""
+        if detour is not None:  # It is local, but the key is still that of the distant machine.
+            return detour, self.guard.find_key(endpoint, endpoint)
         if endpoints.is_relayed(endpoint):
             key, relay, _ = endpoints.split_relayed(endpoint)
             return endpoint if relay in self._to and self._find_relay_key(self._to[relay]) else None, key
@@ -636,6 +662,14 @@ class Bus:
         if self.keys is None or not endpoint.startswith("tcp://"):
             return endpoint
         return endpoints.with_key(endpoint, self.keys.own.public)
+
+    def _drop_if_rerouted(self, endpoint: Endpoint) -> None:
+        """Close a DEALER without a link if another way to its endpoint has been found meanwhile."""
+        dealer = self._dealers.get(endpoint)
+        if self.keys is None or dealer is None or dealer in self._nodes:
+            return
+        if self.keys.find_detour(endpoint) != self._detours.get(dealer):
+            self.hang_up(endpoint)
 
     def _drop_if_dead(self, endpoint: Endpoint) -> None:
         """Close a DEALER that gets nowhere because of keys, so that the next message dials anew."""

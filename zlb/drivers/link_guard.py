@@ -135,6 +135,8 @@ class Keys(NamedTuple):
     """Called every `ROLE_REVIEW_NS` in the bus's thread. It may give `rules` a new certificate or revocation list."""
     on_greeting: Callable[[bytes, Hello | Welcome], None] = lambda key, greeting: None
     """Called with each accepted greeting and the key that its connection has proved."""
+    find_detour: Callable[[Endpoint], Endpoint | None] = lambda endpoint: None
+    """Returns a local endpoint that leads to this one, such as that of an SSH tunnel; None to dial it directly."""
 
 
 @dataclass(slots=True, eq=False)

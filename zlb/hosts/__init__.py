@@ -5,5 +5,6 @@
                             dialogue.py         └► remote/agent.py  the installed zlb: joins, and controls the peer
 
 The hosts may be unable to dial the owner, so admission goes over the SSH connection, and no invitation leaves the
-owner's machine. Afterwards a host is an ordinary member with keys of its own, and SSH is no longer used.
+owner's machine. Afterwards a host is an ordinary member with keys of its own.
+If its port is silent, `membership.host_routes` dials it through SSH.
 """

@@ -14,9 +14,10 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from zlb.core import endpoints
-from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.ids import Endpoint, find_machine
+from zlb.core.errors import ZlbError
+from zlb.core.ids import Endpoint
 from zlb.hosts import dialogue
+from zlb.hosts.checking import diagnose, find_silent
 from zlb.hosts.dialogue import AgentReady, FileWanted, GridTerms, HostOrder, HostStarted, PeerAddresses
 from zlb.hosts.packages import WheelSupply, list_own_versions
 from zlb.hosts.reach import remember_peer
@@ -25,15 +26,15 @@ from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_host
 from zlb.hosts.wheel import build_wheel
 from zlb.membership import grid_owner
 from zlb.membership.added_hosts import AddedHost, forget_host, read_hosts, store_host
-from zlb.membership.addresses import list_all_endpoints, list_own_endpoints
+from zlb.membership.addresses import list_own_endpoints
 from zlb.membership.grid_membership import GridMembership, find_grid, leave_grid
+from zlb.membership.host_routes import find_routes
 from zlb.membership.member_list import find_grid_key
-from zlb.membership.watch_grid import watch_grid
-from zlb.protocols.membership.admission import fingerprint_of
 
 APPEAR_S = 20.0
 """How long a started peer may take to appear in the grid. One behind a firewall first has to dial a relay."""
-POLL_S = 0.1
+MEET_S = 3.5
+"""By then the peers have read each other's addresses from their grid files, and have linked."""
 
 
 class PeerWishes(NamedTuple):
@@ -63,7 +64,7 @@ def add_hosts(
             with visit_hosts(destinations, on_step) as visits:
                 run_step(visits, addition.set_up)
                 run_step(visits, addition.finish)
-        addition.check_peers(visits)  # after the logout, which ends all of a user's processes on some systems
+        addition.check_peers(visits, on_step)  # after the logout, which ends all processes on some systems
     finally:
         if existing is None and not read_hosts(grid):
             leave_grid(state_dir)
@@ -100,7 +101,7 @@ class HostAddition:
         host = self._admit_and_start(visit)
         self._added[visit] = host
         self._record(visit, host)
-        remember_peer(self._grid, host.endpoints, _list_tunnels(host))
+        remember_peer(self._grid, host.endpoints)
         # Now as well as at the end, in case the user gives up on a slower host.
         visit.session.send(self._list_addresses())
         visit.say("its peer runs")
@@ -111,21 +112,23 @@ class HostAddition:
         visit.session.end_input()
         visit.session.receive(dialogue.HostDone)
 
-    def check_peers(self, visits: Sequence[HostVisit]) -> None:
-        """Report the hosts whose peers this machine reaches neither directly nor through a relay."""
-        missing = {fingerprint_of(self._added[one].curve): one for one in visits if one.report.error is None}
-        if not missing:
-            return
-        grid = find_grid(self._grid.state_dir) or self._grid
-        deadline = time.monotonic() + APPEAR_S
-        with watch_grid((*grid.peers, *list_all_endpoints(grid.record)), grid.state_dir) as watch:
-            while missing and time.monotonic() < deadline:
-                time.sleep(POLL_S)
-                for peer in watch.list_peers():
-                    missing.pop(find_machine(peer.node), None)
-        for visit in missing.values():
-            visit.report.outcome = "unreachable"
-            visit.report.error = ZlbError(_explain_silence(self._added[visit]), ExitCode.UNREACHABLE)
+    def check_peers(self, visits: Sequence[HostVisit], on_step: OnStep) -> None:
+        """Report how this machine reaches each peer, or why it does not."""
+        met_at = time.monotonic() + MEET_S
+        reports = {self._added[one]: one.report for one in visits if one.report.error is None}
+        silent = find_silent(self._grid, reports, APPEAR_S)
+        for host, error in diagnose(self._grid, silent, on_step).items():
+            report = reports.pop(host)
+            report.outcome = "unreachable"
+            report.error = error
+        routes = find_routes(self._grid)
+        routes.finish_checks({host.curve for host in reports})
+        for host, report in reports.items():
+            if routes.uses_ssh(host):
+                store_host(self._grid, replace(host, needs_ssh=True))
+                report.notes.append("its port does not answer from here, so zlb reaches it through SSH")
+        if reports and len(routes.list_peers()) > 1:  # or the next --detach would say that they cannot meet
+            time.sleep(max(0, met_at - time.monotonic()))
 
     def _install(self, visit: HostVisit) -> None:
         visit.session.send(replace(self._order, folder=self._folders.get(visit.report.destination, "")))
@@ -159,7 +162,14 @@ class HostAddition:
         report.restart = started.restart
         candidates = self._list_candidates(started, session.address, curve)
         return AddedHost(
-            report.destination, report.host, member.name, curve, member.expires_s, candidates, started.folder
+            report.destination,
+            report.host,
+            member.name,
+            curve,
+            member.expires_s,
+            candidates,
+            started.folder,
+            started.local,
         )
 
     def _list_candidates(self, started: HostStarted, ssh_address: str, curve: bytes) -> tuple[str, ...]:
@@ -205,20 +215,3 @@ def _make_terms(grid: GridMembership, options: tuple[str, ...] | None) -> GridTe
     listening = list_own_endpoints(record) if record.local else []
     keyed = tuple(endpoints.with_key(one, grid.curve.public) for one in listening)
     return GridTerms(record.grid, record.is_open, keyed, record.revocations, by_hand, options)
-
-
-def _list_tunnels(host: AddedHost) -> tuple[str, ...]:
-    """Return where its peer answers if the user forwards the same port with `ssh -L`."""
-    ports = {endpoints.parse(one).port for one in host.endpoints}
-    return tuple(endpoints.with_key(f"tcp://127.0.0.1:{port}", host.curve) for port in ports)
-
-
-def _explain_silence(host: AddedHost) -> str:
-    if not host.endpoints:
-        return "its peer listens on loopback only, and reaches no other peer that could relay"
-    parts = endpoints.parse(host.endpoints[0])
-    tunnel = f"ssh -N -L {parts.port}:127.0.0.1:{parts.port} {host.destination}"
-    return (
-        f"its peer has started, but does not answer at {parts.address}. Open that port on one host, "
-        f"or keep this running: {tunnel}. Then repeat zlb grid add"
-    )

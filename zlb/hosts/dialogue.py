@@ -135,6 +135,7 @@ class HostStarted(HostMessage):
     restart: PeerRestart
     endpoints: tuple[str, ...]
     folder: str
+    local: str
 
 
 class UnreleasedJob(Struct):

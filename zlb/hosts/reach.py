@@ -29,15 +29,15 @@ def find_answering(grid: GridMembership, candidates: Sequence[str]) -> Endpoint 
     return next(iter(answers), None)
 
 
-def remember_peer(grid: GridMembership, candidates: Sequence[str], tunnels: Sequence[str] = ()) -> None:
-    """Store where another member's peer answers. If it is silent and unknown, store the first candidate for later."""
+def remember_peer(grid: GridMembership, candidates: Sequence[str]) -> None:
+    """Store where another member's peer answers. If it is silent, keep or store one of the candidates for later."""
     if not candidates:
         return
     key = endpoints.parse(candidates[0]).key
     if key == grid.curve.public:
         return
-    answering = find_answering(grid, candidates) or find_answering(grid, tunnels)
+    answering = find_answering(grid, candidates)
     if answering is not None:
         grid.change(lambda record: store_address(record, answering), must_save=True)
-    elif all(endpoints.parse(known).key != key for known in grid.record.addresses):
+    elif set(candidates).isdisjoint(grid.record.addresses):
         grid.change(lambda record: store_address(record, candidates[0], is_preferred=False), must_save=True)

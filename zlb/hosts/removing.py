@@ -8,6 +8,7 @@ from pathlib import Path
 from zlb.calls.stored.file_names import JOURNAL
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.machine_names import resolve_machine
+from zlb.hosts.checking import find_down
 from zlb.hosts.dialogue import HostDone, HostOrder, UnreleasedJob, UnreleasedJobs, name_folder, name_grid
 from zlb.hosts.ssh import require_ssh
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
@@ -110,3 +111,6 @@ def _revoke(grid: GridMembership, ended: dict[HostVisit, AddedHost]) -> None:
         forget_host(grid, host)
         if not told and len(members) > 1:
             visit.report.notes.append(grid_owner.NOBODY_TOLD)
+    for host, why in find_down(grid).items():  # a removed host may have been their relay
+        for visit in ended:
+            visit.report.notes.append(f"this machine does not reach {host.name} now ({why})")

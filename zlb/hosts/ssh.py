@@ -22,15 +22,12 @@ import msgspec
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers import pip_settings
+from zlb.drivers.ssh_tunnel import COMMAND_OPTIONS, GREET, skip_to_greeting
 from zlb.hosts.destinations import check_destination
 from zlb.hosts.dialogue import AnyHostMessage, HostFailure, HostMessage, SetupNote, SetupStep
 from zlb.hosts.remote import bootstrap, installer, machine, owner_line
 
-GREETING = b"ZLB-READY"
-REMOTE_COMMAND = (
-    """python3 -I -c 'import sys; print("zlb-ready".upper(), flush=True); """
-    "s = sys.stdin.buffer; exec(s.read(int(s.readline())))'; exit"
-)
+REMOTE_COMMAND = f"python3 -I -c '{GREET}; s = sys.stdin.buffer; exec(s.read(int(s.readline())))'; exit"
 """Because of `exit`, the shell stays Python's parent, and `login_shell` can read its initial environment."""
 SENT_MODULES = pip_settings, owner_line, machine, installer, bootstrap
 """Each imports only earlier ones."""
@@ -47,8 +44,6 @@ POLL_S = 0.5
 NO_COMMANDS = (
     "If a start-up file there runs another shell, as with exec zsh, let it do so only in interactive shells"
 )
-OPTIONS = "-T", "-a", "-x", "-oClearAllForwardings=yes", "-oRemoteCommand=none", "-oPermitLocalCommand=no"
-"""As with scp, the settings for interactive logins do not apply."""
 TIMEOUTS_S = {"connecttimeout": 20, "serveraliveinterval": 20}
 """Unless the user has configured them. Without these, a host that is switched off would hold up the command."""
 SSH_FAILED, COMMAND_NOT_FOUND = 255, 127
@@ -76,7 +71,7 @@ class SshSession:
         timeouts = [
             f"-o{key}={value}" for key, value in TIMEOUTS_S.items() if settings.get(key) in ("none", "0")
         ]
-        command = "ssh", *OPTIONS, *timeouts, "--", destination, REMOTE_COMMAND
+        command = "ssh", *COMMAND_OPTIONS, *timeouts, "--", destination, REMOTE_COMMAND
         # A file, because ssh's ControlPersist keeps stderr open after the command.
         self._errors = tempfile.TemporaryFile("a+b")  # noqa: SIM115
         pipe = subprocess.PIPE
@@ -92,7 +87,7 @@ class SshSession:
         def read_greeting() -> None:
             # Unbuffered, because `close` would wait for the lock of a buffer.
             with open(os.dup(self._output.fileno()), "rb", buffering=0) as output:
-                if any(line.rstrip().endswith(GREETING) for line in output):
+                if skip_to_greeting(output):
                     greeted.set()
 
         reader = threading.Thread(target=read_greeting, name="greeting", daemon=True)

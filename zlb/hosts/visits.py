@@ -9,11 +9,10 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.ssh_tunnel import LOGINS_MAX
 from zlb.hosts.dialogue import HostHello, PeerRestart, SetupNote, SetupStep
 from zlb.hosts.ssh import SshSession, has_terminal
 
-LOGINS_MAX = 8
-"""By default the sshd of a jump host drops logins beyond 10 unfinished ones."""
 SETUPS_MAX = 32
 
 OnStep = Callable[[str, str], None]

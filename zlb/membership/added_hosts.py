@@ -37,6 +37,10 @@ class AddedHost(Struct, frozen=True):
     """Where its peer may listen."""
     folder: str = ""
     """The name of its directory. Release 0.5.0 left it empty, and named that after `host`."""
+    local: str = ""
+    """Where the host itself dials its peer. Release 0.5.0 left it empty."""
+    needs_ssh: bool = False
+    """Whether its port was silent at the last `add`. That only tells commands how long to wait for it."""
 
 
 class HostsRecord(Struct):

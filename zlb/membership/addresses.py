@@ -16,7 +16,8 @@ from zlb.drivers.dns import list_own_addresses
 from zlb.membership.beacon import PERIOD_S, Beacon
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
-from zlb.membership.open_ports import knock
+from zlb.membership.host_routes import find_routes
+from zlb.membership.open_ports import find_listening, knock
 from zlb.protocols.membership.permissions import Operation, permits
 
 SAVES_MAX, SAVES_WINDOW_S = 16, 600.0
@@ -115,7 +116,23 @@ class AddressBook:
 def locate_peers(grid: GridMembership) -> tuple[Endpoint, ...]:
     """Return the peers to which this machine's jobs go.
 
-    If none of the usual ones accepts a connection, return another member's peer that does, or that sends a beacon.
+    All added hosts are among them, because they may not reach each other. One that is down joins when it returns.
+    """
+    routes = find_routes(grid)
+    hosts = routes.list_peers()
+    if not hosts:
+        return _locate_members(grid)
+    keys = {host.curve for host in hosts.values()}
+    invited = [one for one in list_remote_endpoints(grid.record) if endpoints.parse(one).key not in keys]
+    own = find_listening(grid.job_peers, USUAL_S)
+    others = own or find_listening(invited, USUAL_S)
+    found = [*others, *routes.find_open(hosts, has_others=bool(others))]
+    return tuple(dict.fromkeys((*(found or _locate_members(grid)), *hosts)))
+
+
+def _locate_members(grid: GridMembership) -> tuple[Endpoint, ...]:
+    """If none of the usual peers accepts a connection, return another member's that does, or that sends a beacon.
+
     That is only a hint: the link with it checks its key and certificate.
     """
     usual = grid.job_peers

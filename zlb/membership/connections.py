@@ -65,6 +65,8 @@ def open_bus(
             _catch_up(grid)
         keys = None if grid is None else _follow_grid(grid, dialled)
         _require_keys(dialled, keys)
+        if grid is not None and listen is None:
+            _await_logins(grid, dialled)
         if grid is not None and not is_tracker:
             me = grid.name_node(me)
         return Bus(me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure)
@@ -96,6 +98,13 @@ def _catch_up(grid: GridMembership) -> None:
     catch_up(grid)
     if grid.is_owner:  # earlier releases may have left either of its files incomplete
         grid.unite_revocations()
+
+
+def _await_logins(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> None:
+    """A client's patience is meant for a connection, and would run out during an SSH login."""
+    from zlb.membership.host_routes import find_routes
+
+    find_routes(grid).find_open(dialled)
 
 
 def _follow_grid(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> Keys:

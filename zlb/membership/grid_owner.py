@@ -26,6 +26,7 @@ from zlb.membership.addresses import list_all_endpoints, list_own_endpoints
 from zlb.membership.catch_up import catch_up
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE, GridRecord, change_record
 from zlb.membership.grid_membership import GridMembership, find_grid, merge_revocation
+from zlb.membership.host_routes import find_routes
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.member_list import change_members, find_grid_key, read_members
 from zlb.membership.signing_key import is_signed, own_key
@@ -217,5 +218,10 @@ def _spread_revocations(grid: GridMembership) -> int:
     for release in sorted(releases - {__version__}):
         text = "this machine's peer still runs zlb %s, and may refuse all new members until you restart it"
         log.warning(text, release)
-    # Without a peer here, one of another member has to spread it.
-    return len(told or call_peers(grid.curve, list_all_endpoints(grid.record), question, (Welcome,), TELL_S))
+    # Without a peer here, one of another member has to spread it. Added hosts may not reach each other.
+    routes = find_routes(grid)
+    others = set(routes.find_open(routes.list_peers()))
+    if not told:
+        others.update(list_all_endpoints(grid.record))
+    told |= call_peers(grid.curve, others, question, (Welcome,), TELL_S, find_detour=routes.find_detour)
+    return len(told)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -27,6 +28,32 @@ REPEAT_S = 1.0
 """The time after which a question is repeated, as it or its answer may be lost."""
 
 
+def _open_dealer(
+    context: zmq.Context[zmq.Socket[bytes]], curve: CurveKey, peer: Endpoint, where: Endpoint
+) -> zmq.Socket[bytes]:
+    socket = context.socket(zmq.DEALER)
+    socket.linger, socket.maxmsgsize, socket.ipv6 = 0, MESSAGE_BYTES_MAX, "[" in where
+    socket.curve_serverkey = endpoints.parse(peer).key
+    socket.curve_publickey, socket.curve_secretkey = curve
+    return socket
+
+
+def proves_key(curve: CurveKey, peer: Endpoint, patience_s: float) -> bool:
+    """Return whether a node of any kind completes a handshake with the endpoint's key. Raise `OSError`."""
+    where = resolve_now(Endpoint(endpoints.shown(peer)))
+    if where is None:
+        return False
+    try:
+        with zmq.Context() as context, _open_dealer(context, curve, peer, where) as socket:
+            with socket.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED) as monitor:
+                socket.connect(add_source(where))
+                event = monitor.recv()[:2] if monitor.poll(int(1_000 * patience_s)) else b""
+                socket.disable_monitor()
+            return int.from_bytes(event, sys.byteorder) == zmq.EVENT_HANDSHAKE_SUCCEEDED
+    except zmq.ZMQError as error:
+        raise OSError(error.errno, error.strerror) from None
+
+
 def call_peers(
     curve: CurveKey,
     peers: Collection[Endpoint],
@@ -36,6 +63,7 @@ def call_peers(
     is_one_enough: bool = False,
     on_other: Callable[[Message], None] = lambda message: None,
     last: Message | None = None,
+    find_detour: Callable[[Endpoint], Endpoint | None] = lambda peer: None,
 ) -> dict[Endpoint, Message]:
     """Send all messages of `question` to all `peers`. Return the first answer of each whose type is in `answers`.
 
@@ -45,13 +73,10 @@ def call_peers(
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     poller, sockets = zmq.Poller(), dict[zmq.Socket[bytes], Endpoint]()
     for peer in peers:
-        where = resolve_now(Endpoint(endpoints.shown(peer)))
+        where = find_detour(peer) or resolve_now(Endpoint(endpoints.shown(peer)))
         if where is None:
             continue
-        socket = context.socket(zmq.DEALER)
-        socket.linger, socket.maxmsgsize, socket.ipv6 = 0, MESSAGE_BYTES_MAX, "[" in where
-        socket.curve_serverkey = endpoints.parse(peer).key
-        socket.curve_publickey, socket.curve_secretkey = curve
+        socket = _open_dealer(context, curve, peer, where)
         socket.connect(add_source(where))
         poller.register(socket, zmq.POLLIN)
         sockets[socket] = peer

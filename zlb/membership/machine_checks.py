@@ -26,10 +26,11 @@ from zlb.drivers.system.sandbox import SandboxUnavailable
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.drivers.system.shell import set_variable
 from zlb.drivers.system.sockets import list_visitors
-from zlb.membership.added_hosts import read_hosts
+from zlb.membership.added_hosts import read_current_hosts
 from zlb.membership.addresses import list_all_endpoints, list_owner_endpoints, locate_peers
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.membership.host_routes import NO_ANSWER, find_routes
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.open_ports import find_listening
 from zlb.membership.peer_settings import (
@@ -232,16 +233,20 @@ def _watch_peers(peers: tuple[Endpoint, ...], state_dir: Path) -> list[PeerWatch
 
 def _check_added_hosts(grid: GridMembership, answering: list[str]) -> Iterator[Finding]:
     try:
-        hosts = read_hosts(grid)
+        hosts = read_current_hosts(grid)
     except ZlbError as error:
         yield Finding("hosts", str(error), "then repeat zlb grid add", is_problem=True)
         return
-    rules = grid.make_keys().rules
     machines = set(map(find_machine, answering))
-    members = [host for host in hosts if not rules.is_revoked(host.curve)]
-    silent = " ".join(host.destination for host in members if fingerprint_of(host.curve) not in machines)
-    if silent:
-        yield Finding("hosts", f"no peer answers on {silent}", f"run zlb grid add {silent}", is_problem=True)
+    routes = find_routes(grid)
+    routes.finish_checks({host.curve for host in hosts})
+    if tunnelled := [host.destination for host in hosts if routes.uses_ssh(host)]:
+        yield Finding("hosts", f"reached through SSH: {' '.join(tunnelled)}")
+    down = routes.list_down()
+    for host in hosts:
+        if fingerprint_of(host.curve) not in machines and not routes.uses_ssh(host):
+            text = f"no peer answers on {host.destination}: {humanize.text(down.get(host, NO_ANSWER))}"
+            yield Finding("hosts", text, f"run zlb grid add {host.destination}", is_problem=True)
 
 
 def _explain_silence(peer: Endpoint, where: str) -> tuple[str, str]:

@@ -34,6 +34,7 @@ from zlb.membership.added_hosts import warn_of_expiry
 from zlb.membership.addresses import AddressBook, list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.grid_membership import GridMembership
+from zlb.membership.host_routes import find_routes
 from zlb.membership.member_list import recall_member
 from zlb.membership.renewal import RETRY_S_MAX, Renewal
 from zlb.membership.signing_key import is_signed
@@ -73,9 +74,12 @@ class Upkeep:
         self._member = grid.read_membership()
         self._version: object = None
         """Identifies the content of the file that was read last."""
-        self._hosts = grid.list_host_keys()
+        self._hosts = find_routes(grid).list_host_keys() | grid.list_host_keys()
         self.keys = grid.make_keys()._replace(
-            hosts=self._hosts, refresh=self.refresh, on_greeting=self._on_greeting
+            hosts=self._hosts,
+            refresh=self.refresh,
+            on_greeting=self._on_greeting,
+            find_detour=find_routes(grid).find_detour,
         )
         assert isinstance(self.keys.rules, Admission)
         self._rules = self.keys.rules

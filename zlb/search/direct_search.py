@@ -112,6 +112,7 @@ def _prepare_for_peers(
 ) -> Reactor:
 
     from zlb.membership.connections import open_bus
+    from zlb.membership.host_routes import warn_of_down_hosts
     from zlb.nodes.submitter import Submitter
     from zlb.protocols.verification.trust import read_standing
 
@@ -122,6 +123,7 @@ def _prepare_for_peers(
     publish = Endpoint("tcp://127.0.0.1:*") if all(map(endpoints.is_local, peers)) else None
     insecure = publish is None and not is_named_task(job.kernel)
     bus = open_bus(draw_node_id("c"), state.path, peers, publish=publish, insecure=insecure)
+    warn_of_down_hosts(state.path)
     node = Submitter(
         bus.me,
         time.time_ns(),

@@ -19,6 +19,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobAction
 from zlb.core.limits import BROWSER_SLOTS_MAX, WEB_MESSAGE_BYTES_MAX, WEB_VIEWERS_MAX
 from zlb.kernels.hashes.registry import HASHES
+from zlb.membership.host_routes import list_down_hosts
 from zlb.nodes.dashboard import MINING
 from zlb.protocols.tracker.commands import Status
 from zlb.web.access import SECURITY_HEADERS, LendingLink, WebAccess, open_websocket, read_body
@@ -101,8 +102,9 @@ class WebApp:
     async def refresh(self) -> None:
         seen = await self.grid.observe()
         self.runs.notice(seen)
+        down = list_down_hosts(self.grid.target.state_dir, [peer.node for peer in seen.peers])
         self._snapshots.update(
-            seen, self.grid.tracked, self.grid.hosted, self.runs.summaries, self.runs.uncollected
+            seen, self.grid.tracked, self.grid.hosted, self.runs.summaries, self.runs.uncollected, down
         )
         self._feed.update(self._snapshots.latest, self.grid.make_examples())
         for changed in self.viewers.values():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
 from msgspec import Struct
@@ -20,15 +21,17 @@ from zlb.api.status_fields import (
 )
 from zlb.core import humanize
 from zlb.core.call_progress import summarize_command_failure, summarize_traceback
-from zlb.core.ids import NodeId
+from zlb.core.ids import NodeId, find_machine
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
 from zlb.core.machine_names import name_nodes
+from zlb.membership.added_hosts import AddedHost
 from zlb.nodes.dashboard import Observation, ReportedJob, ReportedNode
 from zlb.nodes.observer import PeerWatched
 from zlb.nodes.program_board import ProgramJob
 from zlb.protocols.jobs.access import hide_items
+from zlb.protocols.membership.admission import name_node
 from zlb.protocols.scheduling.range_map import DONE, FLAG_BITS, LEASED, REDONE
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
@@ -45,6 +48,8 @@ EVENTS_MAX = 50
 LOGGED_MAP_S = 5
 """A shorter map that succeeds is no event: a program may run thousands."""
 LOGGED_ERROR_CHARACTERS = 100
+DOWN_NODE = NodeId("p-down")
+"""Stands in for the unknown id of the peer of an added host that is down."""
 LEVELS = {"failed": "bad", "found": "good", "complete": "good"}
 
 
@@ -152,6 +157,7 @@ class SnapshotBuilder:
         self._totals = GridTotals()
         self._events: deque[Row] = deque(maxlen=EVENTS_MAX)
         self._sample_at = 0
+        self._began_s = int(time.time())
 
     def update(
         self,
@@ -160,11 +166,12 @@ class SnapshotBuilder:
         hosted: Mapping[str, HostedSearch],
         runs: Sequence[JobSummary],
         uncollected: Collection[str] = (),
+        down: Iterable[AddedHost] = (),
     ) -> None:
         is_sample = seen.at >= self._sample_at
         self._absorb_reports(seen)
         self._totals.update(seen.nodes)
-        peers = self._list_peers(seen, tracked, is_sample)
+        peers = self._list_peers(seen, tracked, down, is_sample)
         _add_titles(peers)
         jobs = self._list_jobs(seen, tracked, hosted, runs)
         for job in jobs:
@@ -240,7 +247,9 @@ class SnapshotBuilder:
                     self._log("bad", f"{self._name(worker.node)} is banned from {job}: {worker.banned}")
             picture.update(report)
 
-    def _list_peers(self, seen: Observation, tracked: TrackerPoll, is_sample: bool) -> list[Row]:
+    def _gather_peers(
+        self, seen: Observation, tracked: TrackerPoll, stand_ins: list[NodeId]
+    ) -> dict[str, Row]:
         rows: dict[str, Row] = {peer.node: peer_fields(peer) for peer in seen.peers}
         unknown = dict.fromkeys(peer_fields(PeerWatched(NodeId(""), "", Load(0, 0, 0, 0)))) | {
             "event": "peer"
@@ -252,6 +261,16 @@ class SnapshotBuilder:
                 rows.setdefault(hidden, unknown | {"node": hidden})
         for lost, dead in seen.dead.items():
             rows[lost] = unknown | {"node": lost, "endpoint": dead.endpoint or None}
+        machines = set(map(find_machine, rows))
+        return rows | {
+            node: unknown | {"node": node} for node in stand_ins if find_machine(node) not in machines
+        }
+
+    def _list_peers(
+        self, seen: Observation, tracked: TrackerPoll, down: Iterable[AddedHost], is_sample: bool
+    ) -> list[Row]:
+        stand_ins = [name_node(host.name, host.curve, DOWN_NODE) for host in down]
+        rows = self._gather_peers(seen, tracked, stand_ins)
         bans = {
             worker.node: f"banned: {worker.banned}"
             for report in seen.jobs.values()
@@ -270,6 +289,9 @@ class SnapshotBuilder:
                 report = None
                 state = "dead"
                 reason = f"stopped answering{since}"
+            elif node in stand_ins:
+                state = "dead"
+                reason = "host is down"
             elif row["load_s"] is None:
                 state = "unreachable"
                 reason = "no link to this dashboard"
@@ -411,7 +433,12 @@ class SnapshotBuilder:
         calls = job["calls"]
         status = job["status"]
         title = job["job"] if job["kind"] == "commands" else job["name"]  # a command may fill many lines
-        is_history = old is None and status not in OPEN and not calls["traceback"]
+        # An event bears the present time, which would be wrong for a failure before our start.
+        is_older = (
+            job["submitted"] is not None
+            and datetime.fromisoformat(job["submitted"]).timestamp() < self._began_s
+        )
+        is_history = old is None and (is_older or (status not in OPEN and not calls["traceback"]))
         if calls["failed"] and not (is_history or (old and old["calls"]["failed"])):
             error = summarize_traceback(calls["traceback"])[:LOGGED_ERROR_CHARACTERS]
             self._log("bad", f"{title}: first failure: {error}".removesuffix(": "))

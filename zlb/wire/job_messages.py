@@ -76,6 +76,8 @@ class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
     """For the calls that store a job there. It is empty with a `refusal`."""
     store_format: Count = 1
     """The newest format of a job folder that it reads."""
+    linked: Annotated[tuple[Name, ...], Meta(max_length=limits.ADDRESSES_KEPT_MAX)] | None = None
+    """The machines with which it has direct links; None if it does not say, or if they are too many."""
 
 
 class JobRequest(Message, frozen=True):

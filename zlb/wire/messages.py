@@ -61,6 +61,8 @@ class Welcome(Message, frozen=True):
     """Neighbours that can be reached through the sender. The bus fills this in, because it knows their keys."""
     full_at: Count = 0
     """In the answer to a probe: the sender's limit of links, if it has reached it."""
+    accepts_circuits: bool = False
+    """As in HELLO."""
 
 
 class KeepAlive(Message, frozen=True):

@@ -19,6 +19,7 @@ from zlb.calls.packing.volunteer_results import DataResults, decode_results
 from zlb.calls.packing.written_files import has_outputs
 from zlb.calls.worker.command_errors import CommandFailed
 from zlb.calls.worker.plain_data import DataWriter
+from zlb.core import humanize
 from zlb.core.grid_errors import JobFailed, WorkerLost
 
 ROUNDING = 1e-5
@@ -70,9 +71,9 @@ def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, take
     for text in notices:
         if not pass_on_report(text, where) and _notice_counts[where] < WARNINGS_MAX:
             _notice_counts[where] += 1
-            warn_once(text, f"{where}: {text}" if where else text)
+            warn_once(text, f"{humanize.shorten(where)}: {text}" if where else text)
     for raised in set(errors.values()) if where else ():
-        raised.add_note(f"raised on {where}{ADVICE.get(type(raised), '')}")
+        raised.add_note(f"raised on {humanize.shorten(where)}{ADVICE.get(type(raised), '')}")
     size = len(packed) if isinstance(packed, bytes) else packed.size
     answer = PeerAnswer(where, values, errors, size, busy_ns)
     # The files of failed commands, such as logs, are delivered, but may differ between honest machines.

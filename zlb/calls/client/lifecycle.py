@@ -54,6 +54,7 @@ from zlb.calls.packing.pickled_calls import (
 )
 from zlb.calls.packing.volunteer_setup import ask_for_data
 from zlb.calls.packing.written_files import Written, has_outputs
+from zlb.core import humanize
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.devices import to_amount
 from zlb.core.grid_errors import JobFailed, WorkerLost
@@ -649,7 +650,7 @@ def _describe_death(died: Died, batch: Batch) -> str:
         return f"by {died.how}"
     peak = died.peak_bytes / GIB
     memory = died.memory_bytes / GIB
-    on = f" on {batch.where}" if batch.where else ""
+    on = f" on {humanize.shorten(batch.where)}" if batch.where else ""
     text = f"by {died.how}{on} with {peak:.1f} of {memory:.1f} GiB in use"
     if died.how == "SIGKILL" and peak > memory / 2:
         text += ": out of memory?"

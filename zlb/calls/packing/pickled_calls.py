@@ -45,6 +45,7 @@ from zlb.calls.worker.module_variables import SHARED, Place
 from zlb.calls.worker.pickling import CallOnLoad, reduce_faithfully
 from zlb.calls.worker.results import REPORT_MARK, SCALARS
 from zlb.calls.worker.unpickling import IS_MAP, IS_MODULE, open_pickle
+from zlb.core import humanize
 from zlb.core.grid_errors import RemoteTraceback
 from zlb.core.humanize import escape_controls
 from zlb.core.limits import BATCH_BUFFERS_MAX
@@ -53,7 +54,10 @@ HEAD_STEP = 128 * 1024
 """A long pickle is cut at a multiple of this, so calls that differ only in their last arguments share the head."""
 
 NO_FILE = ", where your files are not: pass them as zlb.File(path)"
-NO_MODULE = ": install it there, or if it is your own, import it in your program"
+NO_MODULE = (
+    ": install it there with Grid(requirements=...) or zlb grid add --package, "
+    "or if it is your own, import it in your program"
+)
 ADVICE = {ModuleNotFoundError: NO_MODULE, FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
 """What to do about exceptions that calls raise on peers only."""
 NOT_SENT = (
@@ -608,7 +612,7 @@ def relay_notices(notices: Iterable[tuple[str, str]], where: str, warns: bool) -
     """Give the reports among a worker's notices to their grid. With `warns`, log the others."""
     for topic, text in notices:
         if not pass_on_report(text, where) and warns:
-            warn_once(topic, f"{where}: {text}" if where else text)
+            warn_once(topic, f"{humanize.shorten(where)}: {text}" if where else text)
 
 
 def pass_on_report(notice: str, where: str) -> bool:
@@ -641,7 +645,7 @@ def _revive(packed: bytes, trace: str, where: str) -> BaseException:
     if advice := explain_missing_name(trace):
         error.add_note(advice)
     if where:
-        error.add_note(f"raised on {where}{ADVICE.get(type(error), '')}")
+        error.add_note(f"raised on {humanize.shorten(where)}{ADVICE.get(type(error), '')}")
     elif (
         type(error) is FileNotFoundError
         and isinstance(error.filename, str)

@@ -12,6 +12,7 @@ from zlb.calls.program.environment import NamedVariables
 from zlb.calls.worker.module_variables import Variable
 from zlb.calls.worker.reports import digest_text
 from zlb.calls.worker.source_reports import SOURCE_MARK, ImportedFile, read_source_entry
+from zlb.core.humanize import shorten
 
 VARIABLES_MAX = 1024
 SOURCES_MAX = 10_000
@@ -154,7 +155,7 @@ def explain_lost_setting(variable: ExpectedVariable, where: str) -> str:
 
 
 def _describe_difference(variable: ExpectedVariable, where: str) -> str:
-    return f"{variable.name} has another value {f'on {where}' if where else 'in the workers'}"
+    return f"{variable.name} has another value {f'on {shorten(where)}' if where else 'in the workers'}"
 
 
 def explain_variable(variable: ExpectedVariable, where: str) -> str:
@@ -175,5 +176,5 @@ def _warn(name: str, where: str) -> None:
     warn_once(
         f"${name}",
         f"your code reads the environment variable {name}, which has another value "
-        f'{f"on {where}" if where else "in the workers"}. To send yours, pass env=["{name}"] to Grid.',
+        f'{f"on {shorten(where)}" if where else "in the workers"}. To send yours, pass env=["{name}"] to Grid.',
     )

@@ -42,7 +42,7 @@ from zlb.calls.runners.local_runner import SpareRunner
 from zlb.calls.runners.watchdog import start_watchdog
 from zlb.calls.worker.buffers import OUTPUTS_MARK
 from zlb.core import endpoints as endpoint_syntax
-from zlb.core import limits
+from zlb.core import humanize, limits
 from zlb.core.call_progress import ProgramProgress
 from zlb.core.capacity import Needs
 from zlb.core.effects import Effect
@@ -68,6 +68,7 @@ from zlb.drivers.system.memory import allocate
 from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.bans import read_bans
 from zlb.membership.connections import open_bus
+from zlb.membership.host_routes import get_routes, list_down_hosts, warn_of_down_hosts
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import IDLE_VOLUNTEER, CallSubmitter
 from zlb.protocols.calls.attempts import choose_slots_percent
@@ -197,10 +198,14 @@ class PeerRunner(Runner):
             self._wait_for_peer(endpoints, patience_s, wait_s)
         except BaseException:
             self.close()
+            warn_of_down_hosts(state_dir)
             raise
         self._link_s = min(max(2 * (time.monotonic() - began), LINK_S_MIN), DISTANT_S)
         """How long a peer may take to answer once another has named it."""
         self._discover_until = time.monotonic() + RELAYED_S
+        if list_down_hosts(state_dir):
+            self.discover()  # a relay may reach them
+            warn_of_down_hosts(state_dir, self.list_peers())
 
     def _prepare(self, feed: NextBatch, on_output: OnOutput) -> None:
         """Set up what tracks batches and their data. The simulator uses this too, without sockets."""
@@ -483,7 +488,7 @@ class PeerRunner(Runner):
             case CallsWait(reason):
                 log_of_events.warning("calls are waiting for %s", reason)
             case CallsNotice(text):
-                log_of_events.warning("%s", text)
+                log_of_events.warning("%s", humanize.shorten(text))
             case FunctionsAnswered(node, _, why):
                 self._on_answer(node, why and f"{node}: {why}")
             case NeighbourRefused(where, _, detail):
@@ -524,7 +529,7 @@ class PeerRunner(Runner):
             if self._accepted:
                 for kind in self._refusals.keys() - self._warned:
                     self._warned.add(kind)
-                    log.warning("no functions run on %s", self._refusals[kind])
+                    log.warning("no functions run on %s", humanize.shorten(self._refusals[kind]))
             self._answered_at = time.monotonic()
             self._answered.notify_all()
 
@@ -536,7 +541,11 @@ class PeerRunner(Runner):
                 self._calls.on_gone(now, node)
             return self._node.dispatch(now)
 
-        if _refuses_connections(self._accepted[node]):
+        routes = get_routes(self._state_dir)
+        has_ended = routes.ask_if_ended(Endpoint(self._accepted[node])) if routes else None
+        if has_ended is None:
+            has_ended = _refuses_connections(self._accepted[node])
+        if has_ended:
             self._reactor.call(give_up)
 
     def _on_ended(self, event: AttemptEnded) -> None:

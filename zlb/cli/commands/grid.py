@@ -227,15 +227,23 @@ def leave(**given: Any) -> None:
 def members(**given: Any) -> None:
     """List current and revoked members.
 
+    An added host whose peer does not answer is shown as down.
+
     FINGERPRINT is the one that zlb keys show prints on that machine, and that --functions-from takes.
     """
+    from zlb.hosts.checking import find_down
     from zlb.membership.grid_owner import list_members
+    from zlb.membership.host_routes import describe_down
     from zlb.membership.signing_key import fingerprint
     from zlb.protocols.membership.admission import GridRole, fingerprint_of
 
     now_s = int(time.time())
     rows = []
-    for one in list_members(_find(given)):
+    found = _find(given)
+    listed = list_members(found)
+    down = find_down(found)
+    for one in listed:
+        is_down = any(host.curve == one.curve for host in down)
         if one.is_revoked:
             state = "removed"
         elif now_s >= one.expires_s:
@@ -252,8 +260,11 @@ def members(**given: Any) -> None:
                 "is_own": one.is_own,
                 "joined_s": one.joined_s,
                 "expires_s": one.expires_s,
+                "is_down": is_down,
             }
             click.echo(shared.as_json(fields))
+        if is_down and state == "member":
+            state = "down"
         names = one.name, humanize.text(one.host) or "-"
         joined = humanize.seconds(now_s - one.joined_s)
         rows.append((*names, _name_kind(role, one.is_own), state, joined, fingerprint(one.signing)))
@@ -261,6 +272,8 @@ def members(**given: Any) -> None:
         click.echo(
             "\n".join(humanize.table(("NAME", "HOST", "ROLE", "STATE", "JOINED", "FINGERPRINT"), rows))
         )
+        for line in describe_down(down):
+            click.echo(line, err=True)
 
 
 @grid.command("revoke")

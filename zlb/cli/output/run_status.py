@@ -41,10 +41,11 @@ def list_status_lines(entry: CatalogEntry, is_collectable: bool) -> list[str]:
         rows.insert(1, ("name", summary.name))
     if summary.keeper:
         rows.append(("keeper", summary.keeper))
-    running = [
-        f"{item.item} ({humanize.seconds(max(0, now_ns - item.started_wall_ns) / SECOND)})"
-        for item in summary.running[:RUNNING_SHOWN]
-    ]
+    running = []
+    for item in summary.running[:RUNNING_SHOWN]:
+        duration = humanize.seconds(max(0, now_ns - item.started_wall_ns) / SECOND)
+        place = f" on {humanize.shorten(item.peer)}" if item.peer else ""
+        running.append(f"{item.item} ({duration}{place})")
     if len(summary.running) > RUNNING_SHOWN:
         running.append("and more")
     rows += _label_first("running", running)

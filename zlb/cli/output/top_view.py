@@ -62,7 +62,14 @@ def choose_programs(seen: Observation) -> list[ProgramJob]:
     return ended[-ENDED_PROGRAMS_SHOWN:] + sorted(running, key=lambda job: job.line.submitted_wall_ns)
 
 
-def as_lines(seen: Observation, jobs: list[JobLine], listed: Runs = NO_RUNS, problem: str = "") -> list[str]:
+def as_lines(
+    seen: Observation,
+    jobs: list[JobLine],
+    listed: Runs = NO_RUNS,
+    problem: str = "",
+    down: Sequence[str] = (),
+) -> list[str]:
+    """`down` are lines about the added hosts that do not answer."""
     names = _name_peers(seen)
     rows = [_as_row(seen, peer, names) for peer in seen.peers]
     rows += [
@@ -72,6 +79,7 @@ def as_lines(seen: Observation, jobs: list[JobLine], listed: Runs = NO_RUNS, pro
     lines = [
         _summarize(seen),
         *humanize.table(*tables.drop_empty_columns(HEAD, rows)),
+        *down,
         *_list_devices(seen, names),
         *_list_functions(seen, names),
         *_list_versions(seen),
@@ -91,12 +99,14 @@ def draw(
     height: int,
     listed: Runs = NO_RUNS,
     problem: str = "",
+    down: Sequence[str] = (),
 ) -> RenderableType:
     """Draw a bar for the load of each peer, and one for each job. What does not fit into `height` lines is counted."""
     from rich.console import Group
 
     names = _name_peers(seen)
     notes = [
+        *down[: height // 4],
         *_list_devices(seen, names)[: height // 4],
         *_list_functions(seen, names)[: height // 6],
         *_list_versions(seen)[: height // 8],
@@ -127,7 +137,14 @@ def _summarize(seen: Observation) -> str:
     busy = sum(peer.load.state == "busy" for peer in seen.peers)
     counts = humanize.count(len(seen.peers), "peer"), humanize.count(slots, "slot")
     dead = f", {len(seen.dead)} dead" if seen.dead else ""
-    return f"{', '.join(counts)}, capacity {humanize.rate(rate)}; {busy} busy{dead}"
+    capacity = "" if _has_only_calls(seen) else f", capacity {humanize.rate(rate)}"
+    return f"{', '.join(counts)}{capacity}; {busy} busy{dead}"
+
+
+def _has_only_calls(seen: Observation) -> bool:
+    """Hash rates say nothing about commands and functions, and the time that those have left is only a guess."""
+    has_calls = any(job.line.status in OPEN for job in seen.programs)
+    return has_calls and not any(peer.coordinates for peer in seen.peers) and not seen.jobs
 
 
 def _name_hidden(seen: Observation, names: Names) -> list[str]:
@@ -186,6 +203,8 @@ def _as_row(seen: Observation, peer: PeerWatched, names: Names) -> tuple[str, ..
         cpu = f"{usage.cpu:.0%}"
         memory = f"{usage.memory_used / GIB:.1f}/{usage.memory_total / GIB:.1f} GiB"
     figures = str(load.slots), humanize.rate(load.total_rate), load.describe(), str(load.queue)
+    if _has_only_calls(seen):
+        figures = str(load.slots), tables.NOTHING, load.state, str(load.queue)
     return names[peer.node], *figures, cpu, memory, _show_endpoint(peer.endpoint)
 
 
@@ -206,13 +225,14 @@ def _draw_peers(seen: Observation, names: Names, width: int, room: int) -> list[
         coordinated = " ".join(peer.coordinates) if width >= WIDE_COLUMNS else ""
         rows.append((*_as_row(seen, peer, names)[:-1], coordinated or tables.NOTHING))
     head, rows = tables.drop_empty_columns((*HEAD[:-1], "COORDINATES"), rows)
-    table = _make_table(*head[:3], "", *head[3:])
+    before_bar = 3 if "RATE" in head else 2
+    table = _make_table(*head[:before_bar], "", *head[before_bar:])
     for peer, row in zip(drawn, rows, strict=True):
         cells = list(map(_line, row))
         bar = ProgressBar(total=most, completed=peer.load.left_ns, finished_style="bar.complete")
-        table.add_row(*cells[:3], bar, *cells[3:])
+        table.add_row(*cells[:before_bar], bar, *cells[before_bar:])
     for node in dead:
-        table.add_row(_line(names[node]), "", "", "", "dead", style="red")
+        table.add_row(_line(names[node]), *[""] * before_bar, "dead", style="red")
     return [table, *([f"… and {len(peers) - room} less busy ones"] if len(peers) > room else [])]
 
 

@@ -236,7 +236,9 @@ class HostAgent:
         if note:
             send(SetupNote(note))
         outcome: Literal["unchanged", "updated"] = "unchanged" if is_unchanged else "updated"
-        return HostStarted(outcome, restart, self._list_endpoints(), self._folder.name)
+        return HostStarted(
+            outcome, restart, self._list_endpoints(), self._folder.name, self._read_grid().record.local
+        )
 
     def _replace_peer(self, options: tuple[str, ...]) -> None:
         send(dialogue.SetupStep("starting its peer"))

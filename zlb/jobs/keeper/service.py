@@ -19,9 +19,11 @@ from zlb.calls.host.function_owners import FunctionOwners
 from zlb.calls.stored.file_names import PLANS
 from zlb.core import humanize
 from zlb.core.effects import Effect, Send
+from zlb.core.endpoints import is_relayed
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.ids import find_machine
 from zlb.core.job_summary import JobSummary
-from zlb.core.limits import JOBS_LISTED_MAX
+from zlb.core.limits import ADDRESSES_KEPT_MAX, JOBS_LISTED_MAX
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.control import control_job, start_child_runner
@@ -240,7 +242,9 @@ class KeeperService:
         if self._exits_when_idle:
             refusal = refusal or "it exits when it is idle"
         if refusal:
-            return KeeperOffer(read_host_name(), key, humanize.clip(refusal), False, 0, "")
+            return KeeperOffer(
+                read_host_name(), key, humanize.clip(refusal), False, 0, "", linked=self._list_linked()
+            )
         stays_on = self._stays_on and not _has_battery()
         return KeeperOffer(
             read_host_name(),
@@ -250,7 +254,22 @@ class KeeperService:
             measure_room(self._state_dir),
             str(self._state_dir),
             FORMAT.version,
+            self._list_linked(),
         )
+
+    def _list_linked(self) -> tuple[str, ...] | None:
+        found: Future[set[str]] = Future()
+
+        def step(now: int) -> list[Effect]:
+            links = self._peer.neighbours
+            found.set_result(
+                {find_machine(node) for node in links.linked if not is_relayed(links.route_of(node))}
+            )
+            return []
+
+        self._reactor.call(step)
+        machines = found.result(REACTOR_S)
+        return tuple(machines) if len(machines) <= ADDRESSES_KEPT_MAX else None
 
 
 def _has_battery() -> bool:

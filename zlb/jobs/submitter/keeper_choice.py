@@ -15,8 +15,9 @@ from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.folder import FORMAT
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.grid_target import GridTarget
+from zlb.membership.host_routes import warn_of_down_hosts
 from zlb.membership.signing_key import own_key
-from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals
+from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals, list_cut_off
 from zlb.protocols.membership.admission import fingerprint_of
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
 
@@ -90,6 +91,7 @@ def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
 
     with JobPeers(target.endpoints, target.state_dir) as peers:
         offers = _Offers(peers, own_key(target.state_dir).public)
+    warn_of_down_hosts(target.state_dir, offers.all)
     has_peers = target.is_named or bool(offers.all)
     local = KeeperChoice(here, None, None, has_peers, peers.machine, frozenset(map(find_machine, offers.all)))
     chosen = _choose_unnamed(offers) if name is None else _find_named(offers, name, this)
@@ -97,7 +99,16 @@ def choose_keeper(target: GridTarget, name: str | None) -> KeeperChoice:
         return local
     if name is not None and not offers.ranks[chosen].is_owners:
         check_claimed_name(grid, name, NamedMachine.from_node(chosen, offers.all[chosen].host))
+    _warn_of_cut_off(offers, chosen, peers.machine)
     return local._replace(host=offers.name(chosen), node=chosen, offer=offers.all[chosen])
+
+
+def _warn_of_cut_off(offers: _Offers, keeper: NodeId, submitter: str) -> None:
+    if cut_off := list_cut_off(offers.others, keeper, submitter):
+        going_on = ", ".join(sorted({offers.name(node) for node in offers.others if node not in cut_off}))
+        left_out = ", ".join(sorted(set(map(offers.name, cut_off))))
+        text = "without this machine, the job goes on only on %s: its keeper %s has no link with %s"
+        log.warning(text, going_on, offers.name(keeper), left_out)
 
 
 def check_claimed_name(grid: GridMembership, name: str, keeper: NamedMachine) -> None:

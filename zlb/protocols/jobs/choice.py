@@ -51,3 +51,20 @@ def choose_best(others: Mapping[NodeId, Rank], stays_on_here: bool) -> NodeId | 
     if best is None or others[best] < here:
         return None
     return best
+
+
+def list_cut_off(offers: Mapping[NodeId, KeeperOffer], keeper: NodeId, submitter: str) -> list[NodeId]:
+    """Return the peers that no chain of links joins with the keeper, once the machine `submitter` has left.
+
+    Return none if a peer does not name its links, because it might join them all.
+    """
+    if any(offer.linked is None for offer in offers.values()):
+        return []
+    groups = {
+        node: {find_machine(node), *(offer.linked or ())} - {submitter} for node, offer in offers.items()
+    }
+    reached = groups.pop(keeper)
+    while joined := [node for node, machines in groups.items() if machines & reached]:
+        for node in joined:
+            reached |= groups.pop(node)
+    return list(groups)

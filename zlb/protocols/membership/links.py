@@ -101,7 +101,7 @@ class Links(Core):
         self.find_own_role: Callable[[], Role] = lambda: LocalRole.SELF
         """The role that other machines give to ours. The driver replaces this too."""
         self.accepts_circuits = False
-        """Whether others may reach us through the nodes that we dial."""
+        """Whether others may reach us through our neighbours."""
         self.has_quota = False
         """Whether `link_quota` applies, as for peers and trackers. Other nodes refuse all alike when they are full."""
         self.has_heartbeat = False
@@ -490,7 +490,8 @@ class Links(Core):
         self, connection: Address, hello: Hello, mentions: tuple[str, ...], full_at: int = 0
     ) -> None:
         mine = self.me, self.incarnation, hello.dialled, self.listen, self.publish
-        self._send(connection, Welcome(*mine, mentions, *self.cluster, CURRENT, full_at=full_at))
+        welcome = Welcome(*mine, mentions, *self.cluster, CURRENT, (), (), full_at, self.accepts_circuits)
+        self._send(connection, welcome)
 
     def _attach(self, node: NodeId, connection: Address, message: Hello | Welcome) -> None:
         """Have the driver send to `node` over `connection`, unless the present one is to stay."""
