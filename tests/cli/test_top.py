@@ -43,6 +43,8 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[PeerWatched]:
     found = [BUSY, IDLE]
 
     class Watch:
+        describe_down = list
+
         refusal = ""
 
         def observe(self) -> Observation:

@@ -30,13 +30,18 @@ def open_bus() -> Iterator[Open]:
         yield lambda *args, **more: stack.enter_context(closing(grid.machine(*args, **more)))
 
 
-def link(dialler: Bus, endpoint: str, listener: Bus, *others: Bus, **flags: bool) -> tuple[Hello, Welcome]:
+def link(
+    dialler: Bus, endpoint: str, listener: Bus, *others: Bus, listener_accepts: bool = False, **flags: bool
+) -> tuple[Hello, Welcome]:
     dialler.send(
         endpoint, Hello(dialler.me, 1, endpoint, dialler.add_key("tcp://*:1"), "", software=CURRENT, **flags)
     )
     src, hello = hear(Hello, listener, dialler, *others)
     listener.link(dialler.me, src, "")
-    listener.send(src, Welcome(listener.me, 1, endpoint, "", "", (), software=CURRENT))
+    listener.send(
+        src,
+        Welcome(listener.me, 1, endpoint, "", "", (), software=CURRENT, accepts_circuits=listener_accepts),
+    )
     _, welcome = hear(Welcome, dialler, listener, *others)
     dialler.link(listener.me, endpoint, "")
     return hello, welcome
@@ -68,6 +73,17 @@ def test_more_than_a_window_of_data_arrives_whole(
     for sequence in range(count):
         src, reply = hear(FileReply, grid.target, grid.relay, grid.dialler)
         assert (src, reply.sequence, bytes(reply.result.data)) == (grid.dialler.me, sequence, data)
+
+
+@pytest.mark.parametrize("accepts", [True, False])
+def test_a_relay_also_serves_a_peer_that_it_has_dialled_itself(open_bus: Open, accepts: bool) -> None:
+    relay = open_bus("hub", GridRole.OWNER, listens=True)
+    target = open_bus("lab", GridRole.SUBMITTER, listens=True)
+    dialler = open_bus("laptop", GridRole.SUBMITTER)
+    link(relay, target.listen, target, listener_accepts=accepts)
+    relayed = link(dialler, relay.listen, relay, wants_circuits=True)[1].relayed
+    reached = [link(dialler, endpoint, target, relay)[1].node for endpoint in relayed]
+    assert reached == [target.me] * accepts
 
 
 @pytest.mark.parametrize("size", [10, 100_000], ids=["direct", "fragmented"])

@@ -41,7 +41,7 @@ from zlb.protocols.membership.permissions import GridRole
 
 @pytest.fixture
 def offline(tmp_path, monkeypatch):
-    monkeypatch.setattr(grid_owner, "call_peers", lambda *_: {})
+    monkeypatch.setattr(grid_owner, "call_peers", lambda *_, **__: {})
     return OfflineGrid(tmp_path, monkeypatch)
 
 
@@ -66,10 +66,10 @@ def grid(tmp_path, ssh):
 
 
 @pytest.fixture
-def lab1(offline):
+def lab1(offline, ssh):
     member = offline.join("lab1", offline.invite(GridRole.TRACKER, is_own=True))
     key = member.curve.public
-    where = (endpoints.with_key("tcp://10.0.0.2:7401", key),)
+    where = (endpoints.with_key("tcp://127.0.0.1:1", key),)
     store_host(
         offline.owner, AddedHost("me@box", "lab1", "lab1", key, member.read_membership().expires_s, where)
     )

@@ -218,10 +218,12 @@ def _spread_revocations(grid: GridMembership) -> int:
     for release in sorted(releases - {__version__}):
         text = "this machine's peer still runs zlb %s, and may refuse all new members until you restart it"
         log.warning(text, release)
-    # Without a peer here, one of another member has to spread it. Added hosts may not reach each other.
     routes = find_routes(grid)
-    others = set(routes.find_open(routes.list_peers()))
-    if not told:
-        others.update(list_all_endpoints(grid.record))
-    told |= call_peers(grid.curve, others, question, (Welcome,), TELL_S, find_detour=routes.find_detour)
+    hosts = routes.list_peers()
+    if not told:  # without a peer here, one of another member has to spread it
+        invited = [peer for peer in list_all_endpoints(grid.record) if peer not in hosts]
+        told = call_peers(grid.curve, invited, question, (Welcome,), TELL_S)
+    if hosts:  # they may not reach each other
+        routes.find_open(hosts)
+        told |= call_peers(grid.curve, hosts, question, (Welcome,), TELL_S, find_detour=routes.find_detour)
     return len(told)

@@ -20,6 +20,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
+from zlb.membership.host_routes import describe_down, list_down_hosts
 from zlb.nodes.dashboard import DashboardNode, Observation
 from zlb.nodes.observer import Observer, PeerWatched
 from zlb.protocols.membership.permissions import LocalRole, Operation, permits
@@ -50,6 +51,7 @@ class GridWatch:
         self._observer = (
             DashboardNode(*common, partial(may_coordinate, bus), {}) if polls else Observer(*common)
         )
+        self._state_dir = state_dir
         self.refusal = ""
         """Who last refused a link, and why."""
         self._reactor = Reactor(self._observer, bus, self._on_event)
@@ -58,6 +60,10 @@ class GridWatch:
     def list_peers(self) -> list[PeerWatched]:
         """Return what each peer said last."""
         return self._ask(self._observer.list_peers)
+
+    def describe_down(self) -> list[str]:
+        """Return lines about the added hosts that do not answer."""
+        return describe_down(list_down_hosts(self._state_dir, [peer.node for peer in self.list_peers()]))
 
     def observe(self) -> Observation:
         """Return all that is known. It needs `polls`."""

@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from datetime import datetime
 from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from zlb.api.status_fields import (
+    format_time,
     host_fields,
     job_fields,
     peer_fields,
@@ -157,7 +157,8 @@ class SnapshotBuilder:
         self._totals = GridTotals()
         self._events: deque[Row] = deque(maxlen=EVENTS_MAX)
         self._sample_at = 0
-        self._began_s = int(time.time())
+        self._began = format_time(time.time_ns())
+        """Such times compare correctly as text."""
 
     def update(
         self,
@@ -434,10 +435,7 @@ class SnapshotBuilder:
         status = job["status"]
         title = job["job"] if job["kind"] == "commands" else job["name"]  # a command may fill many lines
         # An event bears the present time, which would be wrong for a failure before our start.
-        is_older = (
-            job["submitted"] is not None
-            and datetime.fromisoformat(job["submitted"]).timestamp() < self._began_s
-        )
+        is_older = (job["submitted"] or self._began) < self._began
         is_history = old is None and (is_older or (status not in OPEN and not calls["traceback"]))
         if calls["failed"] and not (is_history or (old and old["calls"]["failed"])):
             error = summarize_traceback(calls["traceback"])[:LOGGED_ERROR_CHARACTERS]

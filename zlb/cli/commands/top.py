@@ -56,7 +56,7 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
         is_over = threading.Event()
         stop.on_request(is_over.set)
         if not watch.wait_for_peers(is_over):
-            for line in _describe_down(watch.observe()):
+            for line in watch.describe_down():
                 click.echo(line, err=True)
             if watch.refusal:
                 raise ZlbError(watch.refusal, ExitCode.UNREACHABLE)
@@ -117,12 +117,6 @@ def _add_untracked(jobs: list[JobLine], seen: Observation) -> list[JobLine]:
     return [line for line in (lines | {line.job: line for line in jobs}).values() if line.status in OPEN]
 
 
-def _describe_down(seen: Observation) -> list[str]:
-    from zlb.membership.host_routes import describe_down, list_down_hosts
-
-    return describe_down(list_down_hosts(shared.chosen_state_dir(), [peer.node for peer in seen.peers]))
-
-
 def _list_reported(seen: Observation) -> frozenset[str]:
     from zlb.cli.output.top_view import choose_programs
 
@@ -163,7 +157,7 @@ def _print_lines(
             lines = list(map(shared.as_json, rows))
         else:
             runs.follow(_list_reported(seen), wait=True)
-            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem, _describe_down(seen))
+            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem, watch.describe_down())
         click.echo("\n".join(lines))
         if isinstance(answer, ZlbError):
             if once:
@@ -210,7 +204,8 @@ def _draw(watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event
             answer = answer if isinstance(answer, ZlbError) else _add_untracked(answer, seen)
             runs.follow(_list_reported(seen), wait=False)
             live.update(
-                draw(seen, answer, *console.size, runs.runs, runs.problem, _describe_down(seen)), refresh=True
+                draw(seen, answer, *console.size, runs.runs, runs.problem, watch.describe_down()),
+                refresh=True,
             )
             redraw_at = time.monotonic() + EVERY_S
             while time.monotonic() < redraw_at and not is_over.is_set():
