@@ -10,8 +10,11 @@ It needs root and Debian's openssh-server, and takes some minutes. `tests/suppor
 from __future__ import annotations
 
 import json
+import os
+import re
 import shlex
 import signal
+import statistics
 import subprocess
 import sys
 import time
@@ -23,11 +26,21 @@ import click
 from common import HERE
 
 from tests.support.internet import OUTAGE
-from tests.support.ssh_lab import COMMON, INSTALLED, LabMachine, SshLab, explain_unavailable
+from tests.support.ssh_lab import (
+    COMMON,
+    FIREWALL,
+    FROM_LAPTOP,
+    INSTALLED,
+    NOT_SSH,
+    LabMachine,
+    SshLab,
+    explain_unavailable,
+)
 from zlb.hosts.wheel import build_wheel
 
-RELEASE_0_4_0 = "d8c82628"
+RELEASE_0_4_0, RELEASE_0_5_0 = "d8c82628", "9abce9f1"
 HOSTS = "lab1", "lab2", "lab3"
+PACKAGES = "cd .local/lib/*/site-packages"
 PATIENCE_S = 240
 PEER = "-- --slots 1 --nice 0"
 # Each item waits for /tmp/go on its host, so none can end before the laptop is cut off.
@@ -45,21 +58,15 @@ def square(n):
     return n * n
 print(zlb.Grid().map(square, range(6), detach=True).id)
 """
-FIREWALL = """nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }
-add rule inet wall in ip saddr 10.1.1.2 %s drop'"""
-"""Drops packets from the laptop's router."""
-SYSTEMD = r"""#!/bin/bash
-case "$*" in
-*show-user*) [ -e /tmp/lingers ] || echo Linger=no ;;
-*enable-linger) [ -e /tmp/may-linger ] && touch /tmp/lingers ;;
-*restart*)
-    eval "setsid $(sed -n s/^ExecStart=//p ~/.config/systemd/user/$3) &>/dev/null &"
-    echo $! >/tmp/unit ;;
-*is-active*) kill -0 $(</tmp/unit) ;;
-*disable*) kill $(</tmp/unit) ;;
-esac
+HALF_DONE = """zlb run --detach --keeper lab1 --workdir ... \
+'until [ {} -le 3 -o -e /tmp/go ]; do sleep 1; done; echo {} | tee -a /tmp/done' ::: 1 2 3 4 5 6"""
+SEARCH = "zlb-submit --range '0:2**32' --difficulty 20"
+WHERE_MAP = """
+import socket, time, zlb
+print(*zlb.Grid().map(lambda n: time.sleep(2) or socket.gethostname(), range(9)))
 """
-"""Stands in for systemctl and loginctl, because systemd itself needs a cgroup."""
+LINKS = ("100mbit", 200), ("1gbit", 1500)
+"""The rates of the laptop's link in `transfer`, and the size of the file in MB."""
 
 
 def check(what: str, is_true: object, seen: object = "") -> None:
@@ -117,11 +124,29 @@ def install_by_hand(lab: SshLab, machine: LabMachine) -> None:
     )
 
 
+def install_release(lab: SshLab, machine: LabMachine, commit: str) -> None:
+    """Install an earlier release, and keep this one aside for `install_upgrade`."""
+    subprocess.run(
+        ["git", "archive", "-o", lab.common / "old.tar", commit, "zlb"], cwd=HERE.parent, check=True
+    )
+    install_by_hand(lab, machine)
+    machine.run(f"{PACKAGES} && mv zlb ~/.new && tar xf {COMMON}/old.tar")
+
+
+def install_upgrade(machine: LabMachine) -> None:
+    machine.run(f"{PACKAGES} && rm -r zlb && mv ~/.new zlb")
+
+
+def add_jump_host(lab: SshLab) -> None:
+    lab.add_machine("gate")
+    lab.laptop.run(r"printf 'Host lab*\nProxyJump gate\n' >>.ssh/config")
+
+
 def night(lab: SshLab) -> None:
     """Three hosts without shared files. One has no pip, and one is reached through a jump host."""
     hosts = [lab.add_machine(name) for name in HOSTS]
     hosts[1].run("mount -t tmpfs none /usr/lib/python3/dist-packages", as_root=True)
-    hosts[2].network.namespace.run(FIREWALL % "")
+    hosts[2].block(FROM_LAPTOP)
     lab.laptop.run(r"printf 'Host lab3\nProxyJump lab1\n' >>.ssh/config")
     expect(lab.laptop, f"add lab1 lab2 ann@lab3 {PEER}", "added added added")
     jobs = submit(lab.laptop, hosts)
@@ -168,11 +193,7 @@ def unreachable(lab: SshLab) -> None:
 def upgrade(lab: SshLab) -> None:
     """A grid of release 0.4.0, which was joined by hand, is upgraded while it keeps two jobs."""
     owner, *hosts = [lab.add_machine(name) for name in ("desk", *HOSTS)]
-    archive = lab.common / "old.tar"
-    subprocess.run(["git", "archive", "-o", archive, RELEASE_0_4_0, "zlb"], cwd=HERE.parent, check=True)
-    packages = "cd .local/lib/*/site-packages"
-    install_by_hand(lab, owner)
-    owner.run(f"{packages} && mv zlb ~/.new && tar xf {COMMON}/old.tar")
+    install_release(lab, owner, RELEASE_0_4_0)
     for host in hosts:
         subprocess.run(["cp", "-al", owner.home / ".local", host.home], check=True)
     creator = owner.run("nohup zlb grid create --own --uses 3 --slots 1 >peer.out 2>&1 & echo $!")
@@ -184,51 +205,197 @@ def upgrade(lab: SshLab) -> None:
     wait_until("they have met", lambda: hosts[0].run("cat .local/state/zlb/grid.json").count("@10.") >= 3)
     owner.run(f"kill {creator}")
     jobs = submit(owner, hosts)
-    owner.run(f"{packages} && rm -r zlb && mv ~/.new zlb")
+    install_upgrade(owner)
     expect(owner, f"add lab1 lab2 lab3 {PEER}", "added added added")
     check("they are the same members", len(owner.run("zlb grid members --json").splitlines()) == 4)
     is_new = [[INSTALLED in line for line in host.list_peers()] for host in hosts]
     check("only the new peers run", is_new == [[True]] * 3, is_new)
-    owner.run(f"{packages} && echo '# a later release' >>zlb/version.py")
+    owner.run(f"{PACKAGES} && echo '# a later release' >>zlb/version.py")
     expect(owner, "add lab1", "updated")
     hosts[0].run(f"grep 'a later release' {INSTALLED}/*/current/lib/*/site-packages/zlb/version.py")
     collect_after_outage(owner, hosts, jobs)
     remove_all(owner, hosts)
 
 
-def tunnel(lab: SshLab) -> None:
-    """A firewall lets the laptop reach only the SSH ports."""
-    hosts = [lab.add_machine(name, home="nfs") for name in HOSTS[:2]]
+def upgrade_added(lab: SshLab) -> None:
+    """Release 0.5.0 has added two hosts, one of them as a service. They are upgraded with a job half done."""
+    owner, *hosts = [lab.add_machine(name) for name in ("desk", *HOSTS[:2])]
+    hosts[0].install_systemd()
+    install_release(lab, owner, RELEASE_0_5_0)
+    expect(owner, f"add lab1 lab2 {PEER}", "added added")
+    job = owner.run(HALF_DONE).strip()
+    wait_until("half of the job is done", lambda: "3/6" in owner.run(f"zlb status {job}"))
+    install_upgrade(owner)
     for host in hosts:
-        host.network.namespace.run(FIREWALL % "tcp dport != 22")
-    expect(lab.laptop, f"add lab1 lab2 {PEER}", "unreachable unreachable", code=5)
-    lab.laptop.run("ssh -f -N -L 7401:127.0.0.1:7401 lab1 >/dev/null 2>&1")
-    expect(lab.laptop, "add lab1 lab2", "unchanged unchanged")
-    collect_after_outage(lab.laptop, hosts, submit(lab.laptop, hosts))
+        host.block(f"ip saddr {owner.network.address}", NOT_SSH)
+    check("the old peers are reached through SSH", "2 peers" in owner.run("zlb top --once"))
+    expect(owner, "add", "updated updated")
+    for host in hosts:
+        host.run("touch /tmp/go /tmp/done")
+    check("the job ends", sorted(owner.run("zlb wait").split()) == list("123456"))
+    check("no item has ended twice", sum(len(host.run("cat /tmp/done").split()) for host in hosts) == 6)
+    remove_all(owner, hosts)
+
+
+def only_ssh(lab: SshLab) -> None:
+    """Three hosts behind a jump host admit only port 22, and have no package index. One forbids forwarding."""
+    laptop = lab.laptop
+    hosts = [lab.add_machine(name) for name in HOSTS]
+    add_jump_host(lab)
+    for host in hosts:
+        host.block(NOT_SSH)
+        host.block(FROM_LAPTOP)
+        host.remove_index()
+    hosts[2].run("sed -i 's/^/no-port-forwarding /' .ssh/authorized_keys; echo 'printf Welcome' >.bashrc")
+    expect(laptop, f"add lab1 lab2 lab3 {PEER}", "added added added")
+    expect(laptop, "add", "unchanged unchanged unchanged")
+    said = laptop.run(f"{SEARCH} 2>&1")
+    check("README's search finds its answer", "828028" in said, said)
+    said = laptop.run(f"{SEARCH} --all --range :256Mi 2>&1")
+    check("a longer one uses all three", all(name in said.partition("done by")[2] for name in HOSTS), said)
+    laptop.run("head -c 30M /dev/urandom >common; for n in $(seq 9); do seq $n >$n.log; done")
+    said = laptop.run(
+        "zlb run --send common --send {} --return {}.xz 'sleep 3; xz -k {}; hostname' ::: *.log"
+    )
+    check("a run uses all three", set(said.split()) == set(HOSTS), said)
+    check("its files are back", laptop.run("xzcat *.xz") == laptop.run("cat *.log"))
+    said = laptop.run(f"python -c {shlex.quote(WHERE_MAP)}")
+    check("a map uses all three", set(said.split()) == set(HOSTS), said)
+    said = laptop.run("zlb run --detach --keeper lab2 --workdir ... echo ::: 1 2>&1")
+    check("--detach says who goes on", "goes on only on lab2:" in said, said)
+    check("its job is collected", laptop.run("zlb wait") == "1\n")
+    hosts[0].power_off()
+    for command in ("grid members", "top --once", "run --workdir ... echo ::: 1"):
+        check(f"zlb {command} shows a host that is down", "down: lab1" in laptop.run(f"zlb {command} 2>&1"))
+    laptop.run("timeout -s KILL 10 zlb top >/dev/null; true")
+    wait_until("no ssh outlives a killed command", lambda: "ssh" not in laptop.run("ps -e -o comm="))
+    remove_all(laptop, hosts[1:])
+
+
+def moving(lab: SshLab) -> None:
+    """The laptop submits in the lab, and collects at home, where only a jump host answers. Then it returns."""
+    laptop = lab.laptop
+    hosts = [lab.add_machine(name) for name in HOSTS[:2]]
+    add_jump_host(lab)
+    expect(laptop, f"add lab1 lab2 {PEER}", "added added")
+    jobs = submit(laptop, hosts)
+    for host in hosts:
+        host.block(FROM_LAPTOP)
+    collect_after_outage(laptop, hosts, jobs)
+    item = "echo >>/tmp/again; sleep 20; echo {}"
+    laptop.run(f"zlb run --label lab1 --workdir ... '{item}' ::: survived >out 2>err &")
+    wait_until("an attached run has begun", lambda: "again" in hosts[0].run("ls /tmp"))
+    with laptop.network.outage():
+        time.sleep(30)
+    wait_until("it reconnects after SSH has timed out", lambda: laptop.run("cat out") == "survived\n")
+    check("its item has run once", hosts[0].run("cat /tmp/again") == "\n")
+    tunnel = laptop.run("ssh -N -L 7401:127.0.0.1:7401 lab2 >/dev/null 2>&1 & echo $!")
+    wait_until("a manual tunnel is open", lambda: ":7401" in laptop.run("ss -ltn"))
+    laptop.run("rm .ssh/id_ed25519")
+    check("that alone reaches both", "2 peers" in laptop.run("zlb top --once"))
+    laptop.run(f"kill {tunnel}")
+    for host in hosts:
+        host.unblock()
+    check("in the lab it needs no SSH", "2 peers" in laptop.run("zlb top --once"))
+
+
+def environment(lab: SshLab) -> None:
+    """The guide's start-up lines, on a service. It needs environment-modules, and a conda in $CONDA_ROOT."""
+    conda = os.environ.get("CONDA_ROOT")
+    if not (conda and os.path.exists("/etc/profile.d/modules.sh")):
+        click.echo("  skipped: one of them is missing")
+        return
+    host = lab.add_machine("lab1")
+    host.install_systemd()
+    expect(lab.laptop, f"add lab1 {PEER}", "added")
+    host.run(f"ln -s {shlex.quote(conda)} miniforge3; miniforge3/bin/conda create -y --offline -n analysis")
+    host.run(
+        r"mkdir modules; for m in samtools bwa; do printf '#%%Module\nsetenv DB %s\n' $m >modules/$m; done"
+    )
+    host.run("echo 'module use ~/modules' >.modulerc")
+    lines = re.findall(r"^\. .*\n", (HERE.parent / "docs/guides/machines.md").read_text(), re.MULTILINE)
+    (host.home / ".bashrc").write_text("".join(lines))
+    expect(lab.laptop, "add", "updated")
+    expect(lab.laptop, "add", "unchanged")
+    command = "'echo $CONDA_DEFAULT_ENV $DB $PATH; module load bwa && echo $DB #'"
+    said = lab.laptop.run(f"zlb run --workdir ... {command} ::: 1")
+    check("both lines take effect", said.startswith("analysis samtools") and said.endswith("bwa\n"), said)
+    check("ssh gives the same", said == lab.laptop.run(f"ssh lab1 {command}"))
+
+
+def transfer(lab: SshLab) -> None:
+    """Compares whole zlb run commands through SSH with scp, in turns. Each moves a new file of random bytes."""
+    laptop = lab.laptop
+    host = lab.add_machine("lab1")
+    host.block(NOT_SSH)
+    expect(laptop, f"add lab1 {PEER}", "added")
+    laptop.run("zlb run --workdir ... true ::: 1")
+    directions = {
+        "send": (laptop, "scp data lab1:copy", "zlb run --send {} 'test -s {}' ::: data"),
+        "return": (host, "scp lab1:data copy", "zlb run --return {} 'mv ~/data {}' ::: result"),
+    }
+    for rate, size_mb in LINKS:
+        shaper = f"root tbf rate {rate} burst 256kb latency 50ms"
+        laptop.network.router.run(*(f"tc qdisc replace dev {device} {shaper}" for device in ("wan", "lan")))
+        for name, (source, *commands) in directions.items():
+            rounds = []
+            for _ in range(3):
+                source.run(f"head -c {size_mb}MB /dev/urandom >data; sync data")
+                rounds.append([size_mb / time_command(laptop, command) for command in commands])
+                for machine in (laptop, host):
+                    machine.run("rm -f data copy result")
+            scp, zlb = map(statistics.median, zip(*rounds, strict=True))
+            click.echo(
+                f"  {rate}, {name} {size_mb} MB: scp {scp:.1f} MB/s, zlb {zlb:.1f} MB/s, ratio {zlb / scp:.2f}"
+            )
+
+
+def time_command(machine: LabMachine, line: str) -> float:
+    began = time.monotonic()
+    machine.run(line)
+    return time.monotonic() - began
 
 
 def service(lab: SshLab) -> None:
     """The peer becomes a service once the account may linger. A script stands in for systemd."""
     host = lab.add_machine("lab1")
-    (lab.common / "systemd").write_text(SYSTEMD)
-    for program in ("systemctl", "loginctl"):
-        host.run(f"install {COMMON}/systemd /usr/local/bin/{program}", as_root=True)
+    host.install_systemd(may_linger=False)
     (report,) = expect(lab.laptop, f"add lab1 {PEER}", "added")
     check("it says what is missing", report["restart"] == "never" and "enable-linger" in report["notes"][0])
     host.run("touch /tmp/may-linger")
     (report,) = expect(lab.laptop, "add lab1", "updated")
     check("one peer runs, as a service", report["restart"] == "boot" and len(host.list_peers()) == 1)
-    check("only this host starts it", "ConditionHost=lab1" in host.run("cat .config/systemd/user/*"))
+    check("only this host starts it", "ConditionHost=|lab1" in host.run("cat .config/systemd/user/*"))
     check(
         "its unit is valid", not host.run("systemd-analyze verify .config/systemd/user/* 2>&1", as_root=True)
     )
     expect(lab.laptop, "add lab1 -- --listen 'tcp://*:22'", "failed", code=6)
     expect(lab.laptop, "add lab1", "unchanged")
+    host.power_off()
+    host.boot()
+    host.install_systemd()
+    host.run("hostname lab1.example.org", as_root=True)
+    host.run("systemctl --user start default.target")
+    wait_until("it returns under another host name", lambda: "down" not in lab.laptop.run("zlb grid members"))
     remove_all(lab.laptop, [host])
     check("its unit is gone", not host.run("ls .config/systemd/user"))
 
 
-TRIALS = {trial.__name__: trial for trial in (night, shared_home, unreachable, upgrade, tunnel, service)}
+TRIALS = {
+    trial.__name__: trial
+    for trial in (
+        night,
+        shared_home,
+        unreachable,
+        upgrade,
+        upgrade_added,
+        only_ssh,
+        moving,
+        service,
+        environment,
+        transfer,
+    )
+}
 
 
 def serve(lab: SshLab, folder: Path) -> None:
@@ -237,10 +404,14 @@ def serve(lab: SshLab, folder: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for machine in machines:
         router = shlex.join(machine.network.router.prefix)
+        inside = shlex.join(machine.network.namespace.prefix)
         scripts = {
             machine.name: f'{shlex.join(machine.make_shell())} "$@"',
             f"cut-{machine.name}": f"{router} {OUTAGE}",
             f"heal-{machine.name}": f"{router} nft delete table ip outage",
+            f"root-{machine.name}": f'{shlex.join(machine.make_shell(as_root=True))} "$@"',
+            f"only-ssh-{machine.name}": f"{inside} {FIREWALL % NOT_SSH}",
+            f"open-{machine.name}": f"{inside} nft delete table inet wall",
         }
         for name, line in scripts.items():
             (folder / name).write_text(f"#!/bin/sh\nPATH=$PATH:/usr/sbin\nexec {line}\n")
@@ -248,7 +419,8 @@ def serve(lab: SshLab, folder: Path) -> None:
             lab.callback((folder / name).unlink)  # they name process ids, which will be reused
     click.echo(f"ready: {' '.join(machine.name for machine in machines)}")
     click.echo(
-        f"{folder}/NAME is bash on a machine; cut-NAME and heal-NAME switch its network. Ctrl-C ends all."
+        f"{folder}/NAME and root-NAME are bash on a machine. cut-NAME and heal-NAME switch its network, "
+        "and only-ssh-NAME and open-NAME its firewall. Ctrl-C ends all."
     )
     while True:
         time.sleep(3600)

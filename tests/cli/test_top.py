@@ -216,6 +216,8 @@ def test_ctrl_z_gives_the_terminal_back(
     monkeypatch.setattr(signal, "raise_signal", lambda _stop: written.append(capsys.readouterr().out))
 
     class Watch:
+        describe_down = list
+
         def observe(self) -> Observation:
             is_over.set()
             os.kill(os.getpid(), signal.SIGTSTP)

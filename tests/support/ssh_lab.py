@@ -55,7 +55,8 @@ COMMON_FILES = {
     "passwd": f"root:*:0:0::{HOME}:/bin/bash\nsshd:*:99:99::/:/bin/false\nann:*:{UID}:{UID}::{HOME}:/bin/bash\n",
     "fstab": f"/dev/home {HOME} auto defaults\n",
     "hosts": "127.0.0.1 localhost\n",
-    "sshd_config": f"HostKey {COMMON}/host_key\nPasswordAuthentication no\nAllowUsers ann\n",
+    "sshd_config": f"HostKey {COMMON}/host_key\nPasswordAuthentication no\nAllowUsers ann\n"
+    "Subsystem sftp internal-sftp\n",
 }
 HOME_FILES = {
     ".ssh/config": "User ann\n",

@@ -193,19 +193,23 @@ class PeerRunner(Runner):
         self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
         self._thread = threading.Thread(target=self._run, name="zlb-grid", daemon=True)
         self._thread.start()
+        self._connect(endpoints, patience_s, wait_s)
+
+    def _connect(self, endpoints: tuple[Endpoint, ...], patience_s: float, wait_s: float) -> None:
+        """Wait for a first peer, and name the added hosts that are missing."""
         began = time.monotonic()
         try:
             self._wait_for_peer(endpoints, patience_s, wait_s)
         except BaseException:
             self.close()
-            warn_of_down_hosts(state_dir)
+            warn_of_down_hosts(self._state_dir)
             raise
         self._link_s = min(max(2 * (time.monotonic() - began), LINK_S_MIN), DISTANT_S)
         """How long a peer may take to answer once another has named it."""
         self._discover_until = time.monotonic() + RELAYED_S
-        if list_down_hosts(state_dir):
+        if list_down_hosts(self._state_dir):
             self.discover()  # a relay may reach them
-            warn_of_down_hosts(state_dir, self.list_peers())
+            warn_of_down_hosts(self._state_dir, self.list_peers())
 
     def _prepare(self, feed: NextBatch, on_output: OnOutput) -> None:
         """Set up what tracks batches and their data. The simulator uses this too, without sockets."""
