@@ -14,7 +14,7 @@ from zlb.core.errors import NobodyAnswers
 from zlb.core.job_phase import Complete
 from zlb.core.job_summary import Attempt, JobSummary
 from zlb.jobs.folder import JobFolder, JobRecord
-from zlb.membership import grid_membership, open_ports
+from zlb.membership import open_ports
 from zlb.protocols.tracker import commands
 from zlb.search.search_notes import SearchNote, SearchNotes
 
@@ -85,10 +85,9 @@ def test_wait_does_not_wait_for_trackers_that_were_never_used(call, tracked, wor
     assert call(*words).exit_code == 5
 
 
-def test_another_members_search_is_not_the_default(call, tracked, search, tmp_path, monkeypatch):
+def test_another_accounts_search_is_not_the_default(call, tracked, search, tmp_path):
     tracked.job("j-2")
-    monkeypatch.setattr(grid_membership, "find_grid", lambda state_dir: object())
-    with Catalog(tmp_path, local_trackers=("tcp://127.0.0.1:7101",)) as jobs:
+    with Catalog(tmp_path, finds_trackers=True) as jobs:
         assert jobs.find(None, "steer").job == search
 
 

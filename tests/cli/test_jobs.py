@@ -4,6 +4,7 @@ import json
 import re
 import signal
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -545,6 +546,7 @@ def test_an_empty_cluster_is_a_failure_not_a_usage_error(call: Call, tracked: An
 
 
 def test_cancel_defaults_to_the_only_open_job(call: Call, tracked: Any) -> None:
+    call = partial(call, env={"ZLB_TRACKERS": "ipc://t"})  # outside a grid, all jobs of a named tracker count
     tracked.job("j-1")
     tracked.job("j-2")
     assert call("cancel").exit_code == 2

@@ -15,12 +15,13 @@ from zlb.cli.commands.peer_port import run_beside_others
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.main import zlb as cli
 from zlb.core.errors import EndpointInUse
-from zlb.drivers.running_nodes import NodeEntry, list_running, select_endpoints, wait_for_running
+from zlb.drivers.running_nodes import NodeEntry, list_running, select_peers, wait_for_running
 from zlb.drivers.system.locks import lock_descriptor
 from zlb.drivers.system.signals import outlive_terminal
 from zlb.membership.grid_target import GridTarget
 from zlb.peer.peer_options import PeerOptions
 from zlb.peer.run_peer import PeerStarted
+from zlb.protocols.tracker.queries import PeerLine
 from zlb.search import default_target
 
 PEER, TRACKER = "tcp://127.0.0.1:1", "tcp://127.0.0.1:2"
@@ -35,7 +36,7 @@ peer([])
 def test_a_node_counts_only_while_it_runs_and_only_on_its_host(tmp_path, monkeypatch):
     with NodeEntry(tmp_path, "peer") as entry:
         entry.publish(PEER)
-        assert select_endpoints(list_running(tmp_path), "peer") == (PEER,)
+        assert select_peers(list_running(tmp_path)) == (PEER,)
         with monkeypatch.context() as patch:
             patch.setattr("socket.gethostname", lambda: "another-host")
             assert not list_running(tmp_path)
@@ -48,28 +49,22 @@ def test_a_node_counts_only_while_it_runs_and_only_on_its_host(tmp_path, monkeyp
         assert not list_running(tmp_path)
 
 
-def test_two_lone_trackers_are_not_taken_for_one_cluster(tmp_path):
-    with NodeEntry(tmp_path, "tracker") as first, NodeEntry(tmp_path, "tracker") as second:
-        first.publish(TRACKER)
-        second.publish(PEER)
-        assert select_endpoints(list_running(tmp_path), "tracker") == (TRACKER,)
-
-
 def test_a_starting_node_is_waited_for_but_not_forever(tmp_path, monkeypatch):
     with NodeEntry(tmp_path, "peer") as entry:
         monkeypatch.setattr(os, "getpid", lambda: 0)
         assert not wait_for_running(tmp_path, 0)
         monkeypatch.setattr(time, "sleep", lambda _: entry.publish(PEER))
-        assert select_endpoints(wait_for_running(tmp_path), "peer") == (PEER,)
+        assert select_peers(wait_for_running(tmp_path)) == (PEER,)
 
 
 @pytest.mark.parametrize(
     ("takes_searches", "roster", "may_track", "expected", "said"),
     [
-        (True, ["p"], True, (TRACKER,), "1 peer and a tracker"),
-        (True, ["p"], False, (PEER,), "1 peer on"),
+        (True, [PeerLine("p", PEER, 1, 0, ())], True, (TRACKER,), "1 peer and a tracker"),
+        (True, [PeerLine("p", PEER, 1, 0, ())], False, (PEER,), "1 peer on"),
+        (True, [PeerLine("p", "", 1, 0, ())], True, (PEER,), "none can coordinate"),
         (True, [], True, (PEER,), "tracker is not used"),
-        (False, ["p"], True, (), ""),
+        (False, [PeerLine("p", PEER, 1, 0, ())], True, (), ""),
     ],
 )
 def test_where_a_search_goes(tmp_path, monkeypatch, takes_searches, roster, may_track, expected, said):
@@ -125,7 +120,7 @@ def test_a_member_gives_up_its_public_port_only_to_its_own_peer(tmp_path):
 
 @pytest.mark.parametrize("is_own", [True, False])
 def test_only_the_peer_of_an_own_machine_outlives_its_terminal(tmp_path, monkeypatch, is_own):
-    grid, stopped = MagicMock(is_owner=False), []
+    grid, stopped = MagicMock(is_owner=False, id="ab"), []
     grid.read_membership().is_own = is_own
 
     def run_peer(options, state, on_event, stop, drain):
@@ -147,10 +142,7 @@ def test_commands_of_a_peer_that_outlives_its_terminal_still_get_sighup():
         assert not stop.requested
 
 
-def test_a_second_tracker_names_the_first(tmp_path, monkeypatch):
-    refuse = MagicMock(side_effect=EndpointInUse("in use", TRACKER))
-    monkeypatch.setattr("zlb.tracker.run_tracker.run_tracker", refuse)
-    monkeypatch.setattr("zlb.drivers.process_setup.prepare_process", lambda: None)
+def test_a_second_tracker_names_the_first(tmp_path):
     with NodeEntry(tmp_path, "tracker") as first:
         first.publish(TRACKER)
         answer = CliRunner().invoke(cli, ["tracker", "--listen", TRACKER, "--state-dir", str(tmp_path)])

@@ -20,6 +20,7 @@ from zlb.calls.packing.resources import call_depth, cores_here
 from zlb.calls.program.environment import EnvArgument, NamedVariables
 from zlb.calls.unread_failures import MapFailures, report_counts
 from zlb.calls.worker.import_hooks import FastImports
+from zlb.core.ids import Endpoint
 from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.membership.grid_target import GridTarget, find_target, parse_endpoint
@@ -660,9 +661,21 @@ class Grid(Executor):
             if not self._where and (self._worker_limit or call_depth()):
                 self._target = GridTarget(state_dir, self._worker_limit or cores_here())
             else:
-                self._target = find_target(self._where, state_dir, cores_here())
+                self._target = _locate(self._where, state_dir)
         return self._target
 
     def _check_process(self) -> None:
         if os.getpid() != self._pid:
             raise RuntimeError("this grid belongs to the parent process: create a new Grid after fork()")
+
+
+def _locate(where: tuple[Endpoint, ...], state_dir: Path) -> GridTarget:
+    """Like `find_target`, but a named tracker that is down stands for the other members of its cluster."""
+    target = find_target(where, state_dir, cores_here())
+    named = target.trackers or where
+    if not named:
+        return target
+    from zlb.tracker.lookup import find_trackers
+
+    members = find_trackers(state_dir, named).endpoints
+    return target if members == named else target._replace(peers=(), trackers=members)

@@ -6,19 +6,22 @@ from collections.abc import Callable
 from pathlib import Path
 
 from zlb.api.catalog.catalog import RUN_ID, Catalog
-from zlb.api.catalog.handles import RunHandle
+from zlb.api.catalog.handles import RunHandle, TrackedHandle
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed
 from zlb.membership.grid_target import GridTarget
 from zlb.search.job import Job, explain
+from zlb.tracker.lookup import find_trackers
 
 
 def look_up_job(text: str, state_dir: Path, find_target: Callable[[], GridTarget]) -> Job:
     """Raise `JobFailed` or `Unreachable`, or `ValueError` for a search if the grid has no tracker."""
     # Results that were collected can be read while the grid is down.
-    trackers = () if RUN_ID.fullmatch(text) else find_target().trackers
+    is_run = bool(RUN_ID.fullmatch(text))
+    trackers = () if is_run else find_target().trackers
     try:
-        with Catalog(state_dir, trackers) as catalog:
+        has_trackers = not is_run and bool(find_trackers(state_dir, trackers).own)
+        with Catalog(state_dir, trackers, finds_trackers=has_trackers) as catalog:
             handle = catalog.find(text, "collect")
             if isinstance(handle, RunHandle):
                 return _open_detached(handle, state_dir)
@@ -26,7 +29,9 @@ def look_up_job(text: str, state_dir: Path, find_target: Callable[[], GridTarget
         raise explain(error) from None
     from zlb.search.grid_search import find_job
 
-    return find_job(find_target(), handle.job)
+    if isinstance(handle, TrackedHandle) and handle.is_expected:
+        trackers = handle.trackers
+    return find_job(find_target()._replace(trackers=trackers), handle.job)
 
 
 def _open_detached(handle: RunHandle, state_dir: Path) -> Job:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ENDPOINT_BYTES_MAX
 
+DEFAULT_TRACKER = Endpoint("tcp://127.0.0.1:7101")
 ENDPOINTS_CACHED = 1_024
 """Answers of `is_local` that are remembered: a node of a feed asks at each poll."""
 _TCP = re.compile(

@@ -263,6 +263,13 @@ class RosterKnown(NamedTuple):
     version: int
 
 
+class ClusterKnown(NamedTuple):
+    """A tracker has learned the id of its cluster, or where its members listen. Without a leader it names none."""
+
+    history: str
+    members: tuple[Endpoint, ...]
+
+
 class FeedUpdated(NamedTuple):
     """A new value of a feed: bytes, or if `packed` plain values as in `zlb.wire.values`.
 
@@ -367,6 +374,7 @@ Event = (
     | Answered
     | NoTracker
     | RosterKnown
+    | ClusterKnown
     | FeedUpdated
     | FeedMissing
     | FeedDetached

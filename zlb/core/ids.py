@@ -24,6 +24,9 @@ RunId = NewType("RunId", int)
 Span = tuple[int, int]
 """A half-open range of integers `[start, stop)`, `0 <= start < stop <= 2**64`."""
 
+LONE_TRACKER = NodeId("t1")
+"""The id of a tracker that starts alone on loopback. Its log keeps that id if it is opened to a grid later."""
+
 
 def next_incarnation(clock_ns: int, last: int) -> int:
     """Return the number of a node's next start: the time `clock_ns`, but more than the last one; 0 if there is none."""

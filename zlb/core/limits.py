@@ -350,6 +350,8 @@ DENIALS_LOGGED_MAX = 1_000
 # A replicated log.
 REPLICAS_MAX = 32
 """Voters and learners of one log: more than 7 voters only make commits slower."""
+CLUSTERS_KEPT_MAX = 8
+"""Clusters of trackers that a state directory remembers. A grid needs one; the others are left from experiments."""
 ENTRY_BYTES_MAX = 256 * 1024
 """Largest command: a job with its parameters, or a checkpoint. Four of them still fit a message."""
 BATCH_BYTES_MAX = 64 * 1024

@@ -40,6 +40,10 @@ class RunningNode(NamedTuple):
     """Where this machine dials it. It is empty while the node starts."""
     takes_searches: bool
     """Whether searches that name no target may go to it."""
+    grid: str | None = None
+    """The id of the grid whose keys it uses, or "" for none. It is None while it starts, and up to 0.5.0."""
+    cluster: str = ""
+    """The id of a tracker's cluster, once that has one."""
 
     @property
     def is_awaited(self) -> bool:
@@ -68,12 +72,13 @@ class NodeEntry:
     def takes_searches(self) -> bool:
         return self._node.takes_searches
 
-    def publish(self, endpoint: Endpoint) -> None:
+    def publish(self, endpoint: Endpoint, grid: str | None = None, cluster: str = "") -> None:
+        node = self._node._replace(endpoint=endpoint, grid=grid, cluster=cluster)
         try:
             self._file = self._file or self._claim()
-            rewrite_claimed(self._file, json.dumps(self._node._replace(endpoint=endpoint)._asdict()))
+            rewrite_claimed(self._file, json.dumps(node._asdict()))
         except OSError as error:
-            if endpoint:
+            if endpoint and not cluster:
                 log.warning("others find this %s only if you name %s: %s", self._node.kind, endpoint, error)
 
     def _claim(self) -> IO[str]:
@@ -106,17 +111,16 @@ def wait_for_running(state_dir: Path, patience_s: float = START_S) -> list[Runni
         time.sleep(START_POLL_S)
 
 
-def select_endpoints(nodes: list[RunningNode], kind: NodeKind) -> tuple[Endpoint, ...]:
-    """Return where the nodes of one kind listen. Only the first tracker counts: each is a cluster of its own."""
-    found = tuple(node.endpoint for node in nodes if node.kind == kind and node.endpoint)
-    return found[:1] if kind == "tracker" else found
+def select_peers(nodes: list[RunningNode]) -> tuple[Endpoint, ...]:
+    """Return where the peers among these nodes listen."""
+    return tuple(node.endpoint for node in nodes if node.kind == "peer" and node.endpoint)
 
 
 def _read_node(path: Path) -> RunningNode | None:
     with suppress(OSError, ValueError, KeyError, TypeError):  # it is being written, or is not one of ours
         if is_claimed(path) and not belongs_to_another(path):
             fields = json.loads(path.read_bytes())
-            return RunningNode(*(fields[name] for name in RunningNode._fields))
+            return RunningNode(**{name: fields[name] for name in RunningNode._fields if name in fields})
     return None
 
 

@@ -7,7 +7,9 @@ works with all releases. It asks all of them, because the first to answer may ha
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
+from zlb.core.ids import Endpoint
 from zlb.core.message import Message
 from zlb.drivers.random_names import draw_node_id
 from zlb.membership.addresses import list_all_endpoints, list_remote_endpoints
@@ -27,8 +29,18 @@ def catch_up(grid: GridMembership) -> None:
     """Store the revocations that the reachable peers of other members know."""
     listening = find_listening(list_all_endpoints(grid.record), CONNECT_S)
     peers = listening[: len(list_remote_endpoints(grid.record))]
-    if not peers:
-        return
+    if peers:
+        link_briefly(grid, peers, [], (Welcome, ErrorReply))
+
+
+def link_briefly(
+    grid: GridMembership,
+    peers: Sequence[Endpoint],
+    question: Sequence[Message],
+    answers: tuple[type[Message], ...],
+    is_one_enough: bool = False,
+) -> list[Message]:
+    """Greet the peers, store their revocations, and return their answers to `question`. See `call_peers`."""
 
     def store(message: Message) -> None:
         if isinstance(message, Revoked) and message.revocation not in grid.record.revocations:
@@ -36,7 +48,9 @@ def catch_up(grid: GridMembership) -> None:
 
     hello = Hello(grid.name_node(draw_node_id("k")), time.time_ns(), "", "", "")
     certificate = grid.record.certificate
-    question = [Credential(certificate), hello] if certificate else [hello]
-    call_peers(
-        grid.curve, peers, question, (Welcome, ErrorReply), ANSWER_S, on_other=store, last=Goodbye("stopped")
+    greeting = [Credential(certificate), hello] if certificate else [hello]
+    messages = [*greeting, *question]
+    found = call_peers(
+        grid.curve, peers, messages, answers, ANSWER_S, is_one_enough, store, Goodbye("stopped")
     )
+    return list(found.values())

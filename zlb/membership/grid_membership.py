@@ -41,6 +41,11 @@ class GridMembership(Struct, frozen=True):
     curve: CurveKey
 
     @property
+    def id(self) -> str:
+        """What tells this grid from others in the files of the state directory."""
+        return self.record.grid.hex()
+
+    @property
     def peers(self) -> tuple[Endpoint, ...]:
         """Where the peers of this machine and of the owner listen."""
         return tuple(Endpoint(one) for one in (self.record.local, *self.record.peers) if one)

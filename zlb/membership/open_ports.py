@@ -11,6 +11,8 @@ from contextlib import suppress
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
 
+POLL_S = 0.005
+
 
 def knock(
     candidates: Iterable[Endpoint], patience_s: float, on_open: Callable[[Endpoint], None]
@@ -37,3 +39,14 @@ def find_listening(candidates: Sequence[Endpoint], patience_s: float) -> list[En
     for thread in knock(candidates, patience_s, found.add):
         thread.join(max(0, until - time.monotonic()))
     return [candidate for candidate in candidates if candidate in found]
+
+
+def is_any_listening(candidates: Sequence[Endpoint], patience_s: float) -> bool:
+    """Return True as soon as one accepts a connection, and False once all have failed or the time is up."""
+    found = threading.Event()
+    until = time.monotonic() + patience_s
+    threads = knock(candidates, patience_s, lambda _: found.set())
+    while any(thread.is_alive() for thread in threads) and time.monotonic() < until:
+        if found.wait(POLL_S):
+            break
+    return found.is_set()

@@ -11,6 +11,7 @@ from functools import partial
 from zlb.core.capacity import Capacity
 from zlb.core.config import BALANCING_POLICY, BalancingConfig, PeerConfig
 from zlb.core.effects import Effect, Emit, Publish, Run, Send, Stop
+from zlb.core.endpoints import is_local
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     ENDED_FOR_GOOD,
@@ -134,6 +135,7 @@ class Peer(MonitoredNode):
     keeps_jobs = False
     """Whether a driver follows the events of `keeper`."""
     _is_draining = False
+    _found_trackers: tuple[Endpoint, ...] = ()
     _others_due_at: int | None = None
     """The deadline before a series of call frames or load reports, which cannot make most parts due sooner."""
 
@@ -376,10 +378,36 @@ class Peer(MonitoredNode):
         self.view.hear_of(now, (endpoint,))
         return self.flush()
 
-    def on_tracker_found(self, now: int, endpoint: Endpoint) -> list[Effect]:
-        """Register with a tracker that listens there. Its roster then keeps the link."""
-        self._absorb(now, self.neighbours.try_dialling(now, endpoint))
+    def on_trackers_found(self, now: int, trackers: tuple[Endpoint, ...]) -> list[Effect]:
+        """Treat the trackers that listen there as if they had been named, in place of those found before."""
+        for endpoint in trackers:
+            if endpoint not in self._found_trackers:
+                place = "on this machine" if is_local(endpoint) else "of the grid"
+                self._emit(Notice(f"found a tracker {place} at {endpoint}"))
+        self._found_trackers = trackers
+        self.tracker_client.named = len(trackers)
+        self._dial_trackers(now)
+        self._reconsider_trackers(now)
+        self._settle(now)
         return self.flush()
+
+    def _dial_trackers(self, now: int) -> None:
+        roster = self.registration.roster
+        listed = map(Endpoint, roster.trackers if roster else ())
+        self._absorb(now, self.neighbours.keep(now, Reason.TRACKER, (*self._found_trackers, *listed)))
+
+    def _consider_tracker(self, now: int, node: NodeId) -> None:
+        """Use a linked tracker if it belongs to our cluster, or to one that has taken its place."""
+        cluster = self.neighbours.identity_of(node)
+        if self.tracker_client.leave_minority(node, cluster):
+            self.registration.roster = None
+        self._absorb(now, self.tracker_client.on_tracker(now, node, cluster))
+
+    def _reconsider_trackers(self, now: int) -> None:
+        """The cluster that is found now may have been linked already while we were using another."""
+        if self._found_trackers and not self.tracker_client.trackers:
+            for node in filter(self.neighbours.cluster_of, self.neighbours.linked):
+                self._consider_tracker(now, node)
 
     def _list_coordinators(self) -> Iterable[Coordinator]:
         return filter(None, map(self.coordinators.coordinator, self.coordinators.jobs))
@@ -542,7 +570,7 @@ class Peer(MonitoredNode):
         """Work for the present coordinators, and forget jobs that are over."""
         self._absorb(now, self.coordinators.on_roster(now, roster))
         self._absorb(now, self.worker.on_open_jobs(now, {JobId(job.job) for job in roster.jobs}))
-        self._absorb(now, self.neighbours.keep(now, Reason.TRACKER, map(Endpoint, roster.trackers)))
+        self._dial_trackers(now)
         held = self.worker.jobs  # whose results we may have: their coordinators come first
         first = sorted(roster.jobs, key=lambda job: (job.job not in held, -job.priority))
         self.neighbours.sought = frozenset(job.node for job in first[:COORDINATORS_DIALLED_MAX]) - {
@@ -619,10 +647,7 @@ class Peer(MonitoredNode):
     def _on_event(self, now: int, event: Event) -> None:
         match event:
             case NeighbourUp(node) if self.neighbours.cluster_of(node):
-                cluster = self.neighbours.identity_of(node)
-                if self.tracker_client.leave_minority(node, cluster):
-                    self.registration.roster = None
-                self._absorb(now, self.tracker_client.on_tracker(now, node, cluster))
+                self._consider_tracker(now, node)
             case NeighbourUp(node):
                 self.view.hear_of(now, (self.neighbours.listen_of(node),))
                 self._absorb(now, self.coordinators.on_neighbour(now, node))
@@ -640,7 +665,10 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.data.on_lost(now, node))
                 self._absorb(now, self.tasks.on_lost(now, node))
                 self._adverts.forget(node)
+                was_tracker = node in self.tracker_client.trackers
                 self._absorb(now, self.tracker_client.on_lost(now, node))
+                if was_tracker:
+                    self._reconsider_trackers(now)
                 self._absorb(now, self.coordinators.on_lost(now, node, reason == SILENT))
                 self._absorb(now, self.worker.on_lost(now, node, reason == SILENT))
             case EndpointSilent(endpoint) if not self.config.trackers:

@@ -16,6 +16,7 @@ from zlb.core.config import GossipConfig, NeighboursConfig, RaftConfig
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
+    ClusterKnown,
     CommandApplied,
     NeighbourLost,
     NeighbourRefused,
@@ -119,6 +120,10 @@ class Tracker(LinkedNode):
         self._stopped = False
         self._elections = 0
         """The elections that we have started since we last knew a leader."""
+        self.grid_peers: tuple[Endpoint, ...] = ()
+        """Peers that a leader dials while none has registered. That is how a grid learns of a new cluster."""
+        self._described: tuple[str, int, bool] = "", self.registry.version, False
+        """The state that the last `ClusterKnown` was based on."""
 
     # -- events
 
@@ -253,6 +258,9 @@ class Tracker(LinkedNode):
         for learner in configuration.learners:
             replica.add(now, learner)  # to vote, if it has the log by now
         self._upgrade.propose_if_ready(now)
+        if not self.registry.peers:
+            for endpoint in self.grid_peers:
+                self._absorb(now, self.neighbours.try_dialling(now, endpoint))
         if at <= replica.committed and self.registry.history:
             for node in self.neighbours.linked:
                 if self.neighbours.cluster_of(node) and node not in members(configuration):
@@ -277,7 +285,17 @@ class Tracker(LinkedNode):
             self._roster.schedule_broadcast(now)
             self._call_trackers(now)
         followed = self.replica.known_leader
+        self._describe_cluster(has_leader=followed is not None)
         self._out += self._requests.settle("" if followed is None else self._admin.endpoint_of(followed))
+
+    def _describe_cluster(self, has_leader: bool) -> None:
+        """After a restart the registry is that of the last snapshot, whose members may be out of date."""
+        registry = self.registry
+        state = registry.history, registry.version, has_leader
+        if registry.history and state != self._described:
+            self._described = state
+            members = tuple(registry.trackers.values()) if has_leader else ()
+            self._emit(ClusterKnown(registry.history, members))
 
     def _call_trackers(self, now: int) -> None:
         """Keep links with all members: where the log says, or before it does, where we were told at the start."""

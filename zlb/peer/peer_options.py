@@ -52,9 +52,13 @@ class PeerOptions:
     """Those that it lends; None is all that it finds."""
     labels: tuple[str, ...] = ()
     finds_local_nodes: bool = False
-    """Whether it links with the running peers and the tracker of its state directory."""
+    """Whether it links with the running peers and trackers of its state directory."""
     is_additional: bool = False
     """Whether another peer of this member has the public endpoint, and stays the one that commands dial."""
+
+    @property
+    def grid_id(self) -> str:
+        return "" if self.grid is None else self.grid.id
 
     @property
     def settings(self) -> PeerSettings:

@@ -18,7 +18,7 @@ from zlb.core.config import NeighboursConfig, PeerConfig, WorkerConfig
 from zlb.core.devices import list_name_labels
 from zlb.core.effects import Effect, Emit
 from zlb.core.errors import ErrorCode, ExitCode, ZlbError
-from zlb.core.events import Event, NameTaken, Notice
+from zlb.core.events import Event, NameTaken, Notice, RosterKnown
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import DEVICES_MAX
 from zlb.core.work import TASK_FAMILY
@@ -27,7 +27,6 @@ from zlb.drivers.dns import resolve_all
 from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.reactor import Reactor
-from zlb.drivers.running_nodes import RunningNode
 from zlb.drivers.runtime import count_cores, run_reactor
 from zlb.drivers.state_dir import Identity, State, new_identity
 from zlb.drivers.stop_token import StopToken
@@ -41,13 +40,14 @@ from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
-from zlb.peer.local_nodes import watch_local_nodes
+from zlb.peer.local_nodes import NodeWatch
 from zlb.peer.member_peer import apply_settings, mention_known_peers
 from zlb.peer.peer_options import PeerOptions as PeerOptions
 from zlb.protocols.calls.peer import HostEvent
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.verification.trust import read_standing
 from zlb.search.result_checker import checker
+from zlb.tracker.known_clusters import ClusterRecorder
 
 if TYPE_CHECKING:
     from zlb.calls.host.function_owners import FunctionOwners
@@ -206,12 +206,15 @@ def _run_as(
     hints = _recall_contacts(state) if options.trackers else ()
     hints += (Endpoint(beside),) if beside not in ("", own) else ()
     taken = False
+    clusters = ClusterRecorder(state.path, options.grid_id)
 
     def watch(event: Event) -> None:
         nonlocal taken
         if isinstance(event, NameTaken) and gives_way and not taken:
             taken = True
             reactor.stop()
+        elif isinstance(event, RosterKnown) and options.grid:
+            _record_trackers(reactor, clusters)
         on_event(event)
 
     owners = _name_owners(options, state, sandbox, bus)
@@ -239,6 +242,13 @@ def _run_as(
     return bus.listen if taken and not stop.requested else None
 
 
+def _record_trackers(reactor: Reactor, clusters: ClusterRecorder) -> None:
+    assert isinstance(reactor.node, Peer)
+    roster = reactor.node.registration.roster
+    if roster is not None:
+        clusters.record(roster.history, roster.trackers)
+
+
 def _note_peer(options: PeerOptions, listen: Endpoint) -> Endpoint:
     """Return how the commands of this machine dial a peer that listens there."""
     if options.grid is None or options.is_additional:
@@ -247,16 +257,21 @@ def _note_peer(options: PeerOptions, listen: Endpoint) -> Endpoint:
 
 
 def _link_local_nodes(reactor: Reactor, options: PeerOptions, state: State) -> AbstractContextManager[None]:
-    """Meanwhile the peer dials the other nodes of its state directory."""
+    """Meanwhile the peer dials the trackers that it finds, and the other peers of its state directory."""
+    if options.trackers or not (options.finds_local_nodes or options.grid):
+        return nullcontext()
     peer = reactor.node
     assert isinstance(peer, Peer)
 
-    def link(node: RunningNode) -> None:
-        found = Emit(Notice(f"found a {node.kind} on this machine at {node.endpoint}"))
-        dial = peer.on_tracker_found if node.kind == "tracker" else peer.on_mentioned
-        reactor.call(lambda now: [found, *dial(now, node.endpoint)])
+    def on_peer(endpoint: Endpoint) -> None:
+        if options.finds_local_nodes:
+            found = Emit(Notice(f"found a peer on this machine at {endpoint}"))
+            reactor.call(lambda now: [found, *peer.on_mentioned(now, endpoint)])
 
-    return watch_local_nodes(state.path, link) if options.finds_local_nodes else nullcontext()
+    def on_trackers(trackers: tuple[Endpoint, ...]) -> None:
+        reactor.call(lambda now: peer.on_trackers_found(now, trackers))
+
+    return NodeWatch(state.path, options.grid_id, on_peer, on_trackers).run()
 
 
 def _keep_jobs(

@@ -48,10 +48,12 @@ class SearchNote(Struct, frozen=True):
     size: int
     submitted_wall_ns: int
     trackers: tuple[str, ...] = ()
-    """Where it was submitted. Without any, the remaining fields describe its process."""
+    """Where it was submitted. Without any, the next three fields describe its process."""
     pid: int = 0
     done: int = 0
     hits: int = 0
+    cluster: str = ""
+    """The id of the trackers' cluster. Notes of 0.5.0 lack it."""
 
     @classmethod
     def describe(cls, request: SearchRequest) -> SearchNote:
@@ -120,8 +122,10 @@ class SearchNotes:
                 log.warning("cannot read %s, which zlb forget %s deletes: %s", path, path.stem, error)
         return notes
 
-    def list_ended(self) -> set[str]:
-        return {path.stem for path in self._list_files(".ended")}
+    def is_own(self, job: str) -> bool:
+        """Return whether this state directory has submitted a search that trackers list."""
+        is_file_name = os.path.basename(job) == job  # other clients choose ids freely
+        return is_file_name and (self.has_open(job) or os.path.exists(self._path / f"{job}.ended"))
 
     def mark_ended(self, job: str) -> None:
         """Remember only that a search at the trackers was ours, as long as it is among the latest."""

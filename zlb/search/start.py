@@ -13,6 +13,7 @@ from __future__ import annotations
 import time
 
 from zlb.core import humanize
+from zlb.core.config import Method
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import COUNT_MAX, TEXT_BYTES_MAX
 from zlb.search.request import SearchRequest
@@ -56,6 +57,8 @@ def find_fallback(request: SearchRequest, error: ZlbError) -> tuple[SearchReques
     if error.exit_code is not ExitCode.UNREACHABLE:
         return None
     if target.peers and not target.is_named:
+        if request.options.verify is Method.QUORUM:  # this machine alone would wait for a second peer
+            return None
         reason = "no other peer of the grid answers: searching on this machine only"
         return request._replace(target=target._replace(peers=())), reason
     from zlb.drivers.state_dir import State

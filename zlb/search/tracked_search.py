@@ -6,7 +6,7 @@ import contextlib
 import time
 from queue import Empty, SimpleQueue
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from zlb.calls.packing.resources import job_depth
 from zlb.core import humanize
@@ -25,7 +25,7 @@ from zlb.core.events import (
 from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import COUNT_MAX, INTEGERS_MAX, MS, PEERS_KNOWN_MAX, SECOND
 from zlb.core.timers import NEVER
-from zlb.core.work import TASK_FAMILY, Oracle, Row, SearchJob
+from zlb.core.work import TASK_FAMILY, Hit, Oracle, Row, SearchJob, StopRule
 from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
 from zlb.membership.grid_target import GridTarget
@@ -44,7 +44,9 @@ from zlb.protocols.tracker.queries import (
     JobLine,
     ListCredit,
     ReadEvidence,
+    ResumeJob,
 )
+from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, Listener, SearchRun
 from zlb.search.search_notes import SearchNote, SearchNotes
@@ -94,6 +96,7 @@ class TrackedSearch(SearchRun):
         self._job = request.job.id
         self._notes = SearchNotes(request.target.state_dir)
         self._hits = HitReader(self._job)
+        self._delivered: list[Hit] = []
         self._began: int | None = None
         self._outage = ""
         self._coordinator = "", 0
@@ -124,7 +127,7 @@ class TrackedSearch(SearchRun):
             if error.exit_code is ExitCode.UNREACHABLE and not (self.trackers.linked or self.left):
                 raise tracker_client.TrackersUnreachable(str(error), error.exit_code) from None
             raise
-        self._notes.write(SearchNote.describe(self.request))
+        self._notes.write(replace(SearchNote.describe(self.request), cluster=self.trackers.cluster_id))
 
     def run(self, on_event: Listener, stop: StopToken) -> JobEnded:
         stop.on_request(self.leave)
@@ -173,6 +176,7 @@ class TrackedSearch(SearchRun):
                 self._coordinator = line.coordinator, line.epoch
                 on_event(Notice(f"{line.coordinator} coordinates it, epoch {line.epoch}"))
             for n, digest in page.new_hits:
+                self._delivered.append(Hit(n, digest))
                 on_event(HitFound(self._job, n, digest, NOBODY))
             if page.is_last:
                 break
@@ -191,6 +195,17 @@ class TrackedSearch(SearchRun):
             why = f"the trackers were restored, and {self._job} has ended without {lost} reported earlier"
             raise ZlbError(f"{why}: see zlb result {self._job}", ExitCode.FAILED)
         return _describe_end(line, self.trackers.ask(ListCredit((self._job,))))
+
+    def fetch_checkpoint(self) -> SearchCheckpoint:
+        """Return the progress of a cancelled job, from which another search can continue."""
+        assert self.line is not None, "`cancel` has polled"
+        state = self.trackers.ask(ResumeJob(self._job, self.line.epoch))
+        checkpoint = SearchCheckpoint(self.request.job)
+        checkpoint.done = read_spans(state.done)
+        checkpoint.hits = self._delivered
+        if self.request.job.rule is StopRule.LOWEST and state.lowest is not None:
+            checkpoint.hits = [Hit(*state.lowest)]
+        return checkpoint
 
     def count_peers(self, state: State | None = None) -> int | None:
         """Return None if no tracker answers. Save the peers' endpoints in `state`, for `find_fallback`."""

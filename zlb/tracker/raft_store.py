@@ -7,7 +7,7 @@ import secrets
 import sqlite3
 import struct
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -100,6 +100,17 @@ class Store:
     def is_at(path: Path) -> bool:
         """Return whether there is a store in that directory."""
         return (path / LOG).exists()
+
+    @classmethod
+    def read_node(cls, path: Path, cluster: str) -> NodeId | None:
+        """Return whose log is in that directory; None if there is none that can be read now."""
+        if not cls.is_at(path):
+            return None
+        try:
+            with closing(cls(path, cluster, None)) as store:
+                return NodeId(str(query_value(store._usable(), "SELECT node FROM owner")))
+        except ZlbError:  # opening it for use reports the same, or completes an interrupted first start
+            return None
 
     def load(self) -> Saved:
         """Return all that was saved, with every checksum verified.

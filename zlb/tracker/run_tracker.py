@@ -14,7 +14,7 @@ from zlb.core import endpoints, ids
 from zlb.core.config import RaftConfig
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, Notice
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import LONE_TRACKER, Endpoint, NodeId
 from zlb.core.limits import REPLICAS_MAX
 from zlb.core.replica import Configuration, ReplicaRecord, Saved
 from zlb.drivers.dns import with_own_address
@@ -22,6 +22,7 @@ from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.durable_files import replace_file
+from zlb.membership.addresses import list_remote_endpoints
 from zlb.membership.connections import is_key_known, open_bus
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.permissions import Operation, permits
@@ -82,7 +83,7 @@ def run_tracker(
     # Before the directory is made: a refusal leaves none behind.
     first = None if Store.is_at(options.data) else _first_records(options)
     if endpoints.needs_key(options.listen):
-        _require_role(options.me, options.state_dir)
+        _require_role(options.me, options.state_dir, has_log=first is None)
     bus = open_bus(
         options.me, options.state_dir, (), options.listen, insecure=options.insecure, is_tracker=True
     )
@@ -110,6 +111,9 @@ def run_tracker(
         random.Random(),
         list_founders(saved, options.me, options.endpoints),
     )
+    grid = find_grid(options.state_dir)
+    if grid is not None and endpoints.needs_key(options.listen):
+        node.grid_peers = tuple(list_remote_endpoints(grid.record))
     on_event(TrackerStarted(options.me, bus.listen, options.cluster, len(options.founders.voters) * is_new))
     if line:
         on_event(Notice(line))
@@ -180,7 +184,7 @@ def _explain_unknown_keys(options: TrackerOptions) -> str:
     )
 
 
-def _require_role(me: NodeId, state_dir: Path) -> None:
+def _require_role(me: NodeId, state_dir: Path, has_log: bool) -> None:
     """Raise `ZlbError` (USAGE) if this machine is in a grid in which it may not run a tracker of that name."""
     grid = find_grid(state_dir)
     if grid is None:
@@ -189,8 +193,10 @@ def _require_role(me: NodeId, state_dir: Path) -> None:
     if member is None or not permits(member.role, Operation.REPLICATE):
         why = "this machine may not run a tracker: ask the owner for zlb grid invite --role tracker, and join again"
         raise ZlbError(why, ExitCode.USAGE)
-    if me != member.name:
+    if me not in (member.name, LONE_TRACKER):
         why = f"in a grid, a tracker's id must be its machine's name: {member.name}, not {me}"
+        if has_log:
+            why += ". To keep the jobs of this log, give it to --new-cluster-from, with a new --data"
         raise ZlbError(why, ExitCode.USAGE)
 
 

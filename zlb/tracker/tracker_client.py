@@ -23,11 +23,13 @@ from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.system.directories import default_state_dir
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_membership import find_grid
+from zlb.membership.own_nodes import identify_grid
 from zlb.nodes.client import Client
 from zlb.protocols.membership.permissions import Operation, permits
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.client import SILENCE
 from zlb.protocols.tracker.commands import CANCELLING, Denied, Status, Steer
+from zlb.tracker.known_clusters import ClusterRecorder
 from zlb.wire.tracker_messages import AskKind, AskOutcome
 
 T = TypeVar("T")
@@ -86,11 +88,13 @@ class Trackers:
         """Whether any has ever answered."""
         self._was_denied = False
         """Whether a tracker has denied the current request because of our role."""
-        self._connect_by = time.monotonic_ns() + min(CONNECT_NS, patience_ns)
         bus = open_bus(draw_node_id("u"), self.state_dir, endpoints, insecure=True)
+        self._clusters = ClusterRecorder(self.state_dir, identify_grid(self.state_dir))
         self._client = Client(bus.me, time.time_ns(), resolve_all(endpoints), random.Random())
         self._reactor = Reactor(self._client, bus, self._on_event)
         self._thread = ReactorThread(self._reactor, "trackers")
+        # Not sooner: loading the keys can take seconds on a busy machine.
+        self._connect_by = time.monotonic_ns() + min(CONNECT_NS, patience_ns)
 
     def __enter__(self) -> Trackers:
         return self
@@ -208,9 +212,16 @@ class Trackers:
                 continue
             if answered.number == number:
                 self._delayed = False
+                self._remember_members()
                 return _unwrap(answered)
         self._reactor.call(lambda now: self._client.tracker_client.give_up(number) or [])  # type: ignore[func-returns-value]
         raise self._failure()
+
+    def _remember_members(self) -> None:
+        """A tracker that knows no leader may have an outdated list."""
+        client = self._client.tracker_client
+        if client.leader is not None:
+            self._clusters.record(client.cluster.history, client.members)
 
     def _pointless(self, now: int) -> bool:
         """Return whether no answer will come, or the caller wants none any more."""

@@ -25,7 +25,7 @@ from zlb.api.catalog.handles import (
     describe_run,
 )
 from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
-from zlb.api.catalog.tracker_source import Endpoints, TrackerSource
+from zlb.api.catalog.tracker_source import TrackerSource
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
@@ -35,6 +35,7 @@ from zlb.jobs.folder import JOB_ID, JobFolder, list_jobs_of
 from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.jobs.views.lookup import ListedRun, RunFinder
 from zlb.search.search_notes import SearchNotes
+from zlb.tracker.lookup import Endpoints
 from zlb.wire.job_messages import NO_SUCH_JOB
 
 RUN_ID = re.compile(rf"{RUN_PREFIX}[{ALPHABET}]{{6}}|py-[0-9a-f]{{8}}-\d+")
@@ -48,7 +49,7 @@ class Catalog:
     """The jobs that one state directory can reach. It connects only when it has to. Methods raise `ZlbError`.
 
     `trackers` and `peers` are what the user has named; they replace the grid and what this machine remembers.
-    `local_trackers` are tried if no tracker is named. `on_delay` is told when trackers are slow.
+    If it `finds_trackers`, none needs to be named. `on_delay` is told when trackers are slow.
     """
 
     def __init__(
@@ -56,13 +57,13 @@ class Catalog:
         state_dir: Path,
         trackers: Endpoints = (),
         peers: Endpoints = (),
-        local_trackers: Endpoints = (),
+        finds_trackers: bool = False,
         on_delay: Callable[[str], None] | None = None,
     ) -> None:
         self._state_dir = state_dir
         self._notes = SearchNotes(state_dir)
-        self._trackers = TrackerSource(state_dir, trackers, local_trackers, on_delay)
-        self.finder = RunFinder(state_dir, peers + trackers, self._trackers.find_running)
+        self.trackers = TrackerSource(state_dir, trackers, finds_trackers, on_delay)
+        self.finder = RunFinder(state_dir, peers + trackers, self.trackers.find_running)
 
     def __enter__(self) -> Self:
         return self
@@ -72,15 +73,15 @@ class Catalog:
 
     def close(self) -> None:
         self.finder.close()
-        self._trackers.close()
+        self.trackers.close()
 
     def list_jobs(self) -> JobListing:
         notes = self._notes.list_open()
-        tracked = self._trackers.list_jobs([note for note in notes if note.trackers])
+        tracked = self.trackers.list_jobs([note for note in notes if note.trackers])
         runs = self.list_runs()
         others = [*runs.entries, *(describe_note(note) for note in notes if not note.trackers)]
-        if self._trackers.usual and not (others or self.finder.has_answers or self._trackers.is_asked):
-            tracked = self._trackers.list_usual()
+        if self.trackers.usual and not (others or self.finder.has_answers or self.trackers.is_asked):
+            tracked = self.trackers.list_usual()
         entries = heapq.merge(tracked.entries, sorted(others, key=_find_age), key=_find_age)
         return JobListing(list(entries), [*tracked.silences, *runs.silences])
 
@@ -89,7 +90,7 @@ class Catalog:
         runs = self.finder.list_jobs(with_reported)
         silences = [_describe_silent_keeper(run) for run in runs if run.is_stale and run.summary.is_open]
         # A tracker may well have no peer, and its own silence is named already.
-        if self.finder.peers and not (self.finder.has_answers or self._trackers.is_asked):
+        if self.finder.peers and not (self.finder.has_answers or self.trackers.is_asked):
             error = Unreachable("no peer answers, so the jobs of other machines are missing")
             silences.append(Silence("peers", error, may_hide_own=False))
         return JobListing([_describe_listed(run) for run in runs], silences)
@@ -98,7 +99,9 @@ class Catalog:
         """Return the job with this id, checkpoint file or name, in that order. Without `text`, return the default."""
         if text is None:
             listing = self.list_runs() if purpose in choice.FOR_RUNS else self.list_jobs()
-            return self.open(choice.choose_default(listing, purpose).job)
+            entry = choice.choose_default(listing, purpose)
+            _warn_if_foreign(entry)
+            return self.open(entry.job)
         if RUN_ID.fullmatch(text) or SEARCH_ID.fullmatch(text):
             return self.open(text)
         if _is_database(text):
@@ -119,7 +122,7 @@ class Catalog:
         note = next((note for note in self._notes.list_open() if note.job == job), None)
         if note is not None and not note.trackers:
             return DirectHandle(note)
-        return self._trackers.find(job, note)
+        return self.trackers.find(job, note)
 
     def open_run(self, job: str) -> RunHandle:
         return RunHandle(job, self.finder.find(job))
@@ -136,7 +139,7 @@ class Catalog:
             try:
                 awaited = choice.choose_awaited(listing, directory)
             except IncompleteList:
-                if not self._trackers.is_outage:
+                if not self.trackers.is_outage:
                     raise
             else:
                 for silence in listing.silences:
@@ -145,6 +148,8 @@ class Catalog:
                         say(f"{silence.error}; its jobs are left out")
                 for sentence in choice.explain_left_out(listing, awaited):
                     say(sentence)
+                for entry in awaited:
+                    _warn_if_foreign(entry)
                 return awaited
             silence = next(silence for silence in listing.silences if silence.may_hide_own)
             if str(silence.error) != said:
@@ -181,6 +186,12 @@ class Catalog:
         if detached := find_uncollected(self._state_dir, path):  # the file knows nothing of it yet
             return self.open_run(detached.job)
         return RunHandle(os.fspath(path), CheckpointRunView(path, self._state_dir))
+
+
+def _warn_if_foreign(entry: CatalogEntry) -> None:
+    """Without a job of one's own, commands that only read default to somebody else's."""
+    if not entry.is_own:
+        log.warning("%s was submitted by another account or machine", humanize.text(entry.job))
 
 
 def _find_age(entry: CatalogEntry) -> int:

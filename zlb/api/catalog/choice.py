@@ -115,7 +115,7 @@ def _choose(entries: Sequence[CatalogEntry], purpose: Purpose) -> CatalogEntry:
         return _require_one(active)
     others = [entry for entry in entries if not entry.is_own and (entry.is_open or purpose == "retry")]
     if others:
-        raise _refuse("another member's job is never the default", others)
+        raise _refuse("another account's or another member's job is never the default", others)
     raise ZlbError("there is no open job", ExitCode.FAILED)
 
 

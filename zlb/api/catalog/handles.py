@@ -6,6 +6,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING
 
 from zlb.api.catalog.listing import CatalogEntry
@@ -19,6 +20,7 @@ from zlb.nodes.program_board import ProgramJob
 from zlb.protocols.tracker import commands, queries
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.search.search_notes import SearchNote, SearchNotes
+from zlb.tracker.lookup import Endpoints
 from zlb.wire.job_messages import AttemptFilter
 
 if TYPE_CHECKING:
@@ -148,12 +150,18 @@ class TrackedHandle(JobHandle):
     """A search at the trackers. `is_expected` says whether there is any sign that those trackers exist."""
 
     def __init__(
-        self, job: str, connect: Callable[[], Trackers], notes: SearchNotes, is_expected: bool
+        self,
+        job: str,
+        trackers: Endpoints,
+        connect: Callable[[Endpoints], Trackers],
+        notes: SearchNotes,
+        is_expected: bool,
     ) -> None:
         super().__init__(job)
-        self.connect = connect
+        self.trackers = trackers
+        self.connect = partial(connect, trackers)
         self._notes = notes
-        self._is_expected = is_expected
+        self.is_expected = is_expected
 
     def as_tracked(self) -> TrackedHandle:
         return self
@@ -178,7 +186,7 @@ class TrackedHandle(JobHandle):
             try:
                 return self.fetch_request()
             except ZlbError as error:
-                if not (self._is_expected and is_outage(trackers, error)):
+                if not (self.is_expected and is_outage(trackers, error)):
                     raise
                 if _has_passed(deadline):
                     raise ZlbError(f"{error}; the time is up", ExitCode.TIMEOUT) from None

@@ -20,7 +20,7 @@ class CatalogEntry:
     summary: JobSummary | None = None
     """Only a map or `zlb run` has one. In this package, both are called runs."""
     is_own: bool = True
-    """False if another member of the grid has submitted it."""
+    """False if another account or member of the grid has submitted it."""
     is_tracked: bool = False
     """Whether it is a search that trackers keep."""
     is_stale: bool = False

@@ -210,8 +210,11 @@ def serve(
     from zlb.drivers.dns import show_own
     from zlb.feeds.feed import FeedReplica
     from zlb.feeds.feed_records import FeedRecord
+    from zlb.tracker.lookup import find_trackers
 
     is_logged = table == TableMode.LOG
+    if is_logged:
+        tracker = find_trackers(shared.chosen_state_dir(), tracker).own
     if is_logged and not tracker:
         raise click.UsageError("--table log needs --tracker, or ZLB_TRACKERS")
     source = click.get_current_context().get_parameter_source("tracker")

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import click
 
 from zlb.cli.commands.collect import collect_detached, conclude
-from zlb.cli.commands.tracker_connection import find_running_trackers, open_catalog, open_trackers
+from zlb.cli.commands.tracker_connection import open_catalog
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import OutputOptions, option
@@ -108,15 +108,14 @@ def peers(tracker: Endpoints, json: bool) -> None:
     state_dir = shared.chosen_state_dir()
     grid = find_grid(state_dir)
     lines: Sequence[PeerLine | PeerWatched]
-    if (
-        grid
-        and not find_running_trackers()
-        and (entries := tuple(dict.fromkeys(locate_peers(grid) + grid.peers)))
-    ):
-        lines = _watch_peers(entries)
-    else:
-        with open_trackers(tracker) as trackers:
-            lines = trackers.list_peers()
+    with open_catalog() as catalog:
+        found = catalog.trackers.found
+        entries: Endpoints = ()
+        if grid and not found.find_running():
+            entries = tuple(dict.fromkeys(locate_peers(grid) + grid.peers))
+        if entries and found.own:
+            click.echo("no tracker answers; asking the grid's peers instead", err=True)
+        lines = _watch_peers(entries) if entries else catalog.trackers.connect(found.endpoints).list_peers()
     listening = [Endpoint(line.endpoint) for line in lines if line.endpoint and not is_relayed(line.endpoint)]
     seen = {peer.node: peer for peer in survey(listening, state_dir)}
     if json:
@@ -129,12 +128,9 @@ def peers(tracker: Endpoints, json: bool) -> None:
 
 def _watch_peers(entries: Endpoints) -> list[PeerWatched]:
     """Return the peers at `entries`, and those that they name. Raise `ZlbError` if there are none."""
-    from zlb.drivers.state_dir import State
     from zlb.membership.watch_grid import watch_grid
 
     state_dir = shared.chosen_state_dir()
-    if State(state_dir).find_trackers():
-        click.echo("no tracker answers; asking the grid's peers instead", err=True)
     with watch_grid(entries, state_dir, polls=True) as watch:
         if not watch.wait_for_peers(threading.Event()):
             raise (
@@ -397,7 +393,8 @@ def credit(
     searched = []
     if not mining:
         try:
-            with open_catalog() as catalog, open_trackers(tracker) as trackers:
+            with open_catalog() as catalog:
+                trackers = catalog.trackers.connect(catalog.trackers.usual)
                 searched = trackers.ask(queries.ListCredit(tuple(catalog.find(job).job for job in jobs)))
             mined = [] if json else mined  # programs get objects of one kind
         except ZlbError as error:  # mining needs no tracker

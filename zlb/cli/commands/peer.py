@@ -117,7 +117,7 @@ On SIGUSR1 it first lets running functions and commands finish.
     is_flag=True,
     help="Discover members of the same grid on the LAN by UDP multicast.",
 )
-@shared.tracker_option(WHERE, "A tracker to register with; repeatable.")
+@shared.tracker_option(WHERE, "A tracker to register with; repeatable.", show_default="those that it finds")
 @option(
     "--slots",
     heading=LENT,
@@ -209,10 +209,10 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
     """Run a peer, which executes commands, Python functions, searches and tasks.
 
     It logs jobs, connections and errors until you press Ctrl-C. Without --listen, --peer and --tracker, it links with
-    the running peers and the tracker of the same state directory.
+    the running peers and trackers of the same state directory. A grid member also finds the grid's trackers.
 
     Outside a grid, searches do not find a peer that has one of those options, --idle-only or --quiet-hours: name it
-    with --peer. The trackers of a cluster of several must be named too.
+    with --peer.
 
     A grid member has only one public endpoint. A second peer without options listens on loopback, and one with options
     exits with code 7 unless they include --listen '127.0.0.1:*'.
@@ -400,7 +400,7 @@ def serve(
 
     def on_event(event: PeerEvent) -> None:
         if isinstance(event, PeerStarted) and entry is not None:
-            entry.publish(Endpoint(endpoints.with_host(event.endpoint, "127.0.0.1")))
+            entry.publish(Endpoint(endpoints.with_host(event.endpoint, "127.0.0.1")), options.grid_id)
         journal.on_event(event)
         if isinstance(event, PeerStarted) and is_lasting and not is_silent:
             journal.say(f"this peer keeps running if its terminal is closed; to stop it: kill {os.getpid()}")

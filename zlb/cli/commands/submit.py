@@ -20,7 +20,13 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
 from zlb.core.work import SearchJob
 from zlb.membership.grid_target import GridTarget, find_grid_peers
-from zlb.search.default_target import find_default_target, find_local_tracker
+from zlb.membership.own_nodes import identify_grid
+from zlb.search.default_target import (
+    find_default_target,
+    find_local_peers,
+    find_tracked_target,
+    suits_trackers,
+)
 from zlb.search.request import SearchRequest
 from zlb.search.start import find_fallback, open_search
 
@@ -82,7 +88,7 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
     """Search a range of integers for hashes that end in zeros or match a digest.
 
     Each hit is a line on stdout: the integer, a tab, and its hash. Everything else goes to stderr. The search runs
-    on the running peers of this state directory and on its grid, or else in this process.
+    on the peers of this state directory and its grid, through their trackers if they have any, or else in this process.
     """
     flags = SubmitFlags(ctx)
     target = search_request.choose_target(flags)
@@ -91,18 +97,14 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
 
         drop_conflicts(ctx, ENGINE_CONFLICTS)
         flags = SubmitFlags(ctx)
-    found = ""
-    if not target.is_named and search_request.needs_tracker(flags):
-        target, found = find_local_tracker(target)
-    ignored = search_request.drop_inapplicable(flags, target)
-    search_request.refuse_conflicts(flags)
+    ignored = search_request.drop_hash_options(flags)
     if flags.words is not None:
         ctx.exit(_search_words(flags.words, flags, target))
     request, doubt = search_request.make_request(flags, target)
-    request, note = search_request.limit_verification(request, flags)
-    if not target.is_named:
-        target, found = _find_unnamed(target, flags)
-        request = request._replace(target=target)
+    target, found = _resolve_target(request, flags)
+    ignored = search_request.drop_tracker_options(flags, target) + ignored
+    search_request.refuse_conflicts(flags)
+    request, note = search_request.place_request(request, target, flags)
     if flags.simd is not None and request.target.endpoints:
         ignored.append("--simd has no effect on the peers that run this search; give it to zlb peer")
     for line in filter(None, (*ignored, doubt)):
@@ -134,13 +136,24 @@ def main() -> None:
     submit(prog_name="zlb-submit")
 
 
-def _find_unnamed(target: GridTarget, flags: SubmitFlags) -> tuple[GridTarget, str]:
+def _resolve_target(request: SearchRequest, flags: SubmitFlags) -> tuple[GridTarget, str]:
+    """Return where the search runs, and a line that says what was found."""
+    target = request.target
+    if target.is_named:
+        return target, ""
+    if search_request.needs_tracker(flags):
+        return find_tracked_target(target)
     if "simd" in flags.typed:  # it chooses the code of this process, so local peers would ignore it
-        return target._replace(peers=find_grid_peers(target.state_dir)), ""
+        target = target._replace(peers=find_grid_peers(target.state_dir))
+        skips_peers = not target.peers and find_local_peers(target)
+        return (
+            target,
+            "with --simd, the search runs in this process and not on its peers" if skips_peers else "",
+        )
     # A script may have started the peers at the same moment. They list themselves while these modules load.
     for module in ("zlb.cli.output.job_report", "zlb.search.direct_search", "zlb.drivers.kernel_threads"):
         import_module(module)
-    return find_default_target(target, may_track=flags.checkpoint is None)
+    return find_default_target(target, may_track=suits_trackers(request))
 
 
 def _connect_engine(target: GridTarget) -> GridTarget:
@@ -182,10 +195,7 @@ def _search(request: SearchRequest, flags: SubmitFlags) -> ExitCode:
             return _show_direct(cast("DirectSearch", search), flags.output)
         from zlb.cli.commands import tracked_job
 
-        # A tracker that merely happens to run here must not change what Ctrl-C does.
-        return tracked_job.submit(
-            cast("TrackedSearch", search), flags.output, flags.detach, survives_interrupt=bool(flags.tracker)
-        )
+        return tracked_job.submit(cast("TrackedSearch", search), flags.output, flags.detach)
 
 
 def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode:
@@ -226,11 +236,9 @@ def _settle_checkpoint(
     if ended.status in ("found", "complete", "exhausted"):
         checkpoint.delete_if_automatic(ctx.params["state_dir"])
     elif (ended.status == "cancelled" or _find_engine_failure(target, ended)) and not output.quiet:
-        from zlb.cli.output.resume_command import describe_resumption
+        from zlb.cli.output.resume_command import print_resumption
 
-        # Not through the screen, which shortens the keys in endpoints.
-        if line := describe_resumption(ctx, checkpoint, ended.hits):
-            click.echo(line, err=True)
+        print_resumption(checkpoint, ended.hits)
 
 
 def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCode:
@@ -243,6 +251,8 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
     for name in (*RANGE_FLAGS, *JOB_FLAGS):
         if name in flags.typed:
             raise click.UsageError(f"--words and --{name.replace('_', '-')} cannot be combined")
+    if not (target.is_named or identify_grid(target.state_dir)):  # `Grid` finds a grid's peers itself
+        target = target._replace(peers=find_local_peers(target))
     kernel, name, params = search_request.choose_kernel(flags)
     rule, hits_wanted = search_request.choose_stop_rule(flags, is_short=False)
     timeout = None if flags.timeout is None else flags.timeout / SECOND

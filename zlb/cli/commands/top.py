@@ -47,10 +47,12 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
     from zlb.api.catalog.run_watch import RunWatch
     from zlb.cli.output.status_line import is_terminal
     from zlb.membership.watch_grid import watch_grid
+    from zlb.tracker.lookup import find_trackers
 
     with ExitStack() as stack:
+        trackers = find_trackers(shared.chosen_state_dir(), tracker).own if tracker or not peer else ()
         peer = _find_peers(peer, tracker)
-        jobs: Jobs = _ask_for_jobs(stack, tracker, once) if tracker else list
+        jobs: Jobs = _ask_for_jobs(stack, trackers, once) if trackers else list
         watch = stack.enter_context(watch_grid(peer, shared.chosen_state_dir(), polls=True))
         stop = stack.enter_context(stop_on_signals())
         is_over = threading.Event()

@@ -10,6 +10,7 @@ from zlb.cli.commands.tracker_connection import report_delays
 from zlb.cli.options.command import OutputOptions
 from zlb.cli.options.invocation import suggest
 from zlb.cli.output.job_report import Report, open_report
+from zlb.cli.output.resume_command import print_resumption
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import INTERRUPTED, TIMEOUT, JobEnded
@@ -20,8 +21,11 @@ from zlb.tracker import tracker_client
 _EXIT_CODES = {INTERRUPTED: ExitCode.INTERRUPTED, TIMEOUT: ExitCode.TIMEOUT}
 
 
-def submit(search: TrackedSearch, output: OutputOptions, detach: bool, survives_interrupt: bool) -> ExitCode:
-    """A timeout or a closed stdout cancels the job. So does Ctrl-C, unless it `survives_interrupt`."""
+def submit(search: TrackedSearch, output: OutputOptions, detach: bool) -> ExitCode:
+    """A timeout or a closed stdout cancels the job, and Ctrl-C leaves it with trackers that were named.
+
+    Trackers that were found must not change what a signal does: `timeout 10 zlb-submit` still ends its search.
+    """
     request = search.request
     job = search.request.job.id
     target = search.request.target
@@ -32,22 +36,32 @@ def submit(search: TrackedSearch, output: OutputOptions, detach: bool, survives_
                 report.screen.write(job)
             peers = search.count_peers(state)
             if peers == 0:
-                start = suggest("peer", "--tracker", target.trackers[0])
+                start = suggest("peer", *(("--tracker", target.trackers[0]) if target.is_named else ()))
                 report.inform(f"no peer has joined yet, and the job waits for one; to start it: {start}")
             report.accept(peers or 0)
             if detach:
                 if not output.json:
                     report.inform(f"to come back to it: {suggest('wait', job)}")
+                if not (output.json or target.is_named):
+                    report.inform(f"to cancel it: {suggest('cancel', job)}")
                 if request.certificate is not None:
                     fetch = suggest("result", job, "--certificate", request.certificate)
                     report.inform(f"to get the certificate: {fetch}")
                 return ExitCode.SUCCESS
+            if not target.is_named:
+                cancel = suggest("cancel", job)
+                report.inform(
+                    f"the trackers keep {job} even if this process is killed; to end it: Ctrl-C or {cancel}"
+                )
             ended = search.follow(report.on_event)
             is_interrupted = ended is None and search.left == INTERRUPTED and report.screen.failure is None
-            if is_interrupted and survives_interrupt:
+            if is_interrupted and target.is_named:
                 return _leave(search, report)
             ended = ended or _cancel(search, report)
-        return report.finish(search, ended)
+        code = report.finish(search, ended)
+    if search.left and ended.status == "cancelled" and not output.quiet:
+        print_resumption(search.fetch_checkpoint(), ended.hits)
+    return code
 
 
 def wait(search: TrackedSearch, output: OutputOptions) -> ExitCode:

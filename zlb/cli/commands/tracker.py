@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,16 +17,15 @@ from zlb.cli.options.command import option
 from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.output.event_log import EventLog
 from zlb.core import endpoints, humanize
-from zlb.core.errors import EndpointInUse, ExitCode, ZlbError
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, NeighbourLost, NeighbourUp, Notice, RoleChanged
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import LONE_TRACKER, Endpoint, NodeId
 from zlb.drivers.running_nodes import NodeEntry, list_running
 
 if TYPE_CHECKING:
     from zlb.core.replica import Configuration
 
 WHERE, CLUSTER, OUTPUT = "Where", "Cluster", "Output"
-DEFAULT_ID = NodeId("t1")
 DEFAULT_DATA = "tracker"
 
 EPILOG = """\b
@@ -71,7 +71,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 @option(
     "--id",
     type=types.NodeNameType(),
-    show_default=f"its entry in --cluster; else {DEFAULT_ID}, or in a grid the machine's name",
+    show_default=f"its entry in --cluster, or that of its log; else {LONE_TRACKER}, or in a grid the machine's name",
     help="Member id of this tracker.",
 )
 @option(
@@ -102,8 +102,9 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 def tracker(ctx: click.Context, /, **given: Any) -> None:
     """Run a tracker: a registry of peers and jobs, replicated with Raft.
 
-    Its jobs outlive the submitter. Without options it is a cluster of one, which the peers and searches of the same
-    state directory find. A cluster of three tolerates the loss of one. The commands below administer a running cluster.
+    Its jobs outlive the submitter. Without options it is a cluster of one, unless this machine knows another cluster.
+    Peers and commands find the trackers of their state directory and of their grid. A cluster of three tolerates the
+    loss of one. The commands below administer a running cluster.
 
     --new-cluster-from is refused while the old cluster could still form a majority, and may be repeated at later
     starts. The member's id and endpoint come from --id and --listen, not from the backup. zlb wait and zlb.Job go on,
@@ -121,30 +122,30 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
     if given["data"] is None and (given["cluster"] or given["new_cluster_from"]):
         raise click.UsageError("with --cluster or --new-cluster-from, a tracker needs --data DIR for its log")
     entry = None
-    is_placed = given["data"] is not None and given["listen"] != types.DEFAULT_TRACKER
-    if not (is_placed or given["cluster"] or given["insecure"]):
+    if not given["insecure"]:
         entry = ctx.with_resource(NodeEntry(given["state_dir"], "tracker"))  # before the slow imports
     _serve(given, entry)
 
 
 def _serve(given: dict[str, Any], entry: NodeEntry | None) -> None:
     from zlb.drivers.process_setup import prepare_process
-    from zlb.tracker.raft_store import Store
     from zlb.tracker.run_tracker import TrackerOptions, TrackerStarted, run_tracker
+    from zlb.tracker.self_listing import TrackerListing
 
     def on_event(event: Event | TrackerStarted) -> None:
-        if isinstance(event, TrackerStarted) and entry is not None:
-            entry.publish(Endpoint(endpoints.with_host(event.endpoint, "127.0.0.1")))
+        if listing is not None:
+            listing.on_event(event)
         journal.on_event(event)
 
+    _refuse_twin(given["state_dir"], given["listen"])
     if given["data"] is None:
-        data = given["state_dir"] / DEFAULT_DATA
-        given |= {"data": data, "bootstrap": given["bootstrap"] or not Store.is_at(data)}
+        given |= _choose_default_data(given)
+    listing = None if entry is None else TrackerListing(entry, given["state_dir"], given["data"])
     if given["insecure"]:
         require_no_grid(given["state_dir"])
-    founders, members = _choose_founders(given)
+    me, founders, members = _choose_founders(given)
     options = TrackerOptions(
-        me=_choose_id(given),
+        me=me,
         cluster=given["name"],
         founders=founders,
         endpoints=members,
@@ -169,17 +170,31 @@ def _serve(given: dict[str, Any], entry: NodeEntry | None) -> None:
             then = "upgrade zlb on this machine"
             why = f"its log was written by a version of zlb that this one cannot read: {then}"
             raise ZlbError(why, ExitCode.FAILED) from None
-        except EndpointInUse as error:
-            for node in list_running(given["state_dir"]):
-                if node.kind == "tracker" and node.endpoint == given["listen"]:
-                    why = f"{node.endpoint} is in use: your tracker is running already, as process {node.pid}"
-                    raise ZlbError(why, error.exit_code) from None
-            raise
         journal.bye()
 
 
-def _choose_founders(given: dict[str, Any]) -> tuple[Configuration, dict[NodeId, Endpoint]]:
-    """The founders, empty for one that joins, and where the others are."""
+def _refuse_twin(state_dir: Path, listen: Endpoint) -> None:
+    local = endpoints.shown(endpoints.with_host(listen, "127.0.0.1"))
+    for node in list_running(state_dir):
+        if node.kind == "tracker" and endpoints.shown(node.endpoint) == local:
+            why = f"{listen} is in use: your tracker is running already, as process {node.pid}"
+            raise ZlbError(why, ExitCode.BIND)
+
+
+def _choose_default_data(given: dict[str, Any]) -> dict[str, Any]:
+    """Return the options that a tracker without --data implies."""
+    from zlb.tracker.raft_store import Store
+    from zlb.tracker.second_cluster import refuse_second_cluster
+
+    data = given["state_dir"] / DEFAULT_DATA
+    if given["bootstrap"] or Store.is_at(data):
+        return {"data": data}
+    refuse_second_cluster(given["state_dir"])
+    return {"data": data, "bootstrap": True}
+
+
+def _choose_founders(given: dict[str, Any]) -> tuple[NodeId, Configuration, dict[NodeId, Endpoint]]:
+    """Return this tracker's id, the founders (none for one that joins), and where the others are."""
     from zlb.core.replica import Configuration
 
     others: dict[NodeId, Endpoint] = given["cluster"] or {}
@@ -193,8 +208,8 @@ def _choose_founders(given: dict[str, Any]) -> tuple[Configuration, dict[NodeId,
         )
     me = _choose_id(given)
     if given["bootstrap"] or survivor:
-        return Configuration((me,)), {}
-    return Configuration(tuple(sorted(others)) if me in others else ()), others
+        return me, Configuration((me,)), {}
+    return me, Configuration(tuple(sorted(others)) if me in others else ()), others
 
 
 def _find_machine_name() -> NodeId:
@@ -202,20 +217,24 @@ def _find_machine_name() -> NodeId:
     from zlb.membership.grid_membership import find_grid
 
     grid = find_grid(shared.chosen_state_dir())
-    return NodeId(grid.record.name) if grid is not None else DEFAULT_ID
+    return NodeId(grid.record.name) if grid is not None else LONE_TRACKER
 
 
 def _choose_id(given: dict[str, Any]) -> NodeId:
+    from zlb.tracker.raft_store import Store
+
     if given["id"] is not None:
         return NodeId(given["id"])
     others: dict[NodeId, Endpoint] = given["cluster"] or {}
     for node, endpoint in others.items():
         if endpoint == given["listen"]:
             return node
+    if logged := Store.read_node(given["data"], given["name"]):
+        return logged
     if endpoints.needs_key(given["listen"]) and not given["insecure"]:
         return _find_machine_name()
     if not others:
-        return DEFAULT_ID
+        return LONE_TRACKER
     raise click.UsageError(
         f"--cluster has no entry for {given['listen']}: correct --listen, or give this tracker's --id"
     )

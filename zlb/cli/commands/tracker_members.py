@@ -48,7 +48,7 @@ def _timeout_option(default: str = "60s") -> Callable[[shared.Function], shared.
 @shared.tracker_question_options(AT, "One JSON object.")
 def status(**given: Any) -> None:
     """Show the members, the leader and the log position. Exit code 5 without a majority."""
-    with open_trackers(given["tracker"]) as trackers:
+    with open_trackers() as trackers:
         state = trackers.state()
     for line in [_as_json(state)] if given["json"] else _describe_state(state):
         click.echo(line)
@@ -70,7 +70,7 @@ def add(**given: Any) -> None:
     if len(given["member"]) > 1:
         raise click.UsageError(f"add members one at a time, not {' and '.join(given['member'])} together")
     ((node, endpoint),) = given["member"].items()
-    with open_trackers(given["tracker"]) as trackers:
+    with open_trackers() as trackers:
         say = _Steps(node, given["json"])
         for state in _watch_cluster(trackers, given["timeout"], lambda: _explain_delay(node, endpoint, say)):
             member = _find_member(state, node)
@@ -94,7 +94,7 @@ def remove(**given: Any) -> None:
     from zlb.protocols.tracker import admin
 
     node: NodeId = given["node"]
-    with open_trackers(given["tracker"]) as trackers:
+    with open_trackers() as trackers:
         say = _Steps(node, given["json"])
         for state in _watch_cluster(
             trackers,
@@ -129,7 +129,7 @@ def transfer(**given: Any) -> None:
     from zlb.protocols.tracker import admin
 
     node: NodeId = given["node"]
-    with open_trackers(given["tracker"]) as trackers:
+    with open_trackers() as trackers:
         say = _Steps(node, given["json"])
         for state in _watch_cluster(
             trackers, given["timeout"], lambda: f"{node} has not become the leader: is it running"
@@ -156,7 +156,7 @@ def snapshot(**given: Any) -> None:
     """Take a snapshot and compact the leader's log."""
     from zlb.protocols.tracker import admin
 
-    with open_trackers(given["tracker"]) as trackers:
+    with open_trackers() as trackers:
         _require_leader(trackers.state())
         trackers.steer(admin.Cut())
         state = trackers.state()

@@ -88,8 +88,12 @@ def web(**given: Any) -> None:
         )
     require_web_extra()
     from zlb.drivers.process_setup import prepare_process
+    from zlb.tracker.lookup import find_trackers
     from zlb.web.server import WebOptions, serve
 
+    possible: tuple[Endpoint, ...] = ()
+    if given["tracker"] or not given["peer"]:
+        possible = find_trackers(shared.chosen_state_dir(), given["tracker"]).endpoints
     options = WebOptions(
         listen=given["listen"] or ("0.0.0.0" if given["lend"] else "127.0.0.1", PORT),
         hosts=given["host"],
@@ -100,10 +104,13 @@ def web(**given: Any) -> None:
         offers=given["offer"],
         owner=given["owner"] or "",
         public_url=given["public_url"],
-        possible_trackers=() if given["peer"] or given["tracker"] else (Endpoint(types.DEFAULT_TRACKER),),
+        possible_trackers=() if given["tracker"] else possible,
     )
     prepare_process()
-    with stop_on_signals() as stop, _reach_grid(given["peer"], given["tracker"], stop) as (target, started):
+    with (
+        stop_on_signals() as stop,
+        _reach_grid(given["peer"], given["tracker"], possible, stop) as (target, started),
+    ):
         serve(target, options, partial(_announce, given["json"], options.listen[0], started), stop)
 
 
@@ -128,16 +135,24 @@ def require_web_extra() -> None:
 
 @contextmanager
 def _reach_grid(
-    peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...], stop: StopToken
+    peers: tuple[Endpoint, ...],
+    trackers: tuple[Endpoint, ...],
+    possible: tuple[Endpoint, ...],
+    stop: StopToken,
 ) -> Iterator[tuple[GridTarget, Endpoint | None]]:
-    """Yield the grid, and the endpoint of the peer that had to be started, if any."""
+    """Yield the grid, and the endpoint of the peer that had to be started, if any.
+
+    `peers` and `trackers` are what the user has named, and `possible` are the trackers of the lookup.
+    """
     from zlb.membership.grid_target import GridTarget
     from zlb.membership.peer_status import survey
 
-    target = GridTarget(shared.chosen_state_dir(), 0, peers, trackers, is_named=True)
-    if not (peers or trackers):
+    target = GridTarget(shared.chosen_state_dir(), 0, peers, is_named=True)
+    if trackers:
+        target = target._replace(trackers=possible)
+    elif not peers:
         peers = find_endpoints((), ())
-        found = survey((*peers, Endpoint(types.DEFAULT_TRACKER)), target.state_dir, only_who=True)
+        found = survey((*peers, *possible), target.state_dir, only_who=True)
         target = target._replace(
             peers=peers, trackers=tuple(node.endpoint for node in found if node.is_tracker)
         )

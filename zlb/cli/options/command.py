@@ -22,6 +22,7 @@ from zlb.cli.options import types
 from zlb.cli.options.invocation import suggest
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
+from zlb.core.ids import Endpoint
 from zlb.drivers.system.errors import is_closed_pipe
 from zlb.drivers.system.shell import adapt_examples
 
@@ -269,10 +270,22 @@ def engine_option(heading: str) -> Callable[[Function], Function]:
 
 
 def tracker_question_options(heading: str, json_help: str) -> Callable[[Function], Function]:
-    """`--tracker`, `--state-dir` and `--json` of a command that asks the trackers; by default one on this machine."""
-    where = tracker_option(heading, "Any of the trackers; repeatable.", default=(types.DEFAULT_TRACKER,))
+    """`--tracker`, `--state-dir` and `--json` of a command that asks the trackers."""
+    where = tracker_option(
+        heading,
+        "Any of the trackers; repeatable.",
+        default=(types.DEFAULT_TRACKER,),
+        show_default=f"those of this machine or its grid, else {types.DEFAULT_TRACKER}",
+    )
     as_json = option("--json", heading=heading, is_flag=True, help=json_help)
     return lambda function: where(keys_option(heading)(as_json(function)))
+
+
+def read_named_trackers(ctx: click.Context) -> tuple[Endpoint, ...]:
+    """Return the trackers of the command line or the environment, without the option's default."""
+    if ctx.get_parameter_source("tracker") is ParameterSource.DEFAULT:
+        return ()
+    return tuple(ctx.params.get("tracker") or ())
 
 
 def state_dir_option(heading: str, help_text: str, **attrs: Any) -> Callable[[Function], Function]:

@@ -9,8 +9,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from zlb.cli.options import types
-from zlb.cli.options.command import STATE_DIR
-from zlb.core.ids import Endpoint
+from zlb.cli.options.command import STATE_DIR, read_named_trackers
 from zlb.core.limits import MS
 
 if TYPE_CHECKING:
@@ -85,10 +84,11 @@ def _offer(
 ) -> list[CompletionItem]:
     """What the trackers of the command line so far say; a shell is no place for what went wrong."""
     from zlb.core.errors import ZlbError
+    from zlb.tracker.lookup import find_trackers
     from zlb.tracker.tracker_client import Trackers
 
-    endpoints = tuple(ctx.params.get("tracker") or (Endpoint(types.DEFAULT_TRACKER),))
     try:
+        endpoints = find_trackers(ctx.meta[STATE_DIR], read_named_trackers(ctx)).endpoints
         with Trackers(endpoints, COMPLETION_NS, state_dir=ctx.meta[STATE_DIR]) as trackers:
             return [item for item in ask(trackers) if item.value.startswith(incomplete)]
     except ZlbError:

@@ -10,6 +10,7 @@ import click
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.grid_target import GridTarget, find_grid_peers
 
@@ -32,11 +33,15 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
 
     Raise `ZlbError` if no tracker answers, or none knows a peer.
     """
+    from zlb.drivers.running_nodes import select_peers
+    from zlb.membership.own_nodes import find_own_nodes
+    from zlb.tracker.lookup import find_trackers
+
+    state_dir = shared.chosen_state_dir()
     if trackers:
-        from zlb.core.errors import ExitCode, ZlbError
         from zlb.tracker.tracker_client import find_peers
 
-        found = peers + find_peers(trackers, shared.chosen_state_dir())
+        found = peers + find_peers(find_trackers(state_dir, trackers).endpoints, state_dir)
         if not found:
             raise ZlbError(
                 "no peer is registered with the trackers: start one with zlb-peer --tracker",
@@ -45,11 +50,22 @@ def find_endpoints(peers: tuple[Endpoint, ...], trackers: tuple[Endpoint, ...]) 
         return found
     if peers:
         return peers
-    from zlb.drivers.running_nodes import select_endpoints, wait_for_running
+    running = select_peers(find_own_nodes(state_dir))
+    found = find_grid_peers(state_dir) or running or _ask_found_trackers(state_dir)
+    return found or (Endpoint(types.DEFAULT_PEER),)
 
-    state_dir = shared.chosen_state_dir()
-    running = select_endpoints(wait_for_running(state_dir), "peer")
-    return find_grid_peers(state_dir) or running or (Endpoint(types.DEFAULT_PEER),)
+
+def _ask_found_trackers(state_dir: Path) -> tuple[Endpoint, ...]:
+    """Return the peers of our own trackers. A peer with --listen is listed only there."""
+    from zlb.tracker.lookup import find_trackers
+    from zlb.tracker.tracker_client import find_peers
+
+    trackers = find_trackers(state_dir).own
+    try:
+        return find_peers(trackers, state_dir) if trackers else ()
+    except ZlbError as error:
+        shared.complain(click.get_current_context(), f"{error}; trying the default port")
+        return ()
 
 
 def select_target(
@@ -74,5 +90,7 @@ def select_target(
     if engine is not None and typed <= {"engine"}:
         return target._replace(engine=engine)
     if tracker and "peer" not in typed:
-        return target._replace(trackers=tracker)
+        from zlb.tracker.lookup import find_trackers
+
+        return target._replace(trackers=find_trackers(state_dir, tracker).endpoints)
     return target._replace(peers=peer, is_named=bool(peer))

@@ -48,8 +48,8 @@ def needs_tracker(flags: SubmitFlags) -> bool:
     return not flags.typed.isdisjoint(_TRACKER_FLAGS)
 
 
-def drop_inapplicable(flags: SubmitFlags, target: GridTarget) -> list[str]:
-    """Clear options from the environment that do not apply, and return a warning for each.
+def drop_tracker_options(flags: SubmitFlags, target: GridTarget) -> list[str]:
+    """Clear options from the environment that need trackers if there are none, and return a warning for each.
 
     Raise `click.UsageError` if the command line asks for such a thing.
     """
@@ -61,12 +61,23 @@ def drop_inapplicable(flags: SubmitFlags, target: GridTarget) -> list[str]:
     if not target.trackers:
         for name in _TRACKER_FLAGS:
             if name in flags.typed:
-                raise click.UsageError(f"--{name} needs --tracker")
+                remedy = "start one with zlb-tracker, or add some with zlb grid add --tracker HOST..."
+                found = "" if target.is_named else f", because none was found: {remedy}"
+                raise click.UsageError(f"--{name} needs --tracker{found}")
             if name in flags.from_environment and (name != "detach" or flags.detach):
                 ignored[name] = f"--{name} needs --tracker"
-    if flags.algo is not None and not _hashes(flags.algo):
-        of_hashes = [name for name in _HASH_FLAGS if name in flags.from_environment]
-        ignored |= dict.fromkeys(of_hashes, f"kernel {flags.algo} does not hash")
+    return _drop(flags, ignored)
+
+
+def drop_hash_options(flags: SubmitFlags) -> list[str]:
+    """The same for options of hashes, if the kernel is not one."""
+    if flags.algo is None or _hashes(flags.algo):
+        return []
+    of_hashes = [name for name in _HASH_FLAGS if name in flags.from_environment]
+    return _drop(flags, dict.fromkeys(of_hashes, f"kernel {flags.algo} does not hash"))
+
+
+def _drop(flags: SubmitFlags, ignored: dict[str, str]) -> list[str]:
     for name in ignored:
         setattr(flags, name, False if name == "detach" else None)
     return [f"ignoring ZLB_{name.upper()}: {why}" for name, why in ignored.items()]
@@ -92,7 +103,7 @@ def refuse_conflicts(flags: SubmitFlags) -> None:
 
 
 def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest, str]:
-    """Return the request, and a warning if it is probably not what the user meant."""
+    """Return what is to be searched, and a warning if it is probably not what the user meant. See `place_request`."""
     kernel, name, params = choose_kernel(flags)
     ranges, overlapped = merge(flags.range or (choose_default_span(params, isinstance(kernel, HashKernel)),))
     header = None if flags.header is None else Versions(flags.header[:NONCE_AT], flags.roll_version or 1)
@@ -107,7 +118,6 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
     request = request._replace(
         job=request.job._replace(rule=rule, hits_wanted=hits_wanted),
         ranges=ranges,
-        options=flags.search_options,
         name=flags.name,
         timeout_ns=flags.timeout,
         certificate=flags.certificate,
@@ -125,8 +135,14 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
     return request, "; ".join(warnings)
 
 
-def limit_verification(request: SearchRequest, flags: SubmitFlags) -> tuple[SearchRequest, str]:
-    """Lower the default verification if it is needless or, with a note, unsupported. Never lower an explicit level."""
+def place_request(
+    request: SearchRequest, target: GridTarget, flags: SubmitFlags
+) -> tuple[SearchRequest, str]:
+    """Give the request its final target together with its options, which depend on that.
+
+    Lower the default verification if it is needless or, with a note, unsupported. Never lower an explicit level.
+    """
+    request = request._replace(target=target, options=flags.search_options)
     is_explicit = "verify" in flags.typed | flags.from_environment
     method = request.options.verify
     text = request.options.verify_text

@@ -25,7 +25,7 @@ FILE, DIRECTORY = click.Path(dir_okay=False, path_type=Path), click.Path(file_ok
 DEFAULT_PEER = "tcp://127.0.0.1:7001"
 DEFAULT_OPEN_PEER = "tcp://*:7401"
 """Of one that other machines of its grid reach."""
-DEFAULT_TRACKER = "tcp://127.0.0.1:7101"
+DEFAULT_TRACKER = endpoints.DEFAULT_TRACKER
 
 _UNITS = {
     "ns": 1,

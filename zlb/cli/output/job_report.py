@@ -234,6 +234,7 @@ class Report:
         self._neighbours: dict[str, None] = {}
         self._accepted = False
         self._is_over = False
+        self._waits = ""
 
     def on_event(self, event: Event) -> None:
         match event:
@@ -272,6 +273,7 @@ class Report:
             case JobWaits(_, why):
                 self.inform(why)
             case JobPolled(_, is_paused, coordinator, waits):
+                self._explain_wait(waits)
                 standing = waits or (f"coordinated by {coordinator}" if coordinator else UNCLAIMED)
                 self.screen.is_paused, self.screen.standing = is_paused, "paused" if is_paused else standing
             case TrackerOutage(text):
@@ -281,6 +283,13 @@ class Report:
             case JobEnded():
                 self.screen.close()
                 self._is_over = True
+
+    def _explain_wait(self, why: str) -> None:
+        """A log has no status line, so it would otherwise show nothing."""
+        if why == UNCLAIMED and why != self._waits:
+            needs = "a registered peer that accepts connections and is not a volunteer"
+            self.inform(f"{self._request.title} waits for a coordinator: {needs}")
+        self._waits = why
 
     def on_resumed(self, done: int) -> None:
         """Note that the job starts from a checkpoint with `done` integers."""

@@ -16,6 +16,12 @@ from zlb.drivers.system.shell import is_portable, with_variables
 from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint
 
 
+def print_resumption(checkpoint: SearchCheckpoint, hits: int) -> None:
+    """The line bypasses the screen, which would shorten the keys in endpoints."""
+    if line := describe_resumption(click.get_current_context(), checkpoint, hits):
+        click.echo(line, err=True)
+
+
 def describe_resumption(ctx: click.Context, checkpoint: SearchCheckpoint, hits: int) -> str:
     """Return a line with the command that continues after `hits` were printed; empty if nothing is left.
 
@@ -29,12 +35,18 @@ def describe_resumption(ctx: click.Context, checkpoint: SearchCheckpoint, hits: 
         return ""
     # A word list has no --range. With rolled versions, it means nonces rather than the job's integers.
     needs_file = ctx.params["words"] is not None or ctx.params["roll_version"] is not None
-    if checkpoint.has_all_hits and (needs_file or len(remaining) > RESUME_RANGES_MAX):
+    tracker_options = [
+        name for name in ("tracker", "priority", "deadline") if ctx.params[name] not in (None, ())
+    ]
+    prefers_file = len(remaining) > RESUME_RANGES_MAX and not tracker_options  # they exclude --checkpoint
+    if checkpoint.has_all_hits and (needs_file or prefers_file):
         try:
             checkpoint.save_automatically(ctx.params["state_dir"])
         except (CheckpointError, OSError) as error:
             return f"the search cannot be continued: {error}"
         changes = {"checkpoint": checkpoint.path, "certificate": None}
+        if ctx.params["words"] is None:
+            changes |= dict.fromkeys(tracker_options)
     elif needs_file:
         return "with this many hits, the search can only be continued if it has a --checkpoint"
     else:

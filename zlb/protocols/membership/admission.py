@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import msgspec
 
-from zlb.core.ids import NodeId
+from zlb.core.ids import LONE_TRACKER, NodeId
 from zlb.core.limits import CERTIFICATES_KNOWN_MAX
 from zlb.protocols.membership.permissions import GridRole as GridRole
 from zlb.protocols.membership.permissions import Operation, permits, read_role
@@ -157,8 +157,10 @@ class Admission:
         return self._revoked.add(revocation)
 
     def may_use_name(self, key: bytes, node: str) -> bool:
-        """Return whether the machine may use that node id. Trackers have the names that the grid gave them."""
+        """Return whether the machine may use that node id. A tracker has its machine's name, or the default."""
         member = self.find_member(key)
         return is_of_key(node, key) or (
-            member is not None and permits(member.role, Operation.REPLICATE) and node == member.name
+            member is not None
+            and permits(member.role, Operation.REPLICATE)
+            and node in (member.name, LONE_TRACKER)
         )

@@ -50,7 +50,7 @@ class _PendingAsk:
 class TrackerClient(Core):
     """A core that asks the trackers that `on_tracker` names. Each ask ends with one `Answered`, unless it is given up.
 
-    `named` is how many of them the user has named. If they belong to several clusters, only the largest is asked.
+    `named` is how many of them were named or found. If they belong to several clusters, only the largest is asked.
     Emits `NoTracker` when asks wait because nobody leads or answers.
     """
 
@@ -64,7 +64,7 @@ class TrackerClient(Core):
         """Where the members of that cluster listen, by its last reply. The user may have named fewer."""
         self.progress_at = 0
         """When a large request or reply last moved."""
-        self._named = named
+        self.named = named
         self._clusters: dict[NodeId, ClusterIdentity] = {}
         """The clusters of all linked trackers."""
         self._choose_at = NEVER
@@ -99,7 +99,7 @@ class TrackerClient(Core):
         if self._trackers or not self.cluster.history:
             return False
         others = [cluster for cluster in self._clusters.values() if explain_conflict(self.cluster, cluster)]
-        return 2 * len(others) > max(self._named, len(self.members))
+        return 2 * len(others) > max(self.named, len(self.members))
 
     def deadline(self) -> int:
         """Return the time in ns at which something is to be sent."""
@@ -136,7 +136,7 @@ class TrackerClient(Core):
         self._clusters = self._clusters | {node: cluster}  # a copy, as another thread may ask `is_replaced`
         if self.cluster.name:
             self._use(now, node, cluster)
-        elif len(self._clusters) >= self._named or 2 * self._size_of_largest_cluster() > self._named:
+        elif len(self._clusters) >= self.named or 2 * self._size_of_largest_cluster() > self.named:
             self._choose_cluster(now)
         else:
             self._choose_at = min(self._choose_at, now + RETRY_NS_MIN)
@@ -150,7 +150,7 @@ class TrackerClient(Core):
         if not explain_conflict(self.cluster, cluster) or cluster.is_continued_by(self.cluster):
             return False
         size = Counter((self._clusters | {node: cluster}).values())[cluster]
-        if size <= len(self._trackers) or not 0 < self._named < 2 * size:
+        if size <= len(self._trackers) or not 0 < self.named < 2 * size:
             return False
         self.cluster = NO_CLUSTER
         self._trackers = {}
