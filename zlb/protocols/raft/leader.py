@@ -240,10 +240,13 @@ class Leader:
 
     def has_quorum(self, now: int) -> bool:
         """Return whether a majority has answered within an election timeout. If not, a leader steps down (§6.2)."""
-        since = now - self.config.election_ns_min
-        heard = [node for node, progress in self.progress.items() if progress.heard_at >= since]
         _, configuration = self.log.configuration
-        return majority(configuration.voters, [self.me, *heard])
+        return majority(configuration.voters, [self.me, *self.list_heard(now)])
+
+    def list_heard(self, now: int) -> list[NodeId]:
+        """Return the followers that have answered within an election timeout. A new leader counts all."""
+        since = now - self.config.election_ns_min
+        return [node for node, progress in self.progress.items() if progress.heard_at >= since]
 
     def confirmed_reads(self) -> list[PendingRead]:
         """Remove and return the reads that a majority has confirmed since they were asked."""

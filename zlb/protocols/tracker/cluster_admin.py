@@ -69,6 +69,8 @@ class ClusterAdmin(Core):
                 if not isinstance(refusal, Refusal) and duties is not None:
                     duties.announce(NodeId(node), endpoint)
                     self._out += self.neighbours.try_dialling(now, Endpoint(endpoint))
+            case admin.Remove(node) if why := self._why_not_removed(now, node):
+                return AskOutcome.IMPOSSIBLE, why.encode()
             case admin.Remove(node):
                 refusal = self.replica.remove(now, NodeId(node))
             case admin.Transfer(node):
@@ -95,6 +97,22 @@ class ClusterAdmin(Core):
         self._candidate = known._replace(until=now + SECOND)
         self._out += self.neighbours.try_dialling(now, Endpoint(endpoint))
         return admin.NOT_REACHED
+
+    def _why_not_removed(self, now: int, node: str) -> str:
+        """A configuration takes effect at once. If most of its voters are down, nobody could commit or undo it."""
+        leader = self.replica.leader
+        voters = self.replica.configuration.voters
+        remaining = tuple(voter for voter in voters if voter != node)
+        if leader is None or node not in voters or not remaining:
+            return ""  # the replica has an answer
+        heard = list(filter(self.neighbours.is_linked, leader.list_heard(now)))
+        alive = [self.me, *(follower for follower in heard if leader.progress[follower].match)]
+        if majority(remaining, alive):
+            return ""
+        if majority(remaining, [self.me, *heard]):
+            return Refusal.CHANGE_PENDING  # we have only just been elected, and the client asks again
+        down = ", ".join(voter for voter in remaining if voter not in alive)
+        return f"without {node} the trackers would lose their majority: first start or remove {down}"
 
     def why_no_leader(self) -> str:
         """Return a line that announced which members are missing."""
