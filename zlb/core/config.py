@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from zlb.core.capacity import UNLIMITED_BYTES
 from zlb.core.limits import (
+    BANS_PER_JOB_MAX,
     BATCH_BYTES_MAX,
     COPIES_MAX,
     EXPLORED_MAX,
@@ -22,7 +23,7 @@ from zlb.core.limits import (
     SECOND,
     SLICE_NS,
 )
-from zlb.core.message import Count
+from zlb.core.message import Count, Name
 
 
 class NeighboursConfig(Struct, frozen=True):
@@ -127,6 +128,9 @@ class CoordinatorConfig(Struct, frozen=True):
     """Whether to keep evidence for a certificate: memory grows with the number of subjobs then."""
     remembers: bool = False
     """Whether to persist what was learned of workers when the job ends."""
+    banned: tuple[str, ...] = ()
+    pardoned: tuple[str, ...] = ()
+    """The machines that the submitter has banned, and those whose ban it has lifted."""
     scheme: Scheme = Scheme.FACTORING
     seed_factor: float = 1.0
     batches: float = 3.0
@@ -185,6 +189,9 @@ class SearchOptions(Struct, frozen=True, kw_only=True):
     seed_factor: Annotated[float, Meta(ge=1, le=4)] = 1.0
     depth: Annotated[int, Meta(ge=0, le=JOB_DEPTH_MAX)] = 0
     """How deeply the submitter is nested in Python calls, which hold their slots while they wait for the job."""
+    banned: Annotated[tuple[Name, ...], Meta(max_length=BANS_PER_JOB_MAX)] = ()
+    pardoned: Annotated[tuple[Name, ...], Meta(max_length=BANS_PER_JOB_MAX)] = ()
+    """See `CoordinatorConfig`."""
 
     @property
     def verify_text(self) -> str:
@@ -200,6 +207,8 @@ class SearchOptions(Struct, frozen=True, kw_only=True):
             scheme=self.scheme,
             seed_factor=self.seed_factor,
             depth=self.depth,
+            banned=self.banned,
+            pardoned=self.pardoned,
         )
         if self.chunk_count:
             return replace(config, chunk_count=self.chunk_count)

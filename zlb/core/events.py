@@ -136,6 +136,8 @@ class WorkerAccused(NamedTuple):
     node: NodeId
     why: str
     again: int
+    is_browser: bool = False
+    """A browser's id names the machine of its dashboard, which is not to blame."""
 
 
 class WorkBegan(NamedTuple):

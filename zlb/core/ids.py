@@ -24,6 +24,8 @@ RunId = NewType("RunId", int)
 Span = tuple[int, int]
 """A half-open range of integers `[start, stop)`, `0 <= start < stop <= 2**64`."""
 
+BROWSER_PREFIX = "browser-"
+"""How the node id of a browser volunteer begins."""
 LONE_TRACKER = NodeId("t1")
 """The id of a tracker that starts alone on loopback. Its log keeps that id if it is opened to a grid later."""
 

@@ -95,6 +95,10 @@ JOBS_PER_WORKER_MAX = 256
 """Jobs a worker keeps in mind; adverts of more are ignored until one ends."""
 WORKERS_PER_JOB_MAX = 10_000
 """Workers one coordinator serves; at a report a second each this is what a Python process can take in."""
+BANS_PER_JOB_MAX = 256
+"""Bans that travel with a search to the trackers, and accusations that they keep of it: together under 100 KiB."""
+ACCUSATION_BYTES_MAX = 200
+"""The reason of an accusation, as trackers keep it."""
 SLOTS_MAX = 512
 """Largest `--slots`: kernels are threads of one process."""
 ORPHANS_MAX = 1 << 16

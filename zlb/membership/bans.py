@@ -1,17 +1,19 @@
-"""`bans.json`: the machines that were proven to forge results of calls. They stay banned until the user lifts that."""
+"""`bans.json`: the machines that were proven to forge results of calls or searches, until the user lifts the ban."""
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 from msgspec import Struct, field
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import find_machine
+from zlb.core.limits import BANS_PER_JOB_MAX
 from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.state_dir import State
 from zlb.membership.grid_files import change_record, read_record
-from zlb.protocols.verification.trust import STRANGER, read_standing
+from zlb.protocols.verification.trust import STRANGER, list_distrusted, read_standing
 
 FILE = "bans.json"
 LOW_TRUST = "it has failed checks of searches, or of calls before zlb 0.4.0"
@@ -28,6 +30,8 @@ class Ban(Struct, frozen=True):
 class BanRecord(Struct):
     bans: dict[str, Ban] = field(default_factory=dict)
     """By `find_machine`, because a peer can choose another name, but not another key."""
+    lifted: dict[str, int] = field(default_factory=dict)
+    """When the latest bans were lifted, in ns since 1970. Trackers and coordinators may still remember the cause."""
 
 
 def read_bans(state_dir: Path) -> dict[str, Ban]:
@@ -35,10 +39,14 @@ def read_bans(state_dir: Path) -> dict[str, Ban]:
     return (read_record(state_dir / FILE, BanRecord) or BanRecord()).bans
 
 
+def read_lifted(state_dir: Path) -> dict[str, int]:
+    return (read_record(state_dir / FILE, BanRecord) or BanRecord()).lifted
+
+
 def list_bans(state_dir: Path) -> dict[str, Ban]:
     """Return the proven forgers, and the peers that are no volunteers because of their score in `trust.json`."""
-    standings = State(state_dir).standings()
-    distrusted = [standing.node for standing in standings if not read_standing(standing).accepted]
+    trust = {standing.node: read_standing(standing) for standing in State(state_dir).standings()}
+    distrusted = list_distrusted(trust)
     return {find_machine(node): Ban(node, LOW_TRUST) for node in distrusted} | read_bans(state_dir)
 
 
@@ -46,7 +54,9 @@ def save_ban(state_dir: Path, ban: Ban) -> None:
     """Raise `ZlbError` if the file cannot be written."""
 
     def add(record: BanRecord | None) -> BanRecord:
-        return BanRecord((record or BanRecord()).bans | {find_machine(ban.node): ban})
+        record = record or BanRecord()
+        record.bans[find_machine(ban.node)] = ban
+        return record
 
     change_record(state_dir / FILE, BanRecord, add)
 
@@ -63,9 +73,11 @@ def lift_ban(state_dir: Path, name: str) -> Ban:
     machine = banned[found]
 
     def remove(record: BanRecord | None) -> BanRecord:
-        return BanRecord(
-            {other: ban for other, ban in (record or BanRecord()).bans.items() if other != machine}
-        )
+        record = record or BanRecord()
+        record.bans.pop(machine, None)
+        record.lifted.pop(machine, None)
+        lifted = [*record.lifted.items(), (machine, time.time_ns())]
+        return BanRecord(record.bans, dict(lifted[-BANS_PER_JOB_MAX:]))
 
     change_record(state_dir / FILE, BanRecord, remove)
     with State(state_dir) as state:

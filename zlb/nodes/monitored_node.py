@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from zlb.core.effects import Effect, Emit, Publish, Send
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.events import NeighbourUp
-from zlb.core.ids import Address, NodeId, find_machine
+from zlb.core.ids import BROWSER_PREFIX, Address, NodeId, find_machine
 from zlb.core.limits import DASHBOARDS_MAX, SECOND, STATUS_ROWS_MAX, WORKERS_PER_JOB_MAX
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
@@ -28,7 +28,7 @@ from zlb.protocols.scheduling.job_status import describe_job
 from zlb.wire import codec
 from zlb.wire.capabilities import Capability
 from zlb.wire.messages import ErrorReply, Goodbye, JobAdvert, TaskReport, TaskRequest
-from zlb.wire.status_messages import BROWSER_PREFIX, Forwarded, NodeStatus, ProgramStatus, StatusRequest
+from zlb.wire.status_messages import Forwarded, NodeStatus, ProgramStatus, StatusRequest
 
 SILENCE_NS = 10 * SECOND
 """Dashboards and working browsers send something every second."""
@@ -125,6 +125,7 @@ class MonitoredNode(LinkedNode):
                 if coordinator is None:  # never a sublease
                     return
                 coordinator.supervisor.neighbours[browser] = None
+                coordinator.supervisor.bans.dashboards.add(find_machine(dashboard))
             self._on_linked(now, browser, message)
 
     def _admits_browser(self, dashboard: NodeId, browser: NodeId) -> bool:

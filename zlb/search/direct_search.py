@@ -13,7 +13,7 @@ from zlb.calls.packing.resources import job_depth
 from zlb.core import endpoints
 from zlb.core.config import SubmitterConfig, WorkerConfig
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
-from zlb.core.events import UNREACHABLE, Event, JobEnded, NeighbourRefused
+from zlb.core.events import UNREACHABLE, Event, JobEnded, NeighbourRefused, WorkerAccused
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MS
 from zlb.core.work import Rate, is_named_task
@@ -91,6 +91,10 @@ def coordinate(
             case NeighbourRefused(where, _, detail):
                 refusals.append(f"{where} refused: {detail}")
         on_event(event)
+        if isinstance(event, WorkerAccused) and target.peers:
+            from zlb.search.search_bans import ban_cheat
+
+            ban_cheat(request, event)
 
     prepare = _prepare_for_peers if target.peers else _prepare_alone
     reactor = prepare(request, resumed, state, watch)

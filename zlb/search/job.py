@@ -12,9 +12,10 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from zlb.calls.client.program_exit import was_interrupted
+from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, CallsState
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, HitFound, JobEnded, JobPolled, JobProgress, JobWaits
+from zlb.core.events import Event, HitFound, JobEnded, JobPolled, JobProgress, JobWaits, WorkerAccused
 from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
@@ -212,11 +213,16 @@ class Job:
                 self._waits = why
                 self._on_event(JobWaits(job, why))
             case JobWaits(_, why) if why:
-                import logging  # 20 ms
-
-                logging.getLogger("zlb").warning("%s: %s", self.id, why)
+                self._warn(why)
+            case WorkerAccused(_, node, why, again):
+                self._warn(humanize.accusation(node, why, "this job", again))
             case JobProgress(_, size, done, hits, per_s, elapsed_ns):
                 self._progress = Progress(done, size, hits, per_s, elapsed_ns / SECOND)
+
+    def _warn(self, text: str) -> None:
+        import logging  # 20 ms
+
+        logging.getLogger("zlb").warning("%s: %s", self.id, text)
 
 
 def explain(error: BaseException) -> BaseException:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from zlb.core.config import Method, SearchOptions
-from zlb.core.ids import Span
+from zlb.core.ids import Span, find_machine
 from zlb.core.limits import COPIES_MAX
 from zlb.core.work import Oracle, SearchJob, StopRule
 from zlb.drivers.random_names import draw_job_id
@@ -92,6 +92,9 @@ class SearchRequest(NamedTuple):
 
     def with_options(self, **changes: Any) -> SearchRequest:
         return self._replace(options=replace(self.options, **changes))
+
+    def bans(self, node: str) -> bool:
+        return node in self.options.banned or find_machine(node) in self.options.banned
 
     def can_verify(self, method: Method) -> bool:
         return method in (Method.NONE, Method.QUORUM) or hasattr(self.kernel, "sampler")

@@ -31,6 +31,10 @@ def open_search(request: SearchRequest) -> SearchRun:
     request = request.with_options(
         certified=request.certificate is not None, submitted_wall_ns=time.time_ns()
     )
+    if request.target.endpoints:
+        from zlb.search.search_bans import apply_bans
+
+        request = apply_bans(request)
     if not request.target.trackers:
         from zlb.search.direct_search import DirectSearch
 

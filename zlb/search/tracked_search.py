@@ -20,6 +20,7 @@ from zlb.core.events import (
     JobProgress,
     Notice,
     TrackerOutage,
+    WorkerAccused,
     WorkerView,
 )
 from zlb.core.ids import Endpoint, JobId, NodeId
@@ -31,6 +32,7 @@ from zlb.drivers.stop_token import StopToken
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.tracker.commands import (
     OPEN,
+    Accusation,
     Denied,
     Status,
     Submit,
@@ -43,12 +45,14 @@ from zlb.protocols.tracker.queries import (
     DescribeJob,
     JobLine,
     ListCredit,
+    PeerLine,
     ReadEvidence,
     ResumeJob,
 )
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, Listener, SearchRun
+from zlb.search.search_bans import ban_cheat
 from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.tracker import tracker_client
 from zlb.tracker.hit_reader import HitReader
@@ -97,6 +101,9 @@ class TrackedSearch(SearchRun):
         self._notes = SearchNotes(request.target.state_dir)
         self._hits = HitReader(self._job)
         self._delivered: list[Hit] = []
+        self._accused: set[str] = set()
+        self.roster: list[PeerLine] = []
+        """The registered peers, as of `count_peers`."""
         self._began: int | None = None
         self._outage = ""
         self._coordinator = "", 0
@@ -175,6 +182,7 @@ class TrackedSearch(SearchRun):
             if line.coordinator and self._coordinator != (line.coordinator, line.epoch):
                 self._coordinator = line.coordinator, line.epoch
                 on_event(Notice(f"{line.coordinator} coordinates it, epoch {line.epoch}"))
+            self._report_accused(page.accused, on_event)
             for n, digest in page.new_hits:
                 self._delivered.append(Hit(n, digest))
                 on_event(HitFound(self._job, n, digest, NOBODY))
@@ -210,7 +218,7 @@ class TrackedSearch(SearchRun):
     def count_peers(self, state: State | None = None) -> int | None:
         """Return None if no tracker answers. Save the peers' endpoints in `state`, for `find_fallback`."""
         try:
-            peers = self.trackers.list_peers()
+            peers = self.roster = self.trackers.list_peers()
         except ZlbError:
             return None
         if state is not None:
@@ -260,6 +268,19 @@ class TrackedSearch(SearchRun):
                 f"no result for over a minute: can other peers reach {line.coordinator}? Run zlb doctor there"
             )
         return ""
+
+    def _report_accused(self, accused: tuple[Accusation, ...], on_event: Listener) -> None:
+        for accusation in accused:
+            if accusation.node in self._accused:
+                continue
+            self._accused.add(accusation.node)
+            why = humanize.text(accusation.why)
+            event = WorkerAccused(
+                self._job, NodeId(accusation.node), why, accusation.again, accusation.is_browser
+            )
+            on_event(event)
+            if self._notes.is_own(self._job):
+                ban_cheat(self.request, event)
 
     def _try_poll(self, on_event: Listener) -> JobEnded | None:
         try:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from zlb.protocols.tracker.commands import Accusation
 from zlb.protocols.tracker.queries import JobLine, WatchJob
 from zlb.tracker.tracker_client import Trackers
 
@@ -24,6 +25,8 @@ class HitPage(NamedTuple):
     new_hits: list[tuple[int, bytes]]
     is_last: bool
     is_after_restore: bool
+    accused: tuple[Accusation, ...] = ()
+    """All accusations of the job so far."""
 
 
 class HitReader:
@@ -54,4 +57,4 @@ class HitReader:
         self._listed.update(n for n, _ in view.hits)
         self._delivered.update(n for n, _ in new_hits)
         is_last = not view.hits or len(self._listed) >= view.line.hits
-        return HitPage(view.line, new_hits, is_last, is_after_restore=False)
+        return HitPage(view.line, new_hits, is_last, is_after_restore=False, accused=view.accused)

@@ -21,7 +21,7 @@ from zlb.api.status_fields import (
 )
 from zlb.core import humanize
 from zlb.core.call_progress import summarize_command_failure, summarize_traceback
-from zlb.core.ids import NodeId, find_machine
+from zlb.core.ids import BROWSER_PREFIX, NodeId, find_machine
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
@@ -39,7 +39,7 @@ from zlb.web.grid_link import ENDED_SHOWN, Hits, TrackerPoll
 from zlb.web.job_goal import JobGoal, read_goal
 from zlb.web.searches import HostedSearch
 from zlb.web.totals import GridTotals
-from zlb.wire.status_messages import BROWSER_PREFIX, WorkerStatus
+from zlb.wire.status_messages import WorkerStatus
 
 Row = dict[str, Any]
 HISTORY_SAMPLES = 60

@@ -22,7 +22,7 @@ from msgspec import Meta, Struct
 from zlb.core import humanize, limits
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.events import Event, WorkerAccused
-from zlb.core.ids import NodeId, RunId
+from zlb.core.ids import BROWSER_PREFIX, NodeId, RunId
 from zlb.core.work import Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers.run_executor import RunExecutor
 from zlb.kernels import load_kernel
@@ -35,7 +35,6 @@ from zlb.web.access import IDLE_S, RateLimit, open_websocket
 from zlb.web.grid_link import GridLink
 from zlb.web.snapshot import short_name
 from zlb.wire import values
-from zlb.wire.status_messages import BROWSER_PREFIX
 
 if TYPE_CHECKING:
     from zlb.kernels.hashes.webassembly import WasmProgram, WasmSearch, WasmSlice

@@ -12,7 +12,6 @@ from zlb.core.message import Count, Message, Name, NodeOrNone, Text, Where
 from zlb.wire.membership_messages import HostName
 from zlb.wire.messages import WireHit
 
-BROWSER_PREFIX = "browser-"
 ProgramLink = Literal["linked", "silent", "ended"]
 DeviceName = Annotated[str, Meta(pattern=r"^[0-9A-Za-z/-]{1,100}\Z")]
 Labels = Annotated[tuple[Text, ...], Meta(max_length=2 * limits.LABELS_MAX)]

@@ -21,6 +21,7 @@ from zlb.core.events import (
     WorkCredited,
     WorkerAccused,
 )
+from zlb.core.ids import BROWSER_PREFIX
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import SearchJob, StopRule
 from zlb.nodes.miner import Miner
@@ -43,7 +44,7 @@ from zlb.wire.messages import (
     WireInterval,
 )
 from zlb.wire.mining_messages import MiningAnnouncement
-from zlb.wire.status_messages import BROWSER_PREFIX, Forwarded, StatusRequest
+from zlb.wire.status_messages import Forwarded, StatusRequest
 
 pytestmark = pytest.mark.slow
 

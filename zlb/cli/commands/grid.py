@@ -327,7 +327,7 @@ def _describe_relatives(
 @_state_option
 @_json_option
 def bans(**given: Any) -> None:
-    """List the peers that get no calls from this machine, because they have returned forged results."""
+    """List the machines that get no calls or searches from this one, because they have returned forged results."""
     from zlb.membership.bans import list_bans
 
     rows = []
@@ -344,7 +344,7 @@ def bans(**given: Any) -> None:
 @click.argument("name")
 @_state_option
 def unban(**given: Any) -> None:
-    """Lift a ban for later programs. NAME is a machine's name, or a PEER from zlb grid bans."""
+    """Lift a ban for later jobs. NAME is a machine's name, or a PEER from zlb grid bans."""
     from zlb.membership.bans import lift_ban
 
     click.echo(f"{humanize.text(lift_ban(given['state_dir'], given['name']).node)} is no longer banned")

@@ -199,14 +199,12 @@ def _search(request: SearchRequest, flags: SubmitFlags) -> ExitCode:
 
 
 def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode:
-    from zlb.cli.output.job_report import name_cheats, open_report
+    from zlb.cli.output.job_report import open_report
     from zlb.drivers.process_setup import prepare_process
 
     peers = search.request.target.peers
     checkpoint = search.checkpoint
     with open_report(search.request, output) as report:
-        if peers:
-            report.greetings = name_cheats(search.state)
         if checkpoint.done:
             report.on_resumed(sum(stop - start for start, stop in checkpoint.done))
         try:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.commands.tracker_connection import report_delays
-from zlb.cli.options.command import OutputOptions
+from zlb.cli.options.command import OutputOptions, log_lines
 from zlb.cli.options.invocation import suggest
 from zlb.cli.output.job_report import Report, open_report
 from zlb.cli.output.resume_command import print_resumption
@@ -38,6 +38,7 @@ def submit(search: TrackedSearch, output: OutputOptions, detach: bool) -> ExitCo
             if peers == 0:
                 start = suggest("peer", *(("--tracker", target.trackers[0]) if target.is_named else ()))
                 report.inform(f"no peer has joined yet, and the job waits for one; to start it: {start}")
+            _explain_roster(search, report)
             report.accept(peers or 0)
             if detach:
                 if not output.json:
@@ -93,9 +94,20 @@ def show_result(search: TrackedSearch, output: OutputOptions) -> ExitCode:
 @contextmanager
 def _leave_on_signals(search: TrackedSearch, report: Report) -> Iterator[None]:
     report_delays(search.trackers, report.screen.say)
-    with stop_on_signals() as stop:
+    with log_lines(report.screen.note, warnings_only=True), stop_on_signals() as stop:
         stop.on_request(search.leave)
         yield
+
+
+def _explain_roster(search: TrackedSearch, report: Report) -> None:
+    """Say what a coordinator in this process would say: who is banned, and whether a quorum is possible."""
+    request = search.request
+    for peer in search.roster:
+        report.name_if_banned(peer.node)
+    usable = sum(not request.bans(peer.node) for peer in search.roster)
+    if search.roster and usable < request.options.copies:
+        needed = humanize.count(request.options.copies, "peer")
+        report.inform(f"the job needs {needed}, but only {usable} can be used so far: it may wait for more")
 
 
 def _submit(search: TrackedSearch) -> None:

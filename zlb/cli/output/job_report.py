@@ -41,7 +41,7 @@ from zlb.search.run import UNCLAIMED, SearchRun
 from zlb.wire import values
 
 if TYPE_CHECKING:
-    from zlb.drivers.state_dir import State
+    pass
 
 RANGE_ENDED = "exhausted", "complete"
 """The outcomes that a wider range could have changed."""
@@ -203,15 +203,6 @@ class JsonResults(TextResults):
         self.screen.write(as_json(line))
 
 
-def name_cheats(state: State) -> dict[NodeId, str]:
-    """Return what to say of each peer that gets no work because of what it did in earlier jobs."""
-    from zlb.protocols.verification.trust import read_standing
-
-    file = state.path / "trust.json"
-    why = f"failed checks in earlier jobs and gets no work; to forgive all peers, rename {file}"
-    return {peer.node: f"{peer.node} {why}" for peer in state.standings() if not read_standing(peer).accepted}
-
-
 @contextmanager
 def open_report(request: SearchRequest, output: OutputOptions) -> Iterator[Report]:
     with open_screen(request, output) as screen:
@@ -249,6 +240,7 @@ class Report:
             case NeighbourUp(node):
                 self._neighbours[node] = None
                 self._accept_if_all_answered()
+                self.name_if_banned(node)
                 if node in self.greetings:
                     self.inform(self.greetings.pop(node))
                 else:
@@ -283,6 +275,12 @@ class Report:
             case JobEnded():
                 self.screen.close()
                 self._is_over = True
+
+    def name_if_banned(self, node: str) -> None:
+        if self._request.bans(node):
+            self.inform(
+                f"{node} failed checks in earlier jobs and gets no work; see {suggest('grid', 'bans')}"
+            )
 
     def _explain_wait(self, why: str) -> None:
         """A log has no status line, so it would otherwise show nothing."""

@@ -18,7 +18,8 @@ from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.effects import Effect, Emit, Persist
-from zlb.core.events import Answered, JobEnded, JobProgress, Notice
+from zlb.core.events import Answered, JobEnded, JobProgress, Notice, WorkerAccused
+from zlb.core.humanize import clip
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
@@ -29,7 +30,7 @@ from zlb.protocols.scheduling.checkpoints import CheckpointDelta, ResumedState
 from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.tracker import commands, queries
 from zlb.protocols.tracker.client import TrackerClient
-from zlb.protocols.tracker.commands import Checkpoint, Command, Denied, Finish, Status
+from zlb.protocols.tracker.commands import Accusation, Checkpoint, Command, Denied, Finish, Status
 from zlb.protocols.verification.credit import Change, add_changes, find_changes
 from zlb.protocols.verification.trust import Trust, read_standing
 from zlb.wire.messages import JobClosed, TaskReport, TaskRequest
@@ -57,6 +58,8 @@ class _AssignedJob:
     """The content of the pending checkpoint."""
     credit: dict[NodeId, int] = field(default_factory=dict)
     """The credit of workers, as saved in checkpoints."""
+    accused: list[Accusation] = field(default_factory=list)
+    """Those that no checkpoint has carried yet."""
     checkpoint_at: int = NEVER
     finish: Finish | None = None
     """Once the job has ended: what remains to be said."""
@@ -301,6 +304,8 @@ class AssignedJobs(Core):
             self._trust,
         )
         coordinator.supervisor.is_trusted_hub = self.is_trusted_hub
+        for accusation in resumed.accused:
+            coordinator.supervisor.bans.add(NodeId(accusation.node), accusation.is_browser)
         assigned.coordinator = coordinator
         self._emit(Notice(f"coordinates job {job}, epoch {assigned.epoch}"))
         self._absorb(now, job, assigned, coordinator.on_start(now))
@@ -312,6 +317,9 @@ class AssignedJobs(Core):
         """Save what is new in the tracker's log; the end of a job comes last."""
         assigned.checkpoint_at = NEVER
         assert coordinator.checkpoints is not None
+        if assigned.accused:
+            self._save_accusations(now, job, assigned)
+            return
         credit = self._find_credit(assigned, coordinator)
         if not (coordinator.checkpoints or (credit and assigned.finish is not None)):
             if assigned.finish is not None:
@@ -335,6 +343,16 @@ class AssignedJobs(Core):
         news = done, delta.hits, *counts, undone, number, rows, tuple(credit)
         add_changes(assigned.credit, credit, limits.WORKERS_PER_JOB_MAX)
         assigned.number = self._tell(now, Checkpoint(job, assigned.epoch, *news))
+
+    def _save_accusations(self, now: int, job: JobId, assigned: _AssignedJob) -> None:
+        """They get a checkpoint of their own, because results may fill one. Those follow at once."""
+        accused = tuple(assigned.accused[: limits.BANS_PER_JOB_MAX])
+        assigned.accused.clear()
+        assigned.delta = CheckpointDelta((), (), (), cut=True)
+        checkpoint = Checkpoint(
+            job, assigned.epoch, (), (), 0, 0, number=next(self._numbers), accused=accused
+        )
+        assigned.number = self._tell(now, checkpoint)
 
     def _find_credit(self, assigned: _AssignedJob, coordinator: Coordinator) -> list[Change]:
         """Find out how the credit of workers has changed since the last checkpoint: for what is done, as others may
@@ -385,6 +403,11 @@ class AssignedJobs(Core):
                     assigned.checkpoint_at = now
                 case Emit(JobProgress()):
                     pass
+                case Emit(WorkerAccused(_, node, why, again, is_browser)):
+                    why = clip(why, limits.ACCUSATION_BYTES_MAX)
+                    assigned.accused.append(Accusation(node, why, min(again, limits.COUNT_MAX), is_browser))
+                    assigned.checkpoint_at = now
+                    self._out.append(effect)
                 case Persist(Standing() as standing):
                     self._trust[standing.node] = read_standing(standing)
                     self._out.append(effect)

@@ -121,7 +121,7 @@ class Coordinator(Core):
         self.ledger.tested = resumed.tested
         self.ledger.recomputed = resumed.recomputed
         self.supervisor = WorkerSupervisor(
-            job, oracle, config, rng, self.ledger, self.checkpoints, epoch, trust or {}, resumed.loose
+            job, oracle, config, rng, self.ledger, self.checkpoints, epoch, trust or {}, resumed.loose, me
         )
         self.ended: JobEnded | None = None
         self.last_hits: deque[Hit] = deque(maxlen=STATUS_HITS_MAX)
@@ -393,10 +393,8 @@ class Coordinator(Core):
         self._banned_since = min(self._banned_since, now)
         if self.checkpoints is not None or now - self._banned_since < BANNED_NS:
             return
-        earlier = sorted(
-            record.node for record in supervisor.workers if not record.trust.accepted and not record.tested
-        )
-        why = f"failed a check in an earlier job (see trust.json): {', '.join(earlier[:BANNED_NAMED_MAX])}"
+        earlier = sorted(record.node for record in supervisor.workers if record.accused and not record.tested)
+        why = f"failed a check in an earlier job (see zlb grid bans): {', '.join(earlier[:BANNED_NAMED_MAX])}"
         self._end(now, "failed", f"all peers are banned: {supervisor.last_ban or why}")
 
     def _finish_step(self, now: int) -> None:

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from zlb.core.config import CoordinatorConfig
 from zlb.core.errors import ErrorCode
-from zlb.core.events import Notice
 from zlb.core.ids import JobId, LeaseId, NodeId
 from zlb.core.limits import TEAM_NAMED_MAX, TEXT_BYTES_MAX
 from zlb.core.node import Core
@@ -123,10 +122,7 @@ class LeaseServer(Core):
         return record
 
     def _ban_if_distrusted(self, record: WorkerRecord) -> None:
-        if not (record.trust.accepted or record.accused):
-            record.accused = True
-            record.banned = "failed a check in an earlier job"
-            self._emit(Notice(f"{record.node} {record.banned} and is banned from job {self.job_id}"))
+        """Called for each new record. A hub that subleases leaves this to the coordinator."""
 
     def _list_excluded(self, worker: NodeId, excluded: Sequence[NodeId]) -> tuple[NodeId, ...]:
         """Return the `excluded` of a grant. Only a hub has a choice."""

@@ -31,13 +31,14 @@ from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.protocols.scheduling.lease_scheduler import LeaseScheduler
 from zlb.protocols.scheduling.lease_server import LeaseServer
 from zlb.protocols.scheduling.ledger import Lease, Ledger, LedgerUpdate
+from zlb.protocols.scheduling.machine_bans import MachineBans
 from zlb.protocols.scheduling.spot_checks import SpotCheckResult, SpotChecks
 from zlb.protocols.scheduling.voting_ledger import VotingLedger
 from zlb.protocols.scheduling.worker_records import WorkerRecord
 from zlb.protocols.verification.authors import split_by_author
 from zlb.protocols.verification.coverage_rows import CoverageRows, make_thinner
 from zlb.protocols.verification.samples import SampleChecker, share_word, verify_hits
-from zlb.protocols.verification.trust import PROBATION, Trust
+from zlb.protocols.verification.trust import PROBATION, STRANGER, Trust
 from zlb.wire.messages import LeaseGrant, LeaseReport, SubworkerBan, TaskCancel, TaskReport, patterns_to_wire
 
 FAILURES_MAX = 3
@@ -74,10 +75,12 @@ class WorkerSupervisor(LeaseServer):
         checkpoints: CheckpointBuffer | None,
         epoch: int,
         trust: Mapping[NodeId, Trust],
-        announced: Iterable[int] = (),
+        announced: Iterable[int],
+        me: NodeId,
     ) -> None:
         super().__init__(job.id, config, WORKERS_PER_JOB_MAX, trust)
         self.job = job
+        self.bans = MachineBans(me, config, trust)
         self.ledger = ledger
         self.checkpoints = checkpoints
         share = share_word(job.id, job.params)
@@ -491,14 +494,30 @@ class WorkerSupervisor(LeaseServer):
             self._add_success((result.worker, *result.subworkers))
 
     def _accuse(self, record: WorkerRecord, why: str) -> None:
-        """Ban a worker whose report cannot be true. What it alone has searched does not count any more."""
+        """Ban the machine of a worker whose report cannot be true. What it alone has searched no longer counts."""
         if record.accused:
             return
         record.trust = record.trust.add_failure()
         record.accused = True
         again = self._reject_work(record)
-        self._emit(WorkerAccused(self.job.id, record.node, why, again))
+        is_browser = self.bans.is_browser(record.node)
+        self.bans.add(record.node, is_browser)
+        for sibling in self.workers.list_authors():
+            if not sibling.accused and self.bans.covers(sibling.node):
+                sibling.accused = True
+                again += self._reject_work(sibling)
+                self._ban(sibling, "failed a check under another id")
+        self._emit(WorkerAccused(self.job.id, record.node, why, again, is_browser))
         self._ban(record, why)
+
+    def _ban_if_distrusted(self, record: WorkerRecord) -> None:
+        if not record.trust.accepted and self.bans.is_pardoned(record.node):
+            record.trust = STRANGER
+        is_distrusted = not record.trust.accepted or self.bans.covers(record.node)
+        if is_distrusted and not record.accused:
+            record.accused = True
+            record.banned = "failed a check in an earlier job"
+            self._emit(Notice(f"{record.node} {record.banned} and is banned from job {self.job_id}"))
 
     def _accuse_withholders(self, withheld: Iterable[tuple[NodeId, int]]) -> None:
         """Accuse workers that claim to have searched these integers, and did not report that they are hits."""

@@ -157,6 +157,15 @@ class WireRow(Struct, frozen=True, array_like=True):
     at_ns: Count = 0
 
 
+class Accusation(Struct, frozen=True, array_like=True):
+    """A worker that has failed a check. See `WorkerAccused`."""
+
+    node: Name
+    why: Annotated[str, Meta(max_length=limits.ACCUSATION_BYTES_MAX)]
+    again: Count
+    is_browser: bool
+
+
 class Checkpoint(Command, frozen=True):
     """What a coordinator knows to be done since its last one. The `number` of each is higher than that of the one
     before: a copy that comes late changes nothing."""
@@ -176,6 +185,8 @@ class Checkpoint(Command, frozen=True):
     """Evidence for what is done, if the job is to be certified."""
     credit: tuple[tuple[Name, Change], ...] = ()
     """Changes of the numbers of integers that peers were the first to search, and are trusted with."""
+    accused: tuple[Accusation, ...] = ()
+    """Replicas up to 0.5.0 drop these. No command depends on them, so all replicas still accept the same commands."""
 
 
 class Finish(Command, frozen=True):

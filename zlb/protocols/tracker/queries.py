@@ -15,6 +15,7 @@ from zlb.core.limits import CREDITED_MAX, CREDITED_TOLD_MAX, HITS_PER_REPORT_MAX
 from zlb.core.message import Count, Name
 from zlb.core.work import StopRule, count_fitting
 from zlb.protocols.tracker.commands import (
+    Accusation,
     Denied,
     HitPair,
     Status,
@@ -62,6 +63,7 @@ class JobView(Struct, frozen=True, array_like=True):
     rule: StopRule
     hits_wanted: int
     hits: tuple[HitPair, ...]
+    accused: tuple[Accusation, ...] = ()
 
 
 class PeerLine(Struct, frozen=True, array_like=True):
@@ -99,6 +101,7 @@ class Resumption(Struct, frozen=True, array_like=True):
     recomputed: int
     loose: tuple[Count, ...] = ()
     """Hits whose integers are not done; at most `LOOSE_MAX`."""
+    accused: tuple[Accusation, ...] = ()
 
 
 class Evidenced(Struct, frozen=True, array_like=True):
@@ -194,7 +197,7 @@ def _find_answer(registry: Registry, query: Queries, time_ns: int) -> object:
             hits = tuple(islice(_shown(entry).items(), hits_from, hits_from + HITS_PER_REPORT_MAX))
             hits = hits[: count_fitting(hits, HITS_PER_REPORT_MAX)]
             line = _line(registry, JobId(job), time_ns)
-            return JobView(line, entry.spec.rule, entry.spec.hits_wanted, hits)
+            return JobView(line, entry.spec.rule, entry.spec.hits_wanted, hits, entry.accused)
         case DescribeJob(job) if (entry := registry.jobs.get(JobId(job))) is not None:
             return entry.spec
         case DescribeJob(job, reports_eviction=True) if JobId(job) in registry.evicted:
@@ -290,4 +293,5 @@ def _resumption(entry: JobEntry) -> Resumption:
         tested=entry.tested,
         recomputed=entry.recomputed,
         loose=tuple(islice(loose, LOOSE_MAX)),
+        accused=entry.accused,
     )

@@ -24,6 +24,7 @@ from zlb.core.work import StopRule
 from zlb.protocols.tracker.commands import (
     CANCELLING,
     OPEN,
+    Accusation,
     Assign,
     Checkpoint,
     Commands,
@@ -92,6 +93,7 @@ class JobEntry(Struct):
     """The last coordinator, even if it has left."""
     credit: dict[NodeId, int] = msgspec.field(default_factory=dict)
     """Integers by the peer that was the first to search them, and is believed."""
+    accused: tuple[Accusation, ...] = ()
 
     @property
     def open(self) -> bool:
@@ -337,6 +339,7 @@ class Registry:
             for part in wanted.overlap(*span):
                 finished.add(*part)
         entry.done = list(write_spans(finished))
+        entry.accused = (*entry.accused, *checkpoint.accused)[: limits.BANS_PER_JOB_MAX]
         entry.hits.update(checkpoint.hits)
         entry.tested = max(entry.tested, checkpoint.tested)
         entry.recomputed = max(entry.recomputed, checkpoint.recomputed)

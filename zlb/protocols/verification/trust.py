@@ -11,11 +11,12 @@ A new peer has 0.05, and 0.95 after 60 correct results. Below 0.02 a peer is exc
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import lru_cache
 from math import exp, lgamma, log, log1p
 from typing import NamedTuple
 
-from zlb.core.ids import NodeId
+from zlb.core.ids import BROWSER_PREFIX, NodeId
 from zlb.core.work import Standing
 
 FORGETTING = 0.98
@@ -27,7 +28,7 @@ QUANTILE = 0.05
 """The quantile of the posterior: the lower bound has 95 % confidence."""
 ACCEPTED_MIN = 0.02
 """Below this a peer gets no leases. A stranger has 0.05; one failed check brings a stranger to 0.0024, and a peer with
-a thousand good results to 0.97: that one is banned from the job, not from later ones."""
+a thousand good results to 0.97. The submitter's list of bans excludes that one."""
 PROBATION = 10
 """The first results in a row, all of which are checked (BOINC's adaptive replication)."""
 CHECK_PROBABILITY_MIN = 0.005
@@ -92,6 +93,12 @@ class Trust(NamedTuple):
     def to_standing(self, node: NodeId) -> Standing:
         """Return the record that keeps this trust in `node`."""
         return Standing(node, *self.correct, *self.timely, self.in_a_row, self.in_batch)
+
+
+def list_distrusted(trust: Mapping[NodeId, Trust]) -> list[NodeId]:
+    """Return the peers whose machines get no work. A browser says nothing about the machine that its id names."""
+    failed = [node for node, evidence in trust.items() if evidence.correct.bad and not evidence.accepted]
+    return [node for node in failed if not node.startswith(BROWSER_PREFIX)]
 
 
 def read_standing(standing: Standing) -> Trust:
