@@ -10,14 +10,13 @@ from click.shell_completion import ShellComplete
 from click.testing import Result
 from msgspec.structs import replace
 
-from zlb.cli.commands import tracker_members
 from zlb.cli.main import zlb
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.grid_owner import create_grid
 from zlb.protocols.raft.state_machine import Refusal
 from zlb.protocols.tracker import admin
-from zlb.tracker import run_tracker
+from zlb.tracker import member_changes, run_tracker
 
 Call = Callable[..., Result]
 
@@ -39,7 +38,7 @@ def state(leader: str = "a", *learners: str, voters: str = "abc", down: str = ""
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tracker_members, "LOOK_NS", 1000)
+    monkeypatch.setattr(member_changes, "LOOK_NS", 1000)
 
 
 def test_status(call: Call, tracked: Any) -> None:

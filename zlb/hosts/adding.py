@@ -22,6 +22,7 @@ from zlb.hosts.dialogue import AgentReady, FileWanted, GridTerms, HostOrder, Hos
 from zlb.hosts.packages import WheelSupply, list_own_versions
 from zlb.hosts.reach import remember_peer
 from zlb.hosts.ssh import require_ssh
+from zlb.hosts.tracker_hosts import TrackerHost, set_up_trackers
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
 from zlb.hosts.wheel import build_wheel
 from zlb.membership import grid_owner
@@ -30,6 +31,7 @@ from zlb.membership.addresses import list_own_endpoints
 from zlb.membership.grid_membership import GridMembership, find_grid, leave_grid
 from zlb.membership.host_routes import find_routes
 from zlb.membership.member_list import find_grid_key
+from zlb.protocols.membership.permissions import GridRole
 
 APPEAR_S = 20.0
 """How long a started peer may take to appear in the grid. One behind a firewall first has to dial a relay."""
@@ -45,6 +47,7 @@ class PeerWishes(NamedTuple):
     """The value of --advertise among them."""
     packages: tuple[str, ...] | None = None
     install_dir: str | None = None
+    adds_trackers: bool = False
 
 
 def add_hosts(
@@ -63,6 +66,7 @@ def add_hosts(
             addition = HostAddition(grid, wishes, Path(downloads))
             with visit_hosts(destinations, on_step) as visits:
                 run_step(visits, addition.set_up)
+                addition.set_up_trackers(visits)
                 run_step(visits, addition.finish)
         addition.check_peers(visits, on_step)  # after the logout, which ends all processes on some systems
     finally:
@@ -94,6 +98,9 @@ class HostAddition:
         self._folders = {
             one.destination: dialogue.name_folder(grid.record.grid, one) for one in read_hosts(grid)
         }
+        self._adds_trackers = wishes.adds_trackers
+        self._with_tracker: set[HostVisit] = set()
+        self._tracker_errors: dict[HostVisit, ZlbError] = {}
         self._added: dict[HostVisit, AddedHost] = {}
 
     def set_up(self, visit: HostVisit) -> None:
@@ -106,11 +113,21 @@ class HostAddition:
         visit.session.send(self._list_addresses())
         visit.say("its peer runs")
 
+    def set_up_trackers(self, visits: Sequence[HostVisit]) -> None:
+        running = [visit for visit in visits if visit.report.error is None]
+        hosts = [TrackerHost(visit, self._added[visit], visit in self._with_tracker) for visit in running]
+        hosts = [host for host in hosts if host.is_installed or self._adds_trackers]
+        if hosts:
+            set_up_trackers(self._grid, hosts, self._adds_trackers)
+        self._tracker_errors = {host.visit: host.error for host in hosts if host.error is not None}
+
     def finish(self, visit: HostVisit) -> None:
         """Tell a host of all others, so that they find each other without this machine."""
         visit.session.send(self._list_addresses())
         visit.session.end_input()
         visit.session.receive(dialogue.HostDone)
+        if error := self._tracker_errors.get(visit):
+            raise ZlbError(f"its peer runs, but it is not a working tracker: {error}", error.exit_code)
 
     def check_peers(self, visits: Sequence[HostVisit], on_step: OnStep) -> None:
         """Report how this machine reaches each peer, or why it does not."""
@@ -149,7 +166,8 @@ class HostAddition:
         application = session.receive(dialogue.HostApplication)
         curve = application.curve
         is_new = all(member.curve != curve for member in grid_owner.list_members(self._grid))
-        member, reply = grid_owner.admit_own(self._grid, curve, application.request)
+        role = GridRole.TRACKER if self._adds_trackers else GridRole.SUBMITTER
+        member, reply = grid_owner.admit_own(self._grid, curve, application.request, role)
         session.send(reply)
         try:
             started = session.receive(HostStarted)
@@ -160,6 +178,8 @@ class HostAddition:
         report.name = member.name
         report.outcome = started.outcome
         report.restart = started.restart
+        if started.has_tracker:
+            self._with_tracker.add(visit)
         candidates = self._list_candidates(started, session.address, curve)
         return AddedHost(
             report.destination,

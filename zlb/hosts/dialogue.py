@@ -11,6 +11,8 @@
                              ◄──    JoinReply
             HostStarted      ──►
                              ◄──    PeerAddresses      repeatedly, until the owner closes stdin
+                             ◄──    TrackerOrder       between those, if it has or gets a tracker
+            TrackerReport    ──►
     remove: UnreleasedJobs   ──►
                              ◄──    true               or it closes stdin to refuse
     check:  HostFailure      ──►                       if its peer does not answer there
@@ -24,7 +26,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from zlb.membership.added_hosts import AddedHost
 from zlb.wire.membership_messages import JoinRequest, Public, SignedByGrid
@@ -74,6 +76,16 @@ class GridTerms(Struct):
     """The host names of the own machines that have used an invitation, by CURVE key."""
     options: tuple[str, ...] | None
     """The options of its peer; None keeps the former ones."""
+
+
+class TrackerOrder(Struct):
+    """What a host is to do with its tracker, which others reach at the address `host`."""
+
+    action: Literal["resume", "found", "join", "drop"]
+    host: str
+    cluster: str = "zlb"
+    members: dict[str, str] = field(default_factory=dict)
+    """For "join": where the cluster's members listen."""
 
 
 class HostMessage(Struct, tag=True):
@@ -136,6 +148,15 @@ class HostStarted(HostMessage):
     endpoints: tuple[str, ...]
     folder: str
     local: str
+    has_tracker: bool = False
+
+
+class TrackerReport(HostMessage):
+    """The answer to a `TrackerOrder`. `endpoint` is empty unless the tracker runs."""
+
+    endpoint: str = ""
+    has_changed: bool = False
+    error: str = ""
 
 
 class UnreleasedJob(Struct):
@@ -167,6 +188,7 @@ AnyHostMessage = (
     | AgentReady
     | HostApplication
     | HostStarted
+    | TrackerReport
     | UnreleasedJobs
     | HostDone
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from zlb.calls.stored.file_names import JOURNAL
@@ -11,6 +12,7 @@ from zlb.core.machine_names import resolve_machine
 from zlb.hosts.checking import find_down
 from zlb.hosts.dialogue import HostDone, HostOrder, UnreleasedJob, UnreleasedJobs, name_folder, name_grid
 from zlb.hosts.ssh import require_ssh
+from zlb.hosts.tracker_hosts import MajorityAtStake, TrackerRemoval
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.submitter.collected import is_uncollected
@@ -30,14 +32,21 @@ def remove_hosts(
     find_grid_key(grid.state_dir)
     hosts = list(dict.fromkeys(find_host(grid, name) for name in names))
     require_ssh()
+    trackers = TrackerRemoval(grid, hosts, force)
     with visit_hosts([host.destination for host in hosts], on_step) as visits:
         visited = dict(zip(visits, hosts, strict=True))
-        run_step(visits, lambda visit: _uninstall(grid, visit, visited[visit], force))
+        if force:  # first those that are down, without which the others have a majority again
+            _release_failed(trackers, visited)
+        run_step(visits, lambda visit: _uninstall(grid, visit, visited[visit], force, trackers))
+        if force:
+            _release_failed(trackers, visited)
     for visit, host in visited.items():
         report = visit.report
         report.host = host.host
         report.name = host.name
-        if report.error is not None and force:
+        if isinstance(report.error, MajorityAtStake):
+            report.notes.append("it was not removed")
+        elif report.error is not None and force:
             report.notes.append(
                 f"its peer, and its files in ~/.local/share/zlb-hosts, remain: {report.error}"
             )
@@ -72,7 +81,16 @@ def is_collected(state_dir: Path, held: UnreleasedJob) -> bool:
     return folder.read_summary().retries == held.retries and not is_uncollected(folder)
 
 
-def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: bool) -> None:
+def _release_failed(trackers: TrackerRemoval, visited: dict[HostVisit, AddedHost]) -> None:
+    """A host that is only revoked must leave the cluster too, or it would count as a member that is down."""
+    for visit, host in visited.items():
+        if visit.report.error is not None and not isinstance(visit.report.error, MajorityAtStake):
+            visit.attempt(partial(trackers.release, host=host))
+
+
+def _uninstall(
+    grid: GridMembership, visit: HostVisit, host: AddedHost, force: bool, trackers: TrackerRemoval
+) -> None:
     visit.session.send(HostOrder("remove", name_grid(grid.record.grid), name_folder(grid.record.grid, host)))
     message = visit.session.receive(UnreleasedJobs, HostDone)
     has_its_key = isinstance(message, UnreleasedJobs) and message.curve == host.curve
@@ -86,6 +104,7 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
         if jobs and not force:
             why = f"it keeps uncollected results of {jobs}: run zlb wait where they were submitted, or zlb forget"
             raise ZlbError(why, ExitCode.FAILED)
+        trackers.release(visit, host)
         visit.say("stopping its peer")
         visit.session.send(True)
         visit.session.receive(HostDone)
@@ -98,6 +117,7 @@ def _uninstall(grid: GridMembership, visit: HostVisit, host: AddedHost, force: b
                 f"the logs of {job} are deleted; zlb result {job} still has its results"
             )
     else:
+        trackers.release(visit, host)
         visit.report.notes.append("nothing was installed there any more")
     visit.report.outcome = "removed"
 

@@ -32,6 +32,8 @@ class HostReport:
     """Its host name, and its name as a member."""
     python: str = ""
     restart: PeerRestart | None = None
+    is_tracker: bool = False
+    """Whether it runs a member of the grid's cluster."""
     error: ZlbError | None = None
     notes: list[str] = field(default_factory=list)
 

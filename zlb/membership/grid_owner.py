@@ -118,7 +118,9 @@ def invite(grid: GridMembership, role: GridRole, uses: int, lasts_ns: int, is_ow
     )
 
 
-def admit_own(grid: GridMembership, curve: bytes, request: JoinRequest) -> tuple[Member, JoinReply]:
+def admit_own(
+    grid: GridMembership, curve: bytes, request: JoinRequest, least_role: GridRole = GridRole.SUBMITTER
+) -> tuple[Member, JoinReply]:
     """Certify an own machine that the caller has authenticated, or renew its certificate. Raise `ZlbError`.
 
     The invitation is issued and used up in one step, so it never leaves this process.
@@ -133,8 +135,8 @@ def admit_own(grid: GridMembership, curve: bytes, request: JoinRequest) -> tuple
         if known is None:
             authority.release_name(request.name, request.host)
         reply = authority.admit(now_s, curve, request)
-        if isinstance(reply, str) or (known is not None and not known.is_own):
-            role = GridRole.SUBMITTER if known is None else GridRole(max(known.role, GridRole.SUBMITTER))
+        if isinstance(reply, str) or (known is not None and (not known.is_own or known.role < least_role)):
+            role = least_role if known is None else GridRole(max(known.role, least_role))
             invitation = authority.invite(secrets.token_bytes(8), role, 1, now_s + 1, is_own=True)
             reply = authority.admit(now_s, curve, replace(request, invitation=invitation))
         if isinstance(reply, str):

@@ -77,6 +77,12 @@ def recall_trackers(nodes: Sequence[RunningNode], grid: GridMembership | None) -
     return _choose_remembered(grid)
 
 
+def find_shared_trackers(grid: GridMembership) -> Endpoints:
+    """Return the cluster that other members use. Unlike `find_trackers`, this skips one that listens on loopback."""
+    public = [node for node in find_own_nodes(grid.state_dir) if endpoints.needs_key(node.endpoint)]
+    return _choose_running(public, grid) or _find_grid_trackers(grid)
+
+
 def locate_cluster(state_dir: Path, cluster_id: str) -> Endpoints:
     """Return the present members of the cluster with that id, as far as this machine knows them."""
     running = [node for node in find_own_nodes(state_dir) if cluster_id and node.cluster == cluster_id]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -206,11 +207,25 @@ def _first_records(options: TrackerOptions) -> tuple[list[ReplicaRecord], str]:
         from zlb.tracker.cluster_recovery import first_records
 
         return first_records(options.survivor, options.cluster, options.me, options.listen, options.state_dir)
+    return _make_first_log(options.founders, options.me), ""
+
+
+def found_cluster(data: Path, cluster: str, me: NodeId) -> None:
+    """Write the log of a new cluster of one to an empty directory, as --bootstrap does before it starts."""
+    from zlb.tracker.raft_store import Store
+
+    if Store.is_at(data):
+        raise ZlbError(f"{data} has the log of a tracker already", ExitCode.FAILED)
+    with closing(Store(data, cluster, me)) as store:
+        store.save(_make_first_log(Configuration((me,)), me))
+
+
+def _make_first_log(founders: Configuration, me: NodeId) -> list[ReplicaRecord]:
     from zlb.protocols.membership.cluster_identity import draw_history
     from zlb.protocols.tracker.cluster_start import make_first_snapshot
 
-    alone = options.founders.voters == (options.me,)
-    return [make_first_snapshot(options.founders, draw_history(random.SystemRandom()) if alone else "")], ""
+    alone = founders.voters == (me,)
+    return [make_first_snapshot(founders, draw_history(random.SystemRandom()) if alone else "")]
 
 
 def next_incarnation(directory: Path) -> int:

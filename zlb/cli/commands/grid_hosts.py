@@ -25,6 +25,7 @@ NO_NAMES = "name at least one host, or use --hosts FILE"
 EPILOG = """\b
 Examples:
   zlb grid add lab1 lab2 me@gpu-box
+  zlb grid add --tracker lab1 lab2 lab3
   zlb grid add --hosts hosts.txt -- --slots 4 --idle-only
 """
 
@@ -53,6 +54,12 @@ _json_option = option("--json", is_flag=True, help="One JSON object per host.")
 @click.command("add", cls=AddCommand, epilog=EPILOG)
 @click.argument("names", nargs=-1, metavar="[HOST]... [-- PEER_OPTIONS]")
 @_hosts_option
+@option(
+    "--tracker",
+    is_flag=True,
+    allow_from_autoenv=False,
+    help="Also run a tracker on each of these hosts. Three keep detached searches going while one is down.",
+)
 @option(
     "--package",
     multiple=True,
@@ -88,7 +95,9 @@ def add(ctx: click.Context, /, **given: Any) -> None:
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     wishes = _read_peer_options(ctx.meta.get(PEER_WORDS))
-    wishes = wishes._replace(install_dir=_check_install_dir(given["install_dir"]))
+    wishes = wishes._replace(
+        install_dir=_check_install_dir(given["install_dir"]), adds_trackers=given["tracker"]
+    )
     if given["package"]:
         wishes = wishes._replace(packages=check_packages([text for text in given["package"] if text]))
     if wishes.advertise and len(destinations) > 1:
@@ -105,7 +114,10 @@ def add(ctx: click.Context, /, **given: Any) -> None:
 @_json_option
 @click.pass_context
 def remove(ctx: click.Context, /, **given: Any) -> None:
-    """Stop the peers of added hosts, delete what zlb grid add installed, and revoke their keys."""
+    """Stop the peers of added hosts, delete what zlb grid add installed, and revoke their keys.
+
+    A host's tracker leaves the cluster first. That is refused if the others would have no majority.
+    """
     from zlb.cli.output.host_reports import print_step
     from zlb.hosts.removing import remove_hosts
     from zlb.membership.grid_membership import require_grid

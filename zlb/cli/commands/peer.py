@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from zlb.cli.commands.peer_port import find_free_port, run_at_free_port, run_beside_others
+from zlb.cli.commands.peer_port import run_at_free_port, run_beside_others
 from zlb.cli.commands.signals import drain_on_signal, stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
@@ -39,6 +39,7 @@ from zlb.core.events import (
     WorkerAccused,
 )
 from zlb.core.ids import Endpoint
+from zlb.drivers.free_ports import find_free_port
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
 from zlb.drivers.running_nodes import NodeEntry
 from zlb.drivers.state_dir import is_peer_id

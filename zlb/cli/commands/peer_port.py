@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from zlb.core import endpoints
 from zlb.core.errors import EndpointInUse
 from zlb.core.ids import Endpoint
+from zlb.drivers.free_ports import PORTS_TRIED, find_free_port
 from zlb.drivers.running_nodes import START_POLL_S, START_S, list_running
 
 if TYPE_CHECKING:
@@ -19,27 +20,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-PORTS_TRIED = 64
 ANY_LOOPBACK_PORT = Endpoint("tcp://127.0.0.1:*")
-
-
-def find_free_port(usual: Endpoint) -> Endpoint:
-    """Return the usual endpoint, or one at the next port that is free if other peers run here."""
-    import socket
-
-    from zlb.drivers.system.sockets import allow_rebinding
-
-    parts = endpoints.parse(usual)
-    for port in range(int(parts.port), int(parts.port) + PORTS_TRIED):
-        with socket.socket() as probe:
-            # as a port of a peer that has just ended
-            allow_rebinding(probe)
-            try:
-                probe.bind((parts.host.replace("*", ""), port))
-            except OSError:
-                continue
-            return Endpoint(f"tcp://{parts.host}:{port}")
-    return usual
 
 
 def run_at_free_port(options: PeerOptions, run: Callable[[PeerOptions], None]) -> None:

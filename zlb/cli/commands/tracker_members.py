@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -14,19 +14,13 @@ from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.options.completion import MemberType
 from zlb.core import humanize
-from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import MS, SECOND
+from zlb.core.ids import NodeId
 
 if TYPE_CHECKING:
-    from zlb.protocols.tracker.admin import AdminRequest, TrackerMember, TrackerState
-    from zlb.tracker.tracker_client import Trackers
+    from zlb.protocols.tracker.admin import TrackerMember, TrackerState
+    from zlb.tracker.member_changes import MemberChange
 
 AT = "Trackers"
-LOOK_NS = 100 * MS
-"""Between two looks at a cluster that is changing."""
-REPEAT_NS = 2 * SECOND
-"""Before the same is asked for again: a leader that hands over takes no commands for an election timeout."""
 HEAD = ("TRACKER", "ROLE", "LINK", "BEHIND", "ENDPOINT")
 
 
@@ -48,12 +42,13 @@ def _timeout_option(default: str = "60s") -> Callable[[shared.Function], shared.
 @shared.tracker_question_options(AT, "One JSON object.")
 def status(**given: Any) -> None:
     """Show the members, the leader and the log position. Exit code 5 without a majority."""
+    from zlb.tracker.member_changes import require_leader
+
     with open_trackers() as trackers:
         state = trackers.state()
     for line in [_as_json(state)] if given["json"] else _describe_state(state):
         click.echo(line)
-    if not state.leader:
-        raise ZlbError(_explain_missing_leader(state), ExitCode.UNREACHABLE)
+    require_leader(state)
 
 
 @shared.command("add")
@@ -65,24 +60,13 @@ def add(**given: Any) -> None:
 
     It becomes a voter once it has caught up with the log.
     """
-    from zlb.protocols.tracker import admin
+    from zlb.tracker.member_changes import add_member
 
     if len(given["member"]) > 1:
         raise click.UsageError(f"add members one at a time, not {' and '.join(given['member'])} together")
     ((node, endpoint),) = given["member"].items()
     with open_trackers() as trackers:
-        say = _Steps(node, given["json"])
-        for state in _watch_cluster(trackers, given["timeout"], lambda: _explain_delay(node, endpoint, say)):
-            member = _find_member(state, node)
-            if member is None:
-                say.steer(trackers, admin.Add(node, endpoint), "added", f"{node} is being added")
-            elif member.endpoint not in ("", endpoint):
-                raise ZlbError(f"{node} is a member already, at {member.endpoint}", ExitCode.FAILED)
-            elif not member.votes:
-                say("learner", f"{node} is a member and is receiving the log")
-            else:
-                say("voter", f"{node} votes: {_list_voters(state)}")
-                return
+        add_member(trackers, _plan_change(node, given), endpoint)
 
 
 @shared.command("remove")
@@ -90,34 +74,11 @@ def add(**given: Any) -> None:
 @_timeout_option()
 @shared.tracker_question_options(AT, "One JSON object per step.")
 def remove(**given: Any) -> None:
-    """Remove a tracker from the cluster; its process exits."""
-    from zlb.protocols.tracker import admin
+    """Remove a tracker from the cluster; its process exits. It is refused if most of the others are down."""
+    from zlb.tracker.member_changes import remove_member
 
-    node: NodeId = given["node"]
     with open_trackers() as trackers:
-        say = _Steps(node, given["json"])
-        for state in _watch_cluster(
-            trackers,
-            given["timeout"],
-            lambda: f"{node} is still a member: is the cluster busy with another change",
-        ):
-            heirs = [other for other in state.members if other.votes and other.linked and other.node != node]
-            # After a handover, a client that knows only this tracker learns where the next leader is.
-            if state.leader == node and heirs:
-                heir = max(heirs, key=lambda other: other.match).node
-                say.steer(
-                    trackers,
-                    admin.Transfer(heir),
-                    "transferring",
-                    f"{node} is transferring leadership to {heir}",
-                )
-            elif _find_member(state, node) is not None:
-                say.steer(trackers, admin.Remove(node), "removing", f"{node} is being removed")
-            elif not say.last:
-                raise _make_unknown_error(node, state)
-            else:
-                say("removed", f"{node} was removed: {_list_voters(state)}")
-                return
+        remove_member(trackers, _plan_change(given["node"], given))
 
 
 @shared.command("transfer")
@@ -126,28 +87,10 @@ def remove(**given: Any) -> None:
 @shared.tracker_question_options(AT, "One JSON object per step.")
 def transfer(**given: Any) -> None:
     """Make another tracker the leader."""
-    from zlb.protocols.tracker import admin
+    from zlb.tracker.member_changes import transfer_leadership
 
-    node: NodeId = given["node"]
     with open_trackers() as trackers:
-        say = _Steps(node, given["json"])
-        for state in _watch_cluster(
-            trackers, given["timeout"], lambda: f"{node} has not become the leader: is it running"
-        ):
-            member = _find_member(state, node)
-            if member is None:
-                raise _make_unknown_error(node, state)
-            if not member.votes:
-                raise ZlbError(f"{node} does not vote yet, so it cannot lead", ExitCode.FAILED)
-            if state.leader == node:
-                say("leads", f"{node} leads, term {state.term}")
-                return
-            say.steer(
-                trackers,
-                admin.Transfer(node),
-                "transferring",
-                f"{state.leader} is transferring leadership to {node}",
-            )
+        transfer_leadership(trackers, _plan_change(given["node"], given))
 
 
 @shared.command("snapshot")
@@ -155,120 +98,27 @@ def transfer(**given: Any) -> None:
 def snapshot(**given: Any) -> None:
     """Take a snapshot and compact the leader's log."""
     from zlb.protocols.tracker import admin
+    from zlb.tracker.member_changes import require_leader
 
     with open_trackers() as trackers:
-        _require_leader(trackers.state())
+        require_leader(trackers.state())
         trackers.steer(admin.Cut())
         state = trackers.state()
-    say = _Steps(NodeId(state.node), given["json"])
-    say("snapshot", f"{state.node} has a snapshot up to entry {state.snapshot}", entry=str(state.snapshot))
+    words = f"{state.node} has a snapshot up to entry {state.snapshot}"
+    _print_step(state.node, given["json"], "snapshot", words, entry=str(state.snapshot))
 
 
 ALL = (status, add, remove, transfer, snapshot)
 
 
-class _Steps:
-    """Says each step once, and asks for it again only after a while."""
+def _plan_change(node: NodeId, given: dict[str, Any]) -> MemberChange:
+    from zlb.tracker.member_changes import MemberChange
 
-    def __init__(self, node: NodeId, as_json: bool) -> None:
-        self.last = ""
-        self.refusal = ""
-        """Why the last thing asked for had no effect yet."""
-        self._again_at = 0
-        self._node, self._json = node, as_json
-
-    def __call__(self, step: str, words: str, **fields: str) -> None:
-        if step == self.last:
-            return
-        self.last = step
-        line = {"event": step, "node": self._node, **fields}
-        click.echo(shared.as_json(line) if self._json else words)
-
-    def steer(self, trackers: Trackers, asked: AdminRequest, step: str, words: str) -> None:
-        """Request a step unless it is under way, and announce it unless the request is refused for good."""
-        from zlb.protocols.raft.state_machine import Refusal
-        from zlb.protocols.tracker.admin import NOT_REACHED
-
-        if step == self.last and time.monotonic_ns() < self._again_at:
-            return
-        try:
-            trackers.steer(asked)
-        except ZlbError as error:
-            self.refusal = str(error)
-            passing = Refusal.CHANGE_PENDING, Refusal.NO_CHANGE, Refusal.NOT_CAUGHT_UP, NOT_REACHED
-            if self.refusal not in passing:
-                raise
-            self._again_at = 0
-        else:
-            self._again_at = time.monotonic_ns() + REPEAT_NS
-        self(step, words)
+    return MemberChange(node, given["timeout"], partial(_print_step, node, given["json"]))
 
 
-def _watch_cluster(trackers: Trackers, timeout_ns: int, why: Callable[[], str]) -> Iterator[TrackerState]:
-    """How the leader is, again and again; in the end `ZlbError` (TIMEOUT) with `why`."""
-    by = time.monotonic_ns() + timeout_ns
-    state = _require_leader(trackers.state())
-    while True:
-        yield state
-        if time.monotonic_ns() >= by:
-            raise ZlbError(
-                f"{why()}? Gave up after {humanize.seconds(timeout_ns / SECOND)}", ExitCode.TIMEOUT
-            )
-        _pause()
-        state = trackers.state()
-        while not state.leader and time.monotonic_ns() < by:  # an election: who led may just have left
-            _pause()
-            state = trackers.state()
-        _require_leader(state)
-
-
-def _pause() -> None:
-    """Between two looks; a signal ends it."""
-    time.sleep(LOOK_NS / SECOND)
-
-
-def _require_leader(state: TrackerState) -> TrackerState:
-    if not state.leader:
-        raise ZlbError(_explain_missing_leader(state), ExitCode.UNREACHABLE)
-    return state
-
-
-def _explain_delay(node: NodeId, endpoint: Endpoint, steps: _Steps) -> str:
-    from zlb.protocols.tracker.admin import NOT_REACHED
-
-    if steps.last == "learner":
-        return f"{node} is a member, but has not received the log: is it running and listening on {endpoint}"
-    if steps.refusal == NOT_REACHED:
-        return f"no tracker {node} answers at {endpoint}: is it running with --id {node}"
-    return f"{node} is not a member yet: is the cluster busy with another change"
-
-
-def _make_unknown_error(node: NodeId, state: TrackerState) -> ZlbError:
-    there = ", ".join(member.node for member in state.members)
-    return ZlbError(f"there is no tracker {node}: the members are {there}", ExitCode.FAILED)
-
-
-def _find_member(state: TrackerState, node: NodeId) -> TrackerMember | None:
-    return next((member for member in state.members if member.node == node), None)
-
-
-def _list_voters(state: TrackerState) -> str:
-    voters = [member.node for member in state.members if member.votes]
-    return f"{humanize.count(len(voters), 'voter')}, {', '.join(voters)}"
-
-
-def _explain_missing_leader(state: TrackerState) -> str:
-    """Return the tracker's own explanation, or for an older tracker what its links show."""
-    if state.why_no_leader:
-        return humanize.text(state.why_no_leader)
-    voters = [member for member in state.members if member.votes]
-    if not voters:
-        return f"{state.node} is not a member of the cluster yet"
-    missing = [member.node for member in voters if not member.linked]
-    reached = f"{state.node} reaches {len(voters) - len(missing)} of {len(voters)} trackers"
-    if 2 * len(missing) < len(voters):
-        return f"no leader yet: {reached}"
-    return f"no majority: {reached}, {', '.join(missing)} missing"
+def _print_step(node: str, as_json: bool, step: str, words: str, **fields: str) -> None:
+    click.echo(shared.as_json({"event": step, "node": node, **fields}) if as_json else words)
 
 
 def _describe_state(state: TrackerState) -> list[str]:
@@ -305,6 +155,8 @@ def _count_behind(state: TrackerState, member: TrackerMember) -> int | None:
 
 
 def _as_json(state: TrackerState) -> str:
+    from zlb.tracker.member_changes import explain_missing_leader
+
     fields: dict[str, object] = {
         "event": "tracker",
         "node": state.node,
@@ -333,5 +185,5 @@ def _as_json(state: TrackerState) -> str:
         for member in state.members
     ]
     if not state.leader:
-        fields["why"] = _explain_missing_leader(state)
+        fields["why"] = explain_missing_leader(state)
     return shared.as_json(fields)

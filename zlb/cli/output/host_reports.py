@@ -33,6 +33,7 @@ def print_json(reports: Sequence[HostReport]) -> None:
             "name": report.name or None,
             "python": report.python or None,
             "restart": report.restart,
+            "tracker": report.is_tracker,
             "error": None if report.error is None else str(report.error),
             "notes": report.notes,
         }

@@ -38,6 +38,7 @@ from zlb.drivers.system.services import find_login_service
 from zlb.hosts import dialogue
 from zlb.hosts.dialogue import GridTerms, HostMessage, HostStarted, PeerAddresses, SetupNote, UnreleasedJob
 from zlb.hosts.reach import CONNECT_S, find_answering, remember_peer
+from zlb.hosts.remote.host_tracker import HostTracker
 from zlb.hosts.remote.lasting_peer import LastingPeer, find_peer_processes
 from zlb.hosts.remote.machine import read_ssh_address
 from zlb.hosts.remote.owner_line import MARK
@@ -78,6 +79,7 @@ class HostAgent:
         self._folder = folder
         self._state_dir = folder / "state"
         self._peer = LastingPeer(folder, self._state_dir)
+        self._tracker = HostTracker(folder, self._state_dir)
 
     def add(self) -> None:
         terms = ask(dialogue.AgentReady(sysconfig.get_python_version()), GridTerms)
@@ -92,6 +94,7 @@ class HostAgent:
             started = self._run_peer(terms.options)
             if is_first:
                 started.outcome = "added"
+            started.has_tracker = self._tracker.is_installed
             send(started)
         except BaseException:
             if is_first:
@@ -99,9 +102,12 @@ class HostAgent:
             raise
         self._remember_owner(terms)
         for line in sys.stdin.buffer:
-            addresses = msgspec.json.decode(line, type=PeerAddresses)
+            message = msgspec.json.decode(line, type=PeerAddresses | dialogue.TrackerOrder)
+            if isinstance(message, dialogue.TrackerOrder):
+                send(self._tracker.carry_out(message))
+                continue
             with ThreadPoolExecutor(ADDRESSES_KEPT_MAX) as pool:
-                list(pool.map(partial(remember_peer, self._read_grid()), addresses))
+                list(pool.map(partial(remember_peer, self._read_grid()), message))
 
     def restore(self) -> None:
         """Start the former peer again, if a failed `add` has stopped it."""
@@ -132,6 +138,7 @@ class HostAgent:
         return grid
 
     def _drop_membership(self) -> None:
+        self._tracker.drop()
         if self._state_dir.is_symlink():
             leave_grid(self._state_dir)
             self._state_dir.unlink()
