@@ -243,10 +243,7 @@ def test_tells_that_a_cheat_of_earlier_jobs_gets_no_work(submit: Call, grid: Any
         )
     grid.script = lambda job: [NeighbourUp("p-1"), NeighbourUp("p-2")]
     said = submit("-d", "20", "--peer", "ipc://a").stderr.splitlines()[:-1]
-    file = tmp_path / "trust.json"
-    assert said == [
-        f"p-1 failed checks in earlier jobs and gets no work; to forgive all peers, rename {file}"
-    ]
+    assert said == ["p-1 failed checks in earlier jobs and gets no work; see zlb grid bans"]
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,9 @@
 """A peer with trackers: its place on the roster, jobs it coordinates and works on itself, and how it leaves."""
 
+import itertools
 import random
+
+import pytest
 
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Effect, Emit, Persist, Run, Send
@@ -127,6 +130,21 @@ def test_heartbeat_goes_to_a_tracker_and_to_no_other_neighbour() -> None:
     bench.link(T)
     bench.run(MS)
     assert bench.told(Heartbeat) == [("t", Heartbeat(1, AT, 1, 0))]
+
+
+@pytest.mark.parametrize("order", list(itertools.permutations(("found", "lost", "linked"))))
+def test_a_peer_follows_a_found_tracker_that_has_replaced_its_own(order) -> None:
+    bench = Bench()
+    bench.hear(T, Hello(T, 1, "", "", "", "main", "old"))
+    steps = {
+        "found": lambda: bench.do(bench.peer.on_trackers_found(bench.now, (TRACKER,))),
+        "lost": lambda: bench.hear(T, Goodbye("stopped")),
+        "linked": lambda: bench.hear(U, Hello(U, 1, "", "", "", "main", "new")),
+    }
+    for step in order:
+        steps[step]()
+    bench.run(MS)
+    assert [to for to, _ in bench.told(Heartbeat)] == [U]
 
 
 def test_trackers_of_two_clusters_are_not_used_at_once() -> None:

@@ -309,6 +309,16 @@ def test_remove_that_is_not_committed_stops_nobody() -> None:
     assert gone in room.nodes
 
 
+def test_remove_is_refused_if_the_rest_would_have_no_majority() -> None:
+    room, leader, (alive, down) = led()
+    room.away.add(down)
+    room.run(SECOND)
+    for node in (alive, leader):
+        assert f"first start or remove {down}" in room.steer(leader, admin.Remove(node)).payload.decode()
+    assert room.steer(leader, admin.Remove(down)).outcome == AskOutcome.DONE
+    assert room.command(leader, submit()) == "j"
+
+
 def test_remove_of_the_leader_itself_stops_it_and_the_others_go_on() -> None:
     room, leader, others = led()
     assert room.steer(leader, admin.Remove(leader)).outcome == AskOutcome.DONE

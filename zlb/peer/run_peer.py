@@ -172,9 +172,13 @@ def _list_dialled(options: PeerOptions) -> tuple[Endpoint, ...]:
     return *options.peers, *trackers, *map(Endpoint, remembered)
 
 
-def _recall_contacts(state: State) -> tuple[Endpoint, ...]:
+def _list_hints(options: PeerOptions, state: State) -> tuple[Endpoint, ...]:
+    """Return endpoints that have worked before. This machine's latest peer may still run."""
     known = state.contacts()
-    return known.trackers + known.coordinators
+    hints = known.trackers + known.coordinators if options.trackers else ()
+    if options.grid and options.grid.record.local:
+        hints += (Endpoint(options.grid.record.local),)
+    return hints
 
 
 def _run_as(
@@ -194,7 +198,6 @@ def _run_as(
     gpus = _choose_gpus(options, on_event)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     dialled = _list_dialled(options)
-    beside = options.grid.record.local if options.grid else ""  # this machine's latest peer may still run
     # An insecure peer publishes over its links, which reach other machines.
     publish = None if options.insecure else options.publish or publish_beside(options.listen)
     bus = open_bus(
@@ -202,19 +205,15 @@ def _run_as(
     )
     assert bus.listen is not None
     slots = options.slots or count_cores()
+    hints = _list_hints(options, state)  # before this peer becomes the latest one
     own = _note_peer(options, bus.listen)
-    hints = _recall_contacts(state) if options.trackers else ()
-    hints += (Endpoint(beside),) if beside not in ("", own) else ()
     taken = False
-    clusters = ClusterRecorder(state.path, options.grid_id)
 
     def watch(event: Event) -> None:
         nonlocal taken
         if isinstance(event, NameTaken) and gives_way and not taken:
             taken = True
             reactor.stop()
-        elif isinstance(event, RosterKnown) and options.grid:
-            _record_trackers(reactor, clusters)
         on_event(event)
 
     owners = _name_owners(options, state, sandbox, bus)
@@ -226,7 +225,7 @@ def _run_as(
         watch,
         endpoints=tuple(dict.fromkeys(one for one in dialled if one not in (bus.listen, own))),
         lending=options.lending,
-        hints=hints,
+        hints=tuple(hint for hint in hints if hint != own),
         advertise=_advertise_in(options, bus.listen),
         owners=owners,
         gpus=gpus,
@@ -234,6 +233,7 @@ def _run_as(
     assert isinstance(reactor.node, Peer)
     reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
     reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
+    _record_trackers(reactor, options)
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
     _announce_functions(reactor.node, options, sandbox, on_event)
     with _keep_jobs(reactor, options, state, owners), _link_local_nodes(reactor, options, state):
@@ -242,11 +242,21 @@ def _run_as(
     return bus.listen if taken and not stop.requested else None
 
 
-def _record_trackers(reactor: Reactor, clusters: ClusterRecorder) -> None:
+def _record_trackers(reactor: Reactor, options: PeerOptions) -> None:
+    """From now on, a member remembers the trackers that its rosters list."""
+    if options.grid is None:
+        return
     assert isinstance(reactor.node, Peer)
-    roster = reactor.node.registration.roster
-    if roster is not None:
-        clusters.record(roster.history, roster.trackers)
+    registration = reactor.node.registration
+    clusters = ClusterRecorder(options.grid.state_dir, options.grid.id)
+    pass_on = reactor.on_event
+
+    def on_event(event: Event) -> None:
+        if isinstance(event, RosterKnown) and registration.roster is not None:
+            clusters.record(registration.roster.history, registration.roster.trackers)
+        pass_on(event)
+
+    reactor.on_event = on_event
 
 
 def _note_peer(options: PeerOptions, listen: Endpoint) -> Endpoint:

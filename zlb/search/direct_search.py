@@ -58,9 +58,16 @@ class DirectSearch(SearchRun):
         self._reactor = reactor
 
     def run(self, on_event: OnEvent, stop: StopToken) -> JobEnded:
+        def ban_cheats(event: Event) -> None:
+            on_event(event)
+            if isinstance(event, WorkerAccused) and self.request.target.peers:
+                from zlb.search.search_bans import ban_cheat
+
+                ban_cheat(self.request, event)
+
         with (
             self.state,
-            SearchNotes(self.state.path).announce(self.request, on_event) as announced,
+            SearchNotes(self.state.path).announce(self.request, ban_cheats) as announced,
             self.checkpoint.record(self._collect_hits(announced)) as listen,
         ):
             if not self.request.target.peers:
@@ -91,10 +98,6 @@ def coordinate(
             case NeighbourRefused(where, _, detail):
                 refusals.append(f"{where} refused: {detail}")
         on_event(event)
-        if isinstance(event, WorkerAccused) and target.peers:
-            from zlb.search.search_bans import ban_cheat
-
-            ban_cheat(request, event)
 
     prepare = _prepare_for_peers if target.peers else _prepare_alone
     reactor = prepare(request, resumed, state, watch)

@@ -30,7 +30,7 @@ def apply_bans(request: SearchRequest) -> SearchRequest:
     state_dir = request.target.state_dir
     bans = list_bans(state_dir)
     pardoned = [machine for machine in read_lifted(state_dir) if machine not in bans]
-    if own := bans and bans.pop(_identify_machine(state_dir), None):
+    if own := bans.pop(_identify_machine(state_dir), None):
         bans[own.node] = own  # our other peers are still wanted
     banned = list(bans)
     if request.target.trackers and len(banned) > BANS_PER_JOB_MAX:

@@ -15,7 +15,7 @@ from zlb.protocols.verification.trust import Trust, list_distrusted
 
 
 class MachineBans:
-    """The bans of the job's submitter, those that follow from the coordinator's `trust`, and those of the job itself."""
+    """The bans of the job's submitter, those that follow from the coordinator's `trust`, and the job's own."""
 
     def __init__(self, coordinator: NodeId, config: CoordinatorConfig, trust: Mapping[NodeId, Trust]) -> None:
         self._own_machine = find_machine(coordinator)

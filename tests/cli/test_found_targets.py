@@ -1,0 +1,121 @@
+"""A search treats the peers and trackers that it has found like named ones, and bans cheats at either."""
+
+import re
+import shlex
+
+import pytest
+
+from zlb.core.config import Method
+from zlb.core.errors import NobodyAnswers
+from zlb.core.events import WorkerAccused
+from zlb.drivers.running_nodes import NodeEntry
+from zlb.membership.bans import read_bans
+from zlb.protocols.tracker import commands
+from zlb.search import search_bans
+
+PEER = "tcp://127.0.0.1:1"
+MACHINE = "a" * 16
+CHEAT = f"eve.{MACHINE}.p-1"
+
+
+@pytest.fixture(autouse=True)
+def running_peer(tmp_path):
+    with NodeEntry(tmp_path, "peer") as entry:
+        entry.publish(PEER, "")
+        yield
+
+
+@pytest.fixture
+def found(tmp_path, tracked):
+    tracked.join()
+    with NodeEntry(tmp_path, "tracker") as entry:
+        entry.publish("tcp://127.0.0.1:2", "", "first")
+        yield tracked
+
+
+def accuse(tracked, job):
+    tracked.work(job)
+    accused = (commands.Accusation(CHEAT, "missed a sample", 7, False),)
+    tracked.apply(commands.Checkpoint(job, 1, (), (), 0, 0, accused=accused))
+    tracked.finish(job)
+
+
+@pytest.mark.parametrize(
+    ("words", "method"), [((), Method.SHARES), (("--verify", "quorum:2"), Method.QUORUM)]
+)
+def test_a_digest_search_checks_found_peers(submit, grid, words, method):
+    submit("--digest", "ab" * 32, *words)
+    assert [(call.target.peers, call.options.verify) for call in grid.calls] == [((PEER,), method)]
+
+
+def test_a_quorum_does_not_fall_back_to_one_machine(submit, grid):
+    grid.error = NobodyAnswers("peer", (PEER,))
+    assert submit("-d", "20", "--verify", "quorum:2").exit_code == 5 and len(grid.calls) == 1
+
+
+def test_variables_apply_to_found_trackers(submit, found):
+    job = submit("-d", "20", env={"ZLB_DETACH": "1", "ZLB_PRIORITY": "8"}).stdout.strip()
+    assert found.registry.jobs[job].priority == 8
+
+
+def test_more_hits_than_trackers_keep_go_to_the_peers(submit, grid, found):
+    submit("-d", "8", "--all")
+    assert grid.calls[0].target.peers == (PEER,) and not found.registry.jobs
+
+
+@pytest.mark.parametrize(
+    ("rule", "rest"),
+    [
+        ("--all", "0:100 900000:1000000"),
+        ("--lowest", "0:100 828028:828029"),
+    ],
+)
+def test_a_timeout_at_trackers_says_how_to_search_the_rest(submit, found, monkeypatch, rule, rest):
+    def cancel(job):
+        found.work(job, 100, 899_900)
+        found.apply(commands.Steer(job, commands.Status.CANCELLED))
+
+    monkeypatch.setattr(found, "cancel", cancel)
+    answer = submit("-d", "20", "-r", ":1M", rule, "--timeout", "10ms")
+    (job,) = found.registry.jobs
+    assert answer.exit_code == 4 and f"zlb cancel {job}" in answer.stderr
+    words = shlex.split(answer.stderr.partition("to continue: ")[2])
+    assert re.findall(r"\d+:\d+", " ".join(words)) == rest.split()
+
+
+def test_a_job_that_another_account_has_submitted_is_not_ours(call, tracked, caplog):
+    tracked.job("j-1")
+    assert call("cancel").exit_code == 2 and tracked.registry.jobs["j-1"].open
+    assert call("status").exit_code == 0 and "another account" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("is_browser", "own_machine", "banned"), [(False, "", (MACHINE,)), (True, "", ()), (False, MACHINE, ())]
+)
+def test_a_cheat_is_banned_from_the_next_search(submit, grid, monkeypatch, is_browser, own_machine, banned):
+    monkeypatch.setattr(search_bans, "_identify_machine", lambda state_dir: own_machine)
+    grid.script = lambda job: [WorkerAccused(job, CHEAT, "missed a sample", 7, is_browser)]
+    assert ("zlb grid unban" in submit("-d", "20").stderr) == bool(banned)
+    submit("-d", "20")
+    assert grid.calls[1].options.banned == banned
+
+
+def test_a_detached_search_bans_its_cheat_until_that_is_lifted(call, found, tmp_path):
+    job = call("submit", "-d", "20", "--detach").stdout.strip()
+    accuse(found, job)
+    call("jobs")
+    assert call("wait").stderr.count("failed a check (missed a sample)") == 1
+    assert list(read_bans(tmp_path)) == [MACHINE]
+    assert call("grid", "unban", "eve").exit_code == 0
+    call("result", job)
+    later = found.registry.jobs[call("submit", "-d", "20", "--detach").stdout.strip()].spec
+    assert (later.banned, later.pardoned) == ((), (MACHINE,))
+    accuse(found, later.job)
+    call("wait")
+    assert list(read_bans(tmp_path)) == [MACHINE]
+
+
+def test_the_search_of_another_member_bans_nobody_here(call, found, tmp_path):
+    found.job("j-1")
+    accuse(found, "j-1")
+    assert "failed a check" in call("result", "j-1").stderr and not read_bans(tmp_path)
