@@ -14,6 +14,7 @@ from zlb.core.message import Message
 from zlb.drivers.random_names import draw_node_id
 from zlb.membership.addresses import list_all_endpoints, list_remote_endpoints
 from zlb.membership.grid_membership import GridMembership
+from zlb.membership.host_routes import find_routes
 from zlb.membership.keyed_call import call_peers
 from zlb.membership.open_ports import find_listening
 from zlb.wire.membership_messages import Credential, Revoked
@@ -51,6 +52,14 @@ def link_briefly(
     greeting = [Credential(certificate), hello] if certificate else [hello]
     messages = [*greeting, *question]
     found = call_peers(
-        grid.curve, peers, messages, answers, ANSWER_S, is_one_enough, store, Goodbye("stopped")
+        grid.curve,
+        peers,
+        messages,
+        answers,
+        ANSWER_S,
+        is_one_enough,
+        store,
+        Goodbye("stopped"),
+        find_routes(grid).find_detour,
     )
     return list(found.values())

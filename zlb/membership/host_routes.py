@@ -19,7 +19,7 @@ import os
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -36,7 +36,7 @@ from zlb.membership.added_hosts import HOSTS_FILE, AddedHost, read_current_hosts
 from zlb.membership.grid_files import GRID_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.keyed_call import proves_key
-from zlb.membership.open_ports import find_listening
+from zlb.membership.open_ports import find_listening, is_any_listening
 from zlb.protocols.membership.admission import fingerprint_of
 
 if TYPE_CHECKING:
@@ -143,6 +143,18 @@ class HostRoutes:
                 for route in awaited:
                     route.state = RouteState.DOWN
             return [one for one, route in routes.items() if route.state is RouteState.OPEN]
+
+    def is_any_open(self, wanted: Sequence[Endpoint], patience_s: float) -> bool:
+        """Return whether any endpoint accepts connections. Only those of added hosts may take over `patience_s`."""
+        with self._changed:
+            self._reload()
+            direct = [one for one in wanted if self._find_host(one) is None]
+        if is_any_listening(direct, patience_s):
+            return True
+        if len(direct) == len(wanted):
+            return False
+        # The command will ask for the hosts' peers next, and must not wait twice for a host that is off.
+        return not set(wanted).isdisjoint(self.find_open([*wanted, *self.list_peers()]))
 
     def finish_checks(self, keys: Container[bytes]) -> None:
         """Wait for the running checks of the hosts with these keys, including those that `find_open` gave up on."""

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from zlb.core import humanize
 from zlb.core.errors import ZlbError
+from zlb.core.ids import find_machine
 from zlb.core.limits import HITS_PER_JOB_MAX, SECOND
 from zlb.core.work import StopRule
 from zlb.drivers.running_nodes import select_peers
@@ -13,6 +16,9 @@ from zlb.membership.grid_target import GridTarget, find_grid_peers
 from zlb.membership.own_nodes import find_own_nodes, identify_grid
 from zlb.search.request import SearchRequest
 from zlb.tracker.lookup import Endpoints, FoundTrackers, find_trackers, show
+
+if TYPE_CHECKING:
+    from zlb.protocols.tracker.queries import PeerLine
 
 REGISTER_S, REGISTER_POLL_S = 5, 0.1
 """How long a new tracker may take to elect itself and to list the peers, and how often it is asked meanwhile."""
@@ -73,7 +79,7 @@ def _wait_for_roster(target: GridTarget, found: FoundTrackers, local_peers: int)
     """Return why a job would wait at the trackers, or "". The peers may belong to another cluster."""
     from zlb.tracker.tracker_client import Trackers
 
-    if not found.find_running():
+    if not found.find_running(target.state_dir):
         return f"none listens at {show(found.endpoints)}"
     deadline = time.monotonic() + REGISTER_S
     try:
@@ -88,4 +94,19 @@ def _wait_for_roster(target: GridTarget, found: FoundTrackers, local_peers: int)
         return "no peer has registered with it"
     if not any(peer.endpoint for peer in roster):
         return "none of its peers accepts connections, so none can coordinate"
-    return ""
+    return explain_unregistered(target, roster)
+
+
+def explain_unregistered(target: GridTarget, roster: Sequence[PeerLine]) -> str:
+    """Name the added hosts that this machine reaches and the trackers do not; return "" if there are none."""
+    from zlb.membership.host_routes import get_routes
+    from zlb.protocols.membership.admission import fingerprint_of
+
+    routes = get_routes(target.state_dir)
+    if routes is None:
+        return ""
+    registered = {find_machine(peer.node) for peer in roster}
+    hosts = routes.list_peers()
+    missing = [peer for peer, host in hosts.items() if fingerprint_of(host.curve) not in registered]
+    names = ", ".join(hosts[peer].name for peer in routes.find_open(missing, has_others=True))
+    return f"the trackers have no link with {names}" if names else ""

@@ -7,8 +7,8 @@ from zlb.core.ids import Endpoint
 from zlb.membership.addresses import list_remote_endpoints
 from zlb.membership.catch_up import CONNECT_S, link_briefly
 from zlb.membership.grid_membership import GridMembership
+from zlb.membership.host_routes import find_routes
 from zlb.membership.member_list import read_members
-from zlb.membership.open_ports import is_any_listening
 from zlb.protocols.membership.permissions import Operation, permits
 from zlb.tracker.known_clusters import select_keyed
 from zlb.wire.messages import ErrorReply
@@ -20,7 +20,7 @@ def ask_for_trackers(grid: GridMembership, has_trackers: bool) -> tuple[Endpoint
     if not permits(grid.role, Operation.WATCH) or not (has_trackers or _may_have_trackers(grid)):
         return ()
     peers = list_remote_endpoints(grid.record)
-    if not is_any_listening(peers, CONNECT_S):
+    if not find_routes(grid).is_any_open(peers, CONNECT_S):
         return ()
     answers = link_briefly(grid, peers, [StatusRequest()], (NodeStatus, ErrorReply), is_one_enough=True)
     named = [tracker for answer in answers if isinstance(answer, NodeStatus) for tracker in answer.trackers]

@@ -47,10 +47,10 @@ class FoundTrackers(NamedTuple):
     def is_local(self) -> bool:
         return all(map(endpoints.is_local, self.endpoints))
 
-    def find_running(self) -> Endpoints:
+    def find_running(self, state_dir: Path) -> Endpoints:
         """Return the endpoints if they were named, or if one of them listens."""
         is_certain = self.source in ("named", "running")
-        return self.endpoints if is_certain or listens(self.endpoints) else ()
+        return self.endpoints if is_certain or listens(state_dir, self.endpoints) else ()
 
 
 def find_trackers(state_dir: Path, named: Endpoints = ()) -> FoundTrackers:
@@ -89,11 +89,16 @@ def locate_cluster(state_dir: Path, cluster_id: str) -> Endpoints:
     return _list_members(cluster_id, running, _find_grid(state_dir))
 
 
-def listens(trackers: Endpoints) -> bool:
-    """Return whether any of them accepts a connection. One that is switched off causes no delay if another does."""
+def listens(state_dir: Path, trackers: Endpoints) -> bool:
+    """Return whether any of them accepts a connection, directly or through SSH."""
     from zlb.membership.open_ports import is_any_listening
 
-    return is_any_listening(trackers, KNOCK_S)
+    grid = _find_grid(state_dir)
+    if grid is None:
+        return is_any_listening(trackers, KNOCK_S)
+    from zlb.membership.host_routes import find_routes
+
+    return find_routes(grid).is_any_open(trackers, KNOCK_S)
 
 
 def _find_grid(state_dir: Path) -> GridMembership | None:
@@ -145,7 +150,7 @@ def _choose_remembered(grid: GridMembership) -> Endpoints:
 
     clusters = [cluster.members for cluster in list_grid_clusters(grid)]
     if len(clusters) > 1:
-        clusters = list(filter(listens, clusters)) or clusters[:1]
+        clusters = [members for members in clusters if listens(grid.state_dir, members)] or clusters[:1]
     if len(clusters) > 1:
         _warn_of_several(clusters[0])
     return clusters[0] if clusters else ()
@@ -155,7 +160,7 @@ def _find_grid_trackers(grid: GridMembership) -> Endpoints:
     from zlb.tracker.ask_peers import ask_for_trackers
 
     remembered = _choose_remembered(grid)
-    if remembered and listens(remembered):
+    if remembered and listens(grid.state_dir, remembered):
         return remembered
     return ask_for_trackers(grid, has_trackers=bool(remembered)) or remembered
 
@@ -167,7 +172,7 @@ def _replace_silent(state_dir: Path, named: Endpoints) -> Endpoints:
     for cluster in reversed(read_clusters(state_dir, identify_grid(state_dir))):
         if len(cluster.members) <= len(named):
             continue
-        if not _list_addresses(named) <= _list_addresses(cluster.members) or listens(named):
+        if not _list_addresses(named) <= _list_addresses(cluster.members) or listens(state_dir, named):
             continue
         if members := locate_cluster(state_dir, cluster.id):
             _warn_of_silent(named)

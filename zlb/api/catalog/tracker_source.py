@@ -65,7 +65,7 @@ class TrackerSource:
         return self.found.endpoints
 
     def find_running(self) -> Endpoints:
-        return self.found.find_running()
+        return self.found.find_running(self._state_dir)
 
     def connect(self, endpoints: Endpoints) -> Trackers:
         from zlb.tracker.tracker_client import Trackers

@@ -111,7 +111,7 @@ def peers(tracker: Endpoints, json: bool) -> None:
     with open_catalog() as catalog:
         found = catalog.trackers.found
         entries: Endpoints = ()
-        if grid and not found.find_running():
+        if grid and not found.find_running(state_dir):
             entries = tuple(dict.fromkeys(locate_peers(grid) + grid.peers))
         if entries and found.own:
             click.echo("no tracker answers; asking the grid's peers instead", err=True)

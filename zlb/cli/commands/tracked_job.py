@@ -15,6 +15,8 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import INTERRUPTED, TIMEOUT, JobEnded
 from zlb.drivers.state_dir import State
+from zlb.membership.host_routes import warn_of_down_hosts
+from zlb.search.default_target import explain_unregistered
 from zlb.search.tracked_search import TrackedSearch
 from zlb.tracker import tracker_client
 
@@ -100,10 +102,13 @@ def _leave_on_signals(search: TrackedSearch, report: Report) -> Iterator[None]:
 
 
 def _explain_roster(search: TrackedSearch, report: Report) -> None:
-    """Say what a coordinator in this process would say: who is banned, and whether a quorum is possible."""
+    """Say what a coordinator in this process would say: who is banned or missing, and whether a quorum is possible."""
     request = search.request
     for peer in search.roster:
         report.name_if_banned(peer.node)
+    if why := explain_unregistered(request.target, search.roster):
+        report.inform(f"{why}, so the job may run without them")
+    warn_of_down_hosts(request.target.state_dir, [peer.node for peer in search.roster])
     usable = sum(not request.bans(peer.node) for peer in search.roster)
     if search.roster and usable < request.options.copies:
         needed = humanize.count(request.options.copies, "peer")
