@@ -2,6 +2,9 @@
 
 import ast
 import io
+import json
+import os
+import socket
 import sys
 from pathlib import Path
 from unittest.mock import Mock
@@ -11,7 +14,7 @@ import pytest
 from tests.support.offline_grid import OfflineGrid
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.hosts import adding, dialogue, ssh
-from zlb.hosts.remote import agent, bootstrap, installer
+from zlb.hosts.remote import agent, bootstrap, installer, lasting_peer, machine
 from zlb.membership import grid_owner
 from zlb.membership.added_hosts import AddedHost, store_host
 from zlb.membership.grid_membership import find_grid, leave_grid
@@ -143,3 +146,82 @@ def test_the_bootstrap_program_has_old_syntax_and_only_standard_imports():
         modules |= {node.names[0].name for node in nodes if isinstance(node, ast.Import)}
         assert modules <= available
         available.add(sent.__name__)
+
+
+def test_a_changed_environment_restarts_a_healthy_peer(host):
+    host.run("add")
+    host.peer.list_environment_changes = lambda: ["PATH"]
+    host.run("add")
+    assert host.peer.start.call_count == 2
+
+
+def test_a_host_that_was_removed_returns_under_its_name(host):
+    name = host.run("add").record.name
+    host.offline.revoke(name)
+    assert host.run("add").record.name == name
+    assert len({member.name for member in grid_owner.list_members(host.offline.owner)}) == 3
+
+
+def test_a_port_is_given_up_only_if_another_program_has_it(host):
+    with socket.socket() as other:
+        other.bind(("127.0.0.1", 0))
+        listen = f"tcp://*:{other.getsockname()[1]}"
+        host.run("add").note_peer(listen)
+        assert host.run("add", ("-v",)).record.listen == listen
+        other.listen()
+        assert host.run("add", ()).record.listen == ""
+
+
+@pytest.mark.parametrize(
+    ("settings", "known", "is_shared", "is_same"),
+    [
+        pytest.param({"machine": "this", "address": "10.0.0.9"}, "old-ab", True, True, id="same destination"),
+        pytest.param({"machine": "this", "address": "10.0.0.2"}, "", True, True, id="same address"),
+        pytest.param({"machine": "this", "address": "10.0.0.9"}, "", True, False, id="a clone"),
+        pytest.param(
+            {"machine": "other", "address": "10.0.0.2"}, "old-ab", True, False, id="another machine"
+        ),
+        pytest.param({}, "old-ab", False, True, id="from 0.5.0"),
+        pytest.param({}, "old-ab", True, False, id="from 0.5.0 in a shared home"),
+    ],
+)
+def test_a_renamed_host_finds_its_folder_but_never_anothers(
+    settings, known, is_shared, is_same, tmp_path, monkeypatch
+):
+    (tmp_path / "old-ab/state").mkdir(parents=True)
+    if settings:
+        (tmp_path / "old-ab/host.json").write_text(json.dumps(settings))
+    monkeypatch.setenv("SSH_CONNECTION", "10.0.0.1 5 10.0.0.2 22")
+    monkeypatch.setattr(bootstrap, "read_machine_id", lambda: "this")
+    monkeypatch.setattr(bootstrap, "may_be_shared", lambda _: is_shared)
+    folder = bootstrap.choose_folder(tmp_path, "new", {"grid": "ab", "folder": known})
+    assert folder.name == ("old-ab" if is_same else "new-ab")
+
+
+@pytest.mark.parametrize(
+    ("mounted", "fstab", "restart"),
+    [
+        ("", "", "boot"),
+        ("nas:/ {} nfs4 rw", "nas:/ {} nfs defaults", "boot"),
+        ("nas:/ {} nfs4 rw", "#nas:/ {} nfs defaults", "uncertain"),
+        ("/dev/b {} ext4 rw", "/dev/b {} ext4 rw,noauto", "uncertain"),
+    ],
+)
+def test_a_service_survives_a_reboot_only_if_its_home_is_mounted_by_then(
+    mounted, fstab, restart, tmp_path, monkeypatch
+):
+    for name, text in (("MOUNTS", f"/dev/a / ext4 rw\n{mounted}"), ("FSTAB", fstab)):
+        (tmp_path / name).write_text(text.format(tmp_path))
+        monkeypatch.setattr(machine, name, tmp_path / name)
+    service = Mock(path=tmp_path / "unit", prepare_unattended=str)
+    monkeypatch.setattr(lasting_peer, "find_login_service", lambda _: service)
+    assert lasting_peer.LastingPeer(tmp_path, tmp_path).find_restart()[0] == restart
+    assert machine.may_be_shared(tmp_path) == ("nfs" in mounted)
+
+
+def test_an_install_dir_that_others_can_change_is_refused(tmp_path):
+    root = tmp_path / f"zlb-hosts-{os.getuid()}"
+    root.mkdir()
+    root.chmod(0o777)
+    with pytest.raises(bootstrap.SetupFailed, match="other accounts can change"):
+        bootstrap.HostFolder(tmp_path / "lab1", {"packages": None, "install_dir": str(tmp_path)}).add()

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.support.ssh_lab import INSTALLED, SshLab, explain_unavailable
+from tests.support.ssh_lab import FROM_LAPTOP, INSTALLED, NOT_SSH, SshLab, explain_unavailable
 from tests.support.waiting import wait_until
 
-ITEM = "until [ -e /tmp/go ]; do sleep 0.2; done; echo $1 $(hostname) | tee /tmp/done"
+ITEM = "until [ -e /tmp/go ]; do sleep 0.2; done; echo $1 $SITE $(hostname) | tee /tmp/done"
 
 
 @pytest.mark.slow
@@ -16,7 +16,8 @@ def test_hosts_with_one_home_work_for_a_laptop_behind_nat_that_leaves():
     with SshLab() as lab:
         laptop = lab.laptop
         keeper, worker = (lab.add_machine(name, home="nfs") for name in ("lab1", "lab2"))
-        keeper.run("echo 'printf Welcome' >.bashrc")
+        keeper.run("echo 'printf Welcome; export SITE=lab$SITE' >.bashrc")
+        worker.install_systemd()
         reports = laptop.change_grid("add", "lab1 bob@lab1 ann@lab2 -- --slots 1 --nice 0", code=5)
         assert [report["outcome"] for report in reports] == ["added", "failed", "added"], reports
         assert "Permission denied" in reports[1]["error"] and reports[0]["restart"] == "never"
@@ -32,8 +33,10 @@ def test_hosts_with_one_home_work_for_a_laptop_behind_nat_that_leaves():
         with laptop.network.outage():
             worker.run("touch /tmp/go")
             wait_until(lambda: "done" in worker.run("sleep 0.3; ls /tmp"))
+        for host in (keeper, worker):  # the laptop has gone home
+            host.block(FROM_LAPTOP, NOT_SSH)
         assert job in laptop.change_grid("remove", "lab1", code=6)[0]["error"]
-        assert laptop.run("zlb wait") == "hello lab2\n"
+        assert laptop.run("zlb wait") == "hello lab lab2\n"
 
         laptop.change_grid("remove", "lab1 lab2")
         assert not (keeper.list_peers() or worker.list_peers() or (keeper.home / INSTALLED).exists())

@@ -16,7 +16,7 @@ from zlb.cli.main import zlb
 from zlb.core import endpoints
 from zlb.core.errors import ZlbError
 from zlb.drivers.curve import new_curve_key
-from zlb.hosts import adding, removing
+from zlb.hosts import adding, checking, removing
 from zlb.hosts.destinations import check_destination, read_destinations
 from zlb.hosts.dialogue import (
     NO_INVITATION,
@@ -112,7 +112,18 @@ def test_a_file_of_hosts_has_comments_and_its_errors_name_the_line():
 
 @pytest.mark.parametrize(
     "words",
-    ["", "a;b", "a -- b", "a -- --slot 1", "a -- --slots x", "a -- --join x", "a b -- --advertise a:1"],
+    [
+        "",
+        "a;b",
+        "a -- b",
+        "a --package x@file:///y",
+        "a --package=-e.",
+        "a --install-dir $X",
+        "a -- --slot 1",
+        "a -- --slots x",
+        "a -- --join x",
+        "a b -- --advertise a:1",
+    ],
 )
 def test_mistakes_are_refused_before_anything_is_changed(words, grid, tmp_path):
     assert grid("add", *words.split()).exit_code == 2
@@ -254,3 +265,38 @@ def test_remove_says_that_the_logs_of_a_collected_job_are_deleted(lab1, grid, ss
     ssh(say(HostHello("lab1"), UnreleasedJobs(b"", [UnreleasedJob("r-W5MWEC", False, 0)]), HostDone()))
     result = grid("remove", "lab1")
     assert result.exit_code == 0 and "the logs of r-W5MWEC are deleted" in result.stderr
+
+
+def test_add_without_names_visits_all_hosts_except_revoked_ones(offline, lab1, grid):
+    assert "me@box: Connection refused" in grid("add").stderr
+    grid_owner.revoke(offline.owner, "lab1")
+    assert grid("add").exit_code == 2
+
+
+def test_a_shell_that_runs_no_command_gets_no_program_and_its_banner_is_shown(
+    grid, ssh, tmp_path, monkeypatch
+):
+    clock = Mock(monotonic=lambda: 1000 * len(shown))
+    monkeypatch.setattr("zlb.hosts.ssh.time", clock)
+    shown = []
+    monkeypatch.setattr("zlb.hosts.visits.HostVisit._on_remark", lambda _, remark: shown.append(remark.text))
+    ssh(f"exec 3>&1 >{tmp_path}/received; echo 'Approve this login' >&2; exec cat")
+    result = grid("add", "lab1")
+    assert result.exit_code == 6 and "runs another shell" in result.stderr
+    assert shown == ["Approve this login"] and not (tmp_path / "received").read_text()
+
+
+@pytest.mark.parametrize(
+    ("answer", "why"), [(HostFailure("it has ended"), "it has ended"), (HostDone(), "peer runs")]
+)
+def test_a_silent_host_is_asked_whether_its_peer_lives(answer, why, offline, lab1, ssh):
+    ssh(say(HostHello("lab1"), answer))
+    (error,) = checking.diagnose(offline.owner, dict.fromkeys(read_hosts(offline.owner), ""), Mock()).values()
+    assert why in str(error) and error.exit_code == 5
+
+
+def test_a_host_that_is_down_is_shown_and_stays_a_member_in_json(lab1, grid, monkeypatch):
+    monkeypatch.setattr(checking, "CONNECT_S", 0)
+    assert " down " in grid("members").stdout
+    rows = map(json.loads, grid("members", "--json").stdout.splitlines())
+    assert [(row["state"], row["is_down"]) for row in rows] == [("member", False), ("member", True)]

@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+ETC = Path("/etc")
 FOLLOWS_PIP = "follows-pip-conf"
 """A file in the environment of an added host. With it, the `requirements` of runs use these settings too."""
 _VARIABLES = {
@@ -50,13 +51,13 @@ def translate_pip_settings() -> IndexSettings:
 
 
 def _list_config_folders() -> "list[Path]":
-    system = (os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(os.pathsep)
+    system = (os.environ.get("XDG_CONFIG_DIRS") or str(ETC / "xdg")).split(os.pathsep)
     user = os.environ.get("XDG_CONFIG_HOME") or os.environ.get("APPDATA") or Path.home() / ".config"
     return [*map(Path, system), Path(user)]
 
 
 def _has_uv_index() -> bool:
-    paths = [folder / "uv/uv.toml" for folder in (Path("/etc"), *_list_config_folders())]
+    paths = [folder / "uv/uv.toml" for folder in (ETC, *_list_config_folders())]
     for path in (*paths, Path(os.environ.get("UV_CONFIG_FILE", os.devnull))):
         with suppress(OSError):  # most of them do not exist
             if _UV_INDEX_SETTING.search(path.read_text("utf-8", "replace")):
@@ -69,7 +70,7 @@ def _list_pip_files() -> "list[Path]":
     name = "pip.ini" if os.name == "nt" else "pip.conf"
     *system, user = [folder / "pip" / name for folder in _list_config_folders()]
     mac = "Library/Application Support/pip/pip.conf"
-    system += [Path("/etc/pip.conf"), Path("/", mac)]
+    system += [ETC / "pip.conf", Path("/", mac)]
     named = os.environ.get("PIP_CONFIG_FILE", "")
     if named == os.devnull:
         return []

@@ -1,0 +1,255 @@
+"""Dialling added hosts through SSH, with real sockets and processes. A script stands in for ssh and its server."""
+
+import os
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import psutil
+import pytest
+import zmq
+from msgspec.structs import replace
+
+from tests.support.offline_grid import OfflineGrid
+from tests.support.waiting import wait_until
+from zlb.core import endpoints
+from zlb.drivers import ssh_tunnel
+from zlb.drivers.curve import new_curve_key
+from zlb.drivers.ssh_tunnel import RemotePort, SshTunnel
+from zlb.membership import grid_owner, host_routes
+from zlb.membership.added_hosts import AddedHost, store_host
+from zlb.membership.addresses import locate_peers
+from zlb.membership.connections import open_bus
+from zlb.membership.keyed_call import proves_key
+from zlb.protocols.jobs.choice import list_cut_off
+from zlb.wire import codec
+from zlb.wire.job_messages import KeeperOffer
+from zlb.wire.membership_messages import Revoked
+from zlb.wire.messages import Hello
+
+SSH = """
+import os, select, socket, subprocess, sys
+words, mode = sys.argv[1:], os.environ["SERVER"]
+with open(sys.argv[0] + ".log", "a") as log:
+    print(os.getpid(), *words, file=log)
+if "-Ocheck" in words:
+    sys.exit(mode != "has a master")
+if mode == "denies":
+    sys.exit("Permission denied")
+if mode == "asks":
+    subprocess.call([os.environ["SSH_ASKPASS"], "Password:"])
+target = next((word for word in words if word.startswith("-W")), None)
+if target is None:
+    os.execv("/bin/sh", ["sh", "-c", "printf Welcome; exec " + words[-1].replace("python3", sys.executable)])
+if mode == "forbids forwarding":
+    sys.exit(255)
+far = socket.create_connection(target[3:].split("]:")).detach()
+while data := os.read(source := select.select([0, far], [], [])[0][0], 4096):
+    os.set_blocking(1, True)
+    os.write(1 if source else far, data)
+"""
+
+
+class PretendedLab(ExitStack):
+    """An owner with one added host, whose public port refuses connections. Its peer is a bare ROUTER."""
+
+    def __init__(self, folder, monkeypatch):
+        super().__init__()
+        (folder / "ssh").write_text(f"#!{sys.executable} -IS\n{SSH}")
+        (folder / "ssh").chmod(0o700)
+        self.log = folder / "ssh.log"
+        monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
+        monkeypatch.setenv("SERVER", "forwards")
+        monkeypatch.setattr(ssh_tunnel, "POLL_S", 0.05)
+        monkeypatch.setattr(ssh_tunnel, "SshTunnel", self.log_in)
+        monkeypatch.setattr(host_routes, "FIRST_S", 60)
+        self.tunnels = []
+        self.offline = OfflineGrid(folder, monkeypatch)
+        self.owner = self.offline.owner
+        self.member = self.offline.join("lab1")
+        self.context = self.enter_context(zmq.Context())
+        self.peer, self.port = self.listen(self.member.curve)
+        closed = self.enter_context(socket.socket())
+        closed.bind(("127.0.0.1", 0))
+        self.add(closed.getsockname()[1])
+        self.routes = host_routes.find_routes(self.owner)
+
+    def log_in(self, destination):
+        self.tunnels.append(self.enter_context(closing(SshTunnel(destination))))
+        return self.tunnels[-1]
+
+    def listen(self, curve):
+        router = self.enter_context(self.context.socket(zmq.ROUTER))
+        router.curve_server, router.curve_secretkey, router.linger, router.rcvtimeo = (
+            1,
+            curve.secret,
+            0,
+            60_000,
+        )
+        return router, router.bind_to_random_port("tcp://127.0.0.1")
+
+    def add(self, public_port):
+        key = self.member.curve.public
+        self.endpoint = endpoints.with_key(f"tcp://127.0.0.1:{public_port}", key)
+        local = f"tcp://127.0.0.1:{self.port}"
+        self.host = AddedHost("me@lab1", "lab1", "lab1", key, 1 << 40, (self.endpoint,), local=local)
+        store_host(self.owner, self.host)
+
+    def hear(self, kind):
+        while not isinstance(message := codec.decode(self.peer.recv_multipart()[1]), kind):
+            pass
+        return message
+
+
+@pytest.fixture
+def lab(tmp_path, monkeypatch):
+    with PretendedLab(tmp_path, monkeypatch) as lab:
+        yield lab
+
+
+@pytest.mark.parametrize("has_unix_sockets", [True, False], ids=["posix", "as on windows"])
+@pytest.mark.parametrize("server", ["forwards", "forbids forwarding"])
+def test_a_tunnel_carries_large_messages_both_ways(server, has_unix_sockets, lab, monkeypatch):
+    monkeypatch.setenv("SERVER", server)
+    monkeypatch.setattr(ssh_tunnel, "HAS_IPC", has_unix_sockets)
+    dealer = lab.enter_context(lab.context.socket(zmq.DEALER))
+    dealer.curve_serverkey, dealer.linger, dealer.rcvtimeo = lab.member.curve.public, 0, 60_000
+    dealer.curve_publickey, dealer.curve_secretkey = lab.owner.curve
+    dealer.connect(lab.log_in("lab1").open_entrance(RemotePort("127.0.0.1", lab.port)))
+    data = os.urandom(2 << 20)
+    dealer.send(data)
+    lab.peer.send_multipart(lab.peer.recv_multipart())
+    assert dealer.recv() == data
+
+
+def test_a_loopback_entrance_admits_no_other_process(lab, monkeypatch):
+    monkeypatch.setattr(ssh_tunnel, "HAS_IPC", False)
+    port = endpoints.parse(lab.log_in("lab1").open_entrance(RemotePort("127.0.0.1", lab.port))).port
+    program = f"import socket; print(len(socket.create_connection(('127.0.0.1', {port})).recv(1)))"
+    assert subprocess.check_output([sys.executable, "-c", program]) == b"0\n"
+
+
+def test_a_tunnel_is_private_and_ends_with_a_killed_program(lab):
+    program = "from zlb.drivers.ssh_tunnel import *; tunnel = SshTunnel('lab1'); "
+    program += f"print(tunnel.open_entrance(RemotePort('127.0.0.1', {lab.port}))); input()"
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-uc", program], stdin=pipe, stdout=pipe, text=True) as process:
+        folder = Path(process.stdout.readline().removeprefix("ipc://")).parent
+        assert folder.stat().st_mode & 0o777 == 0o700
+        children = {child.pid for child in psutil.Process(process.pid).children(recursive=True)}
+        process.kill()
+    assert children
+    wait_until(lambda: not folder.exists())
+    wait_until(
+        lambda: all(
+            one.info["status"] == "zombie" for one in psutil.process_iter(["status"]) if one.pid in children
+        )
+    )
+
+
+def test_a_prompt_ends_the_login_with_its_question(lab, monkeypatch):
+    monkeypatch.setenv("SERVER", "asks")
+    with pytest.raises(OSError, match="it would have to ask: Password"):
+        lab.log_in("lab1")
+    assert all("-oBatchMode=yes" in line and " -a " in line for line in lab.log.read_text().splitlines())
+
+
+@pytest.mark.parametrize(("server", "has_own"), [("has a master", False), ("forwards", True)])
+def test_the_users_open_connection_is_preferred_to_a_new_login(server, has_own, lab, monkeypatch):
+    monkeypatch.setenv("SERVER", server)
+    lab.log_in("lab1")
+    assert ("ControlPath" in lab.log.read_text()) == has_own
+
+
+def test_an_open_port_needs_no_ssh(lab):
+    lab.add(lab.port)
+    assert lab.routes.find_open([lab.endpoint]) == [lab.endpoint]
+    assert lab.routes.find_detour(lab.endpoint) is None and not lab.log.exists()
+
+
+def test_another_machine_at_the_same_address_does_not_count(lab):
+    lab.add(lab.listen(new_curve_key())[1])
+    assert not proves_key(lab.owner.curve, lab.endpoint, 60)
+    assert lab.routes.find_open([lab.endpoint]) and lab.routes.uses_ssh(lab.host)
+
+
+def test_any_port_is_reached_with_one_login_but_never_a_third_machine(lab, monkeypatch):
+    monkeypatch.setattr(host_routes, "find_listening", lambda *_: [])
+    port = lab.listen(lab.member.curve)[1]
+    tracker = endpoints.with_key(f"tcp://elsewhere.invalid:{port}", lab.host.curve)
+    stranger = endpoints.with_key(tracker, new_curve_key().public)
+    assert lab.routes.find_open([tracker, stranger]) == [tracker] and lab.routes.find_open([lab.endpoint])
+    assert len(lab.tunnels) == 1 and f"-W[127.0.0.1]:{port}" in lab.log.read_text()
+
+
+def test_a_bus_dials_through_ssh_and_again_after_the_login_has_ended(lab):
+    assert locate_peers(lab.owner) == (lab.endpoint,)
+    with closing(open_bus("u-1", lab.owner.state_dir, [lab.endpoint])) as bus:
+        hello = Hello(bus.me, 1, lab.endpoint, bus.add_key("tcp://*:7401"), "")
+        bus.send(lab.endpoint, hello)
+        assert lab.hear(Hello) == replace(hello, listen="")
+        entrance = Path(lab.routes.find_detour(lab.endpoint).removeprefix("ipc://"))
+        lab.tunnels[0].close()
+        wait_until(lambda: not entrance.exists())
+        wait_until(lambda: bus.send(lab.endpoint, hello) or lab.peer.poll(0))
+    assert len(lab.tunnels) == 2
+
+
+def test_a_revocation_travels_through_ssh(lab):
+    lab.offline.join("stolen")
+    grid_owner.revoke(lab.owner, "stolen")
+    assert lab.hear(Revoked).revocation in lab.owner.record.revocations
+
+
+def test_a_revoked_host_is_not_dialled(lab):
+    assert lab.routes.list_peers()
+    lab.owner.save_revocation(lab.offline.revoke("lab1"))
+    assert not (lab.routes.list_peers() or lab.routes.find_open([lab.endpoint]))
+
+
+@pytest.mark.parametrize(
+    ("server", "why"), [("denies", "ssh: Permission denied"), ("forwards", "its peer is not running")]
+)
+def test_a_host_that_is_down_is_named_once_unless_a_relay_reaches_it(server, why, lab, monkeypatch, caplog):
+    monkeypatch.setenv("SERVER", server)
+    lab.peer.close()
+    assert not lab.routes.find_open([lab.endpoint])
+    assert not lab.routes.list_down([lab.member.name_node("p-1")])
+    for _ in range(2):
+        host_routes.warn_of_down_hosts(lab.owner.state_dir)
+    assert caplog.messages == [f"down: lab1 ({why}); see zlb doctor"]
+
+
+def test_a_hanging_login_does_not_hold_up_the_other_hosts(lab, monkeypatch):
+    released = threading.Event()
+    monkeypatch.setattr(ssh_tunnel, "SshTunnel", lambda name: released.wait() and lab.log_in(name))
+    direct = endpoints.with_key(lab.host.local, lab.host.curve)
+    assert lab.routes.find_open([lab.endpoint, direct]) == [direct] and lab.routes.list_down()
+    released.set()
+    wait_until(lambda: not lab.routes.list_down())
+
+
+def test_only_the_host_itself_can_say_that_a_peer_behind_a_firewall_has_ended(lab, monkeypatch):
+    assert lab.routes.find_open([lab.endpoint]) and lab.routes.ask_if_ended(lab.endpoint) is False
+    lab.peer.close()
+    assert lab.routes.ask_if_ended(lab.endpoint) is True
+    monkeypatch.setenv("SERVER", "denies")
+    assert lab.routes.ask_if_ended(lab.endpoint) is False
+
+
+@pytest.mark.parametrize(
+    ("links", "cut_off"),
+    [
+        ({"a": ("laptop",), "b": ("laptop", "c"), "c": ("b",)}, ["b", "c"]),
+        ({"a": ("hub",), "c": ("b",), "b": ("hub",), "d": ()}, ["d"]),
+        ({"a": (), "b": (), "old": None}, []),
+    ],
+)
+def test_a_detached_job_loses_the_hosts_that_only_its_submitter_joins(links, cut_off):
+    offers = {
+        node: KeeperOffer(node, bytes(32), "", True, 0, "", linked=linked) for node, linked in links.items()
+    }
+    assert list_cut_off(offers, "a", "laptop") == cut_off
