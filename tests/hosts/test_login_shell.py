@@ -51,14 +51,14 @@ def test_options_stay_text_in_every_shell(shell, sshd_variables, tmp_path):
 
 
 def test_a_running_node_is_compared_with_what_the_shell_gives_now(sshd_variables, tmp_path):
-    node = LastingNode(tmp_path, tmp_path / "state", "peer")
+    node = LastingNode(tmp_path, tmp_path / "state", "tracker")
     node.service_obstacle = "it may not linger"
     (tmp_path / "rc").write_text("export DB=1")
-    node.start(["--listen", "tcp://127.0.0.1:*", "--slots", "1"])
+    node.start(["--listen", "tcp://127.0.0.1:*"])
     try:
         sshd_variables["XDG_SESSION_ID"] = "another"
         assert node.list_environment_changes() == [] and node.explain_silence() == ""
-        assert (tmp_path / "peer.sh").stat().st_mode & 0o077 == 0
+        assert (tmp_path / "tracker.sh").stat().st_mode & 0o077 == 0
         (tmp_path / "rc").write_text("export OTHER=1")
         assert node.list_environment_changes() == ["DB", "OTHER"]
         (tmp_path / "rc").write_text("echo no licence; exit")

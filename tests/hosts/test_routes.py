@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from tests.support.offline_grid import OfflineGrid
 from tests.support.waiting import wait_until
 from zlb.core import endpoints
+from zlb.core.ids import find_machine
 from zlb.drivers import ssh_tunnel
 from zlb.drivers.curve import new_curve_key
 from zlb.drivers.ssh_tunnel import RemotePort, SshTunnel
@@ -41,6 +42,7 @@ if mode == "denies":
     sys.exit("Permission denied")
 if mode == "asks":
     subprocess.call([os.environ["SSH_ASKPASS"], "Password:"])
+os.set_blocking(0, True)
 target = next((word for word in words if word.startswith("-W")), None)
 if target is None:
     os.execv("/bin/sh", ["sh", "-c", "printf Welcome; exec " + words[-1].replace("python3", sys.executable)])
@@ -48,7 +50,6 @@ if mode == "forbids forwarding":
     sys.exit(255)
 far = socket.create_connection(target[3:].split("]:")).detach()
 while data := os.read(source := select.select([0, far], [], [])[0][0], 4096):
-    os.set_blocking(1, True)
     os.write(1 if source else far, data)
 """
 
@@ -188,6 +189,7 @@ def test_any_port_is_reached_with_one_login_but_never_a_third_machine(lab, monke
 def test_a_bus_dials_through_ssh_and_again_after_the_login_has_ended(lab):
     assert locate_peers(lab.owner) == (lab.endpoint,)
     with closing(open_bus("u-1", lab.owner.state_dir, [lab.endpoint])) as bus:
+        assert bus.expected == {find_machine(lab.member.name_node("p-1"))}
         hello = Hello(bus.me, 1, lab.endpoint, bus.add_key("tcp://*:7401"), "")
         bus.send(lab.endpoint, hello)
         assert lab.hear(Hello) == replace(hello, listen="")
@@ -237,6 +239,7 @@ def test_only_the_host_itself_can_say_that_a_peer_behind_a_firewall_has_ended(la
     lab.peer.close()
     assert lab.routes.ask_if_ended(lab.endpoint) is True
     monkeypatch.setenv("SERVER", "denies")
+    lab.tunnels[0].close()
     assert lab.routes.ask_if_ended(lab.endpoint) is False
 
 

@@ -13,6 +13,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, PageQuery, RunningItem
 from zlb.core.load import Load
 from zlb.jobs.views.local_run import CheckpointRunView
+from zlb.membership.added_hosts import AddedHost
 from zlb.nodes.observer import PeerWatched
 from zlb.web import items
 from zlb.web.grid_link import TrackerPoll
@@ -115,6 +116,21 @@ def test_a_command_shows_no_frames_and_an_uncollected_job_stays_on_the_page():
     feed.update(builder.latest, {})
     (row,) = [job for job in feed.view["jobs"] if job["uncollected"]]
     assert row["calls"]["traceback"] and "File" not in row["calls"]["traceback"]
+
+
+def test_an_added_host_that_is_down_counts_as_a_dead_peer():
+    builder = SnapshotBuilder()
+    builder.update(
+        observe([]), TrackerPoll(), {}, [], down=[AddedHost("me@box", "box", "lab1", bytes(32), 0, ())]
+    )
+    (row,) = builder.latest.peers
+    assert (row["title"], row["state"], row["idle_reason"]) == ("lab1", "dead", "host is down")
+
+
+@pytest.mark.parametrize(("submitted_wall_ns", "is_news"), [(1, False), (1 << 62, True)])
+def test_a_failure_from_before_the_dashboard_is_no_activity(submitted_wall_ns, is_news):
+    summary = replace(SUMMARY, progress=replace(SUMMARY.progress, began_wall_ns=submitted_wall_ns))
+    assert bool(build([summary]).events) == is_news
 
 
 def test_viewers_get_no_items_and_old_failures_are_no_news():

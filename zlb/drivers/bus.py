@@ -113,6 +113,8 @@ class Bus:
         """Where those DEALERs are really connected that `Keys.find_detour` has sent elsewhere."""
         self._routes: Routes[Route] = Routes()
         self._to, self._nodes = self._routes.to, self._routes.nodes
+        self.expected: frozenset[str] = frozenset()
+        """The machines that the node will dial, and that have just answered a check."""
         self.yields = False
         """Whether this process computes, too: then a flood must not take its time."""
         self._was_quiet = True

@@ -67,6 +67,7 @@ class Reactor:
         self.bus = cast("Bus", NoBus()) if bus is None else bus
         if bus is not None and (links := getattr(node, "neighbours", None)) is not None:
             links.role_of, links.find_own_role = bus.guard.role_of, bus.guard.find_own_role
+            links.expected = set(bus.expected)
         self._wakeup = Wakeup()
         self._steps: deque[Step] = deque()
         self._resume_at = NEVER

@@ -71,7 +71,7 @@ COPY = (
 GUARD = """
 exec 3>&2 2>/dev/null
 trap : TERM
-{ cat; exec >&-; sleep 1; kill 0; } | { "$@" 2>&3; kill 0; }
+{ cat; exec >&-; sleep 1; kill 0; } | { (exec "$@" 2>&3); kill 0; }
 rm -rf "$0"
 """
 """Runs a command until it ends or our stdin closes, as it does when zlb is killed. The second is for last messages."""

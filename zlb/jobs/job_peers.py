@@ -25,7 +25,7 @@ from zlb.wire.job_messages import JobReply
 CONNECT_S = 3.0
 """If no peer has answered by then, none is there."""
 QUIET_S = 0.5
-"""All peers are known if none has been added for this long, and no relay is being tried."""
+"""All peers are known if none has been added for this long, and none is awaited."""
 DISCOVER_S_MAX = 10.0
 REPLY_S = 15.0
 POLL_S = 0.02
@@ -79,7 +79,7 @@ class JobPeers:
 
     def _look(self) -> tuple[int, list[NodeId], bool]:
         neighbours = self._node.neighbours
-        return len(neighbours.linked), self._node.list_keepers(), neighbours.awaits_relayed
+        return len(neighbours.linked), self._node.list_keepers(), neighbours.awaits_peers
 
     def ask(self, node: NodeId, ask: Ask) -> JobReply:
         """Raise `Unreachable`, or `ZlbError` with the peer's refusal."""

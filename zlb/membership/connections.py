@@ -65,11 +65,12 @@ def open_bus(
             _catch_up(grid)
         keys = None if grid is None else _follow_grid(grid, dialled)
         _require_keys(dialled, keys)
-        if grid is not None and listen is None:
-            _await_logins(grid, dialled)
+        expected = _await_hosts(grid, dialled) if grid is not None and listen is None else frozenset()
         if grid is not None and not is_tracker:
             me = grid.name_node(me)
-        return Bus(me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure)
+        bus = Bus(me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure)
+        bus.expected = expected
+        return bus
     except ZlbError:
         if context is not None:
             context.term()
@@ -100,11 +101,14 @@ def _catch_up(grid: GridMembership) -> None:
         grid.unite_revocations()
 
 
-def _await_logins(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> None:
-    """A client's patience is meant for a connection, and would run out during an SSH login."""
+def _await_hosts(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> frozenset[str]:
+    """Return the added hosts that answer. A client's own patience would run out during an SSH login."""
     from zlb.membership.host_routes import find_routes
+    from zlb.protocols.membership.admission import fingerprint_of
 
-    find_routes(grid).find_open(dialled)
+    routes = find_routes(grid)
+    hosts = routes.list_peers()
+    return frozenset(fingerprint_of(hosts[one].curve) for one in routes.find_open(dialled) if one in hosts)
 
 
 def _follow_grid(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> Keys:

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 CONNECT_S = 3.0
 """If no peer has answered by then, none is there."""
+EXPECTED_S = 10.0
+"""The wait for an added host that is known to be up."""
 COMPLETE_S = 0.7
 """Peers tell their load twice a second: if nobody new has come for so long, all are there."""
 
@@ -76,9 +78,13 @@ class GridWatch:
         count = 0
         while not stop.wait(COMPLETE_S / 10):
             found, now = len(self.list_peers()), time.monotonic()
-            if found != count or (now - began < CONNECT_S and self._observer.neighbours.awaits_relayed):
+            links = self._observer.neighbours
+            if links.expected and now - began < EXPECTED_S:
+                changed = now
+                continue
+            if found != count or (now - began < CONNECT_S and links.awaits_peers):
                 count, changed = found, now
-            if now - (changed if count else began) >= (COMPLETE_S if count else CONNECT_S):
+            if now - changed >= (COMPLETE_S if count else CONNECT_S):
                 return count > 0
         return True
 

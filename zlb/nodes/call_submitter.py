@@ -63,7 +63,7 @@ class CallSubmitter(LinkedNode):
         self.parts = (self._legacy, self._data)
         self.calls = CallScheduler(me, signer, self._offer, rng)
         self.calls.legacy_slots = self._legacy.slots
-        self.calls.awaits_links = lambda: self.neighbours.awaits_relayed
+        self.calls.awaits_links = lambda: self.neighbours.awaits_peers
         self.progress = ProgressSender(self._takes_progress)
         self._feed = feed
         self._offered: dict[int, bytes] = {}

@@ -30,11 +30,20 @@ def test_only_nodes_that_need_the_peer_use_a_relay() -> None:
     assert not dials_relay(hear_of_home(QUIET_LINKS))
 
 
+def test_a_host_that_is_known_to_be_up_is_awaited_until_it_links() -> None:
+    links = Links("me", 1, "", "", [HUB], WIDE_LINKS, random.Random(1))
+    links.expected = {"hub"}
+    links.on_start(0)
+    assert links.awaits_peers
+    links.on_welcome(0, Welcome("hub", 1, HUB, "", "", ()))
+    assert not links.awaits_peers
+
+
 def test_a_quick_direct_answer_saves_the_circuit() -> None:
     links = hear_of_home()
-    assert links.awaits_relayed
+    assert links.awaits_peers
     links.on_welcome(1, Welcome("home", 1, DIRECT, "", "", ()))
-    assert not links.awaits_relayed
+    assert not links.awaits_peers
     assert not dials_relay(links)
 
 

@@ -58,6 +58,7 @@ class LastingNode:
     def __init__(self, folder: Path, state_dir: Path, role: NodeKind) -> None:
         self._state_dir = state_dir
         self._role = role
+        self._child: subprocess.Popen[bytes] | None = None
         self._log = folder / f"{role}.log"
         self._script = folder / f"{role}.sh"
         self._arguments = ["-P", "-m", "zlb", role, "--state-dir", str(state_dir)]
@@ -146,7 +147,7 @@ class LastingNode:
                 raise ZlbError(f"{failure}: see {self._service.log} there", ExitCode.FAILED)
             return
         with self._log.open("ab") as log:
-            process = start_detached(
+            process = self._child = start_detached(
                 self._make_command(options), stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
         if not self._await_answer(lambda: process.poll() is None):
@@ -167,7 +168,8 @@ class LastingNode:
                     end(process)
             deadline = time.monotonic() + STOP_S
             while time.monotonic() < deadline:
-                if not self.find_processes():
+                has_child = self._child is not None and self._child.poll() is None
+                if not (has_child or self.find_processes()):
                     return
                 time.sleep(POLL_S)
         raise ZlbError(f"its {self._role} does not stop", ExitCode.FAILED)

@@ -28,7 +28,7 @@ from zlb.core.events import (
     NeighbourLost,
     NeighbourUp,
 )
-from zlb.core.ids import Address, Endpoint, NodeId, is_endpoint
+from zlb.core.ids import Address, Endpoint, NodeId, find_machine, is_endpoint
 from zlb.core.limits import NEIGHBOURS_TOLD_MAX
 from zlb.core.message import Advert, Message
 from zlb.core.node import Core
@@ -110,6 +110,8 @@ class Links(Core):
         """Whether a neighbour is a peer that is not resting, and so would pass jobs on if its role allows that."""
         self.sought: frozenset[str] = frozenset()
         """Nodes to reach through a relay if need be, even without `config.uses_relays`."""
+        self.expected: set[str] = set()
+        """Machines that the driver knows to be up, until their first link."""
         self._dialler = Dialler(
             self, endpoints, hints, explore, config, rng, self._send_hello, self._find_listener
         )
@@ -133,9 +135,11 @@ class Links(Core):
         return any(map(self.is_working, self._linked))
 
     @property
-    def awaits_relayed(self) -> bool:
-        """Whether a peer that a relay has named is still being dialled. That takes about six round trips."""
-        return any(target not in self._linked for target in self._dialler.list_relayed())
+    def awaits_peers(self) -> bool:
+        """Whether a peer that is `expected`, or that a relay has named, is still being dialled."""
+        return bool(self.expected) or any(
+            target not in self._linked for target in self._dialler.list_relayed()
+        )
 
     def is_linked(self, node: NodeId) -> bool:
         return node in self._linked
@@ -527,6 +531,7 @@ class Links(Core):
             cluster = known.cluster
         if known is None or known.cluster != cluster:
             self._emit(NeighbourUp(node))
+            self.expected.discard(find_machine(node))
         if known is None or known.listen != listen:
             self._dialable = None
         self._detector.hear(now, node)
