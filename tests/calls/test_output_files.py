@@ -2,6 +2,7 @@
 
 import importlib
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -297,3 +298,28 @@ def test_spooled_output_can_be_read_again_from_a_checkpoint(grid, directory):
     assert Path("calls").read_text() == "a"
     run()
     assert Path("calls").read_text() == "aa"
+
+
+def test_a_large_append_arrives_unchanged(grid):
+    def append():
+        with open("all.log", "a") as file:
+            file.write("x" * 1_600_000)
+
+    Path("all.log").write_text("old")
+    grid.options(outputs="all.log").submit(append).result()
+    assert Path("all.log").read_bytes() == b"old" + b"x" * 1_600_000
+
+
+@pytest.mark.parametrize("duplicate", [shutil.copy, os.link])
+def test_a_call_reads_its_own_file_while_an_equal_one_is_replaced(directory, duplicate):
+    def replace_first():  # a worker runs this after it was told where its input is
+        (directory / "first").unlink()
+        (directory / "first").write_text("edited")
+
+    Path("first").write_bytes(os.urandom(2_000_000))
+    duplicate("first", "second")
+    first = zlb.File("first").snapshot().load()
+    second = zlb.File("second")
+    assert second.snapshot().load().blobs == first.blobs
+    with zlb.Grid(1, initializer=replace_first) as grid:
+        assert grid.submit(os.path.getsize, second).result() == 2_000_000

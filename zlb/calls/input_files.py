@@ -243,6 +243,8 @@ class FileSnapshot:
         """Else a change in the same tick of the file system's clock would leave the signature as it is."""
         self.entries: list[FileEntry] = []
         self.blobs: list[Blob] = []
+        self.own_paths: dict[int, str] = {}
+        """Its large files, by the ids of their blobs, which equal files elsewhere share."""
         self._is_loaded = False
         self._lock = threading.Lock()
 
@@ -265,6 +267,7 @@ class FileSnapshot:
                 self.entries += [FileEntry(name)] if name else []
             elif status.st_size > READ_FILE_BYTES_MAX:
                 self.blobs.append(blob := open_file_blob(path))
+                self.own_paths[blob.id] = path
                 is_shared = blob.size >= SHARED_FILE_BYTES_MIN and not self._writable
                 self.entries.append(entry._replace(blob=len(self.blobs), size=blob.size, is_shared=is_shared))
             else:

@@ -186,6 +186,7 @@ class Call(ABC):
     outputs = Written()
     _batch: Batch | None = None
     _files: tuple[Blob, ...] = ()
+    _own_paths = Batch.own_paths
     _patterns: tuple[str, ...] = ()
     _directory = ""
     _poll: Poll | None = None
@@ -206,6 +207,7 @@ class Call(ABC):
     def add_files(self, files: CallFiles, directory: str) -> None:
         """Called before `start`. Outputs go to `directory`."""
         self._files = files.pack(directory, self._spec.options.keeps_failed_outputs)
+        self._own_paths = {blob: path for file in files.inputs for blob, path in file.own_paths.items()}
         self._patterns = files.outputs
         self._directory = directory
         self._queue.recent.keep_files(self._files)
@@ -300,6 +302,7 @@ class Call(ABC):
             batch.cores = options.cores
             batch.history = history
             batch.files = self._files
+            batch.own_paths = self._own_paths
         if options.gpus or options.labels:
             batch.gpus = to_amount(options.gpus)
             batch.labels = options.labels

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import astuple
@@ -79,6 +80,8 @@ class BatchTerms:
     calls = 1
     files: tuple[Blob, ...] = ()
     """See `wire.call_messages.CallBatch.files`."""
+    own_paths: Mapping[int, str] = MappingProxyType({})
+    """For local workers. See `FileSnapshot.own_paths`."""
     backlog = 0
     """About how many calls waited behind it when it left the queue."""
     cores = 0

@@ -35,9 +35,10 @@ class FileBlob(Blob):
         """The file has changed while it was being read. The sender cannot stop there, so it has sent zeros, and the
         results of all calls with this blob are void."""
 
-    def find_current(self) -> tuple[str, os.stat_result] | None:
+    def find_current(self, preferred: str = "") -> tuple[str, os.stat_result] | None:
         """Return a file that still has this content, and its status when it was added."""
-        for path, status in list(self.places.items()):
+        for path in (preferred or self.original, *self.places):
+            status = self.places[path]
             with suppress(OSError):
                 if _identify(os.stat(path)) == _identify(status):
                     return path, status
@@ -69,8 +70,9 @@ class FileBlob(Blob):
         assert isinstance(data, bytes)
         return data
 
-    def to_source(self) -> Source:
-        if not (current := self.find_current()):
+    def to_source(self, own_path: str = "") -> Source:
+        """A worker reads the file later. By then, other calls may have replaced all but the call's `own_path`."""
+        if not (current := self.find_current(own_path)):
             self.is_damaged = True
             raise OSError(f"{self.original} has changed")
         return UserFile(current[0], current[1].st_mtime_ns, self._shared_copy).to_source()
@@ -82,16 +84,24 @@ class FileBlob(Blob):
     @cached_property
     def digest(self) -> bytes:
         """Raise `OSError`."""
-        path, status = self.find_current() or (self.original, self.places[self.original])
+        while current := self.find_current():
+            try:
+                return _digest_file(*current)
+            except OSError:
+                if self.find_current() == current:  # else a call has just replaced that file
+                    raise
+        return _digest_file(self.original, self.places[self.original])
 
-        def compute() -> bytes:
-            with open(path, "rb") as file:
-                digest = hashlib.file_digest(file, "sha256").digest()
-                if _identify(os.fstat(file.fileno())) != _identify(status):
-                    raise OSError(f"{path} has changed while it was being read")
-            return digest
 
-        return find_digest((path, sign_file(status)), compute) if is_settled(status) else compute()
+def _digest_file(path: str, status: os.stat_result) -> bytes:
+    def compute() -> bytes:
+        with open(path, "rb") as file:
+            digest = hashlib.file_digest(file, "sha256").digest()
+            if _identify(os.fstat(file.fileno())) != _identify(status):
+                raise OSError(f"{path} has changed while it was being read")
+        return digest
+
+    return find_digest((path, sign_file(status)), compute) if is_settled(status) else compute()
 
 
 def name_for_caches(blobs: Iterable[Blob]) -> None:
@@ -122,6 +132,7 @@ def open_file_blob(path: str) -> FileBlob:
     # Two writes may fall into one tick of the clock.
     identity = status.st_dev, sign_file(status), sample, sample_end
     if (blob := _by_identity.get(identity)) and blob.find_current() and not blob.is_damaged:
+        blob.places[path] = status  # it may be another hard link
         return blob
     # Calls may get a link to a very large one, and links cannot differ in mode or time.
     is_linked = status.st_size >= limits.SHARED_FILE_BYTES_MIN

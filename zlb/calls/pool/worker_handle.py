@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from zlb.calls.packing.blobs import Blob
 from zlb.calls.packing.call_batch import Batch, Program, Returned
+from zlb.calls.packing.file_blobs import FileBlob
 from zlb.calls.packing.resources import SEED_VARIABLE
 from zlb.calls.pool.helper_processes import kill_helpers
 from zlb.calls.pool.memory_watch import POLL_NS_MIN, MemoryWatch
@@ -171,7 +172,7 @@ class WorkerHandle(WorkerProcess):
         to_sources = self._list_sources
         data = to_sources(code), head and to_sources(head), tail, buffers and to_sources(buffers)
         batch.ticket = next(_tickets)
-        files = batch.files and to_sources(batch.files)
+        files = batch.files and [self._find_file(batch, blob) for blob in batch.files]
         self._queue((batch.ticket, update, batch.measures_memory, batch.memory, files, key, *data))
         self._program = batch.program
         self._unissued.append(batch.ticket)
@@ -337,6 +338,11 @@ class WorkerHandle(WorkerProcess):
 
     def _to_source(self, blob: Blob) -> bytes | str:
         return blob.to_source()
+
+    def _find_file(self, batch: Batch, blob: Blob) -> bytes | str:
+        if isinstance(blob, FileBlob) and blob.id in batch.own_paths:
+            return blob.to_source(batch.own_paths[blob.id])
+        return self._to_source(blob)
 
     def _list_sources(self, blobs: tuple[Blob, ...]) -> list[bytes | str]:
         return list(map(self._to_source, blobs))

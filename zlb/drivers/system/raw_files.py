@@ -90,8 +90,11 @@ def has_range(source: BinaryIO, offset: int, size: int, other: BinaryIO) -> bool
 
 
 def write_reserved(file: BinaryIO, data: bytes | memoryview) -> int:
-    """Like `file.write`. Allocating the blocks first makes a large write to ext4 half again as fast."""
-    if sys.platform == "linux" and len(data) >= RESERVED_BYTES_MIN:
+    """Like `file.write`. Allocating the blocks first makes a large write to ext4 half again as fast.
+
+    That extends the file, so in append mode the data would follow as many zeros.
+    """
+    if sys.platform == "linux" and len(data) >= RESERVED_BYTES_MIN and "a" not in getattr(file, "mode", ""):
         with suppress(OSError):  # unsupported, or the write reports it
             os.posix_fallocate(file.fileno(), file.tell(), len(data))
     return file.write(data)
