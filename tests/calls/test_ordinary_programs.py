@@ -403,6 +403,7 @@ def test_a_value_that_is_too_large_to_record_is_still_right(peers, make_program,
     with open_grid(peers, "peer") as grid:
         assert repr(grid.submit(program.script.call, 0).result()) == program.expect()[0]
         assert bool(grid._calls.program._watcher.capture()[1]) == bool(change)
+    assert not caplog.messages
 
 
 @pytest.mark.parametrize(

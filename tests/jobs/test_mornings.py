@@ -183,3 +183,16 @@ def test_names_that_are_not_utf_8_are_stored(desk):
             checkpoint="c.db",
         )
     assert job.result() == [4] and Path(f"{name}.out").read_text() == "done"
+
+
+def test_a_jobs_own_output_is_not_a_changed_input(desk, caplog):
+    def work(number):
+        with open("all.log", "a") as file:
+            print(number, file=file)
+
+    Path("all.log").write_text("old\n")
+    with zlb.Grid(1) as grid:
+        grid.options(outputs="all.log").map(work, [1], checkpoint="c.db", detach=True).result(120)
+        list(grid.options(outputs="all.log").map(work, [1], checkpoint="c.db"))
+    assert Path("all.log").read_text() == "old\n1\n"
+    assert "another state" not in caplog.text

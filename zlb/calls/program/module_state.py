@@ -367,7 +367,9 @@ class ModuleWatcher:
     def _expect(self, known: Comparison, keys: Keys) -> ExpectedVariable | None:
         """Return None if another value in a worker is no reason for a warning."""
         is_sent = keys in self._list_offered(known)
-        if is_sent and (known.is_recorded or self._is_local):
+        if is_sent and (
+            import_records.has_seen_end(known.variable[0]) or known.is_recorded or self._is_local
+        ):
             return None
         if known.is_recorded and known.variable[2] in self._set_by_env:
             return None

@@ -14,7 +14,7 @@ from zlb.calls.map.checkpoint.code_versions import CodeVersion
 from zlb.calls.map.checkpoint.journal_tables import JournalWriter, NewAttempt
 from zlb.calls.map.checkpoint.store import NewRow, ResultStore
 from zlb.calls.map.checkpoint.stored_values import dump_result
-from zlb.calls.map.checkpoint.watched_inputs import DIFFERED, ENVIRONMENT, VARIABLE
+from zlb.calls.map.checkpoint.watched_inputs import DIFFERED, ENVIRONMENT, VARIABLE, exempt_outputs
 from zlb.calls.map.checkpoint.watched_sources import describe_reported
 from zlb.calls.packing import script_classes
 from zlb.calls.packing.pickled_calls import warn_once
@@ -36,6 +36,8 @@ class CheckpointFeed:
         self._job = job
         self._receiver = receiver
         self._journal = JournalWriter(job)
+        self._written: set[str] = set()
+        """The names of the outputs since the last commit."""
         self._store = ResultStore(path)
         try:
             self._version = self._find_version(CodeVersion.decode(0, receiver.destination.version))
@@ -91,6 +93,7 @@ class CheckpointFeed:
         for row in rows:
             if twin := self._store.claim(row.key):
                 self._store.remove(twin)
+        self._written.update(names)
         self._version.note_shared(delivered.shared)
         self._store.add(rows, delivered.outputs)
         with self._store.writing() as db:
@@ -107,5 +110,7 @@ class CheckpointFeed:
             version.inputs |= {ENVIRONMENT + name: [digest] for name, digest in reports.environment.items()}
             version.inputs |= {VARIABLE + name: [DIFFERED] for name in reports.differing}
             version.inputs |= describe_reported(reports.sources, version.inputs)
+        exempt_outputs(version.inputs, self._receiver.destination.directory, self._written)
+        self._written.clear()
         self._store.write_version(version)
         self._store.commit()

@@ -23,6 +23,7 @@ from zlb.calls.map.checkpoint.watched_sources import (
 from zlb.calls.packing.file_memory import hash_file, sign_file
 from zlb.calls.packing.own_modules import list_own_names
 from zlb.calls.packing.package_files import find_files
+from zlb.calls.packing.places import to_local
 from zlb.calls.program.digests import ValueWalk
 from zlb.calls.program.own_code import find_module, is_own
 from zlb.calls.program.worker_reports import WorkerReports
@@ -88,6 +89,14 @@ def find_changed_file(directory: str, records: Iterable[Sequence[str]], texts: S
         if index < len(texts) and _has_changed(os.path.join(directory, texts[index]), record):
             return texts[index]
     return ""
+
+
+def exempt_outputs(records: Records, directory: str, names: Iterable[str]) -> None:
+    """Mark the watched files that a detached run has delivered itself."""
+    written = {os.path.normpath(os.path.join(directory, to_local(name))) for name in names}
+    for name in records:
+        if name.startswith(FILE) and os.path.normpath(os.path.join(directory, name[len(FILE) :])) in written:
+            records[name] = []
 
 
 class WatchedInputs:
