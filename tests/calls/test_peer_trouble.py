@@ -204,7 +204,15 @@ def runner():
     """A runner without a node, whose thread the test runs itself."""
     runner = peer_runner.PeerRunner.__new__(peer_runner.PeerRunner)
     runner._prepare(Mock(), Mock())
-    for name in ("_reactor", "_context", "_dismiss_watchdog", "_environment", "_accepted"):
+    for name in (
+        "_reactor",
+        "_context",
+        "_dismiss_watchdog",
+        "_environment",
+        "_accepted",
+        "_record",
+        "_calls",
+    ):
         setattr(runner, name, Mock())
     return runner
 

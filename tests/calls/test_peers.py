@@ -263,7 +263,7 @@ def test_peers_of_one_machine_share_the_file_of_a_put(
 
 def test_a_silent_peer_is_checked_where_it_was_reached_not_where_it_advertises(start_peer, monkeypatch):
     checked = SimpleQueue()
-    monkeypatch.setattr("zlb.calls.runners.peer_runner._refuses_connections", checked.put)
+    monkeypatch.setattr("zlb.calls.runners.farewell._refuses_connections", checked.put)
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         peer = start_peer("--advertise", f"tcp://127.0.0.1:{refusing.getsockname()[1]}")

@@ -371,6 +371,7 @@ class Grid(Executor):
         collect_for_writing(Path(self._state_dir or default_state_dir()), Path(given.checkpoint))
         checkpoint = MapCheckpoint(given.checkpoint, given.if_changed, self._describe_code(function, given))
         try:
+            self._calls.add_subject(os.path.realpath(given.checkpoint))
             yield checkpoint
         except BaseException:
             checkpoint.discard()

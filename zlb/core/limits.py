@@ -201,6 +201,8 @@ CALL_DEPARTURES_MAX = 10
 """A call fails when this many machines have stopped or vanished under it, because it may be what takes them down."""
 RUNS_MAX = 256
 """Programs that one peer serves at once. Others wait."""
+DEAD_RUNS_MAX = RUNS_MAX
+"""Runs of crashed jobs and checkpointed maps that a machine remembers, so as to end them on its peers."""
 RUN_BACKLOG_BYTES_MAX = 16 << 20
 """Undelivered output of a run on a peer. Beyond it, calls block when they print."""
 CALL_FRAME_BYTES = 128 * 1024

@@ -236,6 +236,8 @@ class RunOpen(Message, frozen=True):
     """Whether the run's pickles only name zlb's own code, as those of commands do, and so load in every version."""
     environment: Annotated[str, Meta(max_length=limits.TEXT_BYTES_MAX)] = ""
     """The file with the submitter's interpreter and variables, relative to its state directory."""
+    replaces: Annotated[tuple[Text, ...], Meta(max_length=limits.DEAD_RUNS_MAX)] = ()
+    """Submitter nodes whose processes have ended. The peer discards the runs that they have opened with `key`."""
 
     @property
     def needed_python(self) -> str:

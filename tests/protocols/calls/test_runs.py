@@ -214,3 +214,22 @@ def test_a_peer_drops_its_copy_of_a_blob_that_is_no_longer_needed(end, is_fetche
         scenario.world.call(scenario.world.now, "s", CallSubmitter.on_stop)
     scenario.world.run(scenario.world.now + 500 * MS)
     assert not any(store().find(0, name) for store in stores)
+
+
+@pytest.mark.parametrize(
+    ("key", "replaces", "refusal", "is_kept"),
+    [
+        (b"a", ("old",), "", False),
+        (b"b", ("old",), "", True),
+        (b"a", ("x",), "", True),
+        (b"a", ("old",), "no", True),
+    ],
+    ids=["replaced", "another key", "another node", "refused"],
+)
+def test_only_its_own_key_replaces_a_run(key, replaces, refusal, is_kept):
+    rng = random.Random(1)
+    host = CallHost("p", Capacity(1, 1), TaskData(rng, bool), rng)
+    host.check_opening = lambda request, signed: refusal if request.replaces else ""
+    host.on_message(0, "old", RunOpen(b"1" * 16, b"a" * 32, PYTHON, bytes(64)))
+    host.on_message(0, "new", RunOpen(b"2" * 16, key * 32, PYTHON, bytes(64), replaces=replaces))
+    assert bool(host.find_key(1)) == is_kept

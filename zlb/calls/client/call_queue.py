@@ -64,6 +64,9 @@ class Runner(ABC):
     def discover(self) -> None:  # noqa: B027 - optional
         """Wait until `slots` includes the peers that are about to answer."""
 
+    def add_subject(self, subject: str) -> None:  # noqa: B027 - optional
+        """Note a job or checkpoint that its calls compute, if they can outlive this process. See `run_records.py`."""
+
     def holds_back(self, needs: Needs) -> bool:
         """Return whether a batch with these GPUs or labels is waiting for them. Called from within the feed."""
         return False
@@ -165,6 +168,10 @@ class CallQueue:
         """Like `count_slots`, for callers that ask only once. It may block for some round trips."""
         (self._runner or self._start_runner()).discover()
         return self.count_slots()
+
+    def add_subject(self, subject: str) -> None:
+        """See `Runner.add_subject`."""
+        (self._runner or self._start_runner()).add_subject(subject)
 
     def find_referee(self) -> Referee | None:
         """Return None unless calls run on peers."""

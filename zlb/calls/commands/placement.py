@@ -96,6 +96,9 @@ class DirectoryRunner(Runner):
     def discover(self) -> None:
         self._active.discover()
 
+    def add_subject(self, subject: str) -> None:
+        self.remote.add_subject(subject)
+
     def holds_back(self, needs: Needs) -> bool:
         return self._active.holds_back(needs)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import os
 import random
-import socket
 import sys
 import threading
 import time
@@ -38,7 +37,9 @@ from zlb.calls.packing.result_origins import RemoteResult
 from zlb.calls.packing.volunteer_results import DataResults
 from zlb.calls.packing.volunteer_setup import ask_for_data
 from zlb.calls.pool.submitter_environment import EnvironmentFile
+from zlb.calls.runners.farewell import has_peer_ended
 from zlb.calls.runners.local_runner import SpareRunner
+from zlb.calls.runners.run_records import RunRecord, list_dead_runs
 from zlb.calls.runners.watchdog import start_watchdog
 from zlb.calls.worker.buffers import OUTPUTS_MARK
 from zlb.core import endpoints as endpoint_syntax
@@ -48,6 +49,7 @@ from zlb.core.capacity import Needs
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
 from zlb.core.events import (
+    ENDED_FOR_GOOD,
     REMOVED,
     SILENT,
     Event,
@@ -68,7 +70,7 @@ from zlb.drivers.system.memory import allocate
 from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.bans import read_bans
 from zlb.membership.connections import open_bus
-from zlb.membership.host_routes import get_routes, list_down_hosts, warn_of_down_hosts
+from zlb.membership.host_routes import list_down_hosts, warn_of_down_hosts
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import IDLE_VOLUNTEER, CallSubmitter
 from zlb.protocols.calls.attempts import choose_slots_percent
@@ -175,6 +177,7 @@ class PeerRunner(Runner):
         self._context = zmq.Context()
         bus = self._open_bus(name, endpoints)
         self._me = bus.me
+        self._record = RunRecord(state_dir, name, bus.me, endpoints)
         self._environment = None if delegation or only_machine else _store_environment(state_dir)
         signer = self._make_signer(delegation, takes_any_python)
         if delegation:
@@ -231,7 +234,10 @@ class PeerRunner(Runner):
         """The peers that can return plain data. With volunteers all do, so that no result depends on its peer."""
 
     def _make_signer(self, delegation: Delegation | None, takes_any_python: bool) -> RunSigner:
-        signer = RunSigner(self._key.public, self._key.sign, PYTHON, takes_any_python=takes_any_python)
+        dead = tuple(run.node for run in list_dead_runs(self._state_dir))
+        signer = RunSigner(
+            self._key.public, self._key.sign, PYTHON, takes_any_python=takes_any_python, replaces=dead
+        )
         if delegation:
             return signer._replace(
                 read_grant=delegation.read_grant, python=delegation.python, environment=delegation.environment
@@ -280,6 +286,9 @@ class PeerRunner(Runner):
             else:
                 self._discover_until = 0
 
+    def add_subject(self, subject: str) -> None:
+        self._record.add_subject(subject)
+
     def holds_back(self, needs: Needs) -> bool:
         return not self._failure and self._calls.holds_back(needs)
 
@@ -326,6 +335,7 @@ class PeerRunner(Runner):
         finally:
             self._context.term()  # delivers the goodbyes
             self._dismiss_watchdog()
+            self._record.close(self._calls.list_silent())
             if self._environment:
                 self._environment.close()
             while self._batches:
@@ -499,6 +509,8 @@ class PeerRunner(Runner):
                 self._on_answer(NodeId(where), f"{where}: it refused: {detail}")
             case NeighbourLost(node, reason) if reason == SILENT and node in self._accepted:
                 threading.Thread(target=self._check_if_dead, args=(node,), daemon=True).start()
+            case NeighbourLost(node, reason) if reason in ENDED_FOR_GOOD and node in self._accepted:
+                self._record.set_route(node, "")
             case SendToLegacy(number):
                 self._send_to_legacy(number)
             case TaskEnded():
@@ -527,6 +539,7 @@ class PeerRunner(Runner):
                 self._refusals[refusal.endswith(IDLE_VOLUNTEER)] = refusal
             else:
                 self._accepted[node] = self._node.neighbours.route_of(node)
+                self._record.set_route(node, self._accepted[node])
                 self._refusals = {
                     kind: text for kind, text in self._refusals.items() if not text.startswith(f"{node}: ")
                 }
@@ -545,11 +558,7 @@ class PeerRunner(Runner):
                 self._calls.on_gone(now, node)
             return self._node.dispatch(now)
 
-        routes = get_routes(self._state_dir)
-        has_ended = routes.ask_if_ended(Endpoint(self._accepted[node])) if routes else None
-        if has_ended is None:
-            has_ended = _refuses_connections(self._accepted[node])
-        if has_ended:
+        if has_peer_ended(self._state_dir, self._accepted[node]):
             self._reactor.call(give_up)
 
     def _on_ended(self, event: AttemptEnded) -> None:
@@ -631,14 +640,3 @@ def _store_piece(results: dict[int, memoryview | Blob | _Dropped], piece: BlobPi
 
 def _list_ids(blobs: tuple[Blob, ...]) -> tuple[int, ...]:
     return tuple(map(_get_id, blobs))
-
-
-def _refuses_connections(endpoint: str) -> bool:
-    if not endpoint.startswith("tcp://"):
-        return False
-    host, _, port = endpoint_syntax.shown(endpoint).removeprefix("tcp://").rpartition(":")
-    try:
-        socket.create_connection((host.strip("[]"), int(port)), CONNECT_S).close()
-    except OSError as error:
-        return isinstance(error, ConnectionRefusedError)
-    return False

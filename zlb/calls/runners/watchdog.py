@@ -13,9 +13,6 @@ TYPE_CHECKING = False  # the process imports as little as possible until it is n
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-FAREWELL_S = 5
-"""Long enough to find the peers behind relays."""
-
 
 def start_watchdog(name: str, state_dir: str, endpoints: Sequence[str]) -> Callable[[], None]:
     """Start the process, and return a function that dismisses it."""
@@ -39,24 +36,16 @@ def start_watchdog(name: str, state_dir: str, endpoints: Sequence[str]) -> Calla
 
 
 def _say_goodbye(name: str, state_dir: str, *addresses: str) -> None:
-    import random
-    import threading
-    import time
     from pathlib import Path
 
-    import zmq
+    from zlb.calls.runners.farewell import say_goodbye
+    from zlb.calls.runners.run_records import list_dead_runs
 
-    from zlb.core.ids import Endpoint, NodeId
-    from zlb.drivers.reactor import Reactor
-    from zlb.membership.connections import open_bus
-    from zlb.nodes.observer import Observer
-
-    endpoints, context = list(map(Endpoint, addresses)), zmq.Context()
-    bus = open_bus(NodeId(name), Path(state_dir), endpoints, context=context)
-    reactor = Reactor(Observer(bus.me, time.time_ns(), endpoints, random.Random()), bus, lambda event: None)
-    threading.Timer(FAREWELL_S, reactor.stop).start()
-    reactor.run()
-    context.term()
+    record = next((run for run in list_dead_runs(Path(state_dir)) if run.path.name == name), None)
+    if record:  # it finds the peers even if those at `addresses` have stopped too
+        record.end_on_peers(Path(state_dir))
+    else:
+        say_goodbye(name, Path(state_dir), addresses, {})
 
 
 if __name__ == "__main__":

@@ -28,6 +28,7 @@ from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.program.worker_reports import KeeperReports
 from zlb.calls.runners.local_runner import LocalRunner
+from zlb.calls.runners.run_records import end_earlier_runs
 from zlb.calls.stored.formats import KeptBan, KeptNotice, StoredItem
 from zlb.calls.stored.map_files import MapReader
 from zlb.calls.stored.result_store import KeptResultStore
@@ -133,7 +134,8 @@ class Replay:
         handler = _NoticeHandler(self._store)
         log.addHandler(handler)
         try:
-            self._queue.count_slots()  # which connects
+            end_earlier_runs(self._supervisor.state_dir, self._summary.job)
+            self._queue.add_subject(self._summary.job)  # which connects
             self._run_map()
         except _Cancelled:
             self._store.discard()

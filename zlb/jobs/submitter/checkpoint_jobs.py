@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+import os
 from contextlib import closing, suppress
 from pathlib import Path
 
 from zlb.calls.map.checkpoint.journal_tables import has_journal, open_to_read, read_summary
+from zlb.calls.runners.run_records import end_earlier_runs
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_phase import Stopping
 from zlb.core.job_summary import JobSummary
@@ -16,13 +18,17 @@ log = logging.getLogger("zlb")
 
 
 def collect_for_writing(state_dir: Path, checkpoint: Path) -> None:
-    """Raise `ZlbError` while a job is open, as for a checkpoint that another program is using."""
+    """Also end what a crashed run of the checkpoint has left on peers.
+
+    Raise `ZlbError` while a job is open, as for a checkpoint that another program is using.
+    """
     for summary in _collect_all(state_dir, checkpoint):
         job = summary.job
         remedy = f"zlb wait {job} collects it, and zlb cancel {job} ends it"
         raise ZlbError(
             f"the checkpoint {checkpoint} is in use by the detached job {job}: {remedy}", ExitCode.USAGE
         )
+    end_earlier_runs(state_dir, os.path.realpath(checkpoint))
 
 
 def collect_for_reading(state_dir: Path, checkpoint: Path) -> None:

@@ -1,7 +1,7 @@
 """A peer's side of Python calls. It starts each batch at most once, and reports how it ended.
 
 ```
- RUN_OPEN ──► attached ◄──link──► detached ──grace period──► forgotten ◄── GOODBYE
+ RUN_OPEN ──► attached ◄──link──► detached ──grace period──► forgotten ◄── GOODBYE, or a RUN_OPEN that replaces it
 ```
 
 A batch waits for its blobs, then for the peer's `Capacity`, and then goes to the driver, which has the workers and
@@ -139,6 +139,8 @@ class _HostedRun:
     keeps_results: bool
     moves_frozen: bool
     environment: str
+    opener_key: bytes
+    """Differs from `key` if a keeper has opened it."""
     expires_at: int = NEVER
     """NEVER while it is attached."""
     setup: RunSetup = field(default_factory=RunSetup)
@@ -383,6 +385,9 @@ class CallHost(Core):
         run = next((run for run in self._runs.values() if run.secret == request.secret), None)
         if run is None and not refusal:
             self._discard_runs_of(src)  # it has given up waiting for us
+            for other in list(self._runs.values()):
+                if other.submitter in request.replaces and other.opener_key == request.key:
+                    self._discard(other)
             if len(self._runs) >= limits.RUNS_MAX:
                 refusal = TOO_MANY_RUNS
         if run is None and not refusal:
@@ -396,6 +401,7 @@ class CallHost(Core):
                 request.keeps_results and not self.is_confined(request.submitter_key),
                 request.moves_frozen,
                 request.environment,
+                request.key,
             )
             run = _HostedRun(next(self._numbers), src, request.secret, nonce, token, *parts)
             self._runs[run.number] = self._by_token[token] = run

@@ -107,7 +107,8 @@ class RunSigner(NamedTuple):
     """For a keeper. Its submitter may renew the grant during the run."""
     takes_any_python: bool = False
     environment: str = ""
-    """See `RunOpen` for these two."""
+    replaces: tuple[str, ...] = ()
+    """See `RunOpen` for these three."""
 
 
 class CallScheduler(Core):
@@ -161,6 +162,10 @@ class CallScheduler(Core):
     def is_discovering(self) -> bool:
         """Return whether more peers are about to answer."""
         return self.awaits_links() or bool(self._opening)
+
+    def list_silent(self) -> set[NodeId]:
+        """Return the peers that have a run of ours, and no link."""
+        return {node for node, session in self.sessions.items() if session.detached_at != NEVER}
 
     def expects_peers(self, now: int) -> bool:
         """Return whether it is too early to conclude that no peer suits a batch."""
@@ -236,6 +241,7 @@ class CallScheduler(Core):
                 grant=self._signer.read_grant(),
                 takes_any_python=self._signer.takes_any_python,
                 environment=self._signer.environment if is_trusted else "",
+                replaces=self._signer.replaces,
             )
             self._send(node, self._opening.setdefault(node, (request, now))[0])
             return
