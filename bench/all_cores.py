@@ -42,12 +42,16 @@ class Program(NamedTuple):
     directory: Path | None = None
 
 
-def describe_zlb(tree: Path, kernel: str, params: Mapping[str, object], threads: int) -> Program:
+def describe_zlb(
+    tree: Path, kernel: str, params: Mapping[str, object], threads: int, as_peer: bool = True
+) -> Program:
+    """Describe a search with the default kernel of a peer, or else with that of a local search."""
+
     def parse(line: str) -> Progress | None:
         found = re.fullmatch(r"(\d+) (\d+)\n", line)
         return (int(found[1]), int(found[2])) if found else None
 
-    code = f"import endless_search; endless_search.run({kernel!r}, {params!r}, {threads})"
+    code = f"import endless_search; endless_search.run({kernel!r}, {params!r}, {threads}, {as_peer})"
     return Program([sys.executable, "-c", code], parse, threads, tree)
 
 

@@ -310,7 +310,7 @@ def figures(names: Iterable[str]) -> list[Figure]:
         Figure("2 threads / 1, sha256d", "sha256d, 2 threads", "sha256d"),
         Figure("2 threads / 1, sha256", "sha256, 2 threads", "sha256 u32be"),
         Figure("all hits at 8 bits / none", "sha256 all at 8 bits", "sha256 u32be"),
-        Figure("numba variant / default", "sha256d by numba", "sha256d"),
+        Figure("numba kernel / direct loop", "sha256d by numba", "sha256d"),
         Figure("own kernel with sha256_batch / built-in", "sha256_batch", "sha256 u32be"),
         Figure("sha256d / native miner", "sha256d", NATIVE),
         Figure("sha256d, 4 versions / native miner", "sha256d, 4 versions", NATIVE),
@@ -413,7 +413,7 @@ def print_hashcat_table(rounds: int, only: str, keep: Callable[[dict[str, Any]],
 
 
 def list_contenders(kernel: str, native_path: str | None, old: Path | None) -> dict[str, all_cores.Program]:
-    """Return zlb, the kernel's rival if it is installed, and the older zlb if there is one."""
+    """Return zlb as a peer runs it, and where they exist its direct loop, the rival and the older zlb."""
     programs, cores = {}, count_cores()
     if kernel in hashcat.MODES:
         digest = make_absent_digest(kernel)
@@ -422,6 +422,7 @@ def list_contenders(kernel: str, native_path: str | None, old: Path | None) -> d
             programs["rival"] = all_cores.describe_hashcat(kernel, digest)
     else:
         params = HEADER_PUZZLE
+        programs["direct"] = all_cores.describe_zlb(HERE.parent, kernel, params, cores, as_peer=False)
         if native_path:
             programs["rival"] = all_cores.describe_cpuminer(native_path, cores)
     if old:
@@ -442,6 +443,7 @@ def print_all_cores_table(
     columns = ["rival", "zlb", "zlb / rival"]
     if old:
         columns += ["old / rival", "zlb / old"]
+    columns.append("zlb / direct")
     rows = []
     for kernel in kernels:
         print(f"measuring {kernel}", file=sys.stderr)
@@ -455,6 +457,9 @@ def print_all_cores_table(
     print_table((f"million a second, {count_cores()} threads", *columns), rows)
     print(
         "\nThe rival is cpuminer-opt (--native PATH) for sha256d, and otherwise hashcat if it is installed."
+    )
+    print(
+        "zlb uses a peer's default kernel. For sha256d that is numba's, and a local search uses the direct loop."
     )
 
 

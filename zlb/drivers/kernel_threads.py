@@ -21,6 +21,7 @@ from zlb.core.work import Hit, Measure, Measured, Outcome, Searched, SearchRange
 from zlb.drivers import fault_injection
 from zlb.drivers.benchmark import RateMeasurement
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
+from zlb.drivers.numba_loader import NumbaLoader
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import UnknownKernel, load_kernel
@@ -46,9 +47,13 @@ class Workers(RunExecutor):
     of the time. The outcome is told at once; its `busy_ns`, like a measured rate, is that of a slower slot. Raise
     `ZlbError` if the environment asks for a kernel variant that this CPU lacks, or for cheating in a way that
     `drivers.fault_injection` does not understand.
+
+    `uses_numba` is for a process that lives long enough to pay for numba's start: see `numba_loader`.
     """
 
-    def __init__(self, slots: int, lending: LendingPolicy = DEFAULT_LENDING) -> None:
+    def __init__(
+        self, slots: int, lending: LendingPolicy = DEFAULT_LENDING, *, uses_numba: bool = False
+    ) -> None:
         try:
             cpu_variants.read_environment()
         except KernelError as error:  # better now than in the middle of a job
@@ -57,6 +62,8 @@ class Workers(RunExecutor):
         self._share = lending.share
         self._nice = lending.nice
         self._cheat = fault_injection.read_environment()
+        self._uses_numba = uses_numba
+        self._numba = NumbaLoader()
         self._queue: SimpleQueue[tuple[RunId, SearchRange] | None] = SimpleQueue()
         self._closing = threading.Event()
         """Threads that have to pause wait for this."""
@@ -82,6 +89,7 @@ class Workers(RunExecutor):
                 with self._lock:
                     self._waiting[run_id] = work.start
                 self._queue.put((run_id, work))
+                self._numba.start_if_wanted()
             case Measure() if self._put_off is not None:
                 self._put_off[run_id] = work
             case Measure():
@@ -140,6 +148,7 @@ class Workers(RunExecutor):
         deadline = time.monotonic() + SHUTDOWN_NS_MAX / SECOND
         for thread in self._threads:
             thread.join(max(0.0, deadline - time.monotonic()))
+        self._numba.close()
 
     def _work(self) -> None:
         lower_thread_priority(self._nice)
@@ -186,6 +195,8 @@ class Workers(RunExecutor):
     def _search(self, search: SearchRange, flag: Any) -> Outcome:
         try:
             prepared = self._prepare(search.kernel, search.params)
+            if self._uses_numba:
+                self._numba.offer(prepared)
             started_ns = time.perf_counter_ns()
             found = _search_with_samples(prepared, search, flag)
             busy_ns = time.perf_counter_ns() - started_ns

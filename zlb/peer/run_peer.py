@@ -137,7 +137,7 @@ def make_peer_reactor(
         owners.explain_refusal,
     )
     slots = config.worker.slots
-    workers = FunctionRuns(Workers(slots, lending), slots, owners, lending)
+    workers = FunctionRuns(Workers(slots, lending, uses_numba=True), slots, owners, lending)
     node.worker.knows_kernel = partial(_knows_kernel, not config.searches_only)
     node.calls.check_opening = owners.check_opening
     node.read_usage = UsageMeter().read

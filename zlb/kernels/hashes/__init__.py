@@ -7,6 +7,7 @@ Compiled code only proposes candidates, and hashlib confirms them; `loop_proof.p
 `search.py` first, then `search_loop.py`; `early_reject.py` and `bit_slices.py` are optional shortcuts, and
 `registry.py` says how to add a hash.
 
-Hash loops use LLVM directly. numba adds start-up time and memory, reorders additions, and compiles only for the host
-CPU, which prevents testing other variants.
+Peers search SHA-256 with the numba kernel in `numba_search.py`. Other searches call the generated loop directly, which
+saves numba's start-up time. The rounds are generated in both cases, because numba reorders additions, and compiles only
+for the host CPU, which prevents testing other variants.
 """

@@ -65,7 +65,12 @@ HASHLIB, NUMBA = "hashlib", "numba"
 """Alternatives to the generated search loop. `hashlib` is slow but needs no compiler. `numba` is the loop in
 `numba_search`, for SHA-256 only."""
 LLVMLITE = "llvmlite"
-"""The name of the default: the generated loop, in the fastest variant."""
+"""The generated loop, called directly, in the fastest variant. It is the default until a peer has loaded numba."""
+
+
+def is_chosen() -> bool:
+    """Return whether the environment names any back end, even `LLVMLITE`."""
+    return bool(os.environ.get(VARIABLE) or read_environment())
 
 
 def read_environment() -> str | None:

@@ -2,7 +2,8 @@
 
 Bit slices for Keccak and SHA-1's schedule in columns save a fifth to a third of the time, but take up to 0.5 s to
 compile, which is longer than many searches run. Both loops report the same candidates, so a search may switch between
-any two calls. Once the fast loop is cached, searches use it from the start.
+any two calls. Once the fast loop is cached, searches use it from the start. On a peer that has loaded numba, SHA-256
+moves from the direct loop to the numba kernel in the same way.
 
 SHA-1 may have two fast loops. On Zen 3, AVX2 is a tenth faster if a thread has its core to itself, and the SHA
 instructions are a fifth faster if other work shares the core. That differs between threads and changes within seconds,

@@ -1,7 +1,10 @@
-"""The search loop as a numba function, selected by `ZLB_SIMD=numba`. To understand zlb's kernels, start here.
+"""The numba kernel, with which peers search SHA-256 and double SHA-256. To understand zlb's kernels, start here.
 
 `search` does in a few lines of Python what `search_loop` emits as LLVM instructions. The hashing is the intrinsic
-`hash_batch`, which runs vector code from the same generator. This is not the default because numba is slow to import.
+`hash_batch`, which runs vector code from the same generator.
+
+Importing this module compiles the kernel, or loads it from numba's cache. That is slow, so a peer does it in the
+background, and a local search only with `ZLB_SIMD=numba`.
 """
 
 from collections.abc import Sequence
@@ -21,7 +24,7 @@ from zlb.kernels.hashes.message_rows import Rows
 from zlb.kernels.hashes.search_loop import LoopSpec
 from zlb.kernels.interface import Pattern
 
-BATCH_BLOCKS = 2048
+BATCH_BLOCKS = 4096
 """About so many blocks are hashed in a batch: enough to hide the call, while its words fit the first-level cache."""
 MATCHES_MAX = 1 << 14
 """`search` returns after the batch that reaches this many matches, which bounds its memory."""
@@ -59,11 +62,11 @@ def search(
 
 @njit(nogil=True, cache=True)
 def any_matches(words: Any, mask: Any, value: Any) -> bool:
-    """Has no early exit, so that it is vectorised."""
-    found = False
+    """Has no early exit, so that it is vectorised. A minimum stays in 32-bit lanes, where Booleans need packing."""
+    least: Any = np.uint32(1)
     for i in range(len(words)):
-        found |= words[i] & mask == value
-    return found
+        least = min(least, np.uint32(words[i] & mask ^ value))
+    return bool(least == 0)
 
 
 def _hash_batch(typing: Any, code: Any, row: Any, first: Any, count: Any, words: Any) -> Any:
@@ -83,10 +86,18 @@ hash_batch: Any = intrinsic(_hash_batch)
 Inlining it would gain nothing at this batch size, and numba would have to compile `search` for every message layout.
 """
 
+# Compile now, and for no other types later: the first call is made by a slot that holds a lease.
+search.compile(
+    "(UniTuple(int64, 2), uint32[:, ::1], int64, int64, int64[::1], uint32[:, ::1], uint8[:], int64)"
+)
+search.disable_compile()
+
 
 class NumbaFinder(CompiledFinder):
+    """A finder that loops and tests in `search`, and uses generated code only to hash."""
+
     def choose_spec(self, test: WordTest, patterns: Sequence[Pattern] = ()) -> LoopSpec:
-        return replace(super().choose_spec(test), only_hashes=True)
+        return replace(super().choose_spec(test, patterns), only_hashes=True)
 
     def find(
         self,
@@ -96,13 +107,13 @@ class NumbaFinder(CompiledFinder):
         stop_flag: npt.NDArray[np.uint8],
         enough: int,
     ) -> Candidates:
-        layout, spec = self.layout, self.choose_spec(test)
+        layout, spec = self.layout, self.choose_spec(test, patterns)
         frame = self._make_frame(rows)
         code = compile_cache.load(spec).address, frame.ctypes.data
         groups = max(1, BATCH_BLOCKS // (spec.step * (self.times + len(layout.tail))))
         # Words come by group, then by version, then by number; messages count by number, then by version.
         order = (
-            np.arange(groups * spec.step * spec.versions)
+            np.arange(groups * spec.step * spec.versions, dtype=np.int64)
             .reshape(groups, spec.step, -1)
             .swapaxes(1, 2)
             .ravel()

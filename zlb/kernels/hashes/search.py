@@ -32,6 +32,7 @@ from zlb.kernels.validation import PATTERNS_MAX, check_request
 
 if TYPE_CHECKING:
     from zlb.kernels.hashes.loop_tiers import LoopTiers
+    from zlb.kernels.hashes.search_loop import LoopSpec
 
 log = logging.getLogger(__name__)
 
@@ -127,6 +128,18 @@ class HashSearch:
         """The variants of which a loop for this puzzle has failed its proof."""
         self._lock = threading.Lock()
         self._is_long = False
+        self.hashed_s = 0.0
+        """The CPU time that compiled loops have taken. It is not exact if several threads search."""
+        self.can_move_to_numba = self._function is SHA256 and not cpu_variants.is_chosen()
+        self._has_moved_to_numba = False
+
+    def move_to_numba(self) -> None:
+        """Make the numba kernel the fast tier of `LoopTiers`, if `can_move_to_numba`. Threads may be searching."""
+        with self._lock:
+            if self.can_move_to_numba:
+                self.can_move_to_numba = False
+                self._has_moved_to_numba = True
+                self._finders.clear()
 
     def expect_long_run(self) -> None:
         """Use the fastest loops from the start, however long they take to compile. Call it before `search`."""
@@ -211,7 +224,7 @@ class HashSearch:
                 return rest.start
             finder, call_numbers = finders.choose(self._test, patterns)
             if fault := find_fault(finder, self._test, patterns):
-                if not self._reject(finder.choose_spec(self._test).variant, fault):
+                if not self._reject(finder.choose_spec(self._test), fault):
                     return self._search_by_hashlib(rest, stop_flag, patterns, found)
                 finders = self._get_finder(segment)
                 continue
@@ -219,7 +232,9 @@ class HashSearch:
             enough = min(found.hits_max - len(found.hits), ENOUGH_MAX)
             started = cpu_clock()
             candidates = finder.find(rows, self._test, patterns, stop_flag, enough)
-            finders.record_call(finder, candidates.stopped_at - at, cpu_clock() - started)
+            seconds = cpu_clock() - started
+            self.hashed_s += seconds
+            finders.record_call(finder, candidates.stopped_at - at, seconds)
             base = self._to_integer(segment, rows.base)
             rule, *others = (
                 [n for offset in passed if (n := base + offset) in integers] for passed in candidates.passed
@@ -235,11 +250,16 @@ class HashSearch:
             at = candidates.stopped_at
         return integers.stop
 
-    def _reject(self, variant: CpuVariant, fault: str) -> bool:
-        """Replace a variant whose loop is faulty. Return False if none is left, so that hashlib has to search."""
+    def _reject(self, spec: LoopSpec, fault: str) -> bool:
+        """Replace a faulty loop. Return False if no variant is left, so that hashlib has to search."""
+        variant = spec.variant
         with self._lock:
-            self._rejected.add(variant.name)
             self._finders.clear()
+            if spec.only_hashes and self._implementation is None:  # the variant's direct loop may be sound
+                self._has_moved_to_numba = False
+                warn_of_fault(cpu_variants.NUMBA, self._function.name, fault, cpu_variants.LLVMLITE)
+                return True
+            self._rejected.add(variant.name)
             usable = cpu_variants.list_by_preference(self._function is SHA256)
             successor = next((one for one in usable if one.name not in self._rejected), None)
             if successor is None:
@@ -298,13 +318,16 @@ class HashSearch:
 
         layout = self._make_layout(segment, may_look_up=True)
         times = self._puzzle.algorithm.times
-        if self._implementation == cpu_variants.NUMBA:
-            from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
-
-            return LoopTiers(NumbaFinder(layout, times, self._variant))
         variant = self._variant
         digest = self._puzzle.rule.digest
         fast = CompiledFinder(layout, times, variant, digest)
+        if self._implementation == cpu_variants.NUMBA or self._has_moved_to_numba:
+            from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
+
+            in_numba = NumbaFinder(layout, times, variant, digest)
+            if self._is_long or not self._has_moved_to_numba:
+                return LoopTiers(in_numba)
+            return LoopTiers(in_numba, quick=fast)  # of the two, only the direct loop may be cached
         alternative = None
         if self._may_use_sha1_instructions(layout):
             alternative = CompiledFinder(layout, times, SHANI_SHA1, digest)

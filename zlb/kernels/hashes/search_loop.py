@@ -559,10 +559,22 @@ class _HashEmitter(_LoopEmitter):
     def _emit_early_return(self, index: ir.Value) -> None:
         pass
 
-    def _test(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
+    def _check(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
+        """A group that is rejected early has no digests. It gets the complement of the wanted word, which is no hit."""
         b = self.b
-        stored = self.b.load(self.records)
-        for vector in self.e.flatten([digest[self.spec.word]]):
-            store(b, vector, locate_word(b, self.output, stored), self.e.word_bytes)
-            stored = b.add(stored, I64(self.e.lanes))
-        b.store(stored, self.records)
+        early = self.early
+        stored = b.load(self.records)
+        self.group_output = locate_word(b, self.output, stored)
+        b.store(b.add(stored, I64(self.e.lanes * self.e.streams)), self.records)
+        if self.spec.rejects_early:
+            wanted = early.load(locate_word(early, self._get_pointer("digest", early), self.spec.word))
+            self._store_word(Uniform((early.not_(wanted),)))
+        super()._check(digest, index, set_)
+
+    def _test(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
+        self._store_word(digest[self.spec.word])
+
+    def _store_word(self, word: Word) -> None:
+        for stream, vector in enumerate(self.e.flatten([word])):
+            place = locate_word(self.b, self.group_output, stream * self.e.lanes)
+            store(self.b, vector, place, self.e.word_bytes)
