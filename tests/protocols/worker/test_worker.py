@@ -20,6 +20,7 @@ from zlb.core.work import WorkFailed
 from zlb.protocols.worker.worker import BATCH_NS
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import (
+    JobAdvert,
     JobClosed,
     LeaseGrant,
     LoadUpdate,
@@ -470,8 +471,33 @@ def test_many_short_leases_are_asked_for_at_once_and_not_before_half_are_gone() 
     pull = bench.core._requester
     held = bench.core._jobs["j"]  # type: ignore[index]
     for _ in range(9):
-        pull.look_ahead(held, 5)
+        pull.look_ahead([held])
     assert pull._ahead == 20 and not pull.is_worth_asking(12) and pull.is_worth_asking(11)
+
+
+def hold_long_and_short_leases(long_leases: int, priority: int) -> Bench:
+    """Job j has leases of 10 s at priority 5, and then the job "short" gets one of 5 ms."""
+    bench = Bench()
+    bench.lease(*(LeaseGrant(i * 10_000, 10_000, i + 1) for i in range(long_leases)))
+    bench.do(bench.core.on_job_advert(0, JobAdvert("c", 1, 1, "short", "k", 9, priority=priority)))
+    bench.tick()
+    bench.transfer(LeaseGrant(0, 5, 1), job="short")
+    return bench
+
+
+@pytest.mark.parametrize("priority", [5, 9])
+def test_a_short_job_is_asked_again_without_waiting_for_the_leases_of_a_long_one(priority: int) -> None:
+    bench = hold_long_and_short_leases(4, priority)
+    bench.tick()
+    for run in range(3):
+        bench.finish(run)
+    assert [message.job for message in bench.tick() if isinstance(message, TaskRequest)] == ["short"]
+
+
+@pytest.mark.parametrize(("priority", "asked"), [(5, []), (9, ["short"])])
+def test_short_leases_beside_long_ones_make_more_room_only_if_they_are_more_urgent(priority, asked) -> None:
+    bench = hold_long_and_short_leases(1, priority)
+    assert [message.job for message in bench.tick()] == asked
 
 
 def test_a_finished_lease_waits_a_little_for_others_while_there_is_more_to_do() -> None:

@@ -122,14 +122,21 @@ class LeaseRequester(Core):
     def _present_slots_below(self, job: HeldJob) -> int:
         return -(-self._count_slots_below(job.id) // self._find_width(job))
 
-    def look_ahead(self, job: HeldJob, count: int) -> None:
-        """Choose how many leases to hold in advance, now that they have `count` integers: `AHEAD_NS` of work, or one.
+    def look_ahead(self, jobs: Iterable[HeldJob]) -> None:
+        """Choose how many leases to hold in advance: `AHEAD_NS` of work, or one.
+
+        The `jobs` share the room, so the one with the longest leases decides. Otherwise it would fill the room that was
+        meant for short ones, and hoard minutes of work.
 
         At most twice as many as before: a single short lease says little about the next.
         """
-        lasts_ns = count * SECOND / (self.find_rate(job) or 1.0)
+        lasts_ns = max(self._estimate_newest_ns(job) for job in jobs if job.leases)
         fitting = int(AHEAD_NS / max(lasts_ns, 1.0))
         self._ahead = max(1, min(LEASES_AHEAD_MAX, 2 * self._ahead, fitting))
+
+    def _estimate_newest_ns(self, job: HeldJob) -> float:
+        start, stop = next(reversed(job.leases.values())).span
+        return (stop - start) * SECOND / (self.find_rate(job) or 1.0)
 
     def is_worth_asking(self, unfinished: int) -> bool:
         """Whether to ask now: for long leases one by one, for short ones when half of those in advance are gone."""

@@ -290,7 +290,8 @@ class Worker(Core):
             else:
                 self._queue.queue.append((job, lease))
         if message.leases:
-            self._requester.look_ahead(job, message.leases[-1].count)
+            rivals = (other for other in self._jobs.values() if other.priority >= job.priority)
+            self._requester.look_ahead(rivals)
             if job.report_at == NEVER:
                 job.report_at = job.beat_at = now + self.config.report_ns
         limit_ns = self.config.rtt_ns_max
@@ -429,7 +430,8 @@ class Worker(Core):
             urgent = hit or not self._queue.queue or any(lease.error for lease in leases)
             wait_ns = BATCH_NS if self._requester.count_batch(job) == 1 else self.config.report_ns
             self._reporter.schedule(now if urgent else now + wait_ns, job)  # or with the next request
-            if self._requester.is_worth_asking(self._queue.unfinished):
+            has_run_dry = all(lease.finished for lease in job.leases.values())  # whatever other jobs hold
+            if has_run_dry or self._requester.is_worth_asking(self._queue.unfinished):
                 self._ask_at = now
         return self.flush()
 
