@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from tests.support.grid_machines import GridMachines, Machine
 from tests.support.internet import Internet, explain_unavailable
 from tests.support.processes import ENOUGH_S, Answer, Peer, spawning
+from tests.support.skips import require_command
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.calls.stored.map_files import MapReader
 from zlb.drivers.state_dir import State
@@ -212,6 +213,7 @@ def test_collected_failures_are_read_without_the_keeper_until_a_retry(lab):
 @pytest.mark.slow
 def test_jobs_survive_their_submitter_and_crashes_of_keeper_and_peer(lab):
     pytest.importorskip("sklearn")
+    require_command("xz", "--version")
     names, ran, gate = [f"{number}.log" for number in range(200)], lab.root / "ran", lab.root / "gate"
     for name in names:
         (lab.home / name).write_text(name * 100)
