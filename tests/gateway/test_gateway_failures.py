@@ -11,7 +11,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.parse import urlsplit
+from urllib.request import urlopen
 
 import pytest
 
@@ -233,3 +235,37 @@ def test_an_upload_is_invited_once_whether_or_not_the_server_does(
                 assert link.recv(4096) == b"up"
                 link.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
                 assert client.recv(4096).startswith(b"HTTP/1.1 204")
+
+
+@pytest.mark.parametrize(
+    ("path", "impatient"), [("/download", "client"), ("/download", "gateway"), ("/", "gateway")]
+)
+def test_a_server_that_hangs_on_one_route_gets_only_the_others(spawn, servers, path, impatient):
+    """It hangs in the body of /download and before the head of /, but it answers /health."""
+    hung = servers[0]
+    options = ["--policy", "round-robin", *name_backends(servers[:3])]
+    if impatient == "gateway":
+        options += "--idle-timeout", "300ms"
+    _, place, _, _ = start(spawn, *options)
+    hung.held.clear()
+
+    def is_answered(path):
+        try:
+            with urlopen(
+                place.rstrip("/") + path, timeout=0.3 if impatient == "client" else ENOUGH_S
+            ) as answer:
+                answer.read()
+        except HTTPError as error:
+            error.close()
+            return False
+        except (OSError, http.client.IncompleteRead):
+            return False
+        return True
+
+    def is_avoided_for_that_route():
+        answered = [is_answered(path) for _ in range(3)]
+        hung.is_checked.clear()
+        answered += [is_answered("/health") for _ in range(3)]
+        return all(answered) and hung.is_checked.is_set()
+
+    wait_until(is_avoided_for_that_route)

@@ -421,6 +421,8 @@ GATEWAY_BACKENDS_MAX = 10_000
 """Servers that a gateway chooses from."""
 GATEWAY_CLASSES_MAX = 1_024
 """Kinds of requests whose cost a gateway remembers, some 200 bytes each."""
+GATEWAY_SILENCES_MAX = 64
+"""Routes of one server whose unanswered requests a gateway counts: clients choose the routes."""
 GATEWAY_CLASSES_TOLD_MAX = 64
 """Kinds of requests in one message between gateways: those seen last."""
 GATEWAY_NAME_BYTES_MAX = 256

@@ -19,6 +19,7 @@ from aiohttp import (
     ConnectionTimeoutError,
     DummyCookieJar,
     HttpVersion11,
+    StreamReader,
     TCPConnector,
     WSCloseCode,
     WSServerHandshakeError,
@@ -28,7 +29,7 @@ from aiohttp.http import RawResponseMessage
 from multidict import CIMultiDict
 from yarl import URL
 
-from zlb.core.limits import GATEWAY_HEADER_BYTES_MAX
+from zlb.core.limits import GATEWAY_HEADER_BYTES_MAX, SECOND
 from zlb.gateway.access_log import Log, Served
 from zlb.gateway.forwarding import HOST, Network, Origin, find_origin
 from zlb.gateway.upstream import (
@@ -118,6 +119,21 @@ class PassedAnswer(NamedTuple):
 
     async def write_eof(self) -> None:
         """Do nothing."""
+
+
+class _Stall:
+    """The wait for the server in which a request ended, if any. It outlives the cancellation when a client leaves."""
+
+    duration_ns = 0
+
+    async def read(self, content: StreamReader) -> bytes:
+        """Return the next part of a response body."""
+        began = time.monotonic_ns()
+        try:
+            return await content.readany()
+        except (asyncio.CancelledError, TimeoutError):
+            self.duration_ns = time.monotonic_ns() - began
+            raise
 
 
 class _ClientConnection(web.RequestHandler):
@@ -264,21 +280,24 @@ class Proxy:
             cookie = f"{SESSION_COOKIE}={name_session(route.address)}; Path=/; HttpOnly; SameSite=Lax{safe}"
             extra.append((b"Set-Cookie", cookie.encode()))
         verdict = answer = None
+        stall = _Stall()
         try:
             asked = _make_request(request, origin, route.address, self._idle_timeout_s)
             answer = await self.upstream.ask(route.address, asked)
             if not answer.content.is_eof():
                 self.router.begin_body(time.monotonic_ns(), route)
-            passed = await _pass_back(request, answer, extra, self._idle_timeout_s)
+            passed = await _pass_back(request, answer, extra, self._idle_timeout_s, stall)
             verdict = passed.verdict
             return cast(web.StreamResponse, passed)
-        except (ServerUnreachable, ClientError, TimeoutError):
+        except (ServerUnreachable, ClientError, TimeoutError) as error:
             verdict = Verdict.FAILED
+            if isinstance(error, TimeoutError):
+                stall.duration_ns = round(self._idle_timeout_s * SECOND)
             raise
         finally:
             if verdict is None and not request.content.is_eof():
                 verdict = Verdict.INCOMPLETE
-            self.router.end(time.monotonic_ns(), route, verdict)
+            self.router.end(time.monotonic_ns(), route, verdict, stall.duration_ns)
             if answer is not None:
                 answer.close()
 
@@ -395,7 +414,11 @@ def _encode(text: str) -> bytes:
 
 
 async def _pass_back(
-    request: web.BaseRequest, answer: Answer, extra: Iterable[tuple[bytes, bytes]], idle_timeout_s: float
+    request: web.BaseRequest,
+    answer: Answer,
+    extra: Iterable[tuple[bytes, bytes]],
+    idle_timeout_s: float,
+    stall: _Stall,
 ) -> PassedAnswer:
     """Stream an answer to the client, with `extra` headers.
 
@@ -437,7 +460,7 @@ async def _pass_back(
         while not content.at_eof():
             verdict = Verdict.FAILED  # an error while reading is the server's
             async with asyncio.timeout(idle_timeout_s):
-                chunk = await content.readany()
+                chunk = await stall.read(content)
                 verdict = None  # one while writing is the client's
                 await writer.write(chunk)
             size += len(chunk)

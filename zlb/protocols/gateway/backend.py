@@ -1,8 +1,4 @@
-"""What a gateway knows of one server: its work, its speed, and whether it fails.
-
-A backend is avoided after three unanswered requests in a row, and only while others answer. Comparing latencies misses
-a hung backend on a site with a slow route, and without the conditions any impatient client could eject backends.
-"""
+"""What a gateway knows of one server: its work, its speed, and whether it fails."""
 
 from __future__ import annotations
 
@@ -11,7 +7,8 @@ from heapq import heappop, heappush
 from math import exp
 from typing import NamedTuple
 
-from zlb.core.limits import SECOND
+from zlb.core.limits import GATEWAY_SILENCES_MAX, SECOND
+from zlb.protocols.gateway.silence import BackendSilence
 from zlb.protocols.gateway.verdicts import Verdict
 
 FAILURES_MAX = 5
@@ -22,11 +19,8 @@ SLOW_START_NS = 5 * SECOND
 """A server that is new, or returns, gets its full share after this time only: its caches are cold."""
 FORGET_NS = 3 * SECOND
 """How long a slow server is avoided after it was last slow."""
-UNANSWERED_MAX = 3
-"""Requests in a row whose clients give up, while other servers answer, until a server gets none for a while."""
-SILENT_NS, SILENT_NS_MAX = 10 * SECOND, 300 * SECOND
-"""The first time; it doubles with each further request in that row. It is longer than an ejection, because each try
-costs a client its request."""
+ALL_ROUTES = ""
+"""In place of a request class, the server as a whole."""
 FAILED_SLOWNESS = 10.0
 """The greatest slowness. Also that of a failure, or a server that fails at once would look fast."""
 ERROR_HOLD = 10
@@ -122,13 +116,8 @@ class Backend:
     slowness: float = 1.0
     """The duration of requests here as a multiple of the expected one."""
     slowness_at: int = 0
-    unanswered: int = 0
-    """Requests whose clients have given up since it last answered anything."""
-    unanswered_since: int = 0
-    """When the first of them began."""
-    silent_ns: int = 0
-    silent_until: int = 0
-    """For how long it was last avoided because of them, and until when."""
+    silences: dict[str, BackendSilence] = field(default_factory=dict)
+    """By request class, and for `ALL_ROUTES`. The one that grew last comes last."""
     latency: PeakLatency = field(default_factory=PeakLatency)
     last: int = 0
     """Number of the last request that it got."""
@@ -176,7 +165,6 @@ class Backend:
 
         The body's duration depends on the client and can be hours, so it affects neither costs nor slowness.
         """
-        self._end_silence()
         if (request := self.release(number)) is not None:
             self.streams[number] = request._replace(cost_ns=average_ns, head_at=now)
             self.work_ns += average_ns
@@ -192,8 +180,6 @@ class Backend:
         """Learn from a request that has ended. Return its time to the response head."""
         head_at = now if request.head_at is None else request.head_at
         took_ns = head_at - request.began
-        if verdict is not Verdict.FAILED:
-            self._end_silence()
         if verdict is Verdict.OK:
             self.served = self.served + 1
             self.errors = 0
@@ -213,30 +199,23 @@ class Backend:
             self.failures = self.ejections = 0
         return took_ns
 
-    def on_abandoned(self, now: int, request: Pending, last_answer_at: int) -> None:
-        """Learn from a request whose client has left. `last_answer_at` is when any server last answered.
+    def count_unanswered(self, now: int, name: str, request: Pending, others_answered_at: int) -> None:
+        """Add a request to the silence of the class `name`, or of `ALL_ROUTES`."""
+        silence = self.silences.pop(name, None) or BackendSilence(request.began)
+        silence.add(now, request.began, request.head_at is not None, others_answered_at)
+        self.silences[name] = silence
+        if len(self.silences) > GATEWAY_SILENCES_MAX:
+            del self.silences[next(iter(self.silences))]
 
-        The time that the client waited is a lower bound on the latency. One such request is no failure, as the client
-        may be impatient. Nor are many while no server answers: then the fault is elsewhere.
-        """
-        if request.head_at is not None:
-            return  # the server has answered, and the duration of a body depends on the client
-        waited_ns = now - request.began
-        if waited_ns > self.latency.find(now):
-            self.latency.add(now, waited_ns)
-        if waited_ns <= request.cost_ns:
-            return  # no server would have answered that route yet
-        if not self.unanswered:
-            self.unanswered_since = request.began
-        self.unanswered += 1
-        others_answer = last_answer_at >= self.unanswered_since
-        is_known = request.began < self.silent_until  # it was in flight when we began to avoid the server
-        if self.unanswered >= UNANSWERED_MAX and others_answer and not is_known:
-            self.silent_ns = min(max(SILENT_NS, 2 * self.silent_ns), SILENT_NS_MAX)
-            self.silent_until = now + self.silent_ns
+    def end_silences(self, name: str, is_whole: bool) -> None:
+        """Note a response to a request of that class, or only its head."""
+        for scope in (name, ALL_ROUTES):
+            silence = self.silences.get(scope)
+            if silence is not None and (is_whole or not silence.is_in_body):
+                del self.silences[scope]
 
-    def _end_silence(self) -> None:
-        self.unanswered = self.silent_ns = self.silent_until = 0
+    def _is_silent(self, now: int, name: str) -> bool:
+        return name in self.silences and now < self.silences[name].avoided_until
 
     def hold(self, now: int, verdict: Verdict, average_ns: int) -> None:
         """Go on counting a request that ended without a good answer: a refusal for as long as an average one takes."""
@@ -316,9 +295,9 @@ class Backend:
         """Return whether `cpu` and `memory` are recent enough to count."""
         return now - self.reported_at < REPORT_NS
 
-    def is_healthy(self, now: int) -> bool:
-        """Return whether it works, and has enough memory left."""
-        return self.describe_state(now) in ("up", "draining")
+    def is_healthy(self, now: int, name: str = ALL_ROUTES) -> bool:
+        """Return whether it works, also for requests of the class `name`, and has enough memory left."""
+        return self.describe_state(now) in ("up", "draining") and not self._is_silent(now, name)
 
     def describe_state(self, now: int) -> str:
         """Return `up`, or in one word why it gets fewer requests or none."""
@@ -326,7 +305,7 @@ class Backend:
             return "down"
         if now < self.ejected_until:
             return "ejected"
-        if now < self.silent_until:
+        if self._is_silent(now, ALL_ROUTES):
             return "silent"
         if self.is_reported(now) and self.memory > MEMORY_MAX:
             return "full"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
+from typing import NamedTuple
 
 from zlb.core.limits import GATEWAY_CLASSES_MAX, GATEWAY_CLASSES_TOLD_MAX, GATEWAY_NAME_BYTES_MAX, MS
 from zlb.wire.gateway_messages import ClassCost
@@ -35,6 +36,13 @@ def _is_variable(segment: str) -> bool:
     return len(segment) > WORD_MAX or "%" in segment or any(map(str.isdigit, segment))
 
 
+class Completion(NamedTuple):
+    """When a good response of a class last ended, and how long a whole one usually takes. Times in ns."""
+
+    at: int
+    usual_ns: float
+
+
 class RequestClasses:
     """The cost of each class in ns: its CPU time if agents report it, else the time to the response head.
 
@@ -45,6 +53,8 @@ class RequestClasses:
         self._costs: OrderedDict[str, float] = OrderedDict()
         self._cpu: dict[str, float] = {}
         """CPU time of a request of each class, as far as agents tell."""
+        self.completions: dict[str, Completion] = {}
+        """By class. One whose responses never end, such as an event stream, has none."""
         self._others = 0.0
         """Cores that other programs of a machine keep busy."""
         self._body_ns = 1.0
@@ -85,7 +95,16 @@ class RequestClasses:
         self._costs[name] = cost * (max(1, took_ns) / cost) ** LEARNING
         self._costs.move_to_end(name)
         if len(self._costs) > GATEWAY_CLASSES_MAX:
-            self._cpu.pop(self._costs.popitem(last=False)[0], None)
+            forgotten, _ = self._costs.popitem(last=False)
+            self._cpu.pop(forgotten, None)
+            self.completions.pop(forgotten, None)
+
+    def note_completion(self, now: int, name: str, whole_ns: int) -> None:
+        """Add the whole duration of a request that `learn` has got."""
+        usual_ns: float = max(1, whole_ns)
+        if former := self.completions.get(name):
+            usual_ns = former.usual_ns * (usual_ns / former.usual_ns) ** LEARNING
+        self.completions[name] = Completion(now, usual_ns)
 
     def learn_cpu(self, answered: Mapping[str, int], used_ns: float, passed_ns: int) -> None:
         """Estimate costs from the requests of each class that a server has answered, and the CPU time used meanwhile.

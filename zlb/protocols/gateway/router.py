@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS, SECOND
-from zlb.protocols.gateway.backend import SLOW_START_NS, Backend, CpuLook
+from zlb.protocols.gateway.backend import ALL_ROUTES, SLOW_START_NS, Backend, CpuLook, Pending
 from zlb.protocols.gateway.policies import COOPERATIVE, GatewayPolicy, Request
 from zlb.protocols.gateway.request_classes import RequestClasses, find_class
 from zlb.protocols.gateway.verdicts import Verdict
@@ -141,23 +141,23 @@ class Router:
         cost_ns = self.classes.estimate(name)
         chosen = self.backends.get(preferred or "")
         if chosen is None or preferred in avoided:
-            chosen = self._choose(now, cost_ns, avoided)
+            chosen = self._choose(now, name, cost_ns, avoided)
         if chosen is None:
             return None
         self._count += 1
         chosen.begin(now, self._count, cost_ns, self.classes.lasting_ns)
         return Route(self._count, name, chosen.address)
 
-    def _choose(self, now: int, cost_ns: int, avoided: Collection[str]) -> Backend | None:
-        """Let the policy choose among the available servers. None if there are none."""
-        drawn = islice(self._draw(now, avoided), self._policy.draws)
+    def _choose(self, now: int, name: str, cost_ns: int, avoided: Collection[str]) -> Backend | None:
+        """Let the policy choose among the servers that are available for the class `name`. None if there are none."""
+        drawn = islice(self._draw(now, name, avoided), self._policy.draws)
         if (first := next(drawn, None)) is None:
             return None
         is_contested = sum(map(len, self._busy.values())) > CONTESTED * len(self._all)
         request = Request(now, cost_ns, self.classes.average_ns, self.classes.turnover_ns, is_contested)
         return self._policy.choose(chain((first,), drawn), request)
 
-    def _draw(self, now: int, avoided: Collection[str]) -> Iterator[Backend]:
+    def _draw(self, now: int, name: str, avoided: Collection[str]) -> Iterator[Backend]:
         """Yield the available servers in random order. The shuffle is lazy, as most choices need only a few."""
         backends = self._shuffled
         have_most_failed = None
@@ -167,45 +167,76 @@ class Router:
             backend = backends[index]
             if backend.is_draining or backend.address in avoided or backend.in_flight >= self.requests_max:
                 continue
-            if not backend.is_healthy(now):
+            if not backend.is_healthy(now, name):
                 if have_most_failed is None:
-                    have_most_failed = self._have_most_failed(now, avoided)
+                    have_most_failed = self._have_most_failed(now, name, avoided)
                 if not have_most_failed:
                     continue
             yield backend
 
-    def _have_most_failed(self, now: int, avoided: Collection[str]) -> bool:
+    def _have_most_failed(self, now: int, name: str, avoided: Collection[str]) -> bool:
         """Return whether more than half have failed. Then all are used, as the fault is likely elsewhere."""
         wanted = (one for one in self._shuffled if one.address not in avoided and not one.is_draining)
-        health = [one.is_healthy(now) for one in islice(wanted, HEALTH_SAMPLE)]
+        health = [one.is_healthy(now, name) for one in islice(wanted, HEALTH_SAMPLE)]
         return 2 * sum(health) < len(health)
 
     def begin_body(self, now: int, route: Route) -> None:
         """Note that the response head has arrived, and its body is still to come."""
         if backend := self.backends.get(route.address):
             self._last_answer_at = now
+            backend.end_silences(route.request_class, is_whole=False)
             backend.begin_body(now, route.number, self.classes.average_ns)
 
-    def end(self, now: int, route: Route, verdict: Verdict | None) -> None:
-        """Note that a request is over. `verdict` is None if the client did not wait for the whole answer."""
+    def end(self, now: int, route: Route, verdict: Verdict | None, stalled_ns: int = 0) -> None:
+        """Note that a request is over. `verdict` is None if the client did not wait for the whole answer.
+
+        If it timed out, or ended while we awaited more of the body, `stalled_ns` is how long that wait had lasted.
+        """
         backend = self.backends.get(route.address)
         request = None if backend is None else backend.release(route.number)
         if backend is None or request is None or verdict is Verdict.INCOMPLETE:
             return
         if verdict is None:
-            backend.on_abandoned(now, request, self._last_answer_at)
+            self._on_abandoned(now, backend, route.request_class, request, stalled_ns)
             return
-        if verdict is not Verdict.FAILED and request.head_at is None:
-            self._last_answer_at = now
+        if verdict is not Verdict.FAILED:
+            backend.end_silences(route.request_class, is_whole=True)
+            if request.head_at is None:
+                self._last_answer_at = now
+        elif stalled_ns:  # answers on other routes may keep it from being ejected
+            self._count_against_route(now, backend, route.request_class, request)
         took_ns = backend.judge(now, request, verdict)
         if verdict is Verdict.OK:
             self.classes.learn(route.request_class, took_ns, now - request.began - took_ns)
+            self.classes.note_completion(now, route.request_class, now - request.began)
             if backend.cpu_look is not None:
                 answered = backend.cpu_look.answered
                 answered[route.request_class] = answered.get(route.request_class, 0) + 1
         elif verdict is not Verdict.REFUSED or route.request_class in self.classes:
             # A refusal counts only for routes that have worked somewhere, not for a scanner's 404s.
             backend.hold(now, verdict, self.classes.average_ns)
+
+    def _on_abandoned(self, now: int, backend: Backend, name: str, request: Pending, stalled_ns: int) -> None:
+        """Count a request whose client has left as unanswered, unless any server would have taken that long."""
+        if request.head_at is None:
+            waited_ns = now - request.began
+            if waited_ns > backend.latency.find(now):  # a lower bound on the latency
+                backend.latency.add(now, waited_ns)
+            if waited_ns <= request.cost_ns:
+                return
+            others_answered_at = self._last_answer_at
+        else:
+            # A body's duration depends on the client, so only the server's last pause counts.
+            completion = self.classes.completions.get(name)
+            if completion is None or stalled_ns <= completion.usual_ns:
+                return
+            others_answered_at = completion.at
+        backend.count_unanswered(now, ALL_ROUTES, request, others_answered_at)
+        self._count_against_route(now, backend, name, request)
+
+    def _count_against_route(self, now: int, backend: Backend, name: str, request: Pending) -> None:
+        if completion := self.classes.completions.get(name):
+            backend.count_unanswered(now, name, request, completion.at)
 
     def find_weights(self, now: int) -> dict[str, int]:
         """Return the share of requests for each server, from 1 to 100, for a balancer that knows only its own.
