@@ -12,7 +12,7 @@ from statistics import mean
 
 import pytest
 
-from tests.support.skips import needs_programs
+from tests.support.skips import needs_file_modes, needs_programs
 
 pytestmark = pytest.mark.slow
 Run = Callable[..., str]
@@ -33,6 +33,7 @@ def write_noise(path: Path) -> None:
 
 
 @needs_programs("flac")
+@needs_file_modes
 def test_audio_is_converted_losslessly_and_once(root: Path, run: Run, tmp_path: Path) -> None:
     album = tmp_path / "my album"
     album.mkdir()

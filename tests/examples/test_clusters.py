@@ -79,7 +79,7 @@ def test_a_pod_and_a_node_share_one_membership_and_run_commands(
     on_node["PATH"] = f"{tmp_path}:{environment['PATH']}"
     pod = subprocess.Popen([*AS_PROCESS_ONE, *container["command"]], env=environment | in_pod)
     node = subprocess.Popen(
-        [root / "examples/slurm.sh", "--slots", "1"], env=environment | on_node, process_group=0
+        ["sh", root / "examples/slurm.sh", "--slots", "1"], env=environment | on_node, process_group=0
     )
     try:
         places = set()
@@ -124,12 +124,16 @@ def test_slurm_nodes_that_share_a_temporary_directory_each_start_a_peer(root: Pa
         "SLURM_JOB_ID": "7",
         "PATH": f"{tmp_path}:{os.defpath}",
     }
-    output = subprocess.check_output([root / "examples/slurm.sh"], env=variables, text=True)
+    output = subprocess.check_output(["sh", root / "examples/slurm.sh"], env=variables, text=True)
     assert output.split() == ["--wait=0", "--kill-on-bad-exit=0", "zlb-7-a", "zlb-7-b"]
 
 
 def test_the_slurm_template_says_how_to_join(root: Path, tmp_path: Path) -> None:
     done = subprocess.run(
-        [root / "examples/slurm.sh"], env={"HOME": str(tmp_path)}, capture_output=True, text=True, check=False
+        ["sh", root / "examples/slurm.sh"],
+        env={"HOME": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.returncode == 2 and "zlb grid join --state-dir" in done.stderr

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.skips import needs_file_modes
+
 pytestmark = pytest.mark.slow
 
 
@@ -34,10 +36,12 @@ def run(root: Path, environment: dict[str, str], name: str, *arguments: str) -> 
         ("read_json.py", [n for n in range(200_000) if ends_in_14_zero_bits(n)][:3]),
     ],
 )
+@needs_file_modes
 def test_example(root: Path, environment: dict[str, str], name: str, integers: list[int]) -> None:
     assert [int(line.split("\t")[0]) for line in run(root, environment, name)] == integers
 
 
+@needs_file_modes
 def test_hashcash(root: Path, environment: dict[str, str]) -> None:
     resource = "somebody@example.org"
     (stamp,) = run(root, environment, "hashcash.sh", resource)

@@ -9,10 +9,16 @@ import os
 import shlex
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
 NOT_APPLICABLE = "not applicable: "
+
+needs_file_modes = pytest.mark.skipif(
+    not os.access(Path(__file__).parents[2] / "bin/zlb", os.X_OK),
+    reason="needs executable scripts, whose modes were lost in unpacking: chmod +x bin/* examples/*.sh",
+)
 
 
 def needs_programs(*names):
