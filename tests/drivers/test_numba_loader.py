@@ -2,13 +2,15 @@
 
 import hashlib
 import os
+import signal
+import subprocess
 import sys
 import threading
 from pathlib import Path
 
 import pytest
 
-from tests.support.processes import ENOUGH_S
+from tests.support.processes import ENOUGH_S, Peer
 from tests.support.waiting import wait_until
 from zlb.core.work import SearchRange
 from zlb.drivers import numba_loader
@@ -125,13 +127,26 @@ def test_a_numba_kernel_that_misses_hits_gives_way_to_the_direct_loop(start, mon
     assert "the numba loop for sha256 failed" in caplog.text and caplog.text.endswith("using llvmlite\n")
 
 
-def test_a_peer_loads_numba_for_its_first_long_search(peer, submit, client):
-    running = peer("--nice", "0")
-    short = "-d", "20", "--lowest", "--peer", running.endpoint
-    libraries = Path(f"/proc/{running.popen.pid}/maps")
-    assert submit(*short).integers == [828028]
-    assert "/numba/" not in libraries.read_text()
-    client("-d", "100", "--range", ":2**50", "--peer", running.endpoint)
-    running.wait_for("loaded the numba kernel")
-    assert "/numba/" in libraries.read_text()
-    assert submit(*short).integers == [828028]
+PEER = """
+from zlb.cli.commands.peer import main
+from zlb.drivers import numba_loader
+numba_loader.LONG_SEARCH_S = 1e-9
+main()
+"""
+
+
+def test_a_peer_loads_numba_only_when_it_hashes(environment, submit):
+    command = sys.executable, "-c", PEER, "--listen", "tcp://127.0.0.1:*", "--slots", "1", "--nice", "0"
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    peer = Peer(subprocess.Popen(command, env=environment, **pipes))
+    try:
+        endpoint = peer.wait_for(r"listening on (\S+),")[1]
+        peer.wait_for("integers a second")
+        libraries = Path(f"/proc/{peer.popen.pid}/maps")
+        assert "/numba/" not in libraries.read_text()
+        for _ in range(3):  # one to be long, one to be noticed, one to start the thread
+            assert submit("-d", "20", "--lowest", "--peer", endpoint).integers == [828028]
+        peer.wait_for("loaded the numba kernel")
+        assert "/numba/" in libraries.read_text()
+    finally:
+        peer.end(signal.SIGKILL)

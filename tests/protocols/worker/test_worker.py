@@ -494,10 +494,18 @@ def test_a_short_job_is_asked_again_without_waiting_for_the_leases_of_a_long_one
     assert [message.job for message in bench.tick() if isinstance(message, TaskRequest)] == ["short"]
 
 
-@pytest.mark.parametrize(("priority", "asked"), [(5, []), (9, ["short"])])
+@pytest.mark.parametrize(("priority", "asked"), [(5, [("short", 1)]), (9, [("short", 3)])])
 def test_short_leases_beside_long_ones_make_more_room_only_if_they_are_more_urgent(priority, asked) -> None:
-    bench = hold_long_and_short_leases(1, priority)
-    assert [message.job for message in bench.tick()] == asked
+    bench = hold_long_and_short_leases(2, priority)
+
+    def search_short_lease():
+        for _ in range(3):
+            bench.finish(min(bench.out))
+        return [(message.job, message.want) for message in bench.tick() if isinstance(message, TaskRequest)]
+
+    search_short_lease()
+    bench.transfer(LeaseGrant(5, 5, 2), job="short")
+    assert search_short_lease() == asked
 
 
 def test_a_finished_lease_waits_a_little_for_others_while_there_is_more_to_do() -> None:
