@@ -312,9 +312,8 @@ def environment(lab: SshLab) -> None:
     host.run(
         r"mkdir modules; for m in samtools bwa; do printf '#%%Module\nsetenv DB %s\n' $m >modules/$m; done"
     )
-    host.run("echo 'module use ~/modules' >.modulerc")
     lines = re.findall(r"^\. .*\n", (HERE.parent / "docs/guides/machines.md").read_text(), re.MULTILINE)
-    (host.home / ".bashrc").write_text("".join(lines))
+    (host.home / ".bashrc").write_text("".join(["export MODULEPATH=~/modules\n", *lines]))
     expect(lab.laptop, "add", "updated")
     expect(lab.laptop, "add", "unchanged")
     command = "'echo $CONDA_DEFAULT_ENV $DB $PATH; module load bwa && echo $DB #'"

@@ -130,7 +130,7 @@ def test_the_owner_downloads_for_the_hosts_platform_and_python(machines):
     for platform, name in ((("Linux", "aarch64", "2.30"), old_linux), (("Darwin", "arm64", "14.5"), mac)):
         (wheel,) = machines.supply.provide(FileWanted("packages", platform, "3.13", ("native",)))
         assert wheel.name == name
-    with pytest.raises(ZlbError, match="There: no route"):
+    with pytest.raises(ZlbError, match=r"neither it nor this machine can fetch its packages.*native"):
         machines.supply.provide(
             FileWanted("packages", ("Linux", "x86_64", ""), "3.13", ("native",), "no route")
         )

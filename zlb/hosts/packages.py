@@ -21,6 +21,7 @@ from packaging.version import Version
 
 from zlb.calls.packing.requirements import read_requirements
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.text_input import InputError
 from zlb.drivers.pip_settings import translate_pip_settings
 from zlb.hosts.dialogue import FileWanted
 from zlb.hosts.remote.installer import try_command, write_preferences
@@ -29,6 +30,7 @@ from zlb.hosts.wheel import OwnWheel, WheelEntry, pack_wheel
 
 GLIBC_MINORS = 17, 28, *range(31, 41)
 """The versions 2.N for which uv has a --python-platform."""
+UNRESOLVED = re.compile("No solution found|unsatisfiable")
 INSTALLERS_FILES = "RECORD", "INSTALLER", "REQUESTED", "direct_url.json", "uv_cache.json", "uv_build.json"
 
 
@@ -45,7 +47,10 @@ def list_own_versions() -> dict[str, str]:
 
 def check_packages(texts: Sequence[str]) -> tuple[str, ...]:
     """Return these requirements in their normal form. Raise `ZlbError` (USAGE)."""
-    requirements = read_requirements(texts)
+    try:
+        requirements = read_requirements(texts)
+    except InputError as error:
+        raise ZlbError(str(error).replace("requirements", "--package", 1), ExitCode.USAGE) from None
     if any("@" in requirement for requirement in requirements):
         raise ZlbError("hosts get packages from an index: name no URL or path", ExitCode.USAGE)
     return requirements
@@ -85,7 +90,9 @@ class WheelSupply:
                 self._prepared[key] = self._prepare(wanted, Path(tempfile.mkdtemp(dir=self._folder)))
         prepared = self._prepared[key]
         if isinstance(prepared, str):
-            why = f"neither it nor this machine can fetch its {wanted.name}. Here: {prepared} There: {wanted.error}"
+            why = f"neither it nor this machine can fetch its {wanted.name}. Here, uv said: {prepared}"
+            if wanted.name == "uv" or not UNRESOLVED.search(prepared):  # else the requirements are at fault
+                why += f" There: {wanted.error}"
             raise ZlbError(why, ExitCode.FAILED)
         return prepared
 

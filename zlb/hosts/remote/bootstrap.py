@@ -163,7 +163,10 @@ class HostFolder:
         if not install_dir:
             return self._path
         root = Path(Path.home(), os.path.expanduser(install_dir)).resolve() / f"zlb-hosts-{os.getuid()}"
-        root.mkdir(0o700, parents=True, exist_ok=True)
+        try:
+            root.mkdir(0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            raise SetupFailed(f"cannot use --install-dir {install_dir} there: {error.strerror}") from None
         status = root.lstat()
         if status.st_uid != os.getuid() or status.st_mode & 0o022:
             raise SetupFailed(f"other accounts can change {root}: choose another --install-dir")
