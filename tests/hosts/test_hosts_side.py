@@ -5,7 +5,9 @@ import io
 import json
 import os
 import socket
+import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -217,6 +219,24 @@ def test_a_service_survives_a_reboot_only_if_its_home_is_mounted_by_then(
     monkeypatch.setattr(lasting_peer, "find_login_service", lambda _: service)
     assert lasting_peer.LastingPeer(tmp_path, tmp_path).find_restart()[0] == restart
     assert machine.may_be_shared(tmp_path) == ("nfs" in mounted)
+
+
+def test_an_install_dir_is_remembered_until_it_is_reset_and_leaves_nothing(tmp_path, monkeypatch):
+    folder, disk = tmp_path / "home/lab1", tmp_path / "disk"
+    folder.mkdir(parents=True)
+
+    def install(place, current, *_):
+        current.unlink(missing_ok=True)
+        current.symlink_to(tempfile.mkdtemp(prefix="env-", dir=place))
+        return Mock(install=current.resolve)
+
+    monkeypatch.setattr(bootstrap, "HostInstaller", install)
+    monkeypatch.setattr(subprocess, "call", lambda _: 0)
+    for given, place in ((None, folder), (str(disk), disk), (None, disk), ("", folder)):
+        assert bootstrap.HostFolder(folder, {"packages": None, "install_dir": given}).add()
+        (environment,) = tmp_path.rglob("env-*")
+        assert environment.is_relative_to(place)
+    assert not list(disk.iterdir())
 
 
 def test_an_install_dir_that_others_can_change_is_refused(tmp_path):

@@ -13,13 +13,14 @@ import pytest
 import zmq
 from msgspec.structs import replace
 
+from tests.support.buses import hear
 from tests.support.offline_grid import OfflineGrid
 from tests.support.waiting import wait_until
 from zlb.core import endpoints
 from zlb.core.ids import find_machine
 from zlb.drivers import ssh_tunnel
 from zlb.drivers.curve import new_curve_key
-from zlb.drivers.ssh_tunnel import RemotePort, SshTunnel
+from zlb.drivers.ssh_tunnel import RemotePort, open_tunnel
 from zlb.membership import grid_owner, host_routes
 from zlb.membership.added_hosts import AddedHost, store_host
 from zlb.membership.addresses import locate_peers
@@ -28,8 +29,8 @@ from zlb.membership.keyed_call import proves_key
 from zlb.protocols.jobs.choice import list_cut_off
 from zlb.wire import codec
 from zlb.wire.job_messages import KeeperOffer
-from zlb.wire.membership_messages import Revoked
-from zlb.wire.messages import Hello
+from zlb.wire.membership_messages import Credential, Revoked
+from zlb.wire.messages import Hello, Welcome
 
 SSH = """
 import os, select, socket, subprocess, sys
@@ -37,7 +38,9 @@ words, mode = sys.argv[1:], os.environ["SERVER"]
 with open(sys.argv[0] + ".log", "a") as log:
     print(os.getpid(), *words, file=log)
 if "-Ocheck" in words:
-    sys.exit(mode != "has a master")
+    sys.exit("master" not in mode)
+if mode == "has a stale master" and "ControlPath" not in str(words):
+    sys.exit(sys.stdin.read())
 if mode == "denies":
     sys.exit("Permission denied")
 if mode == "asks":
@@ -65,7 +68,7 @@ class PretendedLab(ExitStack):
         monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
         monkeypatch.setenv("SERVER", "forwards")
         monkeypatch.setattr(ssh_tunnel, "POLL_S", 0.05)
-        monkeypatch.setattr(ssh_tunnel, "SshTunnel", self.log_in)
+        monkeypatch.setattr(ssh_tunnel, "open_tunnel", self.log_in)
         monkeypatch.setattr(host_routes, "FIRST_S", 60)
         self.tunnels = []
         self.offline = OfflineGrid(folder, monkeypatch)
@@ -79,7 +82,7 @@ class PretendedLab(ExitStack):
         self.routes = host_routes.find_routes(self.owner)
 
     def log_in(self, destination):
-        self.tunnels.append(self.enter_context(closing(SshTunnel(destination))))
+        self.tunnels.append(self.enter_context(closing(open_tunnel(destination))))
         return self.tunnels[-1]
 
     def listen(self, curve):
@@ -134,7 +137,7 @@ def test_a_loopback_entrance_admits_no_other_process(lab, monkeypatch):
 
 
 def test_a_tunnel_is_private_and_ends_with_a_killed_program(lab):
-    program = "from zlb.drivers.ssh_tunnel import *; tunnel = SshTunnel('lab1'); "
+    program = "from zlb.drivers.ssh_tunnel import *; tunnel = open_tunnel('lab1'); "
     program += f"print(tunnel.open_entrance(RemotePort('127.0.0.1', {lab.port}))); input()"
     pipe = subprocess.PIPE
     with subprocess.Popen([sys.executable, "-uc", program], stdin=pipe, stdout=pipe, text=True) as process:
@@ -158,9 +161,12 @@ def test_a_prompt_ends_the_login_with_its_question(lab, monkeypatch):
     assert all("-oBatchMode=yes" in line and " -a " in line for line in lab.log.read_text().splitlines())
 
 
-@pytest.mark.parametrize(("server", "has_own"), [("has a master", False), ("forwards", True)])
+@pytest.mark.parametrize(
+    ("server", "has_own"), [("has a master", False), ("has a stale master", True), ("forwards", True)]
+)
 def test_the_users_open_connection_is_preferred_to_a_new_login(server, has_own, lab, monkeypatch):
     monkeypatch.setenv("SERVER", server)
+    monkeypatch.setattr(ssh_tunnel, "MASTER_S", 0 if has_own else 60)
     lab.log_in("lab1")
     assert ("ControlPath" in lab.log.read_text()) == has_own
 
@@ -200,6 +206,26 @@ def test_a_bus_dials_through_ssh_and_again_after_the_login_has_ended(lab):
     assert len(lab.tunnels) == 2
 
 
+def test_a_host_is_not_taken_to_listen_at_the_local_end_of_its_tunnel(lab):
+    with closing(open_bus("u-1", lab.owner.state_dir, [lab.endpoint])) as bus:
+        bus.send(lab.endpoint, Hello(bus.me, 1, lab.endpoint, "", ""))
+        route = lab.peer.recv_multipart()[0]
+        listen = endpoints.with_key("tcp://127.0.0.1:7401", lab.host.curve)
+        welcome = Welcome(lab.member.name_node("p-1"), 1, lab.endpoint, listen, "", ())
+        for message in (Credential(lab.member.record.certificate), welcome):
+            lab.peer.send_multipart([route, codec.encode_keyed(message)])
+        assert hear(Welcome, bus)[1].listen == ""
+
+
+def test_a_tunnel_that_the_user_has_opened_needs_no_login(lab, monkeypatch):
+    monkeypatch.setattr(
+        host_routes, "find_listening", lambda wanted, _: list(filter(endpoints.is_local, wanted))
+    )
+    distant = endpoints.with_key(f"tcp://lab1.invalid:{lab.port}", lab.host.curve)
+    assert lab.routes.find_open([distant]) and lab.routes.find_detour(distant) == lab.host.local
+    assert not lab.log.exists()
+
+
 def test_a_revocation_travels_through_ssh(lab):
     lab.offline.join("stolen")
     grid_owner.revoke(lab.owner, "stolen")
@@ -227,7 +253,7 @@ def test_a_host_that_is_down_is_named_once_unless_a_relay_reaches_it(server, why
 
 def test_a_hanging_login_does_not_hold_up_the_other_hosts(lab, monkeypatch):
     released = threading.Event()
-    monkeypatch.setattr(ssh_tunnel, "SshTunnel", lambda name: released.wait() and lab.log_in(name))
+    monkeypatch.setattr(ssh_tunnel, "open_tunnel", lambda name: released.wait() and lab.log_in(name))
     direct = endpoints.with_key(lab.host.local, lab.host.curve)
     assert lab.routes.find_open([lab.endpoint, direct]) == [direct] and lab.routes.list_down()
     released.set()

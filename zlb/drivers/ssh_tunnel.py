@@ -47,6 +47,8 @@ UNATTENDED = "-oBatchMode=yes", "-oConnectTimeout=15", "-oServerAliveInterval=5"
 LOGINS_MAX = 8
 """By default the sshd of a jump host drops logins beyond 10 unfinished ones."""
 ANSWER_S = 30.0
+MASTER_S = 4.0
+"""If the user's master connection has not answered by then, a new login is tried."""
 IDLE_S = 30.0
 """A login without connections ends after this time."""
 POLL_S = 1.0
@@ -89,11 +91,31 @@ class RemotePort(NamedTuple):
     port: int
 
 
-class SshTunnel:
-    """One login, for any thread. Creating it blocks, and raises `OSError` with ssh's reason. It never reopens."""
+def open_tunnel(destination: str) -> SshTunnel:
+    """Log in. Raise `OSError` with ssh's reason.
 
-    def __init__(self, destination: str) -> None:
+    The user's master connection needs no password, but hangs after a change of network. A slow shell looks the same.
+    """
+    null = subprocess.DEVNULL
+    command = "ssh", *COMMAND_OPTIONS, *UNATTENDED, "-Ocheck", "--", destination
+    if not HAS_IPC or start_detached(command, stdin=null, stdout=null, stderr=null).wait() != 0:
+        return SshTunnel(destination)
+    with suppress(OSError):
+        return SshTunnel(destination, is_borrowed=True, patience_s=MASTER_S)
+    with suppress(OSError):
+        return SshTunnel(destination)
+    try:
+        return SshTunnel(destination, is_borrowed=True)
+    except OSError as error:
+        raise OSError(f"{error}; run ssh -O exit {destination}, and log in again") from None
+
+
+class SshTunnel:
+    """One login, for any thread. It never reopens. If it `is_borrowed`, it uses the user's master connection."""
+
+    def __init__(self, destination: str, is_borrowed: bool = False, patience_s: float = ANSWER_S) -> None:
         self._destination = destination
+        self._is_borrowed = is_borrowed
         self._folder = _make_folder()
         self._options: tuple[str, ...] = *COMMAND_OPTIONS, *UNATTENDED
         self._lock = threading.Lock()
@@ -103,7 +125,7 @@ class SshTunnel:
         self._closed = threading.Event()
         try:
             self._variables = self._forbid_prompts()
-            self._login = self._log_in()
+            self._login = self._log_in(patience_s)
         except OSError:
             shutil.rmtree(self._folder, ignore_errors=True)
             raise
@@ -117,9 +139,13 @@ class SshTunnel:
         """Return a local endpoint that leads to `target`; None if no node listens there. Raise `OSError`."""
         self._used_at = time.monotonic()
         # `ssh -W` fails alike for a closed port and for a server that forbids it. The command tells them apart.
-        is_forwarded = self._read_start(target, is_forwarded=True) == ZMTP_START
-        start = ZMTP_START if is_forwarded else self._read_start(target, is_forwarded=False)
+        start = self._read_start(target, is_forwarded=True)
+        is_forwarded = start in (ZMTP_START, None)
+        if not is_forwarded:
+            start = self._read_start(target, is_forwarded=False)
         if start is None:
+            if self._is_borrowed:  # it may have no ServerAliveInterval, and would hang for hours
+                self.close()
             raise OSError("the connection was lost")
         if start != ZMTP_START:
             return None
@@ -145,10 +171,10 @@ class SshTunnel:
         # Before OpenSSH 8.4, only DISPLAY turns it on.
         return {"DISPLAY": "none", **os.environ, "SSH_ASKPASS": str(askpass), "SSH_ASKPASS_REQUIRE": "force"}
 
-    def _log_in(self) -> subprocess.Popen[bytes]:
+    def _log_in(self, patience_s: float) -> subprocess.Popen[bytes]:
         command = self._make_command("-oControlMaster=no", remote=HOLD)
         if HAS_IPC:
-            if self._start(self._make_command("-Ocheck")).wait() != 0:
+            if not self._is_borrowed:
                 self._options += (f"-oControlPath={self._folder}/master",)
                 command = self._make_command("-oControlMaster=yes", "-oControlPersist=no", remote=HOLD)
             command = ["/bin/sh", "-c", GUARD, str(self._folder), *command]
@@ -157,7 +183,7 @@ class SshTunnel:
         try:
             with tempfile.TemporaryFile() as errors:
                 login = self._start(command, subprocess.PIPE, subprocess.PIPE, errors)
-                if _read_in_time(login, skip_to_greeting):
+                if _read_in_time(login, skip_to_greeting, patience_s):
                     return login
                 _end(login)
                 errors.seek(0)
@@ -189,8 +215,8 @@ class SshTunnel:
     def _start(
         self,
         command: list[str],
-        stdin: int = subprocess.DEVNULL,
-        stdout: int = subprocess.DEVNULL,
+        stdin: int,
+        stdout: int,
         stderr: int | IO[bytes] = subprocess.DEVNULL,
     ) -> subprocess.Popen[bytes]:
         """It has no terminal, so it cannot ask there, and Ctrl-C leaves it to carry the goodbyes."""
@@ -220,7 +246,7 @@ class SshTunnel:
             self._make_stream_command(target, is_forwarded), subprocess.PIPE, subprocess.PIPE
         )
         try:
-            return _read_in_time(stream, read)
+            return _read_in_time(stream, read, ANSWER_S)
         finally:
             _end(stream)
 
@@ -289,7 +315,9 @@ def _run_thread(function: Callable[..., object], *arguments: Any) -> None:
     threading.Thread(target=function, args=arguments, name="zlb-ssh", daemon=True).start()
 
 
-def _read_in_time(process: subprocess.Popen[bytes], read: Callable[[IO[bytes]], T]) -> T | None:
+def _read_in_time(
+    process: subprocess.Popen[bytes], read: Callable[[IO[bytes]], T], patience_s: float
+) -> T | None:
     """Apply `read` to the output, and close that. A hung master connection keeps it open even after the process."""
     result: Future[T] = Future()
 
@@ -300,7 +328,7 @@ def _read_in_time(process: subprocess.Popen[bytes], read: Callable[[IO[bytes]], 
 
     _run_thread(run)
     try:
-        return result.result(ANSWER_S)
+        return result.result(patience_s)
     except TimeoutError:
         return None
 

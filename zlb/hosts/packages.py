@@ -50,7 +50,7 @@ def check_packages(texts: Sequence[str]) -> tuple[str, ...]:
     try:
         requirements = read_requirements(texts)
     except InputError as error:
-        raise ZlbError(str(error).replace("requirements", "--package", 1), ExitCode.USAGE) from None
+        raise ZlbError(f"--package: {error.cause}", ExitCode.USAGE) from None
     if any("@" in requirement for requirement in requirements):
         raise ZlbError("hosts get packages from an index: name no URL or path", ExitCode.USAGE)
     return requirements

@@ -42,7 +42,8 @@ GREETING_S, GREETING_WITH_PROMPTS_S = 60, 150
 """How long a login may take. By default sshd waits 120 s for a password."""
 POLL_S = 0.5
 NO_COMMANDS = (
-    "If a start-up file there runs another shell, as with exec zsh, let it do so only in interactive shells"
+    "If a start-up file there runs another shell, as with exec zsh, let it do so only in interactive shells. "
+    "If ssh itself hangs, end its master connection with ssh -O exit HOST"
 )
 TIMEOUTS_S = {"connecttimeout": 20, "serveraliveinterval": 20}
 """Unless the user has configured them. Without these, a host that is switched off would hold up the command."""

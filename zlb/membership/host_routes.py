@@ -293,7 +293,7 @@ class HostRoutes:
 
     def _try_ssh(self, host: AddedHost, endpoint: Endpoint) -> tuple[SshTunnel, Endpoint | None]:
         """Any member can name an endpoint, so only its port is used: the host never connects to a third machine."""
-        from zlb.drivers.ssh_tunnel import RemotePort, SshTunnel
+        from zlb.drivers.ssh_tunnel import RemotePort, open_tunnel
 
         port = endpoints.parse(endpoint).port
         target = RemotePort(LOOPBACK, int(port))
@@ -305,7 +305,7 @@ class HostRoutes:
         with logging_in:
             tunnel = self._tunnels.get(host.destination)
             if tunnel is None or not tunnel.is_open:
-                tunnel = self._tunnels[host.destination] = SshTunnel(host.destination)
+                tunnel = self._tunnels[host.destination] = open_tunnel(host.destination)
         return tunnel, tunnel.open_entrance(target)
 
 

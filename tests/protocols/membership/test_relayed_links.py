@@ -7,7 +7,7 @@ from zlb.core.effects import Emit, HangUp, Link, Send
 from zlb.core.events import Notice
 from zlb.core.limits import RELAYED_TOLD_MAX, SECOND
 from zlb.protocols.membership.links import Links
-from zlb.wire.messages import Welcome
+from zlb.wire.messages import Hello, Welcome
 
 HUB, DIRECT, RELAYED = "tcp://hub:1", "tcp://home:1", f"relay://{'A' * 43}@hub/home"
 
@@ -37,6 +37,13 @@ def test_a_host_that_is_known_to_be_up_is_awaited_until_it_links() -> None:
     assert links.awaits_peers
     links.on_welcome(0, Welcome("hub", 1, HUB, "", "", ()))
     assert not links.awaits_peers
+
+
+def test_a_peer_offers_circuits_to_a_node_that_dials_it() -> None:
+    links = Links("me", 1, DIRECT, "", [], QUIET_LINKS, random.Random(1))
+    links.accepts_circuits = True
+    effects = links.on_hello(0, "from 1", Hello("hub", 1, DIRECT, "", ""))
+    assert [effect.message.accepts_circuits for effect in effects if isinstance(effect, Send)] == [True]
 
 
 def test_a_quick_direct_answer_saves_the_circuit() -> None:
