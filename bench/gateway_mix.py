@@ -96,8 +96,7 @@ def balance(way: tuple[str, bool], servers: list[int], seconds: float, seed: int
 def main(rounds: int, seconds: float, only: str, save: bool) -> None:
     """Measure ways to balance light and heavy requests."""
     if find_haproxy() is None:
-        print("0 ways measured: haproxy is not installed")
-        return
+        raise click.ClickException("haproxy is not installed")
     results: dict[str, list[dict[str, float]]] = {}
     for slowness in SLOWNESSES:
         servers = free_ports(SERVERS)

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -85,7 +86,11 @@ ENOUGH_S = 300
 
 
 @pytest.mark.parametrize("name", [name for name in NAMES if name not in NO_BENCHMARKS])
-def test_benchmark_runs_and_leaves_the_results_alone(name: str) -> None:
+def test_benchmark_runs_and_leaves_the_results_alone(name: str, request: pytest.FixtureRequest) -> None:
+    if name == "sandbox":
+        request.getfixturevalue("working_sandbox")
+    if name == "gateway_mix" and not (shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")):
+        pytest.skip("needs haproxy")
     if name == "mining" and bitcoind.PROGRAM is None:
         pytest.skip(bitcoind.MISSING)
     if name == "web" and browsers.CHROMIUM is None:
