@@ -7,13 +7,14 @@ import sys
 import pytest
 
 from tests.support.separate_peers import start_separate_peers
-from zlb.calls.program.early_settings import uses_packages
+from zlb.calls.program.early_settings import list_assignable, uses_packages
 
 CONFIG = """
 import socket
-globals().update({f"FILLER_{number}": number for number in range(300)})
 HOST = socket.gethostname()
+HOSTS = [HOST]
 RATE = 1
+def listed_host(_): return HOSTS[0]
 def rate(_): return RATE
 def host(_): return HOST
 """
@@ -39,7 +40,7 @@ def run(tmp_path_factory):
         return subprocess.check_output([sys.executable, script], text=True, timeout=120).splitlines()
 
     with start_separate_peers(tmp_path_factory.mktemp("machines"), 1) as peers:
-        (peers.home / "config.py").write_text(CONFIG)
+        (peers.home / "config.py").write_text("".join(f"FILLER_{n} = {n}\n" for n in range(300)) + CONFIG)
         (peers.home / "overrides.py").write_text("import config\nconfig.RATE = 2")
         yield run
 
@@ -59,8 +60,9 @@ def test_the_setting_takes_effect_on_own_cores(run, detach):
 
 
 @pytest.mark.slow
-def test_the_order_of_imports_alone_fails_no_call(run):
-    assert run("", "host") == ["peer-0"] * 3
+@pytest.mark.parametrize(("early", "function"), [("", "listed_host"), ("config.rate(0)", "host")])
+def test_a_value_that_the_program_cannot_have_set_is_the_peers(run, early, function):
+    assert run(early, function) == ["peer-0"] * 3
 
 
 @pytest.mark.slow
@@ -85,3 +87,21 @@ def test_a_setting_that_calls_cannot_reach_fails_none(run):
 )
 def test_code_that_may_change_a_module_is_recognised(source, is_used):
     assert uses_packages(ast.parse(source), {"config"}) == is_used
+
+
+@pytest.mark.slow
+def test_a_change_in_place_fails_the_calls(run):
+    assert "config.HOSTS has another value" in run("config.HOSTS.insert(0, 'mine')", "listed_host")[0]
+
+
+@pytest.mark.parametrize(
+    ("source", "names"),
+    [
+        ("RATE = 1; print(config.HOST)", set()),
+        ("config.RATE += 1\ndef load(): global SEED", {"RATE", "SEED"}),
+        ("def load(values): globals().update(values)", None),
+        ("parser.parse_args(namespace=config)", None),
+    ],
+)
+def test_the_names_that_code_can_assign_are_found(source, names):
+    assert list_assignable([ast.parse(f"import config\n{source}")], {"config"}) == names

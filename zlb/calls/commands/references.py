@@ -83,6 +83,11 @@ def _mark_values(template: CommandTemplate) -> str:
     return template.join([f"\0{index}\0" for index in range(len(template.fields))])
 
 
+def _unify_values(line: str, template: CommandTemplate) -> str:
+    """Give equal placeholders the same mark, so that equal words can be recognised."""
+    return fill_word(line, [f"\0{template.fields.index(field)}\0" for field in template.fields])
+
+
 def _list_words(line: str) -> Iterator[_Word]:
     after = program = ""
     is_command = False
@@ -113,13 +118,24 @@ def _list_candidates(line: str) -> Iterator[_Word]:
             yield whole._replace(is_pattern=word.is_pattern or bool(is_specific))
 
 
-def _list_outputs(line: str) -> Iterator[str]:
-    """Yield the words to which output is redirected, also in the script of `sh -c`."""
+def _list_outputs(line: str) -> list[str]:
+    """Return the words to which output is redirected, also in the script of `sh -c`.
+
+    A file that the command removes again is scratch. With `mkdir`, `/out/{}/log` counts as a file of `/out`.
+    """
+    outputs: list[str] = []
+    makes_directories = False
     for word in _list_words(line):
+        makes_directories |= word.program == "mkdir"
         if word.is_written:
-            yield word.text
+            outputs.append(word.text)
+        elif word.program == "rm":
+            outputs = [output for output in outputs if output != word.text]
         elif _EVALUATOR.fullmatch(word.after):
-            yield from (inner.text for inner in _list_words(word.text) if inner.is_written)
+            outputs += _list_outputs(word.text)
+    if makes_directories:
+        outputs += [output.partition("\0")[0] for output in outputs]
+    return outputs
 
 
 def _list_implied_paths(word: _Word) -> Iterator[str]:
@@ -179,7 +195,7 @@ class PathFinder:
     ) -> None:
         self._directory = directory
         self._takes_any_ancestor = takes_any_ancestor
-        line = f"{_mark_values(template)}\n{functions}"
+        line = _unify_values(f"{_mark_values(template)}\n{functions}", template)
         self._words = list(_list_words(line))
         self._outputs = [_COMPUTED_PART.sub("?", _expand_inner(word)) for word in _list_outputs(line)]
         candidates = list(_list_candidates(line))

@@ -31,7 +31,7 @@ from zlb.calls.packing.package_files import zip_files
 from zlb.calls.packing.pickled_calls import pack_value
 from zlb.calls.program import watched_modules
 from zlb.calls.program.doubts import LIBRARY_GENERATOR, Doubt, Doubts
-from zlb.calls.program.early_settings import may_have_early_settings
+from zlb.calls.program.early_settings import EarlySettings, find_early_settings
 from zlb.calls.program.environment import NamedVariables
 from zlb.calls.program.import_statements import DRAWN, ENVIRONMENT, find_derived
 from zlb.calls.program.object_graph import ObjectGraph
@@ -237,11 +237,11 @@ class ModuleWatcher:
         module, _, name = known.variable
         if not self._reports.env.has_volunteers or import_records.has_seen_end(module):
             return False
-        return name not in self._set_by_env and self._may_have_early_settings
+        return name not in self._set_by_env and self._early_settings.may_include(name, known.value)
 
     @cached_property
-    def _may_have_early_settings(self) -> bool:
-        return may_have_early_settings(self.modules)
+    def _early_settings(self) -> EarlySettings:
+        return find_early_settings(self.modules)
 
     def _is_made_from(self, variable: Variable, words: Collection[str]) -> bool:
         """Return whether its own module assigns it with one of the words."""
