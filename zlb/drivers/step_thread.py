@@ -14,7 +14,8 @@ class StepThread:
     def __init__(self, name: str, failure: str) -> None:
         self._failure = failure
         self._steps: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        threading.Thread(target=self._run, name=name, daemon=True).start()
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
 
     def submit(self, step: Callable[[], None]) -> None:
         self._steps.put(step)
@@ -22,6 +23,11 @@ class StepThread:
     def close(self) -> None:
         """End the thread after the steps that it has."""
         self._steps.put(None)
+
+    def join(self) -> None:
+        """Close it, and wait for its steps."""
+        self.close()
+        self._thread.join()
 
     def _run(self) -> None:
         while step := self._steps.get():

@@ -128,6 +128,7 @@ class HostedRuns:
                 pool.mute(run.group, event.is_congested)
             case DiscardRun():
                 pool.close_group(self._runs.pop(number).group)
+                pool.cleaner.submit(run.blobs.clear)  # a blob deletes its file
                 if run.cache:
                     run.cache.close()
 

@@ -184,7 +184,7 @@ class ConfinedWorker(WorkerHandle):
         parent = self._confinement.sandbox.cgroup
         return bool(parent and self._cgroup and parent.remove_worker(self._cgroup))
 
-    def remove_files(self) -> None:
+    def remove_files(self, ticket: int) -> None:
         """Its files have vanished with the sandbox."""
 
     # -- requests

@@ -25,15 +25,16 @@ from zlb.calls.packing.call_batch import Batch, Program, Returned
 from zlb.calls.packing.file_blobs import FileBlob
 from zlb.calls.packing.resources import SEED_VARIABLE
 from zlb.calls.pool.helper_processes import kill_helpers
+from zlb.calls.pool.memory_samples import MemorySamples
 from zlb.calls.pool.memory_watch import POLL_NS_MIN, MemoryWatch
 from zlb.calls.pool.worker_launch import EarlyWorker, plan_launch
 from zlb.calls.worker import messages
 from zlb.calls.worker.messages import REPLY
 from zlb.core.limits import MS, WORKER_QUEUE_MAX
 from zlb.core.timers import NEVER
+from zlb.drivers.step_thread import StepThread
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.process_trees import find_descendants
-from zlb.drivers.system.process_usage import list_processes, measure_processes
 from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import WorkerProcess
 from zlb.wire.call_batches import RunSetup
@@ -48,7 +49,6 @@ MEMORY_SHARE = 0.5
 LEAD_NS = 5 * MS
 """Work that waits in a busy worker. The pool's thread may have to wait this long for the GIL."""
 OVERDUE_NS = 20 * MS
-SAMPLE_NS_MIN = 500 * MS
 SMALL_REPLY_BYTES = READ_BYTES // WORKER_QUEUE_MAX
 """A whole queue of such replies fits the pipe."""
 
@@ -109,8 +109,9 @@ class WorkerHandle(WorkerProcess):
         """Kills the processes that its call had when it was first told to stop."""
         self._memory_watch: MemoryWatch | None = None
         """Set while a batch with a memory limit is running."""
-        self._peak_bytes = self._sampled_bytes = self._sampled_at = 0
-        """Of the running batch: what the worker has reported, and the most that `sample_memory` has seen."""
+        self._peak_bytes = 0
+        self._samples: MemorySamples | None = None
+        """Of the running batch: what the worker has reported, and what `sample_memory` has seen."""
         self._tasks_max = setup.max_tasks_per_child or NEVER
         self._scratch = scratch
         self._program: Program | None = None
@@ -198,13 +199,10 @@ class WorkerHandle(WorkerProcess):
         if self._kill_descendants:
             self._kill_descendants()
 
-    def sample_memory(self, now: int) -> None:
-        """Add up its processes. The worker itself can tell only the peak of the largest."""
-        if now - self._sampled_at >= SAMPLE_NS_MIN:
-            self._sampled_at = now
-            processes = list_processes(self.find_interpreter())[0]
-            if len(processes) > 1:
-                self._sampled_bytes = max(self._sampled_bytes, measure_processes(processes, is_exact=True))
+    def sample_memory(self, now: int, thread: StepThread, workers: int) -> None:
+        """See `MemorySamples.request`."""
+        self._samples = self._samples or MemorySamples()
+        self._samples.request(now, thread, self.find_interpreter(), workers)
 
     def enforce_memory(self, now: int) -> int:
         """Kill it if its batch exceeds `memory`. Return when to call again."""
@@ -282,7 +280,8 @@ class WorkerHandle(WorkerProcess):
                     self._peak_bytes,
                 ),
             )
-            self._peak_bytes = self._sampled_bytes = 0
+            self._peak_bytes = 0
+            self._samples = None
             self.answered += 1
             self.is_retired |= (
                 flags & (messages.GROWN | messages.INTERRUPTED) > 0 or self.answered >= self._tasks_max
@@ -302,8 +301,9 @@ class WorkerHandle(WorkerProcess):
         elif flags == messages.TAIL:
             self.batches[0].keep_tail(done, data)
         else:
-            peak = 1024 * (done or failed)
-            self._peak_bytes = max(peak, self._sampled_bytes) if peak and not done else peak
+            self._peak_bytes = 1024 * (done or failed)
+            if failed and not done and self._samples:
+                self._peak_bytes = max(self._peak_bytes, self._samples.peak_bytes)
 
     def _take_result(self, batch: Batch, size: int) -> Blob:
         return Blob.from_file(messages.result_path(self._scratch, batch.ticket), size)
@@ -321,12 +321,11 @@ class WorkerHandle(WorkerProcess):
         data = self.read(stream)
         return data and self._decoders[stream].decode(data).encode(errors="surrogateescape")
 
-    def remove_files(self) -> None:
-        """Delete its working directory, and the result that it may have been writing when it died."""
+    def remove_files(self, ticket: int) -> None:
+        """Delete its working directory, and the result of the batch that it had when it died. For any thread."""
         shutil.rmtree(messages.work_path(self._scratch, self.pid), ignore_errors=True)
-        if self.batches:
-            with suppress(OSError):  # usually there is none
-                os.unlink(messages.result_path(self._scratch, self.batches[0].ticket))
+        with suppress(OSError):  # usually there is none
+            os.unlink(messages.result_path(self._scratch, ticket))
 
     def _issue(self) -> None:
         if self._unissued:

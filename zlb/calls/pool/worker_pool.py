@@ -16,7 +16,8 @@ workers ahead of time, from where they can be taken back (see `worker/loop.py`).
 ```
 
 One lock guards all state. `submit` and `collect` dispatch in the caller's thread, which saves a wake-up. Callbacks run
-in the pool's thread without the lock, except those of direct groups. Nothing is unpickled here.
+in the pool's thread without the lock, except those of direct groups. Nothing is unpickled here. A peer's loop needs
+that lock too, so two further threads do the slow work without it: one deletes files, and one samples memory.
 
 Each run has its own `WorkerGroup`, so no state leaks from one program to the next. A group runs at most `slots` batches
 at once. How groups share the machine is not decided here, but by the `Capacity` of whoever submits.
@@ -32,6 +33,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
@@ -49,6 +51,7 @@ from zlb.core.grid_errors import InstallFailed
 from zlb.core.limits import GPU_WORKER_IDLE_NS, MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
 from zlb.core.timers import NEVER
 from zlb.drivers.lending import LendingPolicy
+from zlb.drivers.step_thread import StepThread
 from zlb.drivers.system.memory import memory_here
 from zlb.drivers.system.workers import EXITED, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import ProcessEvents
@@ -99,6 +102,8 @@ class WorkerPool:
         self.wake = self._events.wake
         self.collect_descriptor = self._events.diverted_descriptor
         """Call `collect` when this is readable. If it is None, the pool's thread reads all replies."""
+        self.cleaner = StepThread("zlb-cleaner", "cannot delete the files of calls")
+        self._sampler = StepThread("zlb-memory", "cannot measure the memory of a call")
         self._thread = threading.Thread(target=self._watch, name="zlb-workers", daemon=True)
         self._thread.start()
 
@@ -406,6 +411,8 @@ class WorkerPool:
         self._device_holders.release_all()
         self._freezer.close()
         self._events.close()
+        self._sampler.join()
+        self.cleaner.join()
 
     def _restart_workers(self) -> None:
         log.exception("restarting the worker processes after an unexpected error")
@@ -491,7 +498,7 @@ class WorkerPool:
         died = Died(*worker.reap(), memory_here())
         if worker.helpers:
             self._device_holders.on_exit(worker)
-        worker.remove_files()
+        self.cleaner.submit(partial(worker.remove_files, worker.batches[0].ticket if worker.batches else 0))
         worker.end_excess(self._end)
         if worker.batches:
             worker.batches[0].started_at = worker.since
@@ -539,7 +546,7 @@ class WorkerPool:
                 if group.environment is not None:
                     group.environment.close()
                 if group.scratch:
-                    self._callbacks.append((shutil.rmtree, group.scratch, True))
+                    self.cleaner.submit(partial(shutil.rmtree, group.scratch, True))
             elif (reason := group.explain_wait(now)) != group.wait_reason:
                 group.wait_reason = reason
                 self._callbacks.append((group.on_wait, reason))
@@ -559,7 +566,7 @@ class WorkerPool:
             return now + CHECK_NS if now >= worker.overdue_at else worker.overdue_at
         batch = worker.batches[0]
         if batch.measures_memory:
-            worker.sample_memory(now)
+            worker.sample_memory(now, self._sampler, len(self._workers))
         began = worker.since if worker.is_ready else now + CHECK_NS  # the set-up does not count
         expires_at = began + batch.timeout_ns if batch.timeout_ns and not group.suspended_at else NEVER
         if now >= expires_at and not batch.stopped:
