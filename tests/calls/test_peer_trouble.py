@@ -262,3 +262,11 @@ def test_answers_that_no_honest_worker_could_encode_are_not_identical(monkeypatc
     first, second = (PeerAnswer(peer, [[1, 2, 3]], {}) for peer in ("lab", "attic"))
     assert agree(first, second)
     assert not is_identical(first, second)
+
+
+@pytest.mark.parametrize("silent", [set(), {"p-1"}])
+def test_the_watchdog_stays_for_a_peer_that_has_missed_the_goodbye(runner, silent):
+    runner._feed.return_value = None
+    runner._calls.list_silent.return_value = silent
+    runner._run()
+    runner._dismiss_watchdog.assert_called_once_with(bool(silent))

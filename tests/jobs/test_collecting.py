@@ -189,6 +189,11 @@ def test_resumed_job_waits_for_a_peer_as_large_as_the_one_before_the_reboot(desk
     assert folder.read_summary().is_open
     wait_until(lambda: any("another peer" in text for text in folder.read_summary().warnings))
     assert re.search(r"\d\d:\d\d: calls are waiting for another peer", desk("status", job).out)
+    assert "waiting for another peer" in desk("result", job, code=4).err
+    desk("pause", job)
+    assert "zlb resume" in desk("result", job, code=4).err
+    desk("cancel", job)
+    assert not re.search("waiting for|paused", desk("wait", job, code=6).err)
 
 
 def test_collected_items_are_all_shown_after_the_keeper_was_removed(desk, monkeypatch):

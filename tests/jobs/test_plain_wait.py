@@ -26,4 +26,6 @@ def test_wait_names_the_jobs_of_other_directories_and_collects_them_with_all(des
     assert f"Pass --all, or name one of: {old}" in answer.err
     desk("run", "--detach", "echo", ":::", "newer")
     assert sorted(desk("wait", "--all", code=6).out.split()) == ["newer", "old"]
+    monkeypatch.chdir("work")
+    assert f"was submitted in {tmp_path}\n" in desk("wait").err
     assert "takes no JOB" in desk("wait", "--all", old, code=2).err

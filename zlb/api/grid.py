@@ -294,7 +294,9 @@ class Grid(Executor):
             calls.buffer.unread = MapFailures(spec.name)
         if journal:
             from zlb.jobs.recorder import record_attached
+            from zlb.jobs.submitter.pending_files import warn_of_pending_files
 
+            warn_of_pending_files(self._find_target().state_dir)
             checkpoint = None if given.checkpoint is None else Path(given.checkpoint).absolute()
             record_attached(
                 self._find_target().state_dir, journal, calls, checkpoint, self._calls.find_grid_name()

@@ -178,7 +178,8 @@ def apply_wish(calls: MapCalls, journal: Journal, control: JobControl) -> None:
         journal.phase = find_ending(control)
         calls.abort(JobFailed(control.failure or f"{journal.job} was cancelled with zlb cancel"))
     elif control.wanted == "paused":
-        log.warning("%s is paused: zlb resume %s continues it", journal.job, journal.job)
+        if not journal.summarize().keeper:  # otherwise `zlb wait` says so while it lasts
+            log.warning("%s is paused: zlb resume %s continues it", journal.job, journal.job)
         journal.phase = Paused()
     else:
         journal.phase = Running()

@@ -150,6 +150,9 @@ class Catalog:
                     say(sentence)
                 for entry in awaited:
                     _warn_if_foreign(entry)
+                for entry in map(self._add_directory, awaited):
+                    if directory and entry.directory not in ("", directory):
+                        say(f"{entry.job} was submitted in {humanize.escape_controls(entry.directory)}")
                 return awaited
             silence = next(silence for silence in listing.silences if silence.may_hide_own)
             if str(silence.error) != said:
@@ -162,7 +165,7 @@ class Catalog:
     def _add_directory(self, entry: CatalogEntry) -> CatalogEntry:
         from zlb.jobs.submitter.collected import Collected
 
-        if not JOB_ID.fullmatch(entry.job):
+        if entry.directory or not JOB_ID.fullmatch(entry.job):
             return entry
         folder = JobFolder.locate(self._state_dir, entry.job)
         if not folder.is_collected_here():

@@ -112,7 +112,7 @@ RELAYED_S = 10.0
 
 log = logging.getLogger("zlb")
 log_of_events = logging.LoggerAdapter(log, {"is_event": True})
-"""For warnings that may no longer hold later. A detached job stores these with their time."""
+"""For warnings that may no longer hold later. A detached job shows these only in its status, with their time."""
 _get_id = attrgetter("id")
 
 
@@ -334,8 +334,9 @@ class PeerRunner(Runner):
             raise
         finally:
             self._context.term()  # delivers the goodbyes
-            self._dismiss_watchdog()
-            self._record.close(self._calls.list_silent())
+            silent = self._calls.list_silent()
+            self._record.close(silent)
+            self._dismiss_watchdog(bool(silent))
             if self._environment:
                 self._environment.close()
             while self._batches:
@@ -501,8 +502,10 @@ class PeerRunner(Runner):
                     self._follow_order(order)
             case CallsWait(reason):
                 log_of_events.warning("calls are waiting for %s", reason)
-            case CallsNotice(text):
+            case CallsNotice(text, is_passing=True):
                 log_of_events.warning("%s", humanize.shorten(text))
+            case CallsNotice(text):
+                log.warning("%s", humanize.shorten(text))
             case FunctionsAnswered(node, _, why):
                 self._on_answer(node, why and f"{node}: {why}")
             case NeighbourRefused(where, _, detail):

@@ -14,8 +14,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 
-def start_watchdog(name: str, state_dir: str, endpoints: Sequence[str]) -> Callable[[], None]:
-    """Start the process, and return a function that dismisses it."""
+def start_watchdog(name: str, state_dir: str, endpoints: Sequence[str]) -> Callable[[bool], None]:
+    """Start the process, and return a function that dismisses it.
+
+    Pass that True if a peer has missed the goodbye. The process then tries again, as the link may be about to return.
+    """
+    import threading
+    from contextlib import suppress
     from subprocess import DEVNULL, PIPE
 
     from zlb.drivers.system.process_trees import start_detached
@@ -28,9 +33,16 @@ def start_watchdog(name: str, state_dir: str, endpoints: Sequence[str]) -> Calla
         env=os.environ | {"PYTHONPATH": os.pathsep.join(map(str, sys.path))},
     )
 
-    def dismiss() -> None:
-        with process:
-            process.kill()
+    def dismiss(is_needed: bool) -> None:
+        if not is_needed:
+            with process:
+                process.kill()
+            return
+        assert process.stdin is not None
+        with suppress(OSError), process.stdin:  # somebody has killed it
+            process.stdin.write(b"\n")
+        with suppress(RuntimeError):  # this program is exiting, so the system reaps it
+            threading.Thread(target=process.wait, name="zlb-reaper", daemon=True).start()
 
     return dismiss
 

@@ -249,9 +249,9 @@ class _NoticeHandler(logging.Handler):
         if vars(record).get("is_event"):  # see `log_of_events`
             now = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(record.created))
             text = f"{self._first_times.setdefault(text, now)}: {text}"
-        text = clip(text)
-        self._store.add_message(KeptNotice(text))
-        self._store.journal.add_warning(text)
+        else:
+            self._store.add_message(KeptNotice(clip(text)))
+        self._store.journal.add_warning(clip(text))
 
 
 def _ignore_output(stream: int, data: bytes) -> None:

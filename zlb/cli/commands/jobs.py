@@ -418,11 +418,39 @@ def credit(
 def control(job: str | None, action: JobAction, json: bool) -> None:
     with open_catalog() as catalog:
         handle = catalog.find(job, action if action == "retry" or action == "forget" else "steer")
+        if action == "forget" and is_interactive():
+            _confirm_loss(handle)
         handle.control(action)
         if json and action == "forget":
             click.echo(shared.as_json({"event": "forgotten", "job": handle.job}))
         else:
             _confirm(handle, f"is {DONE[action]}", json)
+
+
+def is_interactive() -> bool:
+    return os.isatty(0) and os.isatty(2)
+
+
+def _confirm_loss(handle: JobHandle) -> None:
+    """Ask before results are deleted that were never collected."""
+    import sqlite3
+
+    from zlb.api.catalog.handles import RunHandle
+
+    if not (isinstance(handle, RunHandle) and handle.collectable):
+        return
+    try:
+        entry = handle.read_entry()
+    except (
+        OSError,
+        sqlite3.Error,
+        ZlbError,
+    ):  # its keeper is gone or it is damaged, so nothing can be collected
+        return
+    if entry.is_uncollected and not entry.is_open:
+        question = f"{handle.job} has results that were not collected. Delete them?"
+        if not click.confirm(question, err=True):
+            raise ZlbError(f"{handle.job} is kept: zlb wait {handle.job} collects it", ExitCode.FAILED)
 
 
 def _confirm(handle: JobHandle, words: str, json: bool) -> None:

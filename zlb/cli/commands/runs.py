@@ -85,6 +85,8 @@ def retry(job: str | None, tracker: tuple[Endpoint, ...], json: bool) -> None:
 def forget(job: str, tracker: tuple[Endpoint, ...], json: bool) -> None:
     """Delete a job that has ended: its journal, and all results that its keeper holds, collected or not.
 
+    On a terminal, it asks before it deletes results that were not collected.
+
     For a search whose trackers are gone for good, this makes the other commands stop waiting for them.
     """
     control(job, "forget", json)

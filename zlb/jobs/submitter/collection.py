@@ -23,7 +23,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable, WorkerLost
 from zlb.core.ids import Endpoint
-from zlb.core.job_phase import Failed, Running, Waiting
+from zlb.core.job_phase import Failed, Paused, Running, Waiting
 from zlb.core.limits import RUNNER_CRASHES_MAX
 from zlb.core.timers import NEVER, Backoff
 from zlb.drivers.system.durable_files import move_into_place, sync_file, sync_folder
@@ -251,10 +251,20 @@ class Collection:
             log.warning("%s waits, because %s", self._folder.job, reply.summary.detail)
         self._has_room = has_room or bool(reply.pages)
         self.summary = reply.summary
+        self._report_state()
         self._round = reply.summary.retries
         if self._record.keeper:
             self._folder.write_summary(reply.summary)
         return reply.pages
+
+    def _report_state(self) -> None:
+        """Say once why the job does not move now. The job's stored warnings are only about its results."""
+        job = self._folder.job
+        match self.summary.phase:
+            case Paused():
+                show_warnings(job, [f"{job} is paused: zlb resume {job} continues it"])
+            case Waiting("machine"):
+                show_warnings(job, [f"{job} waits: {self.summary.detail}"])
 
     def _store_pages(self, pages: Sequence[KeptPage]) -> None:
         """Each delivery with files is committed by itself, so that an interruption repeats at most one."""

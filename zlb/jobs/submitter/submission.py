@@ -34,6 +34,7 @@ from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.job_warnings import show_warnings
 from zlb.jobs.submitter.keeper_choice import choose_keeper
 from zlb.jobs.submitter.keeper_link import LocalCalls, open_calls, open_link
+from zlb.jobs.submitter.pending_files import warn_of_pending_files
 from zlb.jobs.submitter.start_report import JobStart, follow_start
 from zlb.jobs.submitter.upload import JobUpload
 from zlb.jobs.submitter.user_files import SubmissionLedger
@@ -117,6 +118,7 @@ class Submission:
         """Store the job. `follow_start` must follow. Raise `ZlbError`, and whatever the input or pickling it raises."""
         if detached.checkpoint:
             collect_for_writing(self._target.state_dir, detached.checkpoint)
+        warn_of_pending_files(self._target.state_dir)
         with self._explain_errors():
             self.folder.make()
             store_environment(self.folder)

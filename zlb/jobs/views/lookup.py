@@ -185,6 +185,8 @@ def _list_programs(replies: dict[NodeId, JobReply]) -> list[_Reported]:
         board.add(now, status)
     peer_of = {status.submitter: node for status, node in statuses}
     jobs = board.list_jobs(now, (status for status, _ in statuses))
+    # Only its keeper answers for a detached job that has ended. Reports outlast `zlb forget`.
+    jobs = [job for job in jobs if job.progress.state == "running" or not job.progress.is_detached]
     return [_Reported(job.summarize(), job.line.coordinator, peer_of[job.line.coordinator]) for job in jobs]
 
 

@@ -70,7 +70,7 @@ class Absences(Subcore):
             self._missed.pop(oldest, None)
         if has_work:
             self._missed[session.node] = None
-            self._emit(CallsNotice(f"{session.node} has left"))
+            self._emit(CallsNotice(f"{session.node} has left", is_passing=True))
 
     def on_opened(self, node: NodeId) -> None:
         self._gone.pop(node, None)
@@ -80,7 +80,7 @@ class Absences(Subcore):
         for node in [node for node in self._missed if node in sessions]:
             if sessions[node].detached_at == NEVER:
                 del self._missed[node]
-                self._emit(CallsNotice(f"{node} is back"))
+                self._emit(CallsNotice(f"{node} is back", is_passing=True))
 
     def list_awaited(self, now: int, attempt: CallAttempt) -> list[NodeId]:
         """Return the peers that suit a batch, and have been gone for less time than it waits."""

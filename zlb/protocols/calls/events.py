@@ -63,3 +63,5 @@ class CallsNotice(CallEvent, frozen=True):
     """A warning for the user."""
 
     text: str
+    is_passing: bool = False
+    """Whether it is about a state that says nothing once the calls have ended."""

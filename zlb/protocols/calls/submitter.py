@@ -452,7 +452,7 @@ class CallScheduler(Core):
 
     def _on_outdated(self, now: int, session: PeerSession) -> None:
         if session.status.slots:
-            self._emit(CallsNotice(f"{session.node} gets no more calls: {REPLACED}"))
+            self._emit(CallsNotice(f"{session.node} gets no more calls: {REPLACED}", is_passing=True))
         session.mark_outdated(now)
 
     def _place_again(self, session: PeerSession, attempt: CallAttempt, ended: BatchEnded) -> None:

@@ -1,0 +1,51 @@
+"""Results that were not collected are neither overlooked nor deleted by accident."""
+
+from contextlib import closing
+
+import pytest
+from click.testing import CliRunner
+
+from tests.compat.releases import CURRENT, open_releases
+from tests.support.commands import zlb_run
+from tests.support.waiting import wait_until
+from zlb.cli.commands import jobs, runs
+from zlb.jobs.folder import JobFolder
+from zlb.jobs.views.lookup import RunFinder
+
+pytestmark = pytest.mark.slow
+WITH_FILE = "--return", "{}", "touch", ":::", "a"
+
+
+def finish(desk, *words):
+    folder = JobFolder.locate(desk.state_dir, desk("run", "--detach", *words).out.strip())
+    wait_until(lambda: not (folder.read_summary().is_open or folder.has_runner()))
+    return folder
+
+
+def test_a_run_is_warned_until_the_files_for_its_directory_are_collected(desk, tmp_path, monkeypatch):
+    job = finish(desk, *WITH_FILE).job
+    assert f"{job} still has files" in desk("run", "--detach", "echo", ":::", "b").err
+    assert f"{job} still has files" in zlb_run("echo", ":::", "b").err
+    with monkeypatch.context() as elsewhere:
+        elsewhere.chdir(tmp_path)
+        assert "still has files" not in zlb_run("echo", ":::", "b").err
+    desk("wait", job)
+    assert "still has files" not in zlb_run("echo", ":::", "b").err
+
+
+def test_forget_asks_on_a_terminal(desk, monkeypatch):
+    monkeypatch.setattr(jobs, "is_interactive", lambda: True)
+    folder = finish(desk, *WITH_FILE)
+    for answer, code, exists in (("\n", 6, True), ("y\n", 0, False)):
+        assert CliRunner().invoke(runs.forget, [folder.job], input=answer).exit_code == code
+        assert folder.exists() == exists
+
+
+def test_a_forgotten_job_is_not_reported_by_the_peer_that_ran_it(desk, tmp_path_factory):
+    with open_releases(tmp_path_factory) as releases:
+        server = releases.install(CURRENT)
+        server.environment = dict(desk.environment)
+        endpoint = server.serve("peer").endpoint
+        desk("forget", finish(desk, "--peer", endpoint, *WITH_FILE).job)
+        with closing(RunFinder(desk.state_dir, [endpoint])) as finder:
+            wait_until(lambda: finder.list_jobs() == [] and finder.has_answers)
