@@ -15,6 +15,9 @@ HOST = socket.gethostname()
 HOSTS = [HOST]
 RATE = 1
 def listed_host(_): return HOSTS[0]
+def optional(_):
+    try: return NEW
+    except NameError: return 1
 def rate(_): return RATE
 def host(_): return HOST
 """
@@ -105,3 +108,8 @@ def test_a_change_in_place_fails_the_calls(run):
 )
 def test_the_names_that_code_can_assign_are_found(source, names):
     assert list_assignable([ast.parse(f"import config\n{source}")], {"config"}) == names
+
+
+@pytest.mark.slow
+def test_a_variable_that_the_program_has_added_fails_the_calls(run):
+    assert "config.NEW has another value" in run("config.NEW = 2", "optional")[0]

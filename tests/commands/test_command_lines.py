@@ -179,7 +179,9 @@ def test_the_paths_that_a_command_names_are_found(command, item, path, monkeypat
     monkeypatch.setenv("DATA", "in.txt")
     monkeypatch.setenv("BASH_FUNC_search%%", '() { grep "$1" in.txt; }')
     plan = CommandPlan(CommandLine(command))
-    found = PathFinder(plan.command, os.getcwd(), plan.functions).find((item,), plan.command.read((item,), 1))
+    finder = PathFinder(plan.command, os.getcwd(), plan.functions)
+    values = plan.command.read((item,), 1)
+    found = finder.find((item,), values) + finder.find_output_folders((item,), values)
     assert set(found) == ({path} if path else set())
 
 
@@ -349,3 +351,11 @@ def test_the_notice_names_the_paths_that_mean_the_peers_own(command, items, name
 @pytest.mark.parametrize(("total", "count"), [(1, 1), (10, 3), (11, 4)])
 def test_a_halt_percentage_must_be_reached_in_full(total, count):
     assert parse_halt("now,fail=30%").count_limit(total) == count
+
+
+@pytest.mark.parametrize(("returned", "warnings"), [("{}.log", 1), ("/etc/{}.new", 0)])
+def test_absolute_output_that_is_not_returned_causes_a_warning(returned, warnings, caplog):
+    plan = CommandPlan(CommandLine("tool > /etc/{}.new", returns=[returned]))
+    choice = DirectoryChoice(plan, pytest.fail, False, None, False)
+    assert [choice.choose((item,), [item]) for item in "ab"] == ["", ""]
+    assert caplog.text.count("'/etc', which means the peer's own") == warnings

@@ -397,3 +397,14 @@ def test_output_that_is_redirected_into_an_absolute_directory_arrives_here(
     monkeypatch.chdir(tmp_path)  # which that peer shares, unlike `directory`
     assert zlb_run(*far.option, f"echo {{}} > {directory}/{{}}.txt", ":::", "p").code == 0
     assert (directory / "p.txt").read_text() == "p\n"
+
+
+def test_a_peer_needs_to_share_only_the_output_directory_until_an_item_names_a_file(far, tmp_path):
+    command = f"test -e {{}}; echo $? > {tmp_path}/{{}}.txt"
+    (item,) = zlb_run(*far.option, "--json", command, ":::", "first").items
+    assert item["peer"] == far.node
+    Path("real").touch()
+    assert zlb_run(*far.option, command, ":::", "second", "real").code == 0
+    written = {path.stem: path.read_text() for path in tmp_path.glob("*.txt")}
+    assert written == {"first": "1\n", "second": "1\n", "real": "0\n"}
+    assert not list(tmp_path.glob(".zlb-run-*"))

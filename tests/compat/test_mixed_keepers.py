@@ -98,3 +98,12 @@ def test_a_job_keeps_its_name_on_an_old_keeper(lab):
     submitter.run("run", "--detach", "--keeper", "lab", "--name", "nightly", "echo", ":::", "a")
     assert submitter.run("wait", "nightly").out == "a\n"
     assert "nightly" in submitter.run("jobs").out
+
+
+def test_a_forgotten_job_is_gone_although_its_peer_still_has_a_progress_report(lab):
+    lab.start_keeper(PREVIOUS)
+    submitter = lab.install_submitter(CURRENT)
+    job = submitter.run("run", "--detach", "--keeper", "lab", "echo", ":::", "a").out.strip()
+    submitter.run("wait", job)
+    submitter.run("forget", job)
+    assert "no such job on this machine or its peers" in submitter.run("wait", job, code=6).err

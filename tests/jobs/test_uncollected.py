@@ -1,16 +1,13 @@
 """Results that were not collected are neither overlooked nor deleted by accident."""
 
-from contextlib import closing
 
 import pytest
 from click.testing import CliRunner
 
-from tests.compat.releases import CURRENT, open_releases
 from tests.support.commands import zlb_run
 from tests.support.waiting import wait_until
 from zlb.cli.commands import jobs, runs
 from zlb.jobs.folder import JobFolder
-from zlb.jobs.views.lookup import RunFinder
 
 pytestmark = pytest.mark.slow
 WITH_FILE = "--return", "{}", "touch", ":::", "a"
@@ -39,13 +36,3 @@ def test_forget_asks_on_a_terminal(desk, monkeypatch):
     for answer, code, exists in (("\n", 6, True), ("y\n", 0, False)):
         assert CliRunner().invoke(runs.forget, [folder.job], input=answer).exit_code == code
         assert folder.exists() == exists
-
-
-def test_a_forgotten_job_is_not_reported_by_the_peer_that_ran_it(desk, tmp_path_factory):
-    with open_releases(tmp_path_factory) as releases:
-        server = releases.install(CURRENT)
-        server.environment = dict(desk.environment)
-        endpoint = server.serve("peer").endpoint
-        desk("forget", finish(desk, "--peer", endpoint, *WITH_FILE).job)
-        with closing(RunFinder(desk.state_dir, [endpoint])) as finder:
-            wait_until(lambda: finder.list_jobs() == [] and finder.has_answers)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from zlb.calls.commands.placeholders import Item
 from zlb.calls.commands.plan import CommandPlan
 from zlb.calls.commands.references import PathFinder
-from zlb.calls.commands.shared_directory import DirectoryProof
+from zlb.calls.commands.shared_directory import DirectoryProof, OutputProof
 from zlb.calls.shared import Shared
 from zlb.calls.worker.host_variables import THREAD_VARIABLES, belongs_to_host
 
@@ -20,6 +20,9 @@ ANYWHERE = (
 PEERS_PATHS = (
     "commands run anywhere, in an empty directory, and a path that does not exist here means the peer's own: %s. "
     "To use yours, pass --workdir ."
+)
+UNRETURNED = (
+    "commands write into %r, which means the peer's own. Unless peers share it, name the files in --return"
 )
 PATHS_NAMED_MAX = 5
 TO_RUN_ANYWHERE = "To use any machine, name the files in --send and --return, or pass --workdir ..."
@@ -44,7 +47,8 @@ class DirectoryChoice:
     """The working directory of each item. `require_directory` is None if the run uses no grid.
 
     Once an item needs the submitter's directory, all later ones get it too, because earlier commands may be about to
-    create their files.
+    create their files. Commands that only redirect output into another directory need machines that share that one,
+    where they run in an empty directory.
     """
 
     def __init__(
@@ -63,28 +67,48 @@ class DirectoryChoice:
         self._items_are_commands = items_are_commands
         self._assigned = THREAD_VARIABLES if cores else ()
         self._access: DirectoryAccess | None = None
+        self._is_in_directory = False
         self._has_isolated_items = False
         self._has_named_peers_paths = False
         self._finders: dict[int, PathFinder] = {}
         """By the width of the item."""
 
-    def choose(self, item: Item, values: Sequence[str]) -> DirectoryProof | str:
+    def choose(self, item: Item, values: Sequence[str]) -> DirectoryProof | OutputProof | str:
         """Return what the worker unpickles as `ItemSettings.directory`."""
         plan = self._plan
-        if not plan.may_use_directory:
-            return ""
         if self._require_directory is None:
-            return plan.directory if plan.line.workdir else ""
-        if self._access is None:
-            reason = self._explain_need(item, values)
-            if not reason:
-                self._note_isolated(item, values)
-                return ""
-            self._access = self._require_directory(plan.directory, reason)
+            return plan.directory if plan.line.workdir and plan.may_use_directory else ""
+        if not plan.may_use_directory:
+            self._warn_of_unreturned(item, values)
+            return ""
+        folders = self._open_finder(item).find_output_folders(item, values)
+        if not self._is_in_directory and (reason := self._explain_need(item, values)):
+            self._access = self._access or self._require_directory(plan.directory, reason)
             self._enter_directory(self._access, reason)
-        if self._access.proof is None:
+        if self._access is None and folders:
+            reason = f"they write into {folders[0]!r}"
+            self._access = self._require_directory(folders[0], reason)
+            self._announce(self._access, folders[0], reason)
+        if self._access is None:
+            self._note_isolated(item, values)
+            return ""
+        proof = self._access.proof
+        if proof is None:
             return plan.directory
-        return self._access.proof.add_paths(self._open_finder(item).find(item, values))
+        if not self._is_in_directory:
+            return OutputProof(proof.add_paths(folders), "")
+        named = [os.path.join(plan.directory, path) for path in self._open_finder(item).find(item, values)]
+        proof = proof.add_paths([plan.directory, *named, *folders])
+        return proof if proof.path == plan.directory else OutputProof(proof, plan.directory)
+
+    def _warn_of_unreturned(self, item: Item, values: Sequence[str]) -> None:
+        """With `--send` or `--return`, commands run anywhere, whatever they write to."""
+        line = self._plan.line
+        if self._has_isolated_items or line.workdir or any(map(os.path.isabs, line.returns)):
+            return
+        self._has_isolated_items = True
+        if folders := self._open_finder(item).find_output_folders(item, values):
+            log.warning(UNRETURNED, folders[0])
 
     def _explain_need(self, item: Item, values: Sequence[str]) -> str:
         if self._plan.line.workdir:
@@ -103,7 +127,7 @@ class DirectoryChoice:
                 plan.find_template(item),
                 plan.directory,
                 plan.functions,
-                takes_any_ancestor=self._access is not None,
+                takes_any_ancestor=self._is_in_directory,
             )
         return self._finders[len(item)]
 
@@ -118,11 +142,15 @@ class DirectoryChoice:
             log.warning(ANYWHERE)
         self._has_isolated_items = True
 
+    def _announce(self, access: DirectoryAccess, directory: str, reason: str) -> None:
+        subject = "further commands" if self._has_isolated_items else "commands"
+        log.warning("%s %s", subject, describe_access(access, directory, reason))
+
     def _enter_directory(self, access: DirectoryAccess, reason: str) -> None:
+        self._is_in_directory = True
         self._finders.clear()
         if access.limitation or not self._plan.line.workdir:
-            subject = "further commands" if self._has_isolated_items else "commands"
-            log.warning("%s %s", subject, describe_access(access, self._plan.directory, reason))
+            self._announce(access, self._plan.directory, reason)
         if access.proof and self._has_volunteers:
             log.warning(
                 "with --volunteers, other machines do not get your environment: name variables in --env"

@@ -185,8 +185,7 @@ class PathFinder:
     """A search for the paths that a command names, and that exist in `directory` or whose own directory does.
 
     An absolute path outside `directory` must exist itself, because each machine has a `/tmp` or `/data` of its own.
-    For redirected output it is enough that its directory does. With `takes_any_ancestor`, any ancestor is enough: that
-    finds all that a peer must share besides `directory`.
+    With `takes_any_ancestor` it need not: that finds all that a peer must share besides `directory`.
     `functions` is the code of the exported functions that the command calls.
     """
 
@@ -206,16 +205,19 @@ class PathFinder:
 
     def find(self, item: Item, values: Sequence[str]) -> list[str]:
         found = self._fixed + self._resolve_all(self._varying, values)
-        outputs = [fill_word(word, values) for word in self._outputs]
         for value in item:
             found += self._find_nearest(value)
             if self._runs_items:
                 found += self._resolve_all(_list_candidates(value), ())
-                outputs += _list_outputs(value)
-        for folder in map(os.path.dirname, outputs):
-            if os.path.isabs(folder) and not _SYSTEM_PATH.fullmatch(folder) and os.path.isdir(folder):
-                found.append(folder)
         return found
+
+    def find_output_folders(self, item: Item, values: Sequence[str]) -> list[str]:
+        """Return the absolute directories here into which the command redirects output."""
+        outputs = [fill_word(word, values) for word in self._outputs]
+        if self._runs_items:
+            outputs += (output for value in item for output in _list_outputs(value))
+        folders = [os.path.dirname(output) for output in outputs if os.path.isabs(output)]
+        return [folder for folder in folders if os.path.isdir(folder) and not _SYSTEM_PATH.fullmatch(folder)]
 
     def list_absolute(self, values: Sequence[str]) -> list[str]:
         """Return the absolute paths in a command, except those of devices and installed programs."""

@@ -7,6 +7,7 @@ and change time are compared instead: copying preserves neither.
 
 from __future__ import annotations
 
+import operator
 import os
 import subprocess
 import sys
@@ -52,6 +53,16 @@ class DirectoryProof(NamedTuple):
                 with suppress(OSError):  # then the command fails here too
                     others[folder] = os.stat(folder).st_ino
         return self._replace(others=tuple(others.items())) if others else self
+
+
+class OutputProof(NamedTuple):
+    """The proof of a directory that commands only write to. Unpickling it gives `directory`, in which they run."""
+
+    proof: DirectoryProof
+    directory: str
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return operator.getitem, (tuple(self), 1)  # which older peers can load too
 
 
 def check_proof(*fields: object) -> str:

@@ -59,7 +59,9 @@ def report_differences(settings: CommandSettings, used: Mapping[str, str]) -> No
     for name, value in (*settings.named_variables, *implied):
         if used.get(name, value) != value and name not in assigned:
             shown = name.removeprefix("BASH_FUNC_").removesuffix("%%")
-            remedy = f"pass --env {shown}{'=' if value is None else ''} to use yours"
+            remedy = f"pass --env {shown} to use yours"
+            if value is None:
+                remedy = f"you have not set it, so pass --env {shown}= to make it empty"
             notices.add(f"{shown} has another value there, which commands use: {remedy}", f"variable {name}")
 
 

@@ -44,4 +44,5 @@ def explain_replacement() -> str:
 
 @cache  # once per process
 def _warn() -> None:
-    log.warning("%s. Until then it starts no more functions, commands or named tasks", REPLACED)
+    text = "%s. Until then it starts no more functions, commands or named tasks"
+    log.warning(text, REPLACED, extra={"is_event": True})  # a job's runner restarts by itself

@@ -28,6 +28,8 @@ class EarlySettings(NamedTuple):
     has_used_modules: bool
     assigned: Container[str] | None = None
     """The names that its code can assign in a module after its import. None stands for any name."""
+    stored: Container[str] = ()
+    """The attributes that it visibly assigns in code which workers do not run."""
 
     def may_include(self, name: str, value: object) -> bool:
         if not self.has_used_modules:
@@ -50,7 +52,9 @@ def find_early_settings(watched: Container[str]) -> EarlySettings:
     packages = {name.partition(".")[0] for name in earlier}
     unrepeated = [script, *(tree for name, tree in trees.items() if name not in watched)]
     has_used_modules = any(uses_packages(tree, packages) for tree in unrepeated)
-    return EarlySettings(has_used_modules, list_assignable([script, *trees.values()], packages))
+    attributes = (node for tree in unrepeated for node in ast.walk(tree) if isinstance(node, ast.Attribute))
+    stored = {node.attr for node in attributes if isinstance(node.ctx, ast.Store)}
+    return EarlySettings(has_used_modules, list_assignable([script, *trees.values()], packages), stored)
 
 
 def _has_source(module: str) -> bool:

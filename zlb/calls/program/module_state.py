@@ -212,6 +212,7 @@ class ModuleWatcher:
         self._set_by_env = find_derived(statements, differing_env)
         has_volunteers = self._reports.env.has_volunteers
         if has_volunteers and not self._stays_here:
+            self._refuse_added_settings()
             return
         offers = {}
         for variable, known in self._comparisons.items():
@@ -238,6 +239,19 @@ class ModuleWatcher:
         if not self._reports.env.has_volunteers or import_records.has_seen_end(module):
             return False
         return name not in self._set_by_env and self._early_settings.may_include(name, known.value)
+
+    def _refuse_added_settings(self) -> None:
+        """No worker reports a variable that its module lacks, and a call may read it with a default."""
+        for variable, known in self._comparisons.items():
+            module, _, name = variable
+            if known.is_changed or not self._may_be_early_setting(known):
+                continue
+            statements = self.modules[module].statements
+            if name in self._early_settings.stored and not any(name in one.bound for one in statements):
+                expected = ExpectedVariable(format_variable(variable), "", "")
+                self.doubts.add(
+                    variable, Doubt(expected.name, explain_lost_setting(expected, ""), is_fatal=True)
+                )
 
     @cached_property
     def _early_settings(self) -> EarlySettings:

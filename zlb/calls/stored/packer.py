@@ -26,6 +26,7 @@ from zlb.calls.program.program_tracker import ProgramTracker
 from zlb.calls.shared import Shared
 from zlb.calls.stored.formats import Destination, KeptResults, RunRules, SubmittedItem
 from zlb.calls.stored.map_files import Append, MapWriter
+from zlb.core.grid_errors import JobFailed
 
 if TYPE_CHECKING:
     from zlb.calls.map.checkpoint.map_checkpoint import MapCheckpoint
@@ -149,6 +150,8 @@ class MapPacker:
         common = self.program.files
         if common:
             self._note_sent(file.snapshot() for file in common.files)
+        if self.program.reports.refusal:
+            raise JobFailed(self.program.reports.refusal)
         if early_settings := self.program.list_early_settings():
             rules = replace(rules, report_address=self.program.reports.address, early_settings=early_settings)
         self._writer.finish(self._spec, rules)
