@@ -9,6 +9,7 @@ It needs root and Debian's openssh-server, and takes some minutes. `tests/suppor
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
@@ -380,6 +381,49 @@ def service(lab: SshLab) -> None:
     check("its unit is gone", not host.run("ls .config/systemd/user"))
 
 
+def trackers(lab: SshLab) -> None:
+    """Three trackers keep a search while their leader's machine is killed and a volunteer skips half of its work."""
+    laptop = lab.laptop
+    hosts = {name: lab.add_machine(name) for name in HOSTS}
+    for host in hosts.values():
+        host.install_systemd()
+    expect(laptop, f"add --tracker lab1 lab2 lab3 {PEER} --max-cpu 2", "added added added")
+    laptop.run("zlb-submit --range '0:2**32' --difficulty 20 --detach")
+    check("README's search is collected", laptop.run("zlb wait").startswith("828028\t"))
+
+    start_cheat(laptop)
+    size = 2**25
+    laptop.run(f"zlb-submit --range :{size} --difficulty 16 --all --detach")
+    wait_until("the search has begun", lambda: int(json.loads(laptop.run("zlb status --json"))["done"]))
+    leader = hosts[json.loads(laptop.run("zlb tracker status --json"))["leader"]]
+    leader.power_off()
+    check("it outlasts the leader", json.loads(laptop.run("zlb status --json"))["status"] == "running")
+    hits = sorted(int(line.split()[0]) for line in laptop.run("zlb wait").splitlines())
+    expected = [n for n in range(size) if hashlib.sha256(b"%d" % n).digest().endswith(bytes(2))]
+    check(f"it has hashlib's {len(expected)} hits", hits == expected, len(hits))
+    check("the volunteer is banned", "cheat" in laptop.run("zlb grid bans"))
+
+    leader.boot()
+    leader.install_systemd()
+    leader.run("systemctl --user start default.target")
+    wait_until("its tracker returns after a reboot", lambda: "down" not in laptop.run("zlb tracker status"))
+    for host in hosts.values():
+        host.block(FROM_LAPTOP, NOT_SSH)
+    check("the trackers are found through SSH", "zlb cancel" in laptop.run("zlb-submit -d 20 2>&1"))
+    remove_all(laptop, list(hosts.values()))
+
+
+def start_cheat(laptop: LabMachine) -> None:
+    """Start a dishonest volunteer in a second state directory. The owner's peer runs only to admit it."""
+    owner = laptop.run("nohup zlb peer --slots 1 >peer.out 2>&1 & echo $!")
+    wait_until("the owner's peer runs", lambda: "enrolled" in laptop.run("cat peer.out"))
+    invitation = json.loads(laptop.run("zlb grid invite --role worker --json"))["invitation"]
+    options = f"--state-dir cheat --name cheat --join {invitation} --slots 1 --nice 0"
+    laptop.run(f"ZLB_CHEAT=skip=0.5 nohup zlb peer {options} >cheat.out 2>&1 &")
+    wait_until("the volunteer has registered", lambda: "cheat" in laptop.run("zlb peers"))
+    laptop.run(f"kill {owner}")
+
+
 TRIALS = {
     trial.__name__: trial
     for trial in (
@@ -393,6 +437,7 @@ TRIALS = {
         service,
         environment,
         transfer,
+        trackers,
     )
 }
 
