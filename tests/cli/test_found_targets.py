@@ -9,7 +9,7 @@ from zlb.core.config import Method
 from zlb.core.errors import NobodyAnswers
 from zlb.core.events import WorkerAccused
 from zlb.drivers.running_nodes import NodeEntry
-from zlb.membership.bans import read_bans
+from zlb.membership.bans import Ban, read_bans, save_ban
 from zlb.protocols.tracker import commands
 from zlb.search import search_bans
 
@@ -119,3 +119,21 @@ def test_the_search_of_another_member_bans_nobody_here(call, found, tmp_path):
     found.job("j-1")
     accuse(found, "j-1")
     assert "failed a check" in call("result", "j-1").stderr and not read_bans(tmp_path)
+
+
+def test_a_result_that_rests_on_a_banned_machine_is_called_into_doubt(call, found, tmp_path):
+    save_ban(tmp_path, Ban(CHEAT, "it missed a sample"))
+    found.job("j-1")
+    found.work("j-1")
+    found.apply(commands.Checkpoint("j-1", 1, (), (), 0, 0, credit=((f"eve.{MACHINE}.p-2", 9),)))
+    found.finish("j-1")
+    assert "j-1 may lack hits" in call("result", "j-1", "--quiet").stderr
+
+
+def test_plain_wait_names_the_other_searches_that_have_ended(call, found):
+    jobs = [call("submit", "-d", "20", "--detach").stdout.strip() for _ in range(2)]
+    for job in jobs:
+        found.work(job)
+        found.finish(job)
+    assert re.search(f"not shown: .*: {jobs[0]}\n", call("wait").stderr)
+    assert "not shown" not in call("wait").stderr

@@ -59,12 +59,12 @@ def remember(grid, history, members):
     ClusterRecorder(grid.owner.state_dir, grid.owner.id).record(history, members)
 
 
-def test_named_trackers_come_before_running_remembered_and_default_ones(grid, state, run):
+def test_named_trackers_come_before_running_remembered_and_default_ones(grid, state, run, caplog):
     assert find_trackers(state) == ((DEFAULT_TRACKER,), "default") and not find_trackers(state).own
     remember(grid, "x", THREE)
     assert find_trackers(state) == (THREE, "grid")
     run(A, "y", grid.owner.id)
-    assert find_trackers(state) == ((A,), "running")
+    assert find_trackers(state) == ((A,), "running") and "several clusters" in caplog.text
     assert find_trackers(state, (B,)) == ((B,), "named")
     assert lookup.find_shared_trackers(grid.owner) == THREE
 

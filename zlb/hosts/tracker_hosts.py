@@ -27,7 +27,7 @@ from zlb.protocols.tracker.admin import TrackerMember, TrackerState
 from zlb.protocols.tracker.commands import OPEN
 from zlb.search.search_notes import SearchNotes
 from zlb.tracker import member_changes
-from zlb.tracker.lookup import Endpoints, find_shared_trackers, find_trackers
+from zlb.tracker.lookup import Endpoints, find_shared_trackers
 from zlb.tracker.member_changes import MemberChange
 from zlb.tracker.tracker_client import Trackers
 
@@ -163,17 +163,16 @@ def _conclude(trackers: Trackers, hosts: Sequence[TrackerHost]) -> None:
     while len(trackers.list_peers()) < len(members) and time.monotonic() < deadline:
         time.sleep(POLL_S)
     keeps = "Trackers keep searches; a detached zlb run or map still depends on its keeper"
-    notes = [f"{_describe_tolerance(_read_state(trackers))}. {keeps}"]
-    if not any(map(endpoints.needs_key, find_trackers(trackers.state_dir).endpoints)):
-        notes.append("commands on this machine use its own tracker instead, until you stop that")
+    note = f"{_describe_tolerance(_read_state(trackers))}. {keeps}"
     for host in members:
-        host.visit.report.notes += notes
+        host.visit.report.notes.append(note)
 
 
 def _describe_tolerance(state: TrackerState) -> str:
-    voters = sum(member.votes for member in state.members)
-    spare = (voters - 1) // 2
-    return f"the grid has {humanize.count(voters, 'tracker')}, of which {spare or 'none'} may fail"
+    voters = [member for member in state.members if member.votes]
+    text = f"the grid has {humanize.count(len(voters), 'tracker')}, and needs {len(voters) // 2 + 1} to be up"
+    down = ", ".join(voter.node for voter in voters if not voter.linked)
+    return f"{text} (down now: {down})" if down else text
 
 
 def _read_state(trackers: Trackers) -> TrackerState:

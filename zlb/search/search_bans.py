@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import shlex
 import time
+from collections.abc import Iterable
 from pathlib import Path
 
 from zlb.core import humanize
@@ -58,7 +59,27 @@ def ban_cheat(request: SearchRequest, accusation: WorkerAccused) -> None:
         log.warning("the ban ends with this search: %s", error)
         return
     node = humanize.text(accusation.node)
-    log.warning("%s is also banned from later jobs; to lift that: zlb grid unban %s", node, shlex.quote(node))
+    log.warning(
+        "%s is also banned from later jobs, and earlier ones that it worked on may lack hits. "
+        "To lift the ban: zlb grid unban %s",
+        node,
+        shlex.quote(node),
+    )
+
+
+def warn_of_banned_work(request: SearchRequest, workers: Iterable[str]) -> None:
+    """A machine may have been banned since it did the work. A coordinator of 0.5.0 also ignores our bans."""
+    try:
+        bans = read_bans(request.target.state_dir)
+    except ZlbError as error:
+        log.warning("%s", error)
+        return
+    if banned := [humanize.text(node) for node in workers if find_machine(node) in bans]:
+        log.warning(
+            "%s may lack hits, because banned peers searched parts of it: %s",
+            request.job.id,
+            ", ".join(banned),
+        )
 
 
 def _has_exact_checks(request: SearchRequest) -> bool:

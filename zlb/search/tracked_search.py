@@ -52,7 +52,7 @@ from zlb.protocols.tracker.queries import (
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, Listener, SearchRun
-from zlb.search.search_bans import ban_cheat
+from zlb.search.search_bans import ban_cheat, warn_of_banned_work
 from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.tracker import tracker_client
 from zlb.tracker.hit_reader import HitReader
@@ -202,7 +202,9 @@ class TrackedSearch(SearchRun):
             lost = humanize.count(self._hits.surplus, "hit")
             why = f"the trackers were restored, and {self._job} has ended without {lost} reported earlier"
             raise ZlbError(f"{why}: see zlb result {self._job}", ExitCode.FAILED)
-        return _describe_end(line, self.trackers.ask(ListCredit((self._job,))))
+        credit = self.trackers.ask(ListCredit((self._job,)))
+        warn_of_banned_work(self.request, [peer.node for peer in credit if peer.node not in self._accused])
+        return _describe_end(line, credit)
 
     def fetch_checkpoint(self) -> SearchCheckpoint:
         """Return the progress of a cancelled job, from which another search can continue."""

@@ -124,10 +124,17 @@ def _choose_running(nodes: Sequence[RunningNode], grid: GridMembership | None) -
     def rank(cluster: str) -> tuple[int, bool]:
         return len(members[cluster]), any(map(_has_default_port, clusters[cluster]))
 
-    chosen = members[max(clusters, key=rank)]
-    if len(clusters) > 1:
-        _warn_of_several(chosen)
-    return chosen
+    chosen = max(clusters, key=rank)
+    if len(clusters) > 1 or (grid is not None and _has_other_cluster(grid, chosen)):
+        _warn_of_several(members[chosen])
+    return members[chosen]
+
+
+def _has_other_cluster(grid: GridMembership, cluster_id: str) -> bool:
+    from zlb.tracker.known_clusters import list_grid_clusters
+
+    clusters = list_grid_clusters(grid)
+    return bool(clusters) and not any(cluster.continues(cluster_id) for cluster in clusters)
 
 
 def _list_members(cluster_id: str, running: Sequence[RunningNode], grid: GridMembership | None) -> Endpoints:
@@ -201,4 +208,4 @@ def _warn_of_silent(named: Endpoints) -> None:
 
 @cache  # once per process
 def _warn_of_several(chosen: Endpoints) -> None:
-    log.warning("several clusters of trackers are running: using %s; --tracker names another", show(chosen))
+    log.warning("there are several clusters of trackers: using %s; --tracker names another", show(chosen))

@@ -100,6 +100,10 @@ def explain_left_out(listing: JobListing, awaited: Sequence[CatalogEntry]) -> li
         sentences.append(
             f"not collected: cancelled jobs. To collect or forget them, {_ask_for_name(cancelled)}"
         )
+    if searches := [entry for entry in listing.entries if entry.has_just_ended and entry.job not in followed]:
+        sentences.append(
+            f"not shown: other searches that have ended. For their hits, {_ask_for_name(searches)}"
+        )
     return sentences
 
 

@@ -23,6 +23,8 @@ class CatalogEntry:
     """False if another account or member of the grid has submitted it."""
     is_tracked: bool = False
     """Whether it is a search that trackers keep."""
+    has_just_ended: bool = False
+    """Whether it is a search of this machine whose end no earlier command has seen."""
     is_stale: bool = False
     """Whether this is only its last known state, because its keeper or its trackers do not answer."""
     is_uncollected: bool = False

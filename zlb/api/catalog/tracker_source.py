@@ -120,15 +120,20 @@ class TrackerSource:
     def _ask(self, endpoints: Endpoints, expected: Sequence[SearchNote]) -> list[CatalogEntry]:
         lines = self.connect(endpoints).list_jobs()
         is_open = {line.job: line.status in OPEN for line in lines}
-        for note in expected:
-            if note.job not in is_open:
-                log.warning("the trackers no longer have %s, which this machine has submitted", note.job)
-            if not is_open.get(note.job):
-                self._notes.mark_ended(note.job)
+        ended = [note.job for note in expected if not is_open.get(note.job)]
+        for job in ended:
+            if job not in is_open:
+                log.warning("the trackers no longer have %s, which this machine has submitted", job)
+            self._notes.mark_ended(job)
         # Other members use a grid's trackers, and other accounts may use those that we have merely found.
         is_shared = not self._named or bool(identify_grid(self._state_dir))
         return [
-            CatalogEntry(line, is_own=self._notes.is_own(line.job) or not is_shared, is_tracked=True)
+            CatalogEntry(
+                line,
+                is_own=self._notes.is_own(line.job) or not is_shared,
+                is_tracked=True,
+                has_just_ended=line.job in ended,
+            )
             for line in lines
         ]
 
