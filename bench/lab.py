@@ -413,6 +413,24 @@ def trackers(lab: SshLab) -> None:
     remove_all(laptop, list(hosts.values()))
 
 
+def lost_trackers(lab: SshLab) -> None:
+    """One of two tracker hosts is gone for good, and the survivor's log is carried over to a new cluster."""
+    laptop = lab.laptop
+    lost, _ = [lab.add_machine(name) for name in HOSTS[:2]]
+    expect(laptop, f"add --tracker lab1 lab2 {PEER}", "added added")
+    laptop.run("zlb-submit --range '0:2**32' --difficulty 20 --detach")
+    lost.power_off()
+    expect(laptop, "remove --force lab1", "failed", code=5)
+    laptop.run(f"scp -r 'lab2:{INSTALLED}/lab2-*/tracker' saved")
+    expect(laptop, "remove --force lab1 lab2", "revoked removed")
+    laptop.run(
+        "nohup zlb tracker --data restored --new-cluster-from saved --listen 'tcp://*:7101' >out 2>&1 &"
+    )
+    expect(laptop, f"add --tracker lab2 {PEER}", "added")
+    laptop.run("zlb tracker remove laptop")
+    check("the search is collected", laptop.run("zlb wait").startswith("828028\t"))
+
+
 def start_cheat(laptop: LabMachine) -> None:
     """Start a dishonest volunteer in a second state directory. The owner's peer runs only to admit it."""
     owner = laptop.run("nohup zlb peer --slots 1 >peer.out 2>&1 & echo $!")
@@ -438,6 +456,7 @@ TRIALS = {
         environment,
         transfer,
         trackers,
+        lost_trackers,
     )
 }
 

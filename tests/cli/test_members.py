@@ -240,3 +240,8 @@ def test_in_a_grid_a_tracker_that_joins_others_has_the_name_of_its_machine(
     result = call("tracker", "--data", str(tmp_path / "log"), *where)
     assert result.exit_code == 0, result.output
     assert [(options.me, options.founders.voters) for options in asked] == [("brave-newt", ())]
+
+
+def test_add_accepts_a_host_name_for_the_address_of_a_member(call: Call, tracked: Any) -> None:
+    tracked.states = [state()]
+    assert call("tracker", "add", "c=tcp://localhost:7102").exit_code == 0

@@ -27,6 +27,7 @@ from zlb.protocols.tracker.admin import TrackerMember, TrackerState
 from zlb.protocols.tracker.commands import OPEN
 from zlb.search.search_notes import SearchNotes
 from zlb.tracker import member_changes
+from zlb.tracker.known_clusters import list_dissolved
 from zlb.tracker.lookup import Endpoints, find_shared_trackers
 from zlb.tracker.member_changes import MemberChange
 from zlb.tracker.tracker_client import Trackers
@@ -35,6 +36,7 @@ CHANGE_NS = 30 * SECOND
 """How long a new member may take to be reached and to catch up."""
 REGISTER_S, POLL_S = 10.0, 0.1
 """How long the hosts' peers may take to register."""
+IF_NO_MAJORITY = "start the other trackers, or if they are gone for good, see docs/guides/trackers.md"
 
 
 @dataclass
@@ -77,12 +79,17 @@ class TrackerHost:
 
 def set_up_trackers(grid: GridMembership, hosts: Sequence[TrackerHost], adds_trackers: bool) -> None:
     """Restart the trackers that need it, and make members of the hosts that lack one. Errors are left in `hosts`."""
-    for host in hosts:
-        if host.is_installed:
-            with host.attempt():
-                host.order("resume")
-    resumed = tuple(Endpoint(host.endpoint) for host in hosts if host.endpoint)
-    known = tuple(dict.fromkeys(resumed + find_shared_trackers(require_grid(grid.state_dir))))
+    grid = require_grid(grid.state_dir)
+    known = find_shared_trackers(grid)
+    if known or not list_dissolved(grid):
+        known = _resume(hosts, known)
+    else:  # what is still installed had left the cluster before that ended
+        for host in hosts:
+            if host.is_installed:
+                with host.attempt():
+                    _uninstall(host)
+        if not adds_trackers:
+            return
     if not known and not any(host.error for host in hosts):  # one that has failed may have a cluster's log
         known = _found(hosts)
     try:
@@ -94,9 +101,25 @@ def set_up_trackers(grid: GridMembership, hosts: Sequence[TrackerHost], adds_tra
                     _settle(trackers, host, adds_trackers)
             _conclude(trackers, hosts)
     except ZlbError as error:
-        remedy = "start the grid's other trackers, or give them up with zlb grid remove --force"
         for host in hosts:
-            host.error = host.error or ZlbError(f"{error}; {remedy}", error.exit_code)
+            host.error = host.error or ZlbError(f"{error}; {IF_NO_MAJORITY}", error.exit_code)
+
+
+def _resume(hosts: Sequence[TrackerHost], known: Endpoints) -> Endpoints:
+    """Return where the `known` cluster listens now. If none is known, it is that of these hosts."""
+    for host in hosts:
+        if host.is_installed:
+            with host.attempt():
+                host.order("resume")
+    resumed = {host.host.curve: Endpoint(host.endpoint) for host in hosts if host.endpoint}
+    moved = tuple(resumed.get(endpoints.parse(member).key, member) for member in known)
+    return moved or tuple(resumed.values())
+
+
+def _uninstall(host: TrackerHost) -> None:
+    host.order("drop")
+    host.is_installed = False
+    host.visit.report.notes.append("its former tracker had left the cluster, and was uninstalled")
 
 
 def _found(hosts: Sequence[TrackerHost]) -> Endpoints:
@@ -121,8 +144,7 @@ def _settle(trackers: Trackers, host: TrackerHost, adds_trackers: bool) -> None:
     member = _find_member(_read_state(trackers), host.host)
     if member is None and not adds_trackers:
         host.error = None
-        host.order("drop")
-        host.visit.report.notes.append("its tracker is not a member of the cluster, and was uninstalled")
+        _uninstall(host)
         return
     if member is not None and host.error is not None:
         return
@@ -190,7 +212,7 @@ def _find_member(state: TrackerState, host: AddedHost) -> TrackerMember | None:
 
 
 class MajorityAtStake(ZlbError):
-    """A working cluster has not let a member go. Even --force does not override that."""
+    """The other trackers need this one for a majority. Even --force does not override that."""
 
 
 class TrackerRemoval:
@@ -216,14 +238,25 @@ class TrackerRemoval:
             except MajorityAtStake:
                 raise
             except ZlbError as error:
-                if not self._force:
-                    raise ZlbError(f"its tracker cannot leave: {error}", error.exit_code) from None
-                visit.report.notes.append(f"its tracker has not left the cluster: {error}")
+                self._give_up(visit, host, error)
             self._hosts.remove(host)
+
+    def _give_up(self, visit: HostVisit, host: AddedHost, error: ZlbError) -> None:
+        """A revoked member never votes again. So one that cannot leave goes only with its whole cluster."""
+        keys = {endpoints.parse(member).key for member in self._known}
+        if host.curve not in keys:
+            return
+        why = f"its tracker cannot leave: {error}"
+        if not keys <= {named.curve for named in self._hosts}:
+            raise MajorityAtStake(f"{why}; {IF_NO_MAJORITY}", error.exit_code)
+        if not self._force:
+            raise ZlbError(why, error.exit_code)
+        self._known = ()
+        visit.report.notes.append("the grid's trackers are given up, and their searches are deleted")
 
     def _remove(self, trackers: Trackers, visit: HostVisit, host: AddedHost) -> None:
         state = trackers.state()
-        self._known = tuple(Endpoint(member.endpoint) for member in state.members if member.endpoint)
+        self._known = _list_endpoints(state)
         member = _find_member(state, host)
         if member is None:
             return
@@ -242,8 +275,13 @@ class TrackerRemoval:
             state = member_changes.remove_member(trackers, MemberChange(NodeId(member.node), CHANGE_NS))
         except ZlbError as error:
             raise MajorityAtStake(str(error), error.exit_code) from None
+        self._known = _list_endpoints(state)
         if not is_dissolved:
             visit.report.notes.append(f"without it, {_describe_tolerance(state)}")
+
+
+def _list_endpoints(state: TrackerState) -> Endpoints:
+    return tuple(Endpoint(member.endpoint) for member in state.members if member.endpoint)
 
 
 def _list_unread(trackers: Trackers) -> list[str]:

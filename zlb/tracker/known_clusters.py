@@ -88,6 +88,15 @@ def list_grid_clusters(grid: GridMembership) -> list[KnownCluster]:
     return usable
 
 
+def list_dissolved(grid: GridMembership) -> list[str]:
+    """Return the ids of the grid's clusters whose members have all been revoked, as by `zlb grid remove`."""
+    usable = {cluster.id for cluster in list_grid_clusters(grid)}
+    shared = [
+        cluster.id for cluster in read_clusters(grid.state_dir, grid.id) if select_keyed(cluster.members)
+    ]
+    return [cluster_id for cluster_id in shared if cluster_id and cluster_id not in usable]
+
+
 def select_keyed(members: Iterable[str]) -> tuple[Endpoint, ...]:
     """Return the endpoints that name a machine's key. Any other may lead to a stranger by now."""
     return tuple(member for member in _select_valid(members) if endpoints.parse(member).key)

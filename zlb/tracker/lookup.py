@@ -179,7 +179,7 @@ def _replace_silent(state_dir: Path, named: Endpoints) -> Endpoints:
     for cluster in reversed(read_clusters(state_dir, identify_grid(state_dir))):
         if len(cluster.members) <= len(named):
             continue
-        if not _list_addresses(named) <= _list_addresses(cluster.members) or listens(state_dir, named):
+        if not resolve_addresses(named) <= resolve_addresses(cluster.members) or listens(state_dir, named):
             continue
         if members := locate_cluster(state_dir, cluster.id):
             _warn_of_silent(named)
@@ -187,7 +187,8 @@ def _replace_silent(state_dir: Path, named: Endpoints) -> Endpoints:
     return named
 
 
-def _list_addresses(trackers: Endpoints) -> set[str]:
+def resolve_addresses(trackers: Endpoints) -> set[str]:
+    """Return the endpoints without keys and host names, so that two spellings compare equal."""
     from zlb.drivers.dns import resolve_now
 
     return {endpoints.shown(resolve_now(tracker) or tracker) for tracker in trackers}

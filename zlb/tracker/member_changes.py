@@ -16,6 +16,7 @@ from zlb.core.limits import MS, SECOND
 from zlb.protocols.raft.state_machine import Refusal
 from zlb.protocols.tracker import admin
 from zlb.protocols.tracker.admin import NOT_REACHED, AdminRequest, TrackerMember, TrackerState
+from zlb.tracker.lookup import resolve_addresses
 from zlb.tracker.tracker_client import Trackers
 
 LOOK_NS = 100 * MS
@@ -67,7 +68,7 @@ def add_member(trackers: Trackers, change: MemberChange, endpoint: Endpoint) -> 
         member = _find_member(state, node)
         if member is None:
             change.steer(trackers, admin.Add(node, endpoint), "added", f"{node} is being added")
-        elif member.endpoint not in ("", endpoint):
+        elif not change.last and _is_elsewhere(member, endpoint):
             raise ZlbError(f"{node} is a member already, at {member.endpoint}", ExitCode.FAILED)
         elif not member.votes:
             change.say("learner", f"{node} is a member and is receiving the log")
@@ -154,6 +155,10 @@ def _explain_delay(change: MemberChange, endpoint: Endpoint) -> str:
 def _make_unknown_error(node: NodeId, state: TrackerState) -> ZlbError:
     there = ", ".join(member.node for member in state.members)
     return ZlbError(f"there is no tracker {node}: the members are {there}", ExitCode.FAILED)
+
+
+def _is_elsewhere(member: TrackerMember, endpoint: Endpoint) -> bool:
+    return bool(member.endpoint) and len(resolve_addresses((Endpoint(member.endpoint), endpoint))) > 1
 
 
 def _find_member(state: TrackerState, node: NodeId) -> TrackerMember | None:

@@ -87,7 +87,7 @@ class TrackerSource:
     def list_jobs(self, notes: Sequence[SearchNote]) -> JobListing:
         """`notes` are those of open searches at trackers. They must be read before the trackers are asked."""
         clusters: dict[Endpoints, list[SearchNote]] = {self.usual: []} if self.usual else {}
-        for note in notes:
+        for note in self._drop_dissolved(notes):
             if not self._named or set(self._named).intersection(note.trackers):
                 clusters.setdefault(self._locate(note), []).append(note)
         entries: dict[str, CatalogEntry] = {}
@@ -108,6 +108,19 @@ class TrackerSource:
                 entries = {note.job: describe_note(note) for note in expected} | entries
                 self.is_outage &= is_outage(self.connect(endpoints), error)
         return JobListing(list(entries.values()), silences)
+
+    def _drop_dissolved(self, notes: Sequence[SearchNote]) -> list[SearchNote]:
+        """Revoked trackers never answer again, so nobody should wait for them."""
+        from zlb.membership.grid_membership import find_grid
+        from zlb.tracker.known_clusters import list_dissolved
+
+        grid = find_grid(self._state_dir) if notes else None
+        dissolved = [] if grid is None else list_dissolved(grid)
+        for note in notes:
+            if note.cluster in dissolved:
+                log.warning("the trackers of %s were removed from the grid", note.job)
+                self._notes.mark_ended(note.job)
+        return [note for note in notes if note.cluster not in dissolved]
 
     def list_usual(self) -> JobListing:
         """Ask the usual trackers although they do not seem to listen. The error then says who was tried."""
