@@ -14,7 +14,9 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { subject: scenarios, seeds: 1000 }
+          - { subject: scenarios, seeds: 800 }
+          - { subject: scenarios --release, seeds: 300 }
+          - { subject: searches, seeds: 200 }
           - { subject: jobs, seeds: 50 }
           - { subject: examples, seeds: 200 }
     runs-on: ubuntu-latest

@@ -1,19 +1,28 @@
 """A user who runs the work with zlb, and waits for it."""
 
 import json
+import shlex
 import signal
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
 from tests.modes.commands import Commands
-from tests.modes.machines import Terminal
+from tests.modes.grids import Server
 from tests.modes.maps import Map
+from tests.modes.messages import split_stderr
 from tests.modes.outcomes import Outcome
-from tests.modes.player import Player
-from tests.modes.processes import Process
+from tests.modes.player import RIVAL_ITEMS, Player
+from tests.modes.processes import Process, Stuck, Terminal, wait_until
 
 KILLED = -signal.SIGKILL
 NEIGHBOUR = ["--return", "neighbour.out", "echo {} > neighbour.out", ":::", "neighbour"]
+RIVAL = ["-kj2", "--return", "{}.rival", "sleep 0.5; echo {} | tee {}.rival", ":::", *RIVAL_ITEMS]
+INTERRUPTED = (130, -signal.SIGINT)
+"""A shell reports both as 130."""
+OUTAGE_S = 12
+"""Long enough for zlb to give up the link, and to move the items."""
 COUNT_ROWS = "import zlb; print(len(list(zlb.read_checkpoint('c.db'))))"
 
 
@@ -23,12 +32,27 @@ class AttachedUser(Player):
         self.fault = scenario.fault
         self.armed = lab.control / "armed"
         """While this file exists, the tripwire counts writes."""
+        self.bystanders: list[Process] = []
+        """Processes that belong to no job."""
         self._said = ""
+        self._rival: Process | None = None
+        self._switched_off: Server | None = None
+        self._leftovers: tuple[str, ...] = ()
 
     def write_programs(self) -> None:
         super().write_programs()
         if isinstance(self.work, Map):
-            self.write_files({"program.py": self.work.make_script(bool(self.scenario.mode.peer))})
+            workers = None if self.scenario.mode.peer else self.scenario.shape.slots
+            self.write_files({"program.py": self.work.make_script(workers)})
+
+    def place_obstacles(self) -> list[Path]:
+        if self.work.failure == "timeout":
+            return [self.steer("hang", self.work.failing_index)]
+        obstacles = super().place_obstacles()
+        if self.work.is_reversed:
+            for index in range(min(self.scenario.width, self.work.count) - 1):
+                obstacles.append(self.steer("after", index, self.work.make_key(index + 1) + "\n"))
+        return obstacles
 
     def do_first_round(self) -> Outcome:
         if self.morning.beside.endswith("job"):
@@ -36,13 +60,25 @@ class AttachedUser(Player):
         if self.morning.beside == "draft":
             words, stdin = self.make_draft().make_words(self.lab.disk)
             self.lab.run(words, self.terminal, stdin)
+        if self.morning.beside == "rival":
+            self.start_rival()
+        if self.fault.strikes_machine:
+            with self.holding(self.later_items):
+                process = self._launch_work(self.terminal)
+                self.strike(self.choose_victim(self.lab.peers, process))
+            return self.conclude(self.finish(process))
+        if self.fault.kind == "ctrl-c":
+            with self.holding(self.later_items, "hang"):
+                process = self._launch_work(self.terminal)
+                self.await_items(self.later_items, process)
+                self.press_ctrl_c(process)
+                self._leftovers = self.lab.find_leftovers()
         if self.fault.kind == "kill submitter":
             process = self.start_work(self.arm(self.terminal, self.lab.home, self.lab.disk))
             if process.code != KILLED:
                 return self.conclude(process)
-        return self.conclude(
-            self.start_work(self.terminal, is_previous=self.scenario.mode.by_previous_release)
-        )
+            self._leftovers = self.lab.find_leftovers()
+        return self.conclude(self.start_work(self.terminal, release=self.scenario.mode.first_release))
 
     def repeat(self) -> Outcome:
         return self.conclude(self.start_work(self.terminal))
@@ -50,18 +86,29 @@ class AttachedUser(Player):
     def make_draft(self) -> Commands:
         return replace(self.work, edition="draft", visits=False, checkpoint=False, halt="")
 
-    def start_work(self, terminal: Terminal, *, detach: bool = False, is_previous: bool = False) -> Process:
+    def start_work(self, terminal: Terminal, *, detach: bool = False, release: str = "") -> Process:
         """Type the line that starts the work, and wait for the prompt."""
+        return self.finish(self._launch_work(terminal, detach, release=release, ending=""))
+
+    def _launch_work(self, terminal: Terminal, detach: bool = False, **options) -> Process:
         if isinstance(self.work, Commands):
             words, stdin = self.work.make_words(self.lab.disk, *["--detach"] * detach)
-            return self.type(words, terminal, stdin, is_previous=is_previous)
+            return self.lab.start(words, terminal, stdin, **options)
         action = "run"
         if detach:
             action = "submit"
         elif self.work.is_unread:
             action = "unread"
         words = ["python", "program.py", action, *self.work.list_items(self.lab.disk)]
-        return self.type(words, terminal, is_previous=is_previous)
+        return self.lab.start(words, terminal, **options)
+
+    def start_rival(self) -> None:
+        self._rival = self.lab.start(["zlb", "run", *RIVAL], self.terminal)
+
+    def finish(self, process: Process) -> Process:
+        self.lab.wait(process, "the user's command")
+        self.read_messages(process)
+        return process
 
     def type(self, words: list[str], terminal: Terminal, stdin: str = "", **options) -> Process:
         """Run a command whose messages the user reads."""
@@ -70,13 +117,31 @@ class AttachedUser(Player):
         return process
 
     def read_messages(self, process: Process) -> None:
-        self._said += process.stderr
+        _, messages = split_stderr(process.stderr)
+        self._said += messages
 
     def conclude(self, process: Process) -> Outcome:
         """Return the outcome of the round that this process has ended."""
         self.armed.unlink(missing_ok=True)  # a fault belongs to the first round
-        outcome = self.observe(process.code, process.stdout, stderr=self._said)
+        if self._rival and not self.is_second_round:
+            self.finish(self._rival)
+            self.record_rival(self._rival.code, self._rival.stdout)
+        leftovers = self._leftovers or self.lab.find_leftovers(
+            self.bystanders
+        )  # first, as they may still write
+        remarks, _ = split_stderr(process.stderr)
+        logs = "".join(peer.log for peer in self.lab.peers)
+        outcome = self.observe(
+            process.code,
+            process.stdout,
+            stderr=remarks,
+            said=self._said,
+            servers_said=logs,
+            processes=leftovers,
+        )
         self._said = ""
+        if self._switched_off and not self.is_second_round:
+            self._switched_off.start()
         is_disturbed = self.morning.meanwhile or self.fault.kind
         if self.work.checkpoint and is_disturbed and (self.lab.project / "c.db").exists():
             count = self.lab.run(["python", "-c", COUNT_ROWS], self.terminal)
@@ -87,7 +152,7 @@ class AttachedUser(Player):
 
     def _has_plain_journal(self) -> bool:
         """Whether one run of this release has written it, with the same text as on stdout."""
-        if self.morning.again or self.scenario.mode.by_previous_release:
+        if self.morning.again or self.scenario.mode.first_release or self.work.size:
             return False
         return isinstance(self.work, Commands) and not self.work.tag
 
@@ -95,6 +160,75 @@ class AttachedUser(Player):
         lines = self.lab.run(["zlb", "logs", "--json", "c.db"], self.terminal).stdout.splitlines()
         items = sorted(map(json.loads, lines), key=lambda item: item["number"])
         return "".join(item["stdout"] for item in items if item["status"] == "succeeded")
+
+    # Faults
+
+    @property
+    def later_items(self) -> range:
+        """Those that a fault finds running or waiting. The others have had their turn."""
+        return range(self.work.count // 3, self.work.count)
+
+    @contextmanager
+    def holding(self, indexes: Iterable[int], how: str = "hold") -> Iterator[None]:
+        """Meanwhile these items wait at their `visit`. With `hang`, an attempt that has got there never goes on."""
+        earlier = set(self.lab.control.iterdir())
+        gates = {self.steer(how, index) for index in indexes}
+        yield
+        for gate in sorted(gates - earlier):
+            self.lab.remove(gate)
+
+    def await_items(self, indexes: range, submitter: Process | None = None, skipped: int = 0) -> list[str]:
+        """Wait until one of these held items runs, and a moment for the other slots. Return their hosts.
+
+        The first `skipped` attempts of the round do not count.
+        """
+        keys = [self.work.make_key(index) for index in indexes]
+
+        def list_hosts() -> list[str]:
+            if submitter and submitter.has_ended():
+                raise Stuck(f"the run has ended before its items: {submitter.stderr[-600:]}")
+            return [host for host, key in self.list_starts()[skipped:] if key in keys]
+
+        self.lab.note(f"until grep -sqwF {shlex.quote(keys[0])} {self.lab.control}/starts; do sleep 1; done")
+        self.lab.wait_until(list_hosts, "the start of a held item")
+        with suppress(Stuck):  # zlb need not fill every slot
+            wait_until(lambda: len(list_hosts()) >= min(len(keys), self.scenario.width), "busy slots", 4)
+        return list_hosts()
+
+    def choose_victim(self, peers: list[Server], submitter: Process | None = None) -> Server:
+        """Return the desk that runs most of the held items."""
+        hosts = self.await_items(self.later_items, submitter)
+        desks = [peer for peer in peers if peer.machine.cable]
+        return max(desks or peers, key=lambda peer: hosts.count(peer.machine.name))
+
+    def strike(self, peer: Server) -> None:
+        kind = self.fault.kind
+        if kind.endswith("cut off"):
+            cable = peer.machine.cable
+            self.lab.shell(f"ip link set {cable} nomaster; sleep {OUTAGE_S}; ip link set {cable} master lan")
+        elif kind.endswith("lost"):
+            peer.kill()
+            self._switched_off = peer
+        else:
+            self.shut_down(peer)
+            peer.start()
+
+    def shut_down(self, peer: Server) -> None:
+        if self.fault.kind.endswith("restarted"):
+            peer.stop()
+        else:
+            peer.kill()
+
+    def press_ctrl_c(self, process: Process) -> None:
+        self.lab.note("# The user presses Ctrl-C.")
+        process.interrupt()
+        self.lab.wait(process, "the interrupted command")
+        if process.code not in INTERRUPTED:
+            raise Stuck(f"Ctrl-C has given the exit code {process.code}: {process.stderr[-600:]}")
+        if isinstance(self.work, Commands):  # Python shows a traceback
+            self.read_messages(process)
+        else:
+            self._said += process.stderr.partition("Traceback")[0]
 
     def arm(self, terminal: Terminal, *folders: Path, in_child: bool = False) -> Terminal:
         """Return a terminal whose next command, or its child, is killed before a write below these folders."""

@@ -1,18 +1,14 @@
 """Dataclass fields that list their possible values. The generator draws from them, and the shrinker resets them."""
 
 import dataclasses
-from collections.abc import Iterator
+import json
+from collections.abc import Iterator, Sequence
 from random import Random
 
 
-def choice(simplest, *others, rate: float = 0.3, is_addition: bool = False):
-    """Declare a field that takes one of `others` with the probability `rate`. Repeat a value to favour it.
-
-    An addition has a generator of its own, so that the fixed seeds keep their other choices.
-    """
-    return dataclasses.field(
-        default=simplest, metadata={"others": others, "rate": rate, "is_addition": is_addition}
-    )
+def choice(simplest, *others, rate: float = 0.3):
+    """Declare a field that takes one of `others` with the probability `rate`. Repeat a value to favour it."""
+    return dataclasses.field(default=simplest, metadata={"others": others, "rate": rate})
 
 
 def flag(rate: float = 0.3):
@@ -23,14 +19,21 @@ def list_choices(kind) -> list[dataclasses.Field]:
     return [field for field in dataclasses.fields(kind) if field.metadata]
 
 
-def draw_changes(kind, rng: Random) -> Iterator[dict]:
-    """Yield a change for each field that is to differ from its simplest value."""
+def draw_changes(kind, seed: object, without: Sequence[str] = ()) -> Iterator[dict]:
+    """Yield a change for each field that is to differ from its simplest value.
+
+    Each field has a generator of its own, so a new field does not change what a seed draws for the others.
+    """
     for field in list_choices(kind):
-        source = rng
-        if field.metadata["is_addition"]:
-            source = Random(f"{field.name} {hash(rng.getstate()[1])}")
-        if source.random() < field.metadata["rate"]:
-            yield {field.name: source.choice(field.metadata["others"])}
+        rng = Random(f"{seed} {kind.__name__} {field.name}")
+        if rng.random() < field.metadata["rate"]:
+            change = {field.name: rng.choice(field.metadata["others"])}
+            if not mentions(change, without):
+                yield change
+
+
+def mentions(change: dict, texts: Sequence[str]) -> bool:
+    return any(text in json.dumps(change) for text in texts)
 
 
 def list_changes(value) -> dict:
@@ -41,3 +44,9 @@ def list_changes(value) -> dict:
         for field in fields
         if getattr(value, field.name) != field.default
     }
+
+
+def list_resets(value) -> dict:
+    """Return the simplest values of the fields that differ from them."""
+    changed = list_changes(value)
+    return {field.name: field.default for field in list_choices(value) if field.name in changed}

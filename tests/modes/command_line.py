@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import shlex
 import sys
 import traceback
 from collections import Counter
@@ -11,6 +12,8 @@ from pathlib import Path
 from random import Random
 from textwrap import indent
 
+from tests.compat.releases import PREVIOUS
+from tests.modes.generator import draw_scenario
 from tests.modes.installation import CHECKOUT, Unavailable
 from tests.modes.isolation import open_lab
 from tests.modes.libraries import draw_module, run_examples
@@ -18,11 +21,13 @@ from tests.modes.machines import Lab
 from tests.modes.modes import MODES
 from tests.modes.outcomes import Difference
 from tests.modes.processes import Stuck
-from tests.modes.scenario import KINDS, Scenario, draw_scenario
-from tests.modes.trial import shrink, try_scenario
+from tests.modes.scenario import KINDS, Scenario
+from tests.modes.searcher import Searcher
+from tests.modes.searches import Search, draw_search
+from tests.modes.trial import Verdict, shrink, try_against_release, try_scenario
 
-Check = Callable[[], bool]
-"""Returns whether all was as expected, and has printed a report otherwise."""
+Check = Callable[[], Verdict]
+"""It prints a report if there are differences."""
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -33,7 +38,7 @@ def parse_arguments() -> argparse.Namespace:
         nargs="?",
         choices=SUBJECTS,
         default="scenarios",
-        help="generated commands and maps (default), the job commands against their model, or libraries' examples",
+        help="commands and maps (default), searches, the job commands against their model, or libraries' examples",
     )
     add("--first", type=int, default=0, metavar="N", help="the first seed")
     add("--seeds", type=int, default=20, metavar="N", help="how many seeds to run")
@@ -44,12 +49,23 @@ def parse_arguments() -> argparse.Namespace:
     add("--patience", type=float, default=120, metavar="SECONDS", help="when a step counts as hung")
     add("-v", "--verbose", action="count", default=0, help="print each seed; twice: each command too")
 
-    add = parser.add_argument_group("for scenarios").add_argument
+    add = parser.add_argument_group("for scenarios and searches").add_argument
     add("--replay", action="append", metavar="JSON", help="run a scenario that was printed; repeatable")
+    add(
+        "--release",
+        nargs="?",
+        const=PREVIOUS,
+        metavar="COMMIT",
+        help="also play each on the last release, or on this commit: what was right there must not change",
+    )
     add("--work", action="append", choices=KINDS, help="draw only this kind of work")
     add("--having", action="append", default=[], metavar="TEXT", help="run only scenarios whose JSON has it")
     add("--without", action="append", default=[], metavar="TEXT", help="draw no choice whose JSON has it")
     options = parser.parse_args()
+    if options.release and options.subject != "scenarios":
+        parser.error("--release is only for commands and maps")
+    if options.subject == "searches" and (options.mode or options.work):
+        parser.error("searches have no --mode or --work: use --having")
     options.seed = options.seed or range(options.first, options.first + options.seeds)
     return options
 
@@ -61,33 +77,56 @@ def print_differences(differences: list[Difference]) -> None:
         print(indent(said[-900:].strip(), "  zlb said: "))
 
 
-def list_scenarios(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
-    def check(name: str, scenario: Scenario) -> bool:
-        finding = try_scenario(lab, scenario)
-        if finding is None:
-            return True
-        if not options.no_shrink and not options.replay:
-            finding = shrink(lab, finding)
-        print(f"{name} DIFFERS: bin/compare --replay '{finding.scenario.to_json()}'")
-        print_differences(finding.differences)
-        if not options.no_shrink:
-            print(f"\n{finding.script}\n")
-        return False
+def list_trials(options: argparse.Namespace, scenarios: dict, play: Callable) -> Iterator[tuple[str, Check]]:
+    """Take the scenarios by their names. `play` returns the verdict on one."""
 
-    for text in options.replay or []:
-        yield text, partial(check, "replay", Scenario.from_json(text))
-    for seed in [] if options.replay else options.seed:
-        scenario = draw_scenario(
-            seed, options.mode or list(MODES), options.work or list(KINDS), options.without
-        )
+    def check(name: str, scenario) -> Verdict:
+        verdict = play(scenario)
+        if not verdict.differences:
+            return verdict
+        if not options.no_shrink and not options.replay:
+            scenario, verdict = shrink(scenario, verdict, play)
+        words = ["bin/compare", options.subject, "--replay", scenario.to_json()]
+        if options.release:
+            words += ["--release", options.release]
+        print(f"{name} DIFFERS: {shlex.join(words)}")
+        print_differences(verdict.differences)
+        if not options.no_shrink:
+            print(f"\n{verdict.script}\n")
+        return verdict
+
+    # Scenarios that need the same servers follow each other.
+    for name, scenario in sorted(scenarios.items(), key=lambda entry: entry[1].servers):
         if all(text in scenario.to_json() for text in options.having):
-            yield f"seed {seed}: {scenario.to_json()}", partial(check, f"seed {seed}", scenario)
+            yield f"{name}: {scenario.to_json()}", partial(check, name, scenario)
+
+
+def choose_scenarios(options: argparse.Namespace, draw: Callable, parse: Callable) -> dict:
+    if options.replay:
+        return {f"replay {number}": parse(text) for number, text in enumerate(options.replay, 1)}
+    return {f"seed {seed}": draw(seed) for seed in options.seed}
+
+
+def list_scenarios(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    modes, kinds = options.mode or list(MODES), options.work or list(KINDS)
+    draw = partial(draw_scenario, modes=modes, kinds=kinds, without=options.without)
+    play = partial(try_scenario, lab)
+    if options.release:
+        play = partial(try_against_release, lab, release=options.release)
+    return list_trials(options, choose_scenarios(options, draw, Scenario.from_json), play)
+
+
+def list_searches(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    searches = choose_scenarios(options, partial(draw_search, without=options.without), Search.from_json)
+    searcher = Searcher(lab)
+    yield from list_trials(options, searches, searcher.try_search)
+    searcher.stop_servers()
 
 
 def list_job_commands(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
     from tests.modes.job_model import play_job_commands  # hypothesis is slow to load
 
-    def check(seed: int, mode: str) -> bool:
+    def check(seed: int, mode: str) -> Verdict:
         try:
             play_job_commands(lab, seed, MODES[mode].peer, shrinks=not options.no_shrink)
         except (AssertionError, Stuck, ExceptionGroup) as error:
@@ -95,8 +134,8 @@ def list_job_commands(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[s
             print(indent("".join(traceback.format_exception(error, limit=-1)), "  "))
             if not options.no_shrink:
                 print(f"\n{lab.make_script()}\n")
-            return False
-        return True
+            return Verdict([Difference("model", None, error)])
+        return Verdict([])
 
     for seed in options.seed:
         mode = Random(seed).choice(options.mode or ["detached", "detached", "far-keeper"])
@@ -104,14 +143,14 @@ def list_job_commands(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[s
 
 
 def list_examples(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
-    def check(seed: int, mode: str) -> bool:
+    def check(seed: int, mode: str) -> Verdict:
         count, differences = run_examples(lab, seed, MODES[mode].peer)
         if options.verbose:
             print(f"  {count} statements")
         if differences:
             print(f"seed {seed} DIFFERS: bin/compare examples --seed {seed} --mode {mode}")
             print_differences(differences)
-        return not differences
+        return Verdict(differences)
 
     for seed in options.seed:
         modes = options.mode or ["no-grid", "far-peer"]
@@ -119,24 +158,34 @@ def list_examples(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, 
         yield f"seed {seed}: {draw_module(seed)}, {mode}", partial(check, seed, mode)
 
 
-SUBJECTS = {"scenarios": list_scenarios, "jobs": list_job_commands, "examples": list_examples}
+SUBJECTS = {
+    "scenarios": list_scenarios,
+    "searches": list_searches,
+    "jobs": list_job_commands,
+    "examples": list_examples,
+}
 
 
 def main() -> None:
     options = parse_arguments()
     sys.stdout.reconfigure(line_buffering=True)
-    counts = Counter()
+    counts, notes = Counter(), Counter()
     with open_lab(options.checkout.resolve(), options.patience) as lab:
         lab.is_verbose = options.verbose > 1
         for description, check in SUBJECTS[options.subject](lab, options):
             if options.verbose:
                 print(description)
             try:
-                counts["equal" if check() else "different"] += 1
+                verdict = check()
             except Unavailable as reason:
                 counts[f"skipped ({reason})"] += 1
+                continue
+            counts[verdict.word] += 1
+            notes.update(verdict.list_notes())
+    for note, count in notes.most_common():
+        print(f"{count:5} {note}")
     summary = ", ".join(f"{count} {verdict}" for verdict, count in sorted(counts.items()))
-    print(f"{summary or 'nothing to run'}; {sum(os.times()[:4]):.0f} s of CPU")
+    print(f"{summary or 'nothing to run'}; {sum(os.times()[:4]) + lab.unreaped_cpu_s:.0f} s of CPU")
     sys.exit(1 if counts["different"] else 0)
 
 

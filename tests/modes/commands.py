@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.modes.choices import choice, flag
 from tests.modes.outcomes import JOB_LOG
-from tests.modes.work import Body, Work
+from tests.modes.work import TIMEOUT_S, Body, Work
 
 BODIES = {
     "print": Body("cat {}"),
@@ -17,6 +17,8 @@ BODIES = {
     "computed name": Body("echo {#}; cat $(printf 'r%s' ef) 2>/dev/null | wc -l", reads_item=False),
     "scratch": Body("sort {} > sorted; uniq sorted | wc -l", writes="undeclared"),
     "sort": Body("sort {} > {}.out", ("{}.out",), "own"),
+    "grow": Body("echo head > {}.out; visit {#}; cat {} >> {}.out", ("{}.out",), "own"),
+    "absolute output": Body("echo {#} > DISK/elsewhere/{#}.out", writes="elsewhere", reads_item=False),
     "tee": Body("cat {} | tee {.}.out", ("{.}.out",), "own"),
     "mode": Body("cp {} {}.out; chmod +x {}.out", ("{}.out",), "own"),
     "join": Body("mkdir -p out; cat ref {} > out/{#}", ("out/{#}",), "own"),
@@ -60,9 +62,9 @@ HARMLESS = (
 class Commands(Work):
     """A `zlb run`."""
 
-    own_cat: bool = choice(False, True, rate=0.3, is_addition=True)
-    """Whether a relative entry of `PATH` leads to another `cat`. It is drawn first, to keep the command plain."""
-    body_name: str = choice("print", *BODIES, "edit", "log", "sort", rate=1)
+    own_cat: bool = flag(0.3)
+    """Whether a relative entry of `PATH` leads to another `cat`."""
+    body_name: str = choice("print", *BODIES, "edit", "log", "sort", "grow", "print", rate=1)
     files: str = choice("", "sent", "sent", "sent", "sent", "workdir", rate=0.75)
     """`sent` uses `--send` and `--return`. Without a value, zlb chooses the directory."""
     setting: str = choice("", *list(SETTINGS)[1:], rate=0.35)
@@ -70,14 +72,14 @@ class Commands(Work):
     tag: bool = flag(0.15)
     retries: bool = flag(0.15)
     halt: str = choice("", "soon,fail=1", "now,fail=1", "soon,success=1", "soon,success=2", rate=0.3)
-    slots: str = choice("-j1", "-j2", "-P1", "-j+0", "-j90%", rate=0.2)
+    slots: str = choice("-j1", "-j2", "-j4", "-j4", "-j0", "-j0", "-P1", "-j+0", "-j90%", rate=0.8)
     harmless: str = choice("", *HARMLESS, rate=0.06)
     mistake: str = choice("", "label", "input", rate=0.02)
     """What `--detach` must report before its user leaves."""
-    job_log: bool = choice(False, True, rate=0.2, is_addition=True)
-    style: str = choice("", "no command", "-a", "-n1", "--verbose", "-I", rate=0.25, is_addition=True)
+    job_log: bool = flag(0.2)
+    style: str = choice("", "no command", "-a", "-n1", "--verbose", "-I", rate=0.25)
     """Another way to type the same work."""
-    script: str = choice("", *SCRIPTS, rate=0.6, is_addition=True)
+    script: str = choice("", *SCRIPTS, rate=0.6)
 
     @property
     def has_editable_code(self) -> bool:
@@ -95,14 +97,20 @@ class Commands(Work):
     def needs_directory(self) -> bool:
         """Whether it names a path that it does not send, or asks for the submitter's directory."""
         names_path = self.body.reads_item or self.folder not in ("here", "below")
-        names_path = names_path or self.style == "no command"
+        names_path = names_path or self.style == "no command" or self.body.writes == "elsewhere"
         return self.files == "workdir" or (names_path and not self.declares_files)
 
+    @property
+    def reads_own_environment(self) -> bool:
+        """Whether its output depends on the environment of the machine that runs it."""
+        return self.setting in ("unnamed", "path") and not self.needs_directory
+
     def is_valid(self) -> bool:
-        depends_on_order = (
-            self.halt or self.has_duplicates or self.body.writes in ("log", "common", "undeclared")
-        )
-        if depends_on_order and self.slots not in ("-j1", "-P1"):
+        if self.halt and self.slots not in ("-j1", "-P1"):
+            return False
+        if self.body_name == "grow" and (not self.visits or self.failure in ("busy", "timeout")):
+            return False
+        if self.failure == "timeout" and self.harmless.startswith("--timeout"):
             return False
         if not self.body.reads_item and (self.declares_files or self.failure == "bad input"):
             return False
@@ -122,10 +130,12 @@ class Commands(Work):
             return False
         if self.style in ("no command", "-a", "-n1") and self.source not in (":::", "stdin"):
             return False
-        return self.visits or self.failure != "busy"
+        return super().is_valid()
 
-    def suits_previous_release(self) -> bool:
-        has_new_option = self.harmless or self.slots not in ("-j1", "-j2") or self.source == "table of tabs"
+    def suits_release_0_4(self) -> bool:
+        has_new_option = (
+            self.harmless or self.slots not in ("-j1", "-j2", "-j4") or self.source == "table of tabs"
+        )
         has_new_option = has_new_option or self.job_log or self.style or self.own_cat or self.script
         return not (has_new_option or self.mistake or self.body_name in ("scratch", "fallback"))
 
@@ -158,6 +168,19 @@ class Commands(Work):
             return [self.make_shell_line(disk, index) for index in range(self.count)]
         return self.list_items(disk)
 
+    def list_due_messages(self, disk: Path) -> tuple[str, ...]:
+        patterns = []
+        if self.halt:
+            patterns.append("--halt")
+        if self.slots == "-j90%":
+            patterns.append("-j counts this machine's cores")
+        if self.style == "--verbose":
+            patterns.append(r"(^|\t)" + re.escape(self.make_template(disk).partition("{")[0]))
+        return tuple(patterns)
+
+    def list_needed_programs(self) -> list[str]:
+        return ["bash", *re.findall(r"^\w+", self.script)]
+
     def make_key(self, index: int) -> str:
         return str(index + 1)
 
@@ -166,9 +189,13 @@ class Commands(Work):
         pattern = self.body.outputs[0].replace("_*", "_aa").replace("r{#}", "r{#}/copy")
         return _fill(pattern, self.list_items(disk)[index], index, str)
 
-    def make_template(self) -> str:
-        steps = [SETTINGS[self.setting], self.script, self.body.text]
-        if self.visits:
+    def make_template(self, disk: Path) -> str:
+        steps = [SETTINGS[self.setting], self.script, self.body.text.replace("DISK", str(disk))]
+        if self.edition == "rewritten":
+            steps.append("echo rewritten")
+        if self.remarks:
+            steps.append("echo remark on {#} >&2")
+        if self.visits and self.body_name != "grow":
             steps.insert(0, "visit {#} || exit")
         if self.edition == "draft":
             steps.append("echo draft >> " + self.body.outputs[0])
@@ -177,15 +204,17 @@ class Commands(Work):
         return "; ".join(step for step in steps if step)
 
     def make_shell_line(self, disk: Path, index: int) -> str:
-        return _fill(self.make_template(), self.list_items(disk)[index], index, shlex.quote)
+        return _fill(self.make_template(disk), self.list_items(disk)[index], index, shlex.quote)
 
     def make_words(self, disk: Path, *more: str) -> tuple[list[str], str]:
         """Return the command line with further options, and its stdin."""
         words = [self.slots, *more, *self._list_options()]
+        if self.keeper and "--detach" in more:
+            words += ["--keeper", self.keeper]
         if self.harmless != "--line-buffer":  # which is refused together with it
             words.insert(0, "-k")
         if self.style != "no command":
-            words.append(self.make_template())
+            words.append(self.make_template(disk))
         items = self._list_typed_items(disk)
         if self.mistake == "input":
             items[-1] = "mistyped.txt"
@@ -218,6 +247,8 @@ class Commands(Work):
             (self.files == "workdir", ["--workdir", "."]),
             (self.checkpoint, ["--checkpoint", "c.db"]),
             (self.setting == "option", ["--env", "STAGE"]),
+            (self.failure == "timeout", ["--timeout", str(TIMEOUT_S)]),
+            (self.if_changed, ["--if-changed", self.if_changed]),
             (self.tag, ["--tag"]),
             (self.retries, ["--retries", "2"]),
             (self.halt, ["--halt", self.halt]),

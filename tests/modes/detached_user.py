@@ -1,15 +1,12 @@
 """A user who detaches the work, and collects it in the morning."""
 
 import os
-import shlex
-from collections.abc import Iterator
-from contextlib import contextmanager
+from dataclasses import replace
 
 from tests.modes.attached_user import KILLED, NEIGHBOUR, AttachedUser
-from tests.modes.machines import Terminal
 from tests.modes.maps import Map
 from tests.modes.outcomes import Outcome
-from tests.modes.processes import Process, Stuck
+from tests.modes.processes import Process, Stuck, Terminal
 
 STATE = ".local/state/zlb"
 
@@ -27,6 +24,8 @@ class DetachedUser(AttachedUser):
         self.later_terminal = lab.open_other_terminal() if self.morning.from_elsewhere else self.terminal
         self._job = ""
         self._older_job = ""
+        if len(lab.peers) > 1 and (self.fault.kind or scenario.mode.peer == "own"):
+            self.work = replace(self.work, keeper=lab.keeper.machine.name)
 
     def do_first_round(self) -> Outcome:
         try:
@@ -34,11 +33,8 @@ class DetachedUser(AttachedUser):
             if self.work.mistake:
                 self._submit(self.terminal)
                 self.lab.run(["zlb", "cancel", self._job], self.terminal)  # unless it has failed already
-                return Outcome(None, stderr=self._said)
-            disturb = getattr(
-                self, "_" + (self.fault.kind or self.morning.meanwhile or "sleep").replace(" ", "_")
-            )
-            collected = disturb() or self._collect(self.later_terminal)
+                return Outcome(None, said=self._said)
+            collected = self._spend_night() or self._collect(self.later_terminal)
         except NotSubmitted as refusal:
             return self.conclude(refusal.process)
         if self.morning.beside == "uncollected job" and self.morning.calls_job != "by nothing":
@@ -60,6 +56,41 @@ class DetachedUser(AttachedUser):
         return self.conclude(self._collect(self.later_terminal))
 
     # The ways to spend the night. Each submits the job. One that also collects it returns that process.
+
+    def _spend_night(self) -> Process | None:
+        if self.fault.kind in ("keeper crashed", "keeper restarted"):
+            return self._restart_keeper()
+        if self.fault.strikes_machine:
+            return self._strike_machine()
+        event = self.fault.kind or self.morning.meanwhile or "sleep"
+        return getattr(self, "_" + event.replace(" ", "_").replace("-", "_"))()
+
+    def _strike_machine(self) -> None:
+        keeper, *others = self.lab.peers
+        with self.holding(self.later_items):
+            self._submit(self.terminal)
+            self.strike(self.choose_victim([keeper] if self.fault.kind.startswith("keeper") else others))
+
+    def _restart_keeper(self) -> None:
+        """The earlier attempts must end. One that survives writes into a growing file, or else is left behind."""
+        endless = self.later_items
+        if self.work.body_name == "grow" or self.scenario.mode.peer == "own":  # that runner outlives its peer
+            endless = range(0)
+        with self.holding(self.later_items):
+            with self.holding(endless, "hang"):
+                self._submit(self.terminal)
+                self.await_items(self.later_items)
+                self.shut_down(self.lab.keeper)
+            earlier = len(self.list_starts())
+            self.lab.keeper.start()
+            self.await_items(self.later_items, skipped=earlier)
+
+    def _ctrl_c(self) -> None:
+        with self._holding_last_item():
+            self._submit(self.terminal)
+            waiting = self.lab.start(["zlb", "wait", self._job], self.later_terminal)
+            self.lab.wait_until(lambda: waiting.stderr, "the progress of zlb wait")
+            self.press_ctrl_c(waiting)
 
     def _sleep(self) -> None:
         self._submit(self.terminal)
@@ -113,9 +144,9 @@ class DetachedUser(AttachedUser):
         self._kill_on_keeper(in_child=False)
 
     def _kill_on_keeper(self, in_child: bool) -> None:
-        self.lab.restart_peer(**self.make_tripwire([self.lab.peer.home / STATE], in_child))
-        self.lab.peer.is_supervised = True
-        with self._holding(range(self.work.count)):
+        self.lab.keeper.start(**self.make_tripwire([self.lab.keeper.machine.home / STATE], in_child))
+        self.lab.keeper.is_supervised = True
+        with self.holding(range(self.work.count)):
             self._submit(self.terminal)
             victim = "the job's runner" if in_child else "the peer, which is then restarted,"
             self.lab.note(
@@ -149,35 +180,36 @@ class DetachedUser(AttachedUser):
     def _keeper_off(self) -> Process:
         with self._holding_last_item():
             self._submit(self.terminal)
-            self.lab.stop_peer()
+            self.lab.keeper.kill()
         waiting = self.lab.start(["zlb", "wait", *self._name_job()], self.later_terminal)
-        self.lab.restart_peer()
-        self.lab.wait(waiting, "zlb wait")
-        self.read_messages(waiting)
+        self.lab.keeper.start()
+        self.finish(waiting)
         return None if isinstance(self.work, Map) else waiting
 
     def _restored_keeper(self) -> None:
-        state = self.lab.peer.home / STATE
+        state = self.lab.keeper.machine.home / STATE
         with self._holding_last_item():
-            with self._holding(range(self.work.count - 1)):
+            with self.holding(range(self.work.count - 1)):
                 self._submit(self.terminal)
-                self.lab.stop_peer()
+                self.lab.keeper.kill()
                 self.lab.shell(f"cp -a {state} {self.lab.control}/backup")
-            (self.lab.control / "starts").write_text("")
-            self.lab.restart_peer()
-            self._await_last_item()
+            earlier = len(self.list_starts())
+            self.lab.keeper.start()
+            self._await_last_item(earlier)
             self.type(["zlb", "result", self._job], self.later_terminal)
-            self.lab.stop_peer()
+            self.lab.keeper.kill()
         self.lab.shell(f"rm -r {state}; cp -a {self.lab.control}/backup {state}")
-        self.lab.restart_peer()
+        self.lab.keeper.start()
 
     # Steps
 
     def _start_older_job(self) -> None:
         beside = self.morning.beside
         if beside == "search":
-            self.lab.start_tracker()
+            self.bystanders.append(self.lab.start_tracker())
             self._control("cancel", self._read_id(self.lab.submit_search(), "search"))
+        elif beside == "rival":
+            self.start_rival()
         elif beside:
             words, stdin = ["zlb", "run", "--detach", *NEIGHBOUR], ""
             if beside == "draft":
@@ -189,8 +221,8 @@ class DetachedUser(AttachedUser):
                 self.lab.await_end(self._older_job)
 
     def _submit(self, terminal: Terminal, is_first: bool = True) -> None:
-        is_previous = is_first and self.scenario.mode.by_previous_release
-        self._job = self._read_id(self.start_work(terminal, detach=True, is_previous=is_previous), "job")
+        release = self.scenario.mode.first_release if is_first else ""
+        self._job = self._read_id(self.start_work(terminal, detach=True, release=release), "job")
         if self.morning.beside == "draft" and is_first:
             self.lab.run(["zlb", "wait", self._older_job], self.later_terminal)
 
@@ -230,25 +262,11 @@ class DetachedUser(AttachedUser):
         if process.code:
             raise Stuck(f"zlb {words[0]} has failed with exit code {process.code}: {process.stderr}")
 
-    def _await_last_item(self) -> None:
-        key = self.work.make_key(self.work.count - 1)
-        self.lab.note(f"until grep -sqxF {shlex.quote(key)} {self.lab.control}/starts; do sleep 1; done")
-        self.lab.wait_until(lambda: key in self.list_starts(), "the start of the last item")
+    def _await_last_item(self, skipped: int = 0) -> None:
+        self.await_items(range(self.work.count - 1, self.work.count), skipped=skipped)
 
     def _is_nothing_held(self) -> bool:
-        return not self.lab.count_processes("visit")
+        return not any("bin/visit" in line for line in self.lab.list_job_processes())
 
     def _holding_last_item(self):
-        return self._holding([self.work.count - 1])
-
-    @contextmanager
-    def _holding(self, indexes) -> Iterator[None]:
-        """Meanwhile these items wait at their start."""
-        keys = {self.work.make_key(index) for index in indexes}
-        gates = [self.lab.control / f"hold-{key}" for key in sorted(keys)]
-        gates = [gate for gate in gates if not gate.exists()]
-        for gate in gates:
-            self.lab.write(gate, "")
-        yield
-        for gate in gates:
-            self.lab.remove(gate)
+        return self.holding([self.work.count - 1])

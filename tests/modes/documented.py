@@ -1,132 +1,354 @@
 """Where the manual says that zlb differs from a shell or a plain loop.
 
-An entry is a decision about the product. Never add one to make a seed pass.
+Each entry is an oracle that follows one rule of the manual. It never sees what zlb has done, so it has to state the
+whole outcome that it expects. Entries are combined by inheritance, and therefore call `super()`.
+
+An entry is a decision about the product. Never add or widen one to make a seed pass.
 """
 
 import os
 import re
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections import Counter
+from dataclasses import replace
+from pathlib import Path
 
 from tests.modes.commands import Commands
 from tests.modes.maps import Map
-from tests.modes.outcomes import Difference
+from tests.modes.messages import ANYTHING
+from tests.modes.oracle import Oracle, Result, require
+from tests.modes.outcomes import JOB_LOG, Allowed, Outcome, matching, one_of
 from tests.modes.scenario import Scenario
 
 
-@dataclass(frozen=True)
-class Documented:
-    link: str
+class Documented(Oracle):
+    """The base of all entries."""
+
+    link = ""
     """Below `docs/`."""
-    explains: Callable[[Scenario, Difference], bool]
-    also_between_modes: bool = False
-    """Otherwise a detached run must still equal the attached one."""
+    may_vary = False
+    """Whether it may apply to one run and not to the next. Otherwise modes and releases must agree on it."""
+
+    @staticmethod
+    def applies(scenario: Scenario) -> bool:
+        raise NotImplementedError
 
 
-def interrupted_item_runs_again(scenario: Scenario, difference: Difference) -> bool:
-    is_interrupted = scenario.fault.kind not in ("", "kill collector", "full disk")
-    if not (is_interrupted or scenario.morning.meanwhile == "cancel"):
-        return False
-    return (
-        difference.aspect == "starts"
-        and difference.round == 1
-        and {*difference.actual} == {*difference.expected}
-    )
+class InterruptedItemRunsAgain(Documented):
+    """In the first round each item starts up to three times as often."""
+
+    link = "guides/python.md#when-something-fails"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.interrupts_items
+
+    def do_first_round(self):
+        outcome = super().do_first_round()
+        least, most = Counter(outcome.starts), Counter(outcome.starts * 3)
+        starts = Allowed(f"{outcome.starts} up to three times", lambda keys: least <= Counter(keys) <= most)
+        return replace(outcome, starts=starts)
 
 
-def failed_command_keeps_your_file(scenario: Scenario, difference: Difference) -> bool:
-    work = scenario.work
-    is_failed_writer = isinstance(work, Commands) and work.failure == "bad input" and work.body.outputs
-    return bool(is_failed_writer and work.declares_files and difference.aspect == "file")
+class StoredOutputIsPrintedAfterHalt(Documented):
+    """The stored results of items after the halt follow the others."""
+
+    link = "reference/run.md#checkpoints"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.work.halt and scenario.morning.again
+
+    def report_commands(self, results):
+        return super().report_commands(dict(sorted((self.succeeded | results).items())))
 
 
-def detached_job_returns_the_last_attempt(scenario: Scenario, difference: Difference) -> bool:
-    is_warned = "the files of an item's last attempt" in difference.said
-    return is_warned and scenario.work.body.writes == "log" and difference.name.endswith("all.log")
+class FailedCommandKeepsYourFile(Documented):
+    """A file that a failed command overwrites stays, unless a failure has left it. The new one is `NAME.failed`."""
+
+    link = "reference/call-files.md#outputs"
+
+    @staticmethod
+    def applies(scenario):
+        work = scenario.work
+        is_failed_writer = isinstance(work, Commands) and work.failure == "bad input" and work.body.outputs
+        return is_failed_writer and work.declares_files and work.body.writes != "log"
+
+    def run_attempt(self, index):
+        path = self.lab.project / self.work.find_output(self.lab.disk, index)
+        if self.work.body.writes == "own":  # it is new, or from an earlier failure
+            return super().run_attempt(index)
+        yours = path.read_bytes()
+        result = super().run_attempt(index)
+        if result.code and path.read_bytes() != yours:
+            path.rename(f"{path}.failed")
+            path.write_bytes(yours)
+        return result
 
 
-def inputs_are_read_at_submission(scenario: Scenario, difference: Difference) -> bool:
-    work = scenario.work
-    edits_twice = work.has_duplicates and work.body.writes == "input" and work.declares_files
-    return edits_twice and difference.aspect in ("file", "stdout")
+class DetachedJobReturnsTheLastAttempt(Documented):
+    """A log has the lines of an item's last attempt only, and zlb says so."""
+
+    link = "reference/call-files.md#outputs"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        work = scenario.work
+        is_retried = work.retries and work.failure == "bad input"
+        return is_retried and scenario.mode.is_detached and work.declares_files and work.body.writes == "log"
+
+    def run_item(self, index):
+        self._log_before = (self.lab.project / "all.log").read_bytes()
+        return super().run_item(index)
+
+    def run_attempt(self, index):
+        (self.lab.project / "all.log").write_bytes(self._log_before)
+        return super().run_attempt(index)
+
+    def do_first_round(self):
+        return require(super().do_first_round(), "the files of an item's last attempt")
 
 
-def input_of_several_writers_is_warned_about(scenario: Scenario, difference: Difference) -> bool:
-    is_warned = "several calls have changed" in difference.said + difference.reference_said
-    return is_warned and scenario.work.has_duplicates and difference.aspect != "exit code"
+class InputsAreReadAtSubmission(Documented):
+    """Items that edit the same input may each get the original, so it has at least one of their edits.
+
+    A resumed run may repeat these items. Other items and files are as in a shell.
+    """
+
+    link = "reference/call-files.md#inputs"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.work.edits_one_copy_twice
+
+    def do_missing_items(self):
+        outcome = super().do_missing_items()
+        work, disk = self.work, self.lab.disk
+        items = work.list_items(disk)
+        writers = [index for index, item in enumerate(items) if item == items[0]]
+        original = work.list_inputs(disk)[items[0]]
+        edits_max = len(writers) * (1 + self.is_second_round)
+        versions = [self._edit(original, times) for times in range(1, edits_max + 1)]
+        outcome.files[os.path.relpath(self.lab.project / items[0], disk)] = one_of(*versions)
+        outcome = replace(outcome, may_say=(*outcome.may_say, re.escape(Path(items[0]).name)))
+        if isinstance(work, Map) and not work.is_unread:  # a result begins with the file's length
+            lengths = "|".join(str(len(version)) for version in versions)
+            lines = [re.escape(line) for line in outcome.stdout.splitlines(keepends=True)]
+            for index in writers:
+                lines[index] = re.sub(r"(?<=[(\[])\d+", f"({lengths})", lines[index], count=1)
+            outcome = replace(outcome, stdout=matching("".join(lines)))
+        if self.is_second_round and work.checkpoint:
+            most = Counter(map(work.make_key, writers))
+            outcome = replace(outcome, starts=Allowed(f"some of {most}", lambda keys: Counter(keys) <= most))
+        return outcome
+
+    def _edit(self, text: str, times: int) -> str:
+        if isinstance(self.work, Map):
+            return text + "0" * times
+        if self.work.body_name == "append":
+            return text + "more\n" * times
+        return text.replace("\n", "0" * times + "\n")
 
 
-def undeclared_files_are_discarded_with_a_warning(scenario: Scenario, difference: Difference) -> bool:
-    if scenario.work.body.writes != "undeclared" or difference.aspect != "file":
-        return False
-    return difference.actual is None and os.path.basename(difference.name) in difference.said
+class ReplacedOutputIsAnnounced(Documented):
+    """The results are a shell's, and a warning names a file that items have replaced without having seen it."""
+
+    link = "reference/call-files.md#outputs"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        work = scenario.work
+        return work.declares_files and (work.body.writes == "common" or scenario.morning.beside == "draft")
+
+    def do_missing_items(self):
+        return require(super().do_missing_items(), r"\blast\b|outputs replace files")
 
 
-def empty_directory_is_announced(scenario: Scenario, difference: Difference) -> bool:
-    work = scenario.work
-    if not (scenario.mode.peer and work.body_name == "computed name" and not work.files):
-        return False
-    return difference.aspect == "stdout" and "--workdir" in difference.said
+class AppendingIsAnnounced(Documented):
+    """The results are a shell's, and zlb says in which order it adds the lines."""
+
+    link = "reference/call-files.md#outputs"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.work.declares_files and scenario.work.body.writes == "log"
+
+    def do_missing_items(self):
+        return require(super().do_missing_items(), r"calls append to all\.log")
 
 
-def another_machine_has_its_own_environment(scenario: Scenario, difference: Difference) -> bool:
-    work, peer = scenario.work, scenario.mode.peer
-    if peer not in ("far", "shared") or difference.aspect != "stdout":
-        return False
-    if isinstance(work, Map):
-        is_warned = work.feature_name.startswith("environment") and "STAGE" in difference.said
-        return is_warned or work.feature_name == "path"
-    return work.setting in ("unnamed", "path") and not work.needs_directory
+class UncollectedFilesAreAnnounced(Documented):
+    """The results are a shell's, with a warning that another job has files for the directory."""
+
+    link = "guides/jobs.md#detach-commands"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.mode.is_detached and scenario.morning.beside in ("uncollected job", "draft", "rival")
+
+    def do_first_round(self):
+        return require(super().do_first_round(), "still has files for this directory")
 
 
-def worker_imports_the_modules_that_it_needs(scenario: Scenario, difference: Difference) -> bool:
-    work = scenario.work
-    if not (isinstance(work, Map) and work.calls_need_report):
-        return False
-    if difference.aspect == "file" and difference.name.endswith("effect.lst"):
-        return scenario.mode.peer != "far"
-    return False
+class ChangeBeforeImportIsAnnounced(Documented):
+    """Calls get the program's value of a module's variable that was changed before `import zlb`, with a warning."""
+
+    link = "reference/calls.md#your-own-modules"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        work = scenario.work
+        features = "variable", "container", "large table", "environment at import"
+        return isinstance(work, Map) and work.imports_zlb_last and work.feature_name in features
+
+    def do_missing_items(self):
+        return require(super().do_missing_items(), r"helper\.(RATE|TABLE|STAGE) .*[Ii]mport zlb")
 
 
-def checkpoint_refuses_or_warns_after_an_edit(scenario: Scenario, difference: Difference) -> bool:
-    if scenario.morning.change != "edit code" or difference.round == 1:
-        return False
-    if isinstance(scenario.work, Commands):  # its progress line may name the helper too
-        return bool(re.search(r"the file \S*helper", difference.said))
-    return "helper" in difference.said or "if_changed" in difference.said
+class UndeclaredFileIsDiscarded(Documented):
+    """The file is missing, and a warning names it."""
+
+    link = "guides/overnight.md#files"
+
+    @staticmethod
+    def applies(scenario):
+        work = scenario.work
+        is_elsewhere = work.declares_files or (isinstance(work, Map) and scenario.has_desks)
+        return work.body.writes == "undeclared" and is_elsewhere
+
+    def do_missing_items(self):
+        outcome = super().do_missing_items()
+        name = "model.bin" if isinstance(self.work, Map) else "sorted"
+        if outcome.files.pop(f"project/{name}", None) is None:
+            return outcome
+        return require(outcome, name)
 
 
-def call_gets_copies_of_what_it_names(scenario: Scenario, difference: Difference) -> bool:
-    work = scenario.work
-    if not (isinstance(work, Map) and work.feature.warning):
-        return False
-    return difference.aspect == "stdout" and work.feature.warning in difference.said
+class EmptyDirectoryIsAnnounced(Documented):
+    """A command that names no path runs in an empty directory, and zlb names `--workdir`."""
+
+    link = "reference/run.md#where-a-command-runs"
+
+    @staticmethod
+    def applies(scenario):
+        work = scenario.work
+        return scenario.mode.peer and work.body_name == "computed name" and not work.needs_directory
+
+    def do_missing_items(self):
+        self.terminal.directory = self.lab.control / "empty"
+        self.lab.make_folders(self.terminal.directory)
+        return require(super().do_missing_items(), "--workdir")
 
 
-def finalizer_is_skipped_with_a_warning(scenario: Scenario, difference: Difference) -> bool:
-    return difference.name.endswith("flushed") and "Finalize callback" in difference.said
+class AnotherMachineHasItsOwnEnvironment(Documented):
+    """Items see neither the terminal's variables nor its `PATH`. A call that reads such a variable causes a warning."""
+
+    link = "reference/run.md#variables"
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.has_desks and scenario.work.reads_own_environment
+
+    def do_missing_items(self):
+        self.terminal = replace(self.terminal, variables={}, path=())
+        outcome = super().do_missing_items()
+        if isinstance(self.work, Map) and self.work.feature_name != "path" and self.succeeded:
+            return require(outcome, "STAGE")
+        return outcome
 
 
-DOCUMENTED = [
-    Documented("reference/calls.md#state-that-lasts-in-a-worker", finalizer_is_skipped_with_a_warning),
-    Documented("guides/python.md#what-a-call-sees", call_gets_copies_of_what_it_names),
-    Documented("guides/python.md#when-something-fails", interrupted_item_runs_again, also_between_modes=True),
-    Documented("reference/call-files.md#outputs", failed_command_keeps_your_file),
-    Documented(
-        "reference/call-files.md#outputs", detached_job_returns_the_last_attempt, also_between_modes=True
-    ),
-    Documented("reference/call-files.md#inputs", inputs_are_read_at_submission),
-    Documented(
-        "reference/call-files.md#outputs", input_of_several_writers_is_warned_about, also_between_modes=True
-    ),
-    Documented("guides/overnight.md#files", undeclared_files_are_discarded_with_a_warning),
-    Documented("reference/run.md#where-a-command-runs", empty_directory_is_announced),
-    Documented("reference/run.md#variables", another_machine_has_its_own_environment),
-    Documented("reference/calls.md#your-own-modules", worker_imports_the_modules_that_it_needs),
-    Documented("guides/overnight.md#checkpoints", checkpoint_refuses_or_warns_after_an_edit),
-]
+class WorkerImportsTheModulesThatItNeeds(Documented):
+    """What a module does at its import happens again, once for each worker that sees the directory."""
+
+    link = "reference/calls.md#your-own-modules"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        return isinstance(scenario.work, Map) and scenario.work.calls_need_report
+
+    def do_missing_items(self):
+        outcome = super().do_missing_items()
+        name = "project/effect.lst"
+        workers = self.scenario.shape.peers * self.scenario.shape.slots + (self.work.failure == "timeout")
+        if self.scenario.mode.peer == "far":
+            pass
+        elif self.work.effect == "truncates":
+            outcome.files[name] = one_of(outcome.files[name], "")
+        else:
+            again = f"started\n(imported\n){{0,{workers}}}"
+            outcome.files[name] = matching(outcome.files[name].replace("started\n", again))
+        return replace(outcome, may_say=(*outcome.may_say, r"effect\.lst"))
 
 
-def is_documented(scenario: Scenario, difference: Difference, between_modes: bool) -> bool:
-    entries = [entry for entry in DOCUMENTED if entry.also_between_modes or not between_modes]
-    return any(entry.explains(scenario, difference) for entry in entries)
+class CheckpointRefusesAfterAnEdit(Documented):
+    """Nothing runs, is printed or is written, and the error names the option that decides."""
+
+    link = "guides/overnight.md#checkpoints"
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.morning.edits_code and not scenario.morning.if_changed
+
+    def repeat(self):
+        is_map = isinstance(self.work, Map)
+        self.succeeded = dict.fromkeys(range(self.work.count), Result(0, ""))
+        files = self.do_missing_items().files  # with what the program itself writes
+        if (job_log := f"project/{JOB_LOG}") in files:
+            files[job_log] = self.outcomes[0].files[job_log]
+        code = 1 if is_map else 2
+        return Outcome(code, files=files, must_say=("if.changed",), may_say=(ANYTHING,), may_raise=is_map)
+
+
+class CheckpointWarnsAfterAnEditToAnotherFile(Documented):
+    """The stored results are reused, and a warning names the file."""
+
+    link = "guides/overnight.md#checkpoints"
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.morning.change == "edit code" and not scenario.morning.if_changed
+
+    def repeat(self):
+        return require(self.do_missing_items(), r"checkpoint.*helper|helper.*checkpoint")
+
+
+class CallGetsCopiesOfWhatItNames(Documented):
+    """The results differ as the idiom's `instead` says, with its warning."""
+
+    link = "guides/python.md#what-a-call-sees"
+
+    @staticmethod
+    def applies(scenario):
+        return isinstance(scenario.work, Map) and scenario.work.feature.warning
+
+    def do_missing_items(self):
+        outcome = super().do_missing_items()
+        feature = self.work.feature
+        stdout = re.sub(*feature.instead, outcome.stdout)
+        return require(replace(outcome, stdout=stdout), re.escape(feature.warning))
+
+
+class FinalizerIsSkipped(Documented):
+    """Its file is missing, with a warning."""
+
+    link = "reference/calls.md#state-that-lasts-in-a-worker"
+
+    @staticmethod
+    def applies(scenario):
+        return isinstance(scenario.work, Map) and scenario.work.idiom == "finalizer"
+
+    def do_missing_items(self):
+        outcome = super().do_missing_items()
+        del outcome.files["project/flushed"]
+        return require(outcome, "Finalize callback")
+
+
+DOCUMENTED = Documented.__subclasses__()

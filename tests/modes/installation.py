@@ -9,7 +9,6 @@ from pathlib import Path
 from tests.support.old_sources import adapt_to_this_python
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-PREVIOUS_RELEASE = "d8c82628"
 LOAD_TRIPWIRE = "import os; 'TRIPWIRE' in os.environ and __import__('tripwire').install()\n"
 
 
@@ -24,14 +23,14 @@ def install_checkout(checkout: Path, target: Path) -> Path:
     return target / "bin"
 
 
-def install_previous_release(target: Path) -> Path:
+def install_release(release: str, target: Path) -> Path:
     """Return the directory with its `python` and `zlb`."""
     if shutil.which("git") is None:
-        raise Unavailable("the previous release needs git")
-    command = ["git", "-c", "safe.directory=*", "archive", PREVIOUS_RELEASE, "zlb"]
+        raise Unavailable("an earlier release needs git")
+    command = ["git", "-c", "safe.directory=*", "archive", release, "zlb"]
     archive = subprocess.run(command, cwd=CHECKOUT, capture_output=True, check=False)
     if archive.returncode:
-        raise Unavailable(f"the previous release, {PREVIOUS_RELEASE}, is not in this clone's history")
+        raise Unavailable(f"release {release} is not in this clone's history")
     site = _make_environment(target)
     subprocess.run(["tar", "-x", "-C", site], input=archive.stdout, check=True)
     adapt_to_this_python(site / "zlb")

@@ -11,13 +11,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.modes.machines import ADDRESS, Lab
+from tests.modes.machines import SET_UP_LAPTOP, Lab
 
 PR_SET_PDEATHSIG = 1
 ROOT_VARIABLE = "COMPARE_ROOT"
 """Set for the copy of this program that runs inside the namespaces."""
-UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
-PREPARE = f'ip link set lo up && ip address add {ADDRESS}/32 dev lo && mount -t tmpfs lab "${ROOT_VARIABLE}" && "$@"'
+UNSHARE = ["unshare", "--net", "--uts", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child"]
+PREPARE = f'{SET_UP_LAPTOP} && mount -t tmpfs lab "${ROOT_VARIABLE}" && "$@"'
 
 
 @contextmanager

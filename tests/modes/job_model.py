@@ -117,8 +117,7 @@ class JobCommands(RuleBasedStateMachine):
     @rule()
     def reboot_keeper(self) -> None:
         if self.lab.peer_kind:
-            self.lab.stop_peer()
-            self.lab.restart_peer()
+            self.lab.keeper.start()
             return
         self.lab.note("# All background processes of runs are killed.")
         self.lab.kill_strays(spared=[self.tracker] if self.tracker else [])

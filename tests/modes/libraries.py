@@ -5,8 +5,9 @@ from importlib.util import find_spec
 from random import Random
 
 from tests.modes.installation import Unavailable
-from tests.modes.machines import Lab, Terminal
+from tests.modes.machines import Lab
 from tests.modes.outcomes import Difference
+from tests.modes.processes import Terminal
 
 MODULES = {
     "statistics": "statistics fractions difflib _pydecimal collections json enum ipaddress typing pickletools",

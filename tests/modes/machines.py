@@ -1,13 +1,13 @@
-"""Pretended machines: the submitter's laptop, and the one peer of each grid.
+"""Pretended machines: the submitter's laptop, and the grid that it uses.
 
 Everything lies below one directory, in a mount namespace and a network namespace of this process:
 
     laptop/disk/project, laptop/disk/elsewhere    the user's files, which each scenario starts anew
-    laptop/home-PEER, desk-PEER                   home directories, for each kind of grid
+    laptop/home-GRID, homeN                       the home directories of the laptop and the desks
     bin, control                                  the programs that work calls, and the files that steer `visit`
 
-A peer on another machine has its own host name, home and process ids. If it is `far`, it cannot see `laptop`. Peers
-are reused, because starting one costs as much as a scenario. Whatever is done is also written down as a shell script.
+A grid is reused until a scenario needs another, because starting one costs more than a scenario. Whatever is done is
+also written down as a shell script.
 """
 
 import json
@@ -16,48 +16,47 @@ import shlex
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from tests.modes.installation import PREVIOUS_RELEASE, Unavailable, install_checkout, install_previous_release
-from tests.modes.processes import Launcher, Process, Stuck, kill_strays, list_descendant_names, wait_until
+from tests.modes.grids import LAPTOP_ADDRESS, Grid, Machine, Server, Shape
+from tests.modes.installation import Unavailable, install_checkout, install_release
+from tests.modes.processes import (
+    Launcher,
+    Process,
+    Stuck,
+    Terminal,
+    describe_descendants,
+    kill_strays,
+    wait_until,
+)
 
-PORTS = {"own": 7411, "far": 7412, "shared": 7413}
-ADDRESS = "10.9.0.1"
-"""Given to the loopback device of the private network."""
+SET_UP_LAPTOP = (
+    "hostname laptop && ip link set lo up && ip link add lan address 02:00:00:00:00:01 type bridge"
+    f" && ip address add {LAPTOP_ADDRESS}/24 dev lan && ip link set lan up"
+)
+VISIT = """\
+cd {control}
+[ -e "hang-$1" ] && hangs=yes
+read -r host < /proc/sys/kernel/hostname
+echo "$host $1" >> starts
+while [ "$hangs" ] || [ -e "hold-$1" ]; do sleep 0.1; done
+if [ -e "after-$1" ]; then
+    read -r other < "after-$1"
+    for _ in $(seq 50); do [ -e "left-$other" ] || sleep 0.1; done
+    sleep 0.3
+fi
+: > "left-$1"
+[ ! -e "busy-$1" ]"""
+"""Files named after an item's key steer it. It waits while `hold` exists, and for ever if `hang` exists at its start.
+`after` names an item that is to end first; that wait is limited, because zlb may have put both in one batch."""
 PROGRAMS = {
-    "bin/visit": """echo "$1" >> {control}/starts
-while [ -e "{control}/hold-$1" ]; do sleep 0.05; done
-[ ! -e "{control}/busy-$1" ]""",
+    "bin/visit": VISIT,
     "bin/stage": "printenv STAGE || echo unset",
     "bin/flavour": "echo system",
     "activated/bin/flavour": "echo activated",
     "own/cat": 'echo own; exec /bin/cat "$@"',
 }
-
-
-@dataclass
-class Terminal:
-    """Where commands are typed."""
-
-    directory: Path
-    variables: dict[str, str]
-    """Besides those that all terminals have."""
-    path: tuple[Path, ...] = ()
-    """Directories at the front of `PATH`."""
-
-
-@dataclass
-class Server:
-    """A peer or a tracker, with what is needed to start it again."""
-
-    terminal: Terminal
-    home: Path
-    prefix: list[str]
-    process: Process | None = None
-    is_supervised: bool = False
-    """Whether it is restarted when it dies."""
 
 
 class Lab:
@@ -73,15 +72,19 @@ class Lab:
         self.is_verbose = False
         self.script: list[str] = []
         self.peer_kind = ""
+        self.release = ""
+        """The commit that plays the current scenario, unless the checkout does."""
+        self.unreaped_cpu_s = 0.0
+        """Used on desks that were killed. The kernel adds that to no parent's times."""
         self._variables: dict[str, str] = {}
-        self._peers: dict[str, Server] = {}
-        self._grid_scripts: dict[str, list[str]] = {}
-        self._previous: Launcher | None = None
+        self._grids: dict[str, Grid] = {}
+        """By release, like the launchers."""
         for folder in (self.disk, root / "streams"):
             folder.mkdir(parents=True)
         if has_namespaces:
             subprocess.run(["mount", "-t", "tmpfs", "disk", self.disk], check=True)
-        self._current = Launcher(install_checkout(checkout, root / "current"), root / "streams")
+        self._checkout = checkout
+        self._launchers: dict[str, Launcher] = {}
         self._program_scripts: dict[str, list[str]] = {}
         for name, text in PROGRAMS.items():
             self.script = []
@@ -91,11 +94,19 @@ class Lab:
 
     @property
     def home(self) -> Path:
-        return self.root / f"laptop/home-{self.peer_kind}"
+        if not self.peer_kind:
+            return self.root / "laptop/home-"
+        return self.root / f"laptop/home-{self.peer_kind}{self.release}"
 
     @property
-    def peer(self) -> Server:
-        return self._peers[self.peer_kind]
+    def peers(self) -> list[Server]:
+        """Those of the current scenario."""
+        grid = self._grids.get(self.release)
+        return grid.peers if grid and self.peer_kind else []
+
+    @property
+    def keeper(self) -> Server:
+        return self.peers[0]
 
     def open_terminal(self) -> Terminal:
         """Return the terminal in which work is started. It has an activated environment."""
@@ -106,44 +117,46 @@ class Lab:
 
     # Scenarios
 
-    def begin(self, peer_kind: str) -> None:
+    def begin(self, peer_kind: str, shape: Shape | None = None, release: str = "") -> None:
         """Provide empty directories, and a grid without jobs if a kind of peer is given."""
         if peer_kind and not self.has_namespaces:
             raise Unavailable("peers need namespaces")
         self.peer_kind = peer_kind
+        self.release = release
         self.script = []
         self._variables = {}
         self.kill_strays()
         for folder in (self.project, self.disk / "elsewhere", self.control, self.root / "laptop/home-"):
             shutil.rmtree(folder, ignore_errors=True)
-        if peer_kind and peer_kind not in self._peers:
-            self._create_grid()
-            self._grid_scripts[peer_kind] = self.script
-        self.script = [*self._grid_scripts.get(peer_kind, [])]
+        if peer_kind:
+            self._provide_grid(shape or Shape())
         self.make_folders(self.project, self.disk / "elsewhere", self.control, self.home / "tmp")
 
     def end(self, is_tidy: bool) -> None:
         """Forget the jobs. After a hang the grid is discarded instead, so that it cannot affect the next seed."""
-        if self.peer_kind not in self._peers:
+        if not self.peers:
             return
         if not (is_tidy and self._forget_jobs()):
-            self._discard_grid()
+            self._grids.pop(self.release).discard()
 
     def close(self) -> None:
+        while self._grids:
+            self._grids.popitem()[1].discard()
         kill_strays([])
 
     def make_script(self) -> str:
         """Return what has been done in this scenario. Kills and power cuts appear as comments."""
         lines = [
-            "# As root in the checkout: unshare -nmpf --mount-proc bash SCRIPT",
-            f"ip link set lo up; ip address add {ADDRESS}/32 dev lo",
+            "# As root in the checkout: unshare -numpf --mount-proc bash SCRIPT",
+            SET_UP_LAPTOP,
             f"mkdir -p {self.root}; mount -t tmpfs lab {self.root}; mkdir {self.root}/bin",
-            f"ln -s $PWD/.venv {self.root}/current",
+            f"ln -s $PWD/.venv {self.root}/zlb-",
         ]
-        if any(f"{self.root}/previous" in line for line in self.script):
-            lines.append(
-                f"# Install commit {PREVIOUS_RELEASE} in the virtual environment {self.root}/previous."
-            )
+        lines += [
+            f"# Install commit {release} in the virtual environment {self.root}/zlb-{release}."
+            for release in self._launchers
+            if release and any(f"/zlb-{release}" in line for line in self.script)
+        ]
         for name, script in self._program_scripts.items():
             if any(os.path.basename(name) in line for line in self.script):
                 lines += script
@@ -166,15 +179,15 @@ class Lab:
         self.note(f"sleep 5  # until {job} has ended")
 
     def _forget_jobs(self) -> bool:
-        if self.peer.process.has_ended() or self.peer.is_supervised:
+        if any(not peer.is_running() or peer.is_supervised or "Traceback" in peer.log for peer in self.peers):
             return False
         detached = [job["job"] for job in self.list_jobs() if job.get("keeper")]
         return all(self.run(["zlb", "forget", job], self.open_terminal()).code == 0 for job in detached)
 
     def kill_strays(self, spared: Sequence[Process] = ()) -> None:
         """End all processes but the peers and those given."""
-        spared = [*spared, *(peer.process for peer in self._peers.values())]
-        launchers = [launcher.pid for launcher in (self._current, self._previous) if launcher]
+        spared = [*spared, *(peer.process for peer in self._list_running_peers())]
+        launchers = [launcher.pid for launcher in self._launchers.values()]
         kill_strays(launchers + [process.pid for process in spared])
         for path in (self.root / "streams").iterdir():
             if path.is_file() and path.stem not in {process.name for process in spared}:
@@ -214,7 +227,9 @@ class Lab:
     def write(self, path: Path, text: str) -> None:
         self.make_folders(path.parent)
         path.write_text(text)
-        if text.count("\n") > 3:
+        if len(text) > 100_000:
+            self.note(f"# {path} gets {len(text)} bytes that begin with {text[:10]!r}.")
+        elif text.count("\n") > 3:
             self.note(f"cat > {shlex.quote(str(path))} <<'END'\n{text}END")
         else:
             escaped = text.replace("\\", "\\\\").replace("%", "%%").replace("\n", "\\n")
@@ -233,14 +248,11 @@ class Lab:
         stdin: str = "",
         *,
         home: Path | None = None,
-        is_previous: bool = False,
+        release: str = "",
         ending: str = " &",
     ) -> Process:
-        launcher = self._find_launcher(is_previous)
-        home = home or self.home
-        path = [*terminal.path, launcher.programs, self.root / "bin", "/usr/bin", "/bin"]
-        variables = {"HOME": str(home), "TMPDIR": str(home / "tmp"), "PATH": ":".join(map(str, path))}
-        variables |= {"LANG": "C.UTF-8", "ZLB_NICE": "0", **terminal.variables}
+        launcher = self._find_launcher(release or self.release)
+        variables = self._make_environment(launcher.programs, terminal, home or self.home)
         self._note_command(words, terminal, variables, stdin, ending)
         return launcher.start(words, terminal.directory, variables, stdin)
 
@@ -249,6 +261,25 @@ class Lab:
         self.wait(process, shlex.join(words[:2]))
         return process
 
+    def run_plainly(self, words: list[str], terminal: Terminal) -> subprocess.CompletedProcess:
+        """Run a command of the oracle, which needs neither the zygote nor a line in the script."""
+        return subprocess.run(
+            words,
+            cwd=terminal.directory,
+            env=self._make_environment(self.root / "zlb-/bin", terminal, self.home),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            encoding="utf-8",
+            timeout=self.patience_s,
+            check=False,
+        )
+
+    def _make_environment(self, programs: Path, terminal: Terminal, home: Path) -> dict[str, str]:
+        path = [*terminal.path, programs, self.root / "bin", "/usr/bin", "/bin"]
+        variables = {"HOME": str(home), "TMPDIR": str(home / "tmp"), "PATH": ":".join(map(str, path))}
+        variables["ZLB_KERNEL_DIR"] = str(programs.parent / "kernels")  # compiled only once
+        return variables | {"LANG": "C.UTF-8", "ZLB_NICE": "0", **terminal.variables}
+
     def wait(self, process: Process, name: str) -> None:
         try:
             self.wait_until(lambda: process.has_ended(0.2), f"the end of {name}", 0)
@@ -256,21 +287,32 @@ class Lab:
             raise Stuck(f"{error}, which said: {process.stderr[-600:]}") from None
         if self.is_verbose:
             print(
-                f"      exit code {process.code}, stdout {process.stdout!r}\n      stderr {process.stderr!r}"
+                f"      exit code {process.code}, stdout {process.stdout[:2000]!r}\n      stderr {process.stderr!r}"
             )
 
     def wait_until(self, holds, what: str, pause_s: float = 0.02) -> None:
         def supervise_and_ask():
-            peer = self._peers.get(self.peer_kind)
-            if peer and peer.is_supervised and peer.process.has_ended():
-                self.note("# The peer has died.")
-                self.restart_peer()
+            for peer in self.peers:
+                if peer.is_supervised and not peer.is_running():
+                    self.note("# The peer has died.")
+                    peer.start()
             return holds()
 
         wait_until(supervise_and_ask, what, self.patience_s, pause_s)
 
-    def count_processes(self, name: str) -> int:
-        return sum(name == found for found in list_descendant_names())
+    def list_job_processes(self, spared: Sequence[Process] = ()) -> list[str]:
+        """Describe all processes on all machines, except the servers and those given."""
+        ids = [process.pid for process in (*spared, *self._launchers.values())]
+        for peer in self._list_running_peers():
+            ids += [process.pid for process in peer.list_own_processes()]
+        return describe_descendants(ids)
+
+    def find_leftovers(self, spared: Sequence[Process] = ()) -> tuple[str, ...]:
+        """Give the processes of an ended job time to exit, and describe those that do not."""
+        with suppress(Stuck):
+            wait_until(lambda: not self.list_job_processes(spared), "idle machines", self.patience_s / 3)
+            return ()
+        return tuple(self.list_job_processes(spared))
 
     def _note_command(
         self, words, terminal: Terminal, variables: dict[str, str], stdin: str, ending: str
@@ -288,33 +330,38 @@ class Lab:
             line = f"printf %s {shlex.quote(stdin)} | {line}"
         self.note(line)
 
-    def _find_launcher(self, is_previous: bool) -> Launcher:
-        if not is_previous:
-            return self._current
-        if self._previous is None:
-            self._previous = Launcher(install_previous_release(self.root / "previous"), self.root / "streams")
-        return self._previous
+    def _find_launcher(self, release: str) -> Launcher:
+        if release not in self._launchers:
+            target = self.root / f"zlb-{release}"
+            programs = (
+                install_release(release, target) if release else install_checkout(self._checkout, target)
+            )
+            self._launchers[release] = Launcher(programs, self.root / "streams")
+        return self._launchers[release]
 
-    # Grids
+    # Servers
 
-    def _start_server(self, server: Server, words: list[str], sign: str, **variables: str) -> None:
-        terminal = Terminal(server.terminal.directory, {"PYTHONHASHSEED": "0", **variables})
-        server.process = process = self.start([*server.prefix, *words], terminal, home=server.home)
-        self.note("sleep 5")
-        wait_until(
-            lambda: sign in process.stdout + process.stderr or process.has_ended(),
-            "a server",
-            self.patience_s,
-        )
-        if process.has_ended():
-            raise Stuck(f"a server has not started: {process.stderr[-600:]}")
+    def _provide_grid(self, shape: Shape) -> None:
+        self._find_launcher(self.release)  # which may be unavailable
+        grid = self._grids.get(self.release)
+        if grid and (grid.kind, grid.shape) == (self.peer_kind, shape):
+            self.script = list(grid.script)
+            return
+        if grid:
+            with self.unrecorded():
+                grid.discard()
+        self._grids[self.release] = Grid(self, self.peer_kind, shape)
+        self._grids[self.release].create()
+
+    def _list_running_peers(self) -> list[Server]:
+        return [peer for grid in self._grids.values() for peer in grid.peers if peer.is_running()]
 
     def start_tracker(self) -> Process:
         """Start it at the default address, or again with its data."""
         if not self.has_namespaces:
             raise Unavailable("a tracker needs namespaces")
-        tracker = Server(Terminal(self.home, {}), self.home, ["env"])
-        self._start_server(tracker, ["zlb", "tracker", "--data", "tracker", "--bootstrap"], "leads")
+        tracker = Server(self, Machine("laptop", self.home), ["--data", "tracker", "--bootstrap"])
+        tracker.start("tracker", "leads")
         return tracker.process
 
     def submit_search(self) -> Process:
@@ -333,10 +380,6 @@ class Lab:
         ]
         return self.run(words, self.open_terminal())
 
-    def stop_peer(self) -> None:
-        self.note("# The peer's machine loses power.")
-        self.peer.process.kill()
-
     def reboot_laptop(self) -> None:
         """End its processes, and give the kernel another boot id."""
         if not self.has_namespaces:
@@ -349,41 +392,4 @@ class Lab:
         if not is_mounted:
             self.shell(f"mount --bind {boot_id} /proc/sys/kernel/random/boot_id")
         if self.peer_kind:
-            self.restart_peer()
-
-    def restart_peer(self, **variables: str) -> None:
-        self.peer.process.kill()
-        self.peer.is_supervised = False
-        self._start_server(self.peer, ["zlb", "peer", *self._list_peer_options()], "listening", **variables)
-
-    def _list_peer_options(self) -> list[str]:
-        endpoint = f"tcp://{ADDRESS}:{PORTS[self.peer_kind]}"
-        return ["--slots", "1", "--listen", endpoint, "--advertise", endpoint]
-
-    def _create_grid(self) -> None:
-        kind = self.peer_kind
-        home = self.home
-        prefix = ["env"]  # a server is not forked from the zygote
-        if kind != "own":
-            home = self.root / f"desk-{kind}"
-            hide = f"mount -t tmpfs hidden {self.root}/laptop; " if kind == "far" else ""
-            first_process = f'hostname desk; {hide}"$@"; exit'
-            prefix = ["unshare", "-umpf", "--mount-proc", "sh", "-c", first_process, "sh"]
-        self.make_folders(self.home / "tmp", home / "tmp")
-        peer = self._peers[kind] = Server(Terminal(home, {}), home, prefix)
-        self._start_server(peer, ["zlb", "grid", "create", *self._list_peer_options()], "listening")
-        if kind != "own":
-            invite = self.run(["zlb", "grid", "invite", "--own", "--json"], peer.terminal, home=home)
-            invitation = json.loads(invite.stdout)["invitation"]
-            self.script[-1] = f"invitation=$({self.script[-1]} | grep -o 'zlb1:[A-Za-z0-9_-]*' | head -1)"
-            joined = self.run(["zlb", "grid", "join", invitation], Terminal(self.home, {}))
-            self.script[-1] = self.script[-1].replace(invitation, "$invitation")
-            if joined.code:
-                raise Stuck(f"cannot join: {joined.stderr}")
-
-    def _discard_grid(self) -> None:
-        peer = self._peers.pop(self.peer_kind)
-        peer.process.kill()
-        self.kill_strays()
-        for home in {peer.home, self.home}:
-            shutil.rmtree(home)
+            self.keeper.start()

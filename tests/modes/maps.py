@@ -6,7 +6,7 @@ from pathlib import Path
 from textwrap import indent
 
 from tests.modes.choices import choice, flag
-from tests.modes.work import Body, Work
+from tests.modes.work import TIMEOUT_S, Body, Work
 
 BODIES = {
     "pure": Body("value = len(path.name)", reads_item=False),
@@ -47,6 +47,8 @@ class Feature:
     """An expression that the script prints with each result."""
     warning: str = ""
     """Part of the warning that says why zlb's results differ."""
+    instead: tuple[str, str] = ("", "")
+    """How they differ: a pattern in the plain loop's output, and its replacement."""
 
 
 FEATURES = {
@@ -157,15 +159,24 @@ IDIOMS = {
         "import multiprocessing, numpy\nTOTALS = numpy.frombuffer(multiprocessing.RawArray('d', 2))",
         check="TOTALS",
         warning="shared memory",
+        instead=(r"\[1\. 1\.\]", "[0. 0.]"),
     ),
-    "optional global": Feature("globals().get('RATE')", "RATE = 2", warning="uses globals()"),
+    "optional global": Feature(
+        "globals().get('RATE')", "RATE = 2", warning="uses globals()", instead=(r", 2\)", ", None)")
+    ),
     "script's subclass": Feature(
         "len(Base.__subclasses__())",
         "class Base:\n    pass\nclass Plugin(Base):\n    pass",
         warning="uses __subclasses__()",
+        instead=(r", 1\)", ", 0)"),
     ),
     "edit between workers": Feature(
-        "load()", EDIT_BETWEEN_WORKERS, "RATE = 2", has_fresh_workers=True, warning="helper was edited"
+        "load()",
+        EDIT_BETWEEN_WORKERS,
+        "RATE = 2",
+        has_fresh_workers=True,
+        warning="helper was edited",
+        instead=(r"(\n.*), 2\)", r"\1, 'too new')"),
     ),
     "edit, then checkpoint": Feature("load()", WARM_WORKERS, earlier_use="use_earlier(grid)"),
     "edit, then import": Feature("load()", WARM_WORKERS, earlier_use="use_earlier(grid); import helper"),
@@ -196,7 +207,9 @@ RESULTS = {
 
 SHOW = """\
 def show(result):
-    if isinstance(result, Exception):
+    if isinstance(result, TimeoutError):
+        print("failed: too slow")
+    elif isinstance(result, Exception):
         print("failed:", result, isinstance(result, Rejected))
     else:
         print(repr(result), {check})
@@ -265,7 +278,7 @@ class Map(Work):
     """Whether calls get a second argument that differs in every run, and that `key=` leaves out."""
     pool_method: str = choice("", *POOL_METHODS, rate=0.6)
     """That of `zlb.Pool`, which then takes the place of `Grid.map`."""
-    idiom: str = choice("", *IDIOMS, rate=0.8, is_addition=True)
+    idiom: str = choice("", *IDIOMS, rate=0.8)
 
     halt = ""
     retries = False
@@ -287,7 +300,14 @@ class Map(Work):
     def declares_files(self) -> bool:
         return self.body.reads_item
 
+    @property
+    def reads_own_environment(self) -> bool:
+        """Whether its results depend on the environment of the machine that runs it."""
+        return self.feature_name.startswith("environment") or self.feature_name == "path"
+
     def is_valid(self) -> bool:
+        if self.feature.has_fresh_workers and self.count > 4:
+            return False  # too slow
         if self.idiom and self.feature_name:
             return False
         if self.feature.has_fresh_workers and (self.declares_files or self.checkpoint or self.failure):
@@ -308,11 +328,11 @@ class Map(Work):
             return False
         if self.has_key and not self.checkpoint:
             return False
-        if self.pool_method and (self.checkpoint or self.body.outputs):
+        if self.pool_method and (self.checkpoint or self.body.outputs or self.failure == "timeout"):
             return False
         if self.pool_method == "starmap" and self.failure:
             return False  # it raises the first exception, and returns no results
-        return self.visits or self.failure != "busy"
+        return super().is_valid()
 
     def list_files(self, disk: Path) -> dict[str, str]:
         files = {}
@@ -331,6 +351,9 @@ class Map(Work):
             modules["report.py"] = f"{EFFECTS[self.effect]}\nTITLE = 'report'\n"
         return modules
 
+    def list_due_messages(self, disk: Path) -> tuple[str, ...]:
+        return ("was edited after it was submitted",) if self.idiom == "late import" else ()
+
     def make_key(self, index: int) -> str:
         return os.path.basename(self.list_items(Path("/"))[index])
 
@@ -340,9 +363,9 @@ class Map(Work):
     def make_plain_script(self) -> str:
         return f"{self._make_definitions('')}{self.feature.initializer}\n{PLAIN_LOOP}"
 
-    def make_script(self, has_grid: bool) -> str:
+    def make_script(self, workers: int | None) -> str:
         """Return a program that takes `run`, `unread` or `submit` with the items, or `collect` with a job."""
-        grid = [] if has_grid else ["1"]
+        grid = [str(workers)] if workers else []
         if self.feature_name == "env option":
             grid.append("env=['STAGE']")
         if self.feature.initializer:
@@ -352,6 +375,8 @@ class Map(Work):
         view = "grid"
         if self.body.outputs:
             view = f"grid.options(outputs={self.body.outputs[0]!r})"
+        if self.failure == "timeout":
+            view += f".options(timeout={TIMEOUT_S})"
         arguments = ["functools.partial(work)" if self.is_partial else "work", "paths"]
         if self.has_key or self.feature.run:
             run = self.feature.run or "os.urandom(4)"
@@ -360,6 +385,10 @@ class Map(Work):
             arguments += ["return_exceptions=True", "detach=action == 'submit'"]
         if self.checkpoint:
             arguments.append("checkpoint='c.db'")
+        if self.if_changed:
+            arguments.append(f"if_changed={self.if_changed!r}")
+        if self.keeper:
+            arguments.append(f"keeper={self.keeper!r} if action == 'submit' else None")
         template, call = WITH_ZLB, f"{view}.map({', '.join(arguments)})"
         if self.pool_method:
             template, call = WITH_POOL, POOL_METHODS[self.pool_method].format(arguments[0])
@@ -391,10 +420,15 @@ class Map(Work):
     def _make_function(self, make_result: str) -> str:
         lines = []
         if self.visits:
-            lines.append("if subprocess.call(['visit', path.name]):\n    raise Rejected('rejected as busy')")
+            error = "TimeoutError" if self.failure == "timeout" else "Rejected('rejected as busy')"
+            lines.append(f"if subprocess.call(['visit', path.name]):\n    raise {error}")
+        if self.remarks:
+            lines.append("sys.stderr.write(f'remark on {path.name}\\n')")
         if self.failure == "bad input":
             lines.append("if 'bad' in path.read_text():\n    raise Rejected('rejected as bad')")
         lines.append(self.body.text)
+        if self.edition == "rewritten":
+            lines.append("value = value, 'rewritten'")
         if self.calls_need_report:
             lines.append("value = value, report.TITLE")
         elif self.effect:

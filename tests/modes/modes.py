@@ -2,17 +2,24 @@
 
 from dataclasses import dataclass
 
+from tests.compat.releases import PREVIOUS, RELEASE_0_4
+
 
 @dataclass(frozen=True)
 class Mode:
     """Where work runs, and whether its submitter waits for it."""
 
     peer: str = ""
-    """The grid's only peer: `own` is on the submitter's machine, `far` does not see its files, and `shared` does."""
+    """`far` peers do not see the submitter's files, and `shared` ones do. With `own`, the first peer is on the
+    submitter's machine, and any others are far."""
     twin: str = ""
     """For a detached mode: the attached mode that must give the same results and warnings."""
-    by_previous_release: bool = False
-    """Whether the previous release makes the first submission."""
+    first_release: str = ""
+    """The commit that makes the first submission, unless the checkout does."""
+
+    @property
+    def is_from_0_4(self) -> bool:
+        return self.first_release == RELEASE_0_4
 
     @property
     def is_detached(self) -> bool:
@@ -28,6 +35,8 @@ MODES = {
     "own-keeper": Mode("own", twin="own-peer"),
     "far-keeper": Mode("far", twin="far-peer"),
     "shared-keeper": Mode("shared", twin="shared-peer"),
-    "upgraded": Mode(by_previous_release=True),
-    "upgraded-detached": Mode(twin="no-grid", by_previous_release=True),
+    "upgraded": Mode(first_release=PREVIOUS),
+    "upgraded-detached": Mode(twin="no-grid", first_release=PREVIOUS),
+    "from-0.4": Mode(first_release=RELEASE_0_4),
+    "from-0.4-detached": Mode(twin="no-grid", first_release=RELEASE_0_4),
 }

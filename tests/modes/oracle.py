@@ -1,101 +1,163 @@
-"""The right outcomes, without zlb: bash or a plain Python loop does each item, and a dict is the checkpoint."""
+"""The right outcomes, without zlb: bash or a plain Python loop does each item, and a dict is the checkpoint.
 
-from dataclasses import replace
+Where zlb is meant to differ, a subclass in `documented.py` overrides one of these steps.
+"""
+
+from dataclasses import dataclass, replace
 
 from tests.modes.commands import Commands
-from tests.modes.maps import Map
-from tests.modes.outcomes import JOB_LOG, Outcome
-from tests.modes.player import Player
+from tests.modes.messages import ANYTHING, split_stderr
+from tests.modes.outcomes import JOB_LOG, Outcome, in_any_order
+from tests.modes.player import RIVAL_ITEMS, Player
 
 FAILED = 6
 """The exit code of `zlb run` if an item has failed."""
+TIMED_OUT = -1
+"""The exit value in GNU parallel's job log."""
+
+
+@dataclass(frozen=True)
+class Result:
+    """Of one item."""
+
+    code: int
+    stdout: str
+    stderr: str = ""
 
 
 class Oracle(Player):
     """The user who has no zlb, and whom no fault strikes."""
 
+    def __init__(self, lab, scenario) -> None:
+        super().__init__(lab, scenario)
+        self.succeeded: dict[int, Result] = {}
+        """The items that need not run again, by their index."""
+
     def do_first_round(self) -> Outcome:
-        self._succeeded: dict[int, str] = {}
-        """The output of each item that need not run again, by its index."""
         if self.work.mistake:
-            return Outcome(None, must_say="mistyped")
+            return Outcome(None, must_say=("mistyped",), may_say=(ANYTHING,))
         if self.morning.beside.endswith("job"):
             self.write_files({"neighbour.out": "neighbour\n"})
+        if self.morning.beside == "rival":
+            self.write_files({f"{item}.rival": f"{item}\n" for item in RIVAL_ITEMS})
+            self.record_rival(0, "".join(f"{item}\n" for item in RIVAL_ITEMS))
         if self.morning.beside == "draft":
             draft = replace(self.work, edition="draft", visits=False)
             for index in range(draft.count):
-                self.lab.run(["bash", "-c", draft.make_shell_line(self.lab.disk, index)], self.terminal)
-        return self._do_missing_items()
+                self.lab.run_plainly(
+                    ["bash", "-c", draft.make_shell_line(self.lab.disk, index)], self.terminal
+                )
+        return self.do_missing_items()
 
     def repeat(self) -> Outcome:
         change = self.morning.change
-        if not self.work.checkpoint or change == "edit code":
-            self._succeeded.clear()
+        if not self.work.checkpoint or (self.morning.edits_code and self.morning.if_changed != "reuse"):
+            self.succeeded.clear()
         elif change in ("edit input", "remove output") and self.work.declares_files:
             items = self.work.list_items(self.lab.disk)
             for index, item in enumerate(items):
                 if item == items[0]:
-                    self._succeeded.pop(index, None)
-        elif self.morning.hides_edit and 0 in self._succeeded and self.work.style != "no command":
-            return replace(self._do_missing_items(), must_say="has changed")
-        return self._do_missing_items()
+                    self.succeeded.pop(index, None)
+        elif self.morning.hides_edit and 0 in self.succeeded and self.work.style != "no command":
+            return require(self.do_missing_items(), "has changed")
+        return self.do_missing_items()
 
     def retry(self) -> Outcome:
-        return self._do_missing_items()
+        return self.do_missing_items()
 
-    def _do_missing_items(self) -> Outcome:
-        outcome = self._run_commands() if isinstance(self.work, Commands) else self._run_loop()
+    def do_missing_items(self) -> Outcome:
+        if isinstance(self.work, Commands):
+            outcome = self.report_commands(self._run_commands())
+        else:
+            outcome = self._run_loop()
         if self.work.checkpoint and not self.work.halt and not self.morning.change:
-            return replace(outcome, rows=self.work.count)
-        return outcome
+            outcome = replace(outcome, rows=self.work.count)
+        if not self.scenario.is_serial:
+            for name in outcome.files.keys() & {"project/all.log", f"project/{JOB_LOG}"}:
+                outcome.files[name] = in_any_order(outcome.files[name])
+        return replace(outcome, may_say=self._list_reasons_to_speak())
 
-    def _run_commands(self) -> Outcome:
-        outputs = []
-        log = "Seq Exitval\n"
-        counts = {"success": 0, "fail": 0}
+    def _list_reasons_to_speak(self) -> tuple[str, ...]:
+        is_disturbed = self.scenario.fault.kind or self.morning.meanwhile
+        is_changed = self.is_second_round and self.morning.change not in ("", "add item")
+        if is_disturbed or is_changed or self.work.failure:
+            return (ANYTHING,)
+        return self.work.list_due_messages(self.lab.disk)
+
+    # Commands
+
+    def _run_commands(self) -> dict[int, Result]:
+        results = {}
         for index in range(self.work.count):
-            if index in self._succeeded:
-                output, code = self._succeeded[index], 0
-            else:
-                output, code = self._run_command(index)
-            outputs.append(output)
-            log += f"{index + 1} {code}\n"
-            counts["success" if index in self._succeeded else "fail"] += 1
-            if any(self.work.halt.endswith(f",{kind}={count}") for kind, count in counts.items()):
-                if "success" in self.work.halt:
-                    counts["fail"] = 0
+            results[index] = self.succeeded.get(index) or self.run_item(index)
+            if results[index].code == 0:
+                self.succeeded[index] = results[index]
+            if self._has_reached("success", results) or self._has_reached("fail", results):
                 break
-        # Stored results are printed even if the run has halted before their turn.
-        for later in sorted(self._succeeded.keys() - range(len(outputs))):
-            outputs.append(self._succeeded[later])
-            log += f"{later + 1} 0\n"
-        if self.work.job_log:
-            self.write_files({JOB_LOG: log})
-        logged = "".join(output for _, output in sorted(self._succeeded.items()))
-        return self.observe(FAILED if counts["fail"] else 0, "".join(outputs), logged=logged)
+        return results
 
-    def _run_command(self, index: int) -> tuple[str, int]:
-        words = ["bash", "-c", self.work.make_shell_line(self.lab.disk, index)]
-        process = self.lab.run(words, self.terminal)
-        if process.code and self.work.retries:
-            process = self.lab.run(words, self.terminal)
-        output = process.stdout
+    def _has_reached(self, condition: str, results: dict[int, Result]) -> bool:
+        """Whether `--halt` has this condition, and it is met."""
+        _, has_condition, limit = self.work.halt.partition(f",{condition}=")
+        count = sum(bool(result.code) == (condition == "fail") for result in results.values())
+        return bool(has_condition) and count >= int(limit)
+
+    def report_commands(self, results: dict[int, Result]) -> Outcome:
+        if self.work.job_log:
+            lines = [f"{index + 1} {result.code}\n" for index, result in results.items()]
+            self.write_files({JOB_LOG: "Seq Exitval\n" + "".join(lines)})
+        has_failed = any(result.code for result in results.values()) and not self._has_reached(
+            "success", results
+        )
+        return self.observe(
+            FAILED if has_failed else 0,
+            "".join(result.stdout for result in results.values()),
+            stderr="".join(result.stderr for result in results.values()),
+            logged="".join(result.stdout for result in results.values() if result.code == 0),
+        )
+
+    def run_item(self, index: int) -> Result:
+        result = self.run_attempt(index)
+        if result.code and self.work.retries:
+            result = self.run_attempt(index)
+        if result.code and self.work.failure == "timeout":
+            result = replace(result, code=TIMED_OUT)
         if self.work.tag:
             item = self.work.list_items(self.lab.disk)[index]
-            output = "".join(f"{item}\t{line}" for line in output.splitlines(keepends=True))
-        if process.code == 0:
-            self._succeeded[index] = output
-        return output, process.code
+            result = Result(result.code, _tag(item, result.stdout), _tag(item, result.stderr))
+        return result
+
+    def run_attempt(self, index: int) -> Result:
+        words = ["bash", "-c", self.work.make_shell_line(self.lab.disk, index)]
+        ended = self.lab.run_plainly(words, self.terminal)
+        return Result(ended.returncode, ended.stdout, ended.stderr)
+
+    # Maps
 
     def _run_loop(self) -> Outcome:
-        assert isinstance(self.work, Map)
         self.write_files({"program.py": self.work.make_plain_script()})
         items = self.work.list_items(self.lab.disk)
-        missing = [index for index in range(len(items)) if index not in self._succeeded]
-        process = self.lab.run(["python", "program.py", *(items[index] for index in missing)], self.terminal)
-        assert process.code == 0, process.stderr
-        lines = self._succeeded | dict(zip(missing, process.stdout.splitlines(keepends=True), strict=True))
-        self._succeeded = {index: line for index, line in lines.items() if not line.startswith("failed:")}
-        if self.work.is_unread:
-            return self.observe(0, "", must_say="rejected" if len(self._succeeded) < len(items) else "")
-        return self.observe(0, "".join(lines[index] for index in range(len(items))))
+        missing = [index for index in range(len(items)) if index not in self.succeeded]
+        ended = self.lab.run_plainly(
+            ["python", "program.py", *(items[index] for index in missing)], self.terminal
+        )
+        assert ended.returncode == 0, ended.stderr
+        results = dict(self.succeeded)
+        for index, line in zip(missing, ended.stdout.splitlines(keepends=True), strict=True):
+            results[index] = Result(int(line.startswith("failed:")), line)
+        self.succeeded = {index: result for index, result in results.items() if result.code == 0}
+        remarks, _ = split_stderr(ended.stderr)
+        outcome = self.observe(0, "", stderr=in_any_order(remarks))
+        if not self.work.is_unread:
+            return replace(outcome, stdout="".join(results[index].stdout for index in range(len(items))))
+        if len(self.succeeded) < len(items):
+            return replace(require(outcome, "rejected|Timeout"), may_raise=True)
+        return outcome
+
+
+def require(outcome: Outcome, warning: str) -> Outcome:
+    return replace(outcome, must_say=(*outcome.must_say, warning))
+
+
+def _tag(item: str, output: str) -> str:
+    return "".join(f"{item}\t{line}" for line in output.splitlines(keepends=True))

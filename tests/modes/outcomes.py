@@ -1,24 +1,59 @@
-"""What a user sees after a round of work, and how two such outcomes differ."""
+"""What a user sees after a round of work, and how that differs from what is expected."""
 
 import os
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
+
+from tests.modes.messages import find_traceback, list_warnings
 
 JOB_LOG = "job.tsv"
 NOT_RESULTS = re.compile(r"c\.db|__pycache__|/program\.py$")
 """The checkpoint, and what differs between the oracle's program and zlb's."""
-USERS_WORDS = re.compile(r"STAGE|model\.bin|\bsorted\b|all\.log|helper|report|\b[a-e]\.txt|\bref\b|\blast\b")
-"""Names that generated work uses. Warnings are compared by these, so that rewording one changes nothing."""
+SHOWN_MAX = 200
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class Allowed:
+    """Stands for an expected value where several are right. It equals each of them."""
+
+    description: str
+    accepts: Callable[[object], bool]
+
+    def __eq__(self, value: object) -> bool:
+        return value is not None and bool(self.accepts(value))
+
+    def __hash__(self) -> int:
+        return id(self)
+
+    def __repr__(self) -> str:
+        return self.description
+
+
+def one_of(*values: object) -> Allowed:
+    return Allowed(" or ".join(map(_abbreviate, values)), lambda value: value in values)
+
+
+def matching(pattern: str) -> Allowed:
+    return Allowed(f"a match of {_abbreviate(pattern)}", lambda text: re.fullmatch(pattern, text))
+
+
+def in_any_order(text: str) -> Allowed:
+    lines = sorted(text.splitlines(keepends=True))
+    return Allowed(
+        f"{_abbreviate(text)} in any order", lambda other: sorted(other.splitlines(keepends=True)) == lines
+    )
 
 
 @dataclass(frozen=True)
 class Outcome:
+    """The result of one round. In an expected outcome, any value may be an `Allowed`."""
+
     code: int | None
     """None if neither the exit code nor anything else but `must_say` is promised."""
     stdout: str = ""
-    files: dict[str, str] | None = None
+    files: dict[str, str] = field(default_factory=dict)
     starts: tuple[str, ...] = ()
     """The keys of the items that have started in this round, sorted."""
     rows: int | None = None
@@ -26,27 +61,53 @@ class Outcome:
     logged: str | None = None
     """What the successful items have printed according to `zlb logs CHECKPOINT`, if that is known."""
     stderr: str = ""
-    must_say: str = ""
-    """Set by the oracle: a word that zlb's messages must contain."""
+    """What the items have printed there."""
+
+    # Only observed
+    said: str = ""
+    """The rest of stderr, of all the round's commands."""
+    servers_said: str = ""
+    hosts: frozenset[str] = frozenset()
+    """Where items have started."""
+    processes: tuple[str, ...] = ()
+    """Those that the job has left behind."""
+
+    # Only expected
+    must_say: tuple[str, ...] = ()
+    """Patterns that zlb's messages must contain, in this round or an earlier one."""
+    may_say: tuple[str, ...] = ()
+    """Patterns of further warnings that have a reason."""
+    may_raise: bool = False
+    """Whether the user's program has a reason to show a traceback."""
 
 
 @dataclass(frozen=True)
 class Difference:
     aspect: str
-    """`exit code`, `stdout`, `file`, `starts`, `rows`, `logs`, `warning`, `progress` or `result`."""
     expected: object
     actual: object
     name: str = ""
     """Of the file or the example."""
     round: int = 1
     said: str = ""
-    """The stderr of zlb up to this round."""
+    """The messages of zlb up to this round."""
     reference: str = "the oracle"
-    reference_said: str = ""
 
     def __str__(self) -> str:
         what = f"{self.aspect} {self.name}".strip()
-        return f"round {self.round}, {what}: {self.actual!r}, but {self.reference} has {self.expected!r}"
+        actual, expected = self.actual, self.expected
+        if isinstance(actual, str) and isinstance(expected, str):
+            common = len(os.path.commonprefix([actual, expected]))  # noqa: RUF071 (they are not paths)
+            if common > SHOWN_MAX // 4:
+                what += f" from character {common}"
+                actual, expected = actual[common:], expected[common:]
+        return f"round {self.round}, {what}: {_abbreviate(actual)}, but {self.reference} has {_abbreviate(expected)}"
+
+
+def _abbreviate(value: object) -> str:
+    if isinstance(value, str) and len(value) > SHOWN_MAX:
+        return f"{value[:SHOWN_MAX]!r}… ({len(value)} characters)"
+    return repr(value)[: 3 * SHOWN_MAX]
 
 
 def read_files(disk: Path) -> dict[str, str]:
@@ -64,24 +125,36 @@ def read_files(disk: Path) -> dict[str, str]:
 
 def compare(expected: list[Outcome], actual: list[Outcome], reference: str) -> Iterator[Difference]:
     said = ""
-    for number, (wanted, got) in enumerate(zip(expected, actual, strict=False), 1):
-        said += got.stderr
-        for aspect, name, one, other in _list_aspects(wanted, got, said):
+    for number, (wanted, got) in enumerate(zip(expected, actual, strict=True), 1):
+        said += got.said
+        for aspect, name, one, other in (*_list_results(wanted, got), *_list_messages(wanted, got, said)):
             if one != other:
-                yield Difference(aspect, one, other, name, number, said, reference, wanted.stderr)
+                yield Difference(aspect, one, other, name, number, said, reference)
 
 
-def _list_aspects(wanted: Outcome, got: Outcome, said: str) -> Iterator[tuple]:
-    for word in filter(None, [wanted.must_say, *sorted({*USERS_WORDS.findall(wanted.stderr)})]):
-        yield "warning", "", word, word if word in said else None
+def _list_results(wanted: Outcome, got: Outcome) -> Iterator[tuple]:
     if wanted.code is None:
         return
     yield "exit code", "", wanted.code, got.code
     yield "stdout", "", wanted.stdout, got.stdout
+    yield "stderr", "", wanted.stderr, got.stderr
     for name in sorted({*wanted.files, *got.files}):
         yield "file", name, wanted.files.get(name), got.files.get(name)
+    yield "processes", "", (), got.processes
     yield "starts", "", wanted.starts, got.starts
     if wanted.rows is not None and got.rows is not None:
         yield "rows", "", wanted.rows, got.rows
-    if wanted.logged is not None and got.logged is not None and wanted.stdout == got.stdout:
+    if wanted.logged is not None and got.logged is not None:
         yield "logs", "", wanted.logged, got.logged
+
+
+def _list_messages(wanted: Outcome, got: Outcome, said: str) -> Iterator[tuple]:
+    for pattern in wanted.must_say:
+        if not re.search(pattern, said):
+            yield "warning", "", pattern, None
+    yield "traceback", "of a server", None, find_traceback(got.servers_said)
+    if not wanted.may_raise:
+        yield "traceback", "", None, find_traceback(got.said)
+    for line in list_warnings(got.said):
+        if not any(re.search(pattern, line) for pattern in (*wanted.must_say, *wanted.may_say)):
+            yield "needless warning", "", None, line

@@ -1,6 +1,7 @@
 """The order of a scenario's steps, which is the same for the oracle and for zlb."""
 
 import os
+import shlex
 from dataclasses import replace
 from pathlib import Path
 
@@ -8,6 +9,9 @@ from tests.modes.commands import Commands
 from tests.modes.machines import Lab
 from tests.modes.outcomes import Outcome, read_files
 from tests.modes.scenario import Scenario
+
+RIVAL_ITEMS = [f"rival{number}" for number in range(12)]
+"""Those of the job that runs at the same time."""
 
 
 class Player:
@@ -19,31 +23,47 @@ class Player:
         self.work = scenario.work
         """As it is now: the morning may change it."""
         self.morning = scenario.morning
+        self.outcomes: list[Outcome] = []
+        """Of the rounds that have ended."""
         self.terminal = lab.open_terminal()
         if isinstance(self.work, Commands) and self.work.own_cat:
             self.terminal.path += (Path(os.path.relpath(lab.root / "own", lab.project)),)
 
-    def play(self) -> list[Outcome]:
-        self.write_files(self.work.list_files(self.lab.disk))
-        self.write_programs()
-        busy = self.lab.control / f"busy-{self.work.make_key(self.work.failing_index)}"
-        if self.work.failure == "busy":
-            self.lab.write(busy, "")
-        outcomes = [self.do_first_round()]
-        if not self.morning.again:
-            return outcomes
+    @property
+    def is_second_round(self) -> bool:
+        return bool(self.outcomes)
 
-        if self.work.failure == "busy":
-            self.lab.remove(busy)
+    def play(self) -> list[Outcome]:
+        self._write_data(self.work.list_files(self.lab.disk))
+        self.write_programs()
+        obstacles = self.place_obstacles()
+        self.outcomes.append(self.do_first_round())
+        if not self.morning.again:
+            return self.outcomes
+
+        for obstacle in obstacles:
+            self.lab.remove(obstacle)
         (self.lab.control / "starts").write_text("")
         if self.morning.again == "repeat":
             self._make_change()
-            outcomes.append(self.repeat())
+            self.outcomes.append(self.repeat())
         elif self.morning.again == "retry":
-            outcomes.append(self.retry())
+            self.outcomes.append(self.retry())
         else:
-            outcomes.append(self.collect_again(outcomes[0]))
-        return outcomes
+            self.outcomes.append(self.collect_again(self.outcomes[0]))
+        return self.outcomes
+
+    def place_obstacles(self) -> list[Path]:
+        """Return the files that steer items in the first round."""
+        if self.work.failure in ("busy", "timeout"):
+            return [self.steer("busy", self.work.failing_index)]
+        return []
+
+    def steer(self, how: str, index: int, text: str = "") -> Path:
+        """Tell `visit` what to do with an item, until the returned file is removed."""
+        path = self.lab.control / f"{how}-{self.work.make_key(index)}"
+        self.lab.write(path, text)
+        return path
 
     def do_first_round(self) -> Outcome:
         raise NotImplementedError
@@ -66,12 +86,32 @@ class Player:
             if not path.exists() or path.read_text() != text:
                 self.lab.write(path, text)
 
-    def list_starts(self) -> list[str]:
+    def record_rival(self, code: int, stdout: str) -> None:
+        """Put its outcome among the files, which are compared."""
+        (self.lab.project / "outcome.rival").write_text(f"{stdout}exit code {code}\n")
+
+    def list_starts(self) -> list[tuple[str, str]]:
+        """Return the host and the key of each attempt in this round."""
         starts = self.lab.control / "starts"
-        return starts.read_text().splitlines() if starts.exists() else []
+        lines = starts.read_text().splitlines() if starts.exists() else []
+        return [tuple(line.split(" ", 1)) for line in lines]
 
     def observe(self, code: int, stdout: str, **more) -> Outcome:
-        return Outcome(code, stdout, read_files(self.lab.disk), tuple(sorted(self.list_starts())), **more)
+        starts = self.list_starts()
+        keys = tuple(sorted(key for _, key in starts))
+        hosts = frozenset(host for host, _ in starts)
+        return Outcome(code, stdout, read_files(self.lab.disk), keys, hosts=hosts, **more)
+
+    def _write_data(self, files: dict[str, str]) -> None:
+        """Inputs are filled up with rising numbers, so that a misplaced piece shows."""
+        self.write_files(files)
+        if not self.work.size:
+            return
+        for name in sorted(files.keys() & self.work.list_items(self.lab.disk)):
+            first = files[name].split()[1]
+            missing = self.work.size - len(files[name]) - 1
+            path = shlex.quote(str(self.lab.project / name))
+            self.lab.shell(f"(seq -s, {first} 99999999 | head -c {missing}; echo) >> {path}")
 
     def _hide_edit(self, path: Path) -> None:
         before = path.stat()
@@ -89,10 +129,12 @@ class Player:
         elif change == "remove output":
             self.lab.remove(self.lab.project / self.work.find_output(disk, 0))
         elif change == "edit code":
-            self.work = replace(self.work, edition="edited")
+            self.work = replace(self.work, edition="edited", if_changed=self.morning.if_changed)
+        elif change == "edit work":
+            self.work = replace(self.work, edition="rewritten", if_changed=self.morning.if_changed)
         elif change == "add item":
             before = self.work.list_files(disk)
             self.work = replace(self.work, count=self.work.count + 1)
             files = self.work.list_files(disk)
-            self.write_files({name: files[name] for name in files if name not in before})
+            self._write_data({name: files[name] for name in files if name not in before})
         self.write_programs()

@@ -9,6 +9,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
@@ -18,6 +19,17 @@ PR_SET_CHILD_SUBREAPER = 36
 
 class Stuck(Exception):
     """Something has not happened within the deadline."""
+
+
+@dataclass
+class Terminal:
+    """Where commands are typed."""
+
+    directory: Path
+    variables: dict[str, str]
+    """Besides those that all terminals have."""
+    path: tuple[Path, ...] = ()
+    """Directories at the front of `PATH`."""
 
 
 class Process:
@@ -43,6 +55,10 @@ class Process:
         with suppress(psutil.TimeoutExpired):
             self.code = int(psutil.Process(self.pid).wait(within_s))
         return self.code is not None
+
+    def interrupt(self) -> None:
+        """Press Ctrl-C in its terminal."""
+        os.killpg(self.pid, signal.SIGINT)
 
     def kill(self) -> None:
         """End it and all its descendants at once, as a power cut does."""
@@ -108,13 +124,15 @@ def kill_strays(spared: Iterable[int]) -> None:
             os.waitpid(stray.pid, 0)
 
 
-def list_descendant_names() -> list[str]:
-    names = []
+def describe_descendants(spared: list[int]) -> list[str]:
+    """Return the command line of each living descendant of this process, except those with the given ids."""
+    lines = []
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.NoSuchProcess):
-            if _is_alive(process):
-                names.append(process.name())
-    return names
+            if process.pid not in spared and _is_alive(process):
+                state = "(frozen) " if process.status() == psutil.STATUS_STOPPED else ""
+                lines.append(state + " ".join(process.cmdline()))
+    return lines
 
 
 def _kill_all(processes: list[psutil.Process]) -> None:

@@ -1,17 +1,23 @@
-"""A scenario is some work, a mode, a morning and a fault. A seed determines all four."""
+"""A scenario is some work, a mode, the shape of a grid, a morning and a fault. A seed determines them all."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
-from random import Random
+from functools import partial
 
-from tests.modes.choices import choice, draw_changes, flag, list_changes
+from tests.modes.choices import choice, flag, list_changes, list_resets
 from tests.modes.commands import Commands
+from tests.modes.grids import Shape
 from tests.modes.maps import Map
 from tests.modes.modes import MODES, Mode
 
 KINDS = {"commands": Commands, "map": Map}
-CANDIDATES = 8
+MACHINE_FAULTS = (
+    *("peer lost", "peer crashed", "peer restarted", "peer cut off"),
+    *("keeper crashed", "keeper restarted", "keeper cut off"),
+)
+"""They strike while items run. A `lost` peer stays off. One that has `crashed` (SIGKILL) or is `restarted` (SIGTERM)
+starts again."""
 
 
 @dataclass(frozen=True)
@@ -20,17 +26,27 @@ class Morning:
 
     again: str = choice("", "repeat", "repeat", "repeat", "retry", "retry", "collect", rate=0.75)
     """A second round: the same line once more, `zlb retry`, or collecting the same job."""
-    change: str = choice("", "edit input", "remove output", "add item", "edit code", "edit code", rate=0.55)
-    """Before `repeat`."""
+    change: str = choice(
+        "", "edit input", "remove output", "add item", "edit code", "edit code", "edit work", rate=0.6
+    )
+    """Before `repeat`. `edit work` changes the command or the function itself, and `edit code` a file that it uses."""
+    if_changed: str = choice("", "reuse", "restart", rate=0.5)
     meanwhile: str = choice("", "collect early", "pause", "cancel", "run attached", rate=0.3)
     """Between submitting and collecting. `cancel` is followed by `zlb retry`."""
-    beside: str = choice("", "collected job", "uncollected job", "draft", "draft", "search", rate=0.35)
-    """An older job. A `draft` writes the same files, and is collected just before the real job."""
+    beside: str = choice(
+        "", "collected job", "uncollected job", "draft", "draft", "search", "rival", "rival", rate=0.4
+    )
+    """An older job. A `draft` writes the same files, and is collected just before the real job. A `rival` runs at
+    the same time."""
     from_elsewhere: bool = flag(0.5)
     """Whether the job commands are typed in a terminal with another directory and environment."""
     calls_job: str = choice("by id", "by nothing", "by nothing", "by checkpoint", rate=0.5)
-    hides_edit: bool = choice(False, True, rate=0.7, is_addition=True)
+    hides_edit: bool = flag(0.7)
     """Whether `edit input` keeps the file's size and time, as a copy with `cp -p` may."""
+
+    @property
+    def edits_code(self) -> bool:
+        return self.change in ("edit code", "edit work")
 
 
 @dataclass(frozen=True)
@@ -41,11 +57,15 @@ class Fault:
         "",
         *("kill submitter", "kill runner", "kill keeper", "kill collector", "kill collector"),
         *("full disk", "keeper off", "keeper off", "restored keeper", "restored keeper", "kill keeper"),
-        "reboot",
-        rate=0.6,
+        *("reboot", "ctrl-c", "ctrl-c", *MACHINE_FAULTS),
+        rate=0.8,
     )
     write: int = choice(1, *range(2, 13), *range(2, 30), rate=0.97)
     """The victim of a kill dies just before this write, if it makes so many."""
+
+    @property
+    def strikes_machine(self) -> bool:
+        return self.kind in MACHINE_FAULTS
 
 
 @dataclass(frozen=True)
@@ -54,20 +74,70 @@ class Scenario:
     work: Commands | Map
     morning: Morning = field(default_factory=Morning)
     fault: Fault = field(default_factory=Fault)
+    shape: Shape = field(default_factory=Shape)
 
     @property
     def mode(self) -> Mode:
         return MODES[self.mode_name]
+
+    @property
+    def servers(self) -> tuple:
+        """Equal for scenarios that can use the same grid."""
+        return self.mode.peer, self.shape.peers, self.shape.slots
+
+    @property
+    def has_desks(self) -> bool:
+        """Whether any peer is on another machine."""
+        return self.mode.peer in ("far", "shared") or self.shape.peers > 1
+
+    @property
+    def width(self) -> int:
+        """How many items are meant to run at once. Two stands for the number of this machine's cores."""
+        slots = self.shape.peers * self.shape.slots
+        if isinstance(self.work, Map):
+            return slots
+        limit = {"-j1": 1, "-P1": 1, "-j2": 2, "-j4": 4, "-j90%": 2}.get(self.work.slots)
+        if not self.mode.peer or (self.mode.peer == "far" and self.work.needs_directory):
+            return limit or 2
+        return min(limit or slots, slots)
+
+    @property
+    def is_serial(self) -> bool:
+        """Whether the items end in their order."""
+        if isinstance(self.work, Commands):
+            return self.work.slots in ("-j1", "-P1")
+        return self.width == 1
+
+    @property
+    def interrupts_items(self) -> bool:
+        if self.fault.kind == "ctrl-c":
+            return not self.mode.is_detached
+        return (
+            self.fault.kind not in ("", "kill collector", "full disk") or self.morning.meanwhile == "cancel"
+        )
+
+    def list_simplifications(self) -> Iterator[Callable[["Scenario"], "Scenario"]]:
+        """Whole parts go first, as that saves most."""
+        resets = {part: list_resets(getattr(self, part)) for part in ("fault", "morning", "shape", "work")}
+        for part in ("fault", "morning", "shape"):
+            yield partial(Scenario.change, part=part, **resets[part])
+        for mode_name in ["detached", "no-grid"] if self.mode.is_detached else ["no-grid"]:
+            yield lambda one, name=mode_name: replace(one, mode_name=name).change("shape", peers=1)
+        for count in (7, 2):
+            yield lambda one, most=count: one.change("work", count=min(most, one.work.count))
+        for part, values in resets.items():
+            for name, simplest in reversed(values.items()):
+                yield partial(Scenario.change, part=part, **{name: simplest})
 
     def change(self, part: str, **values) -> "Scenario":
         return replace(self, **{part: replace(getattr(self, part), **values)})
 
     def make_twin(self) -> "Scenario":
         """Return the attached, undisturbed scenario that must have the same outcomes."""
-        morning = Morning(self.morning.again, self.morning.change, hides_edit=self.morning.hides_edit)
-        if self.morning.beside in ("draft", "collected job", "uncollected job"):
-            morning = replace(morning, beside=self.morning.beside)
-        twin = Scenario(self.mode.twin, self.work, morning)
+        morning = replace(self.morning, meanwhile="", from_elsewhere=False, calls_job="by id")
+        if morning.beside == "search":
+            morning = replace(morning, beside="")
+        twin = Scenario(self.mode.twin, self.work, morning, shape=self.shape)
         if morning.again == "retry":
             twin = twin.change("work", checkpoint=True).change("morning", again="repeat")
         return twin
@@ -75,7 +145,7 @@ class Scenario:
     def to_json(self) -> str:
         (kind,) = [name for name, kind in KINDS.items() if isinstance(self.work, kind)]
         parts = {"mode": self.mode_name, kind: list_changes(self.work)}
-        for part in ("morning", "fault"):
+        for part in ("shape", "morning", "fault"):
             if changes := list_changes(getattr(self, part)):
                 parts[part] = changes
         return json.dumps(parts)
@@ -84,11 +154,31 @@ class Scenario:
     def from_json(cls, text: str) -> "Scenario":
         parts = json.loads(text)
         (work,) = [kind(**parts[name]) for name, kind in KINDS.items() if name in parts]
-        return cls(parts["mode"], work, Morning(**parts.get("morning", {})), Fault(**parts.get("fault", {})))
+        morning, fault = Morning(**parts.get("morning", {})), Fault(**parts.get("fault", {}))
+        return cls(parts["mode"], work, morning, fault, Shape(**parts.get("shape", {})))
 
     def is_valid(self) -> bool:
         """Whether it can be played, and the manual promises one outcome for it."""
-        return self.work.is_valid() and self._fits_mode() and self._fits_morning() and self._fits_fault()
+        checks = self.work.is_valid, self._fits_shape, self._fits_mode, self._fits_morning, self._fits_fault
+        return all(check() for check in checks)
+
+    def _fits_shape(self) -> bool:
+        work, peer = self.work, self.mode.peer
+        if not peer and (self.shape.peers > 1 or (isinstance(work, Commands) and self.shape.slots > 1)):
+            return False
+        if (
+            peer == "own"
+            and self.has_desks
+            and (work.reads_own_environment or work.body_name == "undeclared")
+        ):
+            return False  # the outcome would depend on where each item lands
+        if work.is_reversed and self.width == 1:
+            return False
+        if self.is_serial:
+            return True
+        if self.morning.change == "add item":
+            work = replace(work, count=work.count + 1)
+        return not (work.depends_on_order or (isinstance(work, Map) and work.idiom == "late import"))
 
     def _fits_mode(self) -> bool:
         work, morning, mode = self.work, self.morning, self.mode
@@ -97,7 +187,7 @@ class Scenario:
                 return False
             if work.pool_method and mode.is_detached:
                 return False
-            if (work.pool_method or work.has_key or work.idiom) and mode.by_previous_release:
+            if (work.pool_method or work.has_key or work.idiom) and mode.is_from_0_4:
                 return False
             if work.idiom == "late import" and (not mode.peer or work.checkpoint or self.fault.kind):
                 return False  # it needs a copy of the module, and its call must be able to undo the edit
@@ -105,21 +195,24 @@ class Scenario:
                 return False  # every other mode has a copy of the module
             if work.idiom.startswith(("second grid", "edit, then")) and (mode.is_detached or self.fault.kind):
                 return False  # the script that collects would do the earlier work again
-            has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread
-            if has_effects_here and (mode.is_detached or mode.by_previous_release):
+            has_effects_here = work.effect or work.feature_name == "logging" or work.is_unread or work.remarks
+            if has_effects_here and (mode.is_detached or mode.is_from_0_4):
                 return False  # the oracle has one program, which is there while the calls run
         elif mode.is_detached and work.harmless == "--line-buffer":
             return False  # nobody is there to read the lines
-        elif mode.by_previous_release and not work.suits_previous_release():
+        elif mode.is_from_0_4 and not work.suits_release_0_4():
             return False
         elif mode.peer == "far" and mode.is_detached and work.needs_directory:
             return False  # that keeper cannot run it
         restarts = morning.again == "retry" or morning.meanwhile == "cancel"
-        if mode.by_previous_release and restarts and morning.from_elsewhere:
+        if mode.is_from_0_4 and restarts and morning.from_elsewhere:
             return False  # that release has not stored the environment
         if mode.is_detached:
             return True
-        is_plain = replace(morning, again="", change="", hides_edit=False) == Morning()
+        is_plain = replace(morning, again="", change="", if_changed="", hides_edit=False) in (
+            Morning(),
+            Morning(beside="rival"),
+        )
         is_attached_morning = is_plain and morning.again in ("", "repeat")
         return is_attached_morning and not work.mistake
 
@@ -129,7 +222,13 @@ class Scenario:
             return False
         if morning.change and morning.again != "repeat":
             return False
-        if morning.hides_edit and (morning.change != "edit input" or self.mode.by_previous_release):
+        if morning.if_changed and not morning.edits_code:
+            return False
+        if morning.change and replace(work, count=work.count + 1).edits_one_copy_twice:
+            return False
+        if morning.meanwhile and work.failure == "timeout":
+            return False
+        if morning.hides_edit and (morning.change != "edit input" or self.mode.is_from_0_4):
             return False
         if "success" in work.halt and morning.again == "retry":
             return False  # a job that has halted on success is complete
@@ -139,6 +238,8 @@ class Scenario:
             "edit input": work.body.reads_item and work.failure != "bad input",
             "remove output": has_own_outputs and not (work.failure and work.failing_index == 0),
             "edit code": work.has_editable_code and work.checkpoint,
+            "edit work": work.checkpoint and (isinstance(work, Map) or work.style != "no command"),
+            "rival": morning.calls_job != "by nothing" and not self.fault.kind,
             "collect early": work.visits and not work.halt,
             "pause": work.visits and not work.halt,
             "cancel": work.visits and not work.halt and self._survives_cancel(),
@@ -159,7 +260,7 @@ class Scenario:
         work = self.work
         if not work.body.may_repeat and (work.failure == "bad input" or not work.declares_files):
             return False
-        return isinstance(work, Map) or work.slots in ("-j1", "-P1")
+        return self.is_serial or work.body.may_repeat
 
     def _fits_fault(self) -> bool:
         work, mode, kind = self.work, self.mode, self.fault.kind
@@ -167,13 +268,18 @@ class Scenario:
             return False
         if not kind:
             return True
-        if self.morning.meanwhile or work.halt or mode.by_previous_release:
+        if self.morning.meanwhile or work.halt or mode.first_release or work.failure == "timeout":
             return False
-        if isinstance(work, Map) and (work.effect or work.feature_name == "logging"):
+        if isinstance(work, Map) and (
+            work.effect or work.feature_name == "logging" or work.remarks or work.is_unread
+        ):
             return False
         may_run_twice = work.body.may_repeat or work.declares_files
         has_other_keeper = mode.is_detached and mode.peer in ("far", "shared")
+        if self.fault.strikes_machine:
+            return bool(mode.peer and may_run_twice and work.visits) and self._has_victim()
         requirements = {
+            "ctrl-c": work.visits and (mode.is_detached or work.body.may_repeat),
             "kill submitter": work.body.may_repeat and not self.morning.beside,
             "kill runner": mode.is_detached and may_run_twice and work.visits,
             "kill keeper": mode.is_detached and mode.peer and may_run_twice and work.visits,
@@ -189,38 +295,18 @@ class Scenario:
         }
         return bool(requirements[kind])
 
-
-def draw_scenario(seed: int, modes: list[str], kinds: list[str], without: Sequence[str] = ()) -> Scenario:
-    """Leave out each choice whose JSON contains a text of `without`.
-
-    Most mornings and faults need a certain kind of work. So several pieces of work are drawn, and the first that allows
-    the most of them is taken.
-    """
-    rng = Random(seed)
-
-    def draw(part: str, kind: type) -> list[tuple[str, dict]]:
-        changes = draw_changes(kind, rng)
-        return [(part, one) for one in changes if not any(text in json.dumps(one) for text in without)]
-
-    weights = [3 if name in ("detached", "far-keeper") else 1 for name in modes]
-    (mode,) = rng.choices(modes, weights)
-    kind = KINDS[rng.choice(kinds)]
-    events = draw("morning", Morning) + draw("fault", Fault)
-    rng.shuffle(events)
-    candidates = [_apply(Scenario(mode, kind()), draw("work", kind) + events) for _ in range(CANDIDATES)]
-    return max(candidates, key=_rate)
-
-
-def _rate(scenario: Scenario) -> tuple:
-    """A mistake ends a scenario before its morning, so it would never win by its events."""
-    events = len(list_changes(scenario.morning).keys() - {"hides_edit"}) + bool(scenario.fault.kind)
-    return scenario.is_valid(), bool(scenario.work.mistake), events
-
-
-def _apply(scenario: Scenario, changes: list[tuple[str, dict]]) -> Scenario:
-    """Make each change that leaves the scenario valid."""
-    for part, change in changes * 3:  # a change may need a later one
-        changed = scenario.change(part, **change)
-        if changed.is_valid():
-            scenario = changed
-    return scenario
+    def _has_victim(self) -> bool:
+        work, kind = self.work, self.fault.kind
+        if (
+            kind.endswith("cut off")
+            and not work.declares_files
+            and (work.body_name == "grow" or work.depends_on_order)
+        ):
+            return False  # both sides of the partition would write to one file
+        if isinstance(work, Commands) and work.harmless == "--line-buffer":
+            return False  # the lines of a lost attempt have been printed
+        if kind.startswith("keeper"):
+            return self.mode.is_detached and (self.mode.peer != "own" or kind != "keeper cut off")
+        if self.mode.is_detached or kind == "peer lost":
+            return self.shape.peers > 1
+        return self.has_desks or kind != "peer cut off"

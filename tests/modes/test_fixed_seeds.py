@@ -1,51 +1,87 @@
-"""The seeds of `bin/compare` that every check runs. Together they reach each mode, and most mornings and faults."""
+"""The seeds of `bin/compare` that every check runs. Together they reach each mode, on parallel grids."""
 
 import json
+import re
+import shutil
 import subprocess
 import sys
 
 import pytest
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="not applicable: needs Linux"),
+]
 
 SEEDS = {
-    "no grid": ("scenarios", 12, 18, 43, 49, 50),
-    "own peer": ("scenarios", 10, 32),
-    "far peer": ("scenarios", 27, 42, 69),
-    "shared peer": ("scenarios", 77),
-    "previous release": ("scenarios", 22, 54),
+    "no grid": ("scenarios", 176, 391),
+    "own peer": ("scenarios", 58, 138),
+    "far peers": ("scenarios", 376, 781),
+    "shared peers": ("scenarios", 342, 525),
+    "upgrades": ("scenarios", 178, 361, 558, 565),
+    "last release": ("scenarios --release", 393),
+    "searches": ("searches", 22),
     "job commands": ("jobs", 2),
     "library examples": ("examples", 1, 2),
 }
+"""The seeds of a group share one grid, because starting it costs more than they do."""
 
 
-def run_compare(root, *arguments):
+def run_compare(root, *arguments, code=0):
+    """Return its output. Skip the test if this machine could not play everything, and nothing else has differed."""
     command = [sys.executable, "-m", "tests.modes.command_line", *arguments]
-    return subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
+    ended = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
+    print(ended.stdout, ended.stderr)
+    if ended.returncode == 0 and "skipped" in ended.stdout:
+        pytest.skip(ended.stdout.splitlines()[-1])
+    assert ended.returncode == code
+    return ended.stdout
 
 
-@pytest.mark.timeout(600)
+def count_passed(output):
+    return sum(map(int, re.findall(r"(\d+) (?:equal|excused)", output.splitlines()[-1])))
+
+
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("group", SEEDS)
 def test_no_seed_shows_a_difference(group, root):
     subject, *seeds = SEEDS[group]
-    ended = run_compare(root, subject, "--no-shrink", *(f"--seed={seed}" for seed in seeds))
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    summary = ended.stdout.splitlines()[-1]
-    if "skipped" in summary:
-        pytest.skip(summary)
-    assert summary.startswith(f"{len(seeds)} equal")
+    output = run_compare(root, *subject.split(), "--no-shrink", *(f"--seed={seed}" for seed in seeds))
+    assert count_passed(output) == len(seeds)
 
 
-def test_a_faulty_zlb_is_noticed(root, tmp_path):
-    """This zlb forgets `--tag`."""
-    subprocess.run(["cp", "-a", root / "zlb", tmp_path], check=True)
+FAULTY_ZLBS = {
+    "drops stderr": (
+        "sys.argv = [word.replace('>&2', '>/dev/null') for word in sys.argv]",
+        {"mode": "no-grid", "commands": {"remarks": True}},
+        r"stderr: '', but the oracle has 'remark on 1\n'",
+    ),
+    "ignores order": (
+        "sys.argv = [word for word in sys.argv if word != '-k']",
+        {"mode": "no-grid", "commands": {"count": 4, "visits": True, "is_reversed": True, "slots": "-j4"}},
+        r"but the oracle has '9\n0\n8\n1\n7\n2\n6\n3\n'",
+    ),
+    "leaves a frozen process": (
+        "os.system('setsid sh -c \"kill -STOP 0\" &')",
+        {"mode": "no-grid", "commands": {}},
+        "processes: ('(frozen) sh",
+    ),
+}
+"""What each does at its start, a scenario that shows it, and a part of the report."""
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("name", FAULTY_ZLBS)
+def test_a_faulty_zlb_is_noticed(name, root, tmp_path):
+    statement, scenario, report = FAULTY_ZLBS[name]
+    shutil.copytree(root / "zlb", tmp_path / "zlb")
     with (tmp_path / "zlb/cli/start.py").open("a") as file:
-        file.write("\nimport sys\nsys.argv = [word for word in sys.argv if word != '--tag']\n")
-    scenario = '{"mode": "no-grid", "commands": {"tag": true}}'
-    ended = run_compare(root, "--checkout", tmp_path, "--replay", scenario)
-    assert ended.returncode == 1, ended.stdout + ended.stderr
-    assert r"stdout: '9\n0\n', but the oracle has 'a.txt\t9\na.txt\t0\n'" in ended.stdout
-    assert "zlb run -k -j1 --tag 'cat {}' ::: a.txt" in ended.stdout
+        file.write(f"\nimport os, sys\n{statement}\n")
+    output = run_compare(
+        root, "--checkout", tmp_path, "--patience=40", "--replay", json.dumps(scenario), code=1
+    )
+    assert report in output
+    assert "terminal1 zlb run -k" in output, "the script is missing"
 
 
 RARE_SCENARIOS = {
@@ -53,13 +89,13 @@ RARE_SCENARIOS = {
     "second grid": {"mode": "own-peer", "map": {"idiom": "second grid", "count": 2}},
     "function attribute": {"mode": "no-grid", "map": {"idiom": "function attribute", "count": 2}},
     "edit between workers": {"mode": "no-grid", "map": {"idiom": "edit between workers", "count": 2}},
-    "edit that the previous release cannot see": {
-        "mode": "upgraded",
+    "edit that 0.4.0 cannot see": {
+        "mode": "from-0.4",
         "map": {"checkpoint": True, "feature_name": "cached call"},
         "morning": {"again": "repeat", "change": "edit code"},
     },
-    "edit to a source file that the previous release has not recorded": {
-        "mode": "upgraded",
+    "edit to a source file that 0.4.0 has not recorded": {
+        "mode": "from-0.4",
         "map": {"checkpoint": True, "feature_name": "subclass"},
         "morning": {"again": "repeat", "change": "edit code"},
     },
@@ -75,8 +111,7 @@ RARE_SCENARIOS = {
 }
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("name", RARE_SCENARIOS)
-def test_a_rarely_drawn_scenario_shows_no_difference(name, root):
-    ended = run_compare(root, "--no-shrink", "--replay", json.dumps(RARE_SCENARIOS[name]))
-    assert ended.returncode == 0, ended.stdout + ended.stderr
+@pytest.mark.timeout(900)
+def test_rarely_drawn_scenarios_show_no_difference(root):
+    replays = [f"--replay={json.dumps(scenario)}" for scenario in RARE_SCENARIOS.values()]
+    assert count_passed(run_compare(root, "--no-shrink", *replays)) == len(replays)

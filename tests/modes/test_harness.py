@@ -1,4 +1,4 @@
-"""The parts of `bin/compare` that need no processes."""
+"""The parts of `bin/compare` that need no zlb."""
 
 import re
 from dataclasses import replace
@@ -8,11 +8,19 @@ import pytest
 from tests.modes import trial
 from tests.modes.choices import list_choices
 from tests.modes.commands import Commands
-from tests.modes.documented import DOCUMENTED, is_documented
+from tests.modes.documented import DOCUMENTED
+from tests.modes.generator import draw_scenario
+from tests.modes.grids import Shape
 from tests.modes.maps import Map
+from tests.modes.messages import ANYTHING, split_stderr
 from tests.modes.modes import MODES
-from tests.modes.outcomes import Difference, Outcome, compare
-from tests.modes.scenario import KINDS, Fault, Morning, Scenario, draw_scenario
+from tests.modes.outcomes import Difference, Outcome, compare, in_any_order
+from tests.modes.scenario import KINDS, Fault, Morning, Scenario
+from tests.modes.searches import Search, draw_search, list_hits
+from tests.modes.work import THRESHOLDS
+from zlb.core import limits
+
+TRACEBACK = 'Traceback (most recent call last):\n  File "x.py", line 1\nKeyError: 1\n'
 
 
 def draw(seed):
@@ -23,21 +31,25 @@ def test_a_seed_determines_a_scenario_that_can_be_replayed():
     for seed in range(20):
         scenario = draw(seed)
         assert scenario == draw(seed) == Scenario.from_json(scenario.to_json())
+        assert draw_search(seed) == Search.from_json(draw_search(seed).to_json())
 
 
 @pytest.mark.slow
 def test_the_generator_draws_every_choice():
     """A choice that `is_valid` always rejects would test nothing."""
     scenarios = [draw(seed) for seed in range(1000)]
+    assert sum(scenario.width > 1 and scenario.work.count > 1 for scenario in scenarios) > 500
     assert {scenario.mode_name for scenario in scenarios} == set(MODES)
+    in_the_way_of_idioms = ["feature_name", "peers", "slots", "kind"]
     scenarios += [
-        draw_scenario(seed, ["no-grid"], ["map"], ["feature_name"]) for seed in range(300)
-    ]  # idioms
-    parts = [part for one in scenarios for part in (one.work, one.morning, one.fault)]
-    for kind in (Commands, Map, Morning, Fault):
+        draw_scenario(seed, ["no-grid", "own-peer"], ["map"], in_the_way_of_idioms) for seed in range(300)
+    ]
+    parts = [part for one in scenarios for part in (one.work, one.morning, one.fault, one.shape)]
+    parts += map(draw_search, range(300))
+    for kind in (Commands, Map, Morning, Fault, Shape, Search):
         for field in list_choices(kind):
             drawn = {getattr(part, field.name) for part in parts if isinstance(part, kind)}
-            if field.name in ("harmless", "write"):  # many values that are alike
+            if field.name in ("harmless", "write", "size"):  # many values that are alike
                 assert len(drawn) > 4
             else:
                 assert drawn == {field.default, *field.metadata["others"]}, field.name
@@ -52,38 +64,65 @@ def test_the_generator_draws_every_choice():
         ("file", {"files": {"a": "1", "stray": ""}}),
         ("starts", {"starts": ("1", "1")}),
         ("rows", {"rows": 2}),
-        ("warning", {"stderr": "done"}),
+        ("logs", {"logged": ""}),
+        ("stderr", {"stderr": ""}),
+        ("processes", {"processes": ("(frozen) sleep 1",)}),
+        ("warning", {"said": ""}),
+        ("needless warning", {"said": "model.bin is discarded\nzlb: something is odd\n"}),
+        ("traceback", {"servers_said": TRACEBACK}),
     ],
 )
 def test_each_aspect_of_an_outcome_is_compared(aspect, change):
-    right = Outcome(0, "out", {"a": "1"}, ("1",), 1, stderr="model.bin is discarded")
+    said = "model.bin is discarded\ncat {}: 1/1 (100 %), in 0.32 s\n"
+    right = Outcome(0, "out", {"a": "1"}, ("1",), 1, "out", "err", said=said, must_say=("model.bin",))
     differences = compare([right, right], [replace(right, **change), right], "the oracle")
     assert [(one.aspect, one.round) for one in differences] == [(aspect, 1)]
 
 
-def test_a_lost_file_is_documented_only_with_a_warning():
-    scenario = Scenario("far-peer", Map(body_name="undeclared"))
-    lost = Difference("file", "weights", None, "project/model.bin")
-    assert not is_documented(scenario, lost, between_modes=False)
-    assert is_documented(scenario, replace(lost, said="model.bin is discarded"), between_modes=False)
-    assert not is_documented(scenario, replace(lost, said="model.bin is discarded"), between_modes=True)
+def test_a_disturbed_run_may_warn_but_shows_no_traceback():
+    differences = compare([Outcome(0, may_say=(ANYTHING,))], [Outcome(0, said=TRACEBACK)], "the oracle")
+    assert [one.aspect for one in differences] == ["traceback"]
 
 
-@pytest.mark.parametrize("entry", DOCUMENTED, ids=lambda entry: entry.explains.__name__)
+def test_a_quoted_command_is_not_taken_for_its_stderr():
+    quoted = "a.txt\techo remark on 1 >&2\n"
+    assert split_stderr(quoted + "a.txt\tremark on 1\n") == ("a.txt\tremark on 1\n", quoted)
+
+
+def test_lines_in_any_order_must_each_occur_as_often():
+    expected = in_any_order("a\nb\n")
+    assert expected == "b\na\n"
+    assert expected not in ("a\n", "a\nb\nb\n", "a\nb", None)
+
+
+def test_a_search_for_three_hits_needs_three_different_true_ones():
+    search = Search(goal="three")
+    a, b, c, d, *_ = list_hits(search.algo, search.prefix, search.numbers)
+    expected = search.expect().stdout
+    assert expected == d + a + c
+    assert expected not in (a + b, a + b + b, a + b + c + c, a + b + c + d, a + b + "1" + c)
+
+
+def test_the_drawn_sizes_lie_around_the_limits_for_files():
+    names = "BULK_BYTES_MIN CALL_FRAME_BYTES READ_FILE_BYTES_MAX JOB_PIECE_BYTES CACHED_FILE_BYTES_MIN"
+    names += " RUN_BACKLOG_BYTES_MAX CALL_BYTES_IN_FLIGHT_MAX SHARED_FILE_BYTES_MIN"
+    assert {getattr(limits, name) for name in names.split()} <= set(THRESHOLDS)
+
+
+@pytest.mark.parametrize("entry", DOCUMENTED, ids=lambda entry: entry.__name__)
 def test_a_documented_difference_links_to_the_manual(entry, root):
     page, anchor = entry.link.split("#")
     headings = re.findall(r"^#+ (.*)", (root / "docs" / page).read_text(), re.MULTILINE)
     assert anchor in [re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings]
 
 
-def test_shrinking_keeps_only_what_the_difference_needs(monkeypatch):
-    def try_scenario(lab, scenario):
+def test_shrinking_keeps_only_what_the_difference_needs():
+    def play(scenario):
         if scenario.mode.is_detached and scenario.work.tag and scenario.morning.again:
-            return trial.Finding(scenario, [Difference("stdout", "", "")], "")
-        return trial.Finding(scenario, [Difference("file", "", "")], "")
+            return trial.Verdict([Difference("stdout", "", "")])
+        return trial.Verdict([Difference("file", "", "")])
 
-    monkeypatch.setattr(trial, "try_scenario", try_scenario)
     work = Commands(count=4, names="odd", checkpoint=True, body_name="sort", files="sent", tag=True)
     drawn = Scenario("far-keeper", work, Morning("repeat", from_elsewhere=True), Fault("kill collector", 7))
-    shrunk = trial.shrink(None, try_scenario(None, drawn)).scenario
+    shrunk, _ = trial.shrink(drawn, play(drawn), play)
     assert shrunk == Scenario("detached", Commands(tag=True), Morning("repeat"))

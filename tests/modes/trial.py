@@ -1,107 +1,172 @@
-"""Plays a scenario, compares it with its references, and shrinks it if they differ."""
+"""Plays a scenario, judges what has happened, and shrinks the scenario if that is wrong."""
 
-from collections.abc import Iterator
-from dataclasses import dataclass, replace
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import combinations
 
 from tests.modes.attached_user import AttachedUser
-from tests.modes.choices import list_changes, list_choices
 from tests.modes.detached_user import DetachedUser
-from tests.modes.documented import is_documented
+from tests.modes.documented import DOCUMENTED, Documented
 from tests.modes.installation import Unavailable
 from tests.modes.machines import Lab
+from tests.modes.messages import USERS_WORDS, list_warnings
 from tests.modes.oracle import Oracle
 from tests.modes.outcomes import Difference, Outcome, compare
 from tests.modes.processes import Stuck
 from tests.modes.scenario import Scenario
 
+Rules = tuple[type[Documented], ...]
+RESULT_ASPECTS = ("exit code", "stdout", "stderr", "file", "progress")
+"""A release was right if none of these has differed, whatever else it has said or left behind."""
+
 
 @dataclass(frozen=True)
-class Finding:
-    """A scenario with differences that the manual does not explain."""
+class Verdict:
+    """How a run compares with the closest outcome that the manual allows."""
 
-    scenario: Scenario
     differences: list[Difference]
-    script: str
+    rules: Rules = ()
+    """The documented differences that this outcome needs. With any, a run is excused instead of equal."""
+    outcomes: list[Outcome] = field(default_factory=list)
+    script: str = ""
+    remark: str = ""
+    """For the summary."""
 
     @property
-    def aspect(self) -> str:
-        return self.differences[0].aspect
+    def word(self) -> str:
+        if self.differences:
+            return "different"
+        return "excused" if self.rules else "equal"
+
+    def list_notes(self) -> list[str]:
+        if self.differences:
+            return []
+        notes = [f"excused by {rule.__name__} (docs/{rule.link})" for rule in self.rules]
+        return [*notes, self.remark] if self.remark else notes
 
 
-def try_scenario(lab: Lab, scenario: Scenario) -> Finding | None:
+def try_scenario(lab: Lab, scenario: Scenario) -> Verdict:
     """Raise `Unavailable` if this machine cannot play it.
 
-    The oracle knows neither zlb's warnings nor its documented differences. Where those matter, a detached run is also
-    compared with the attached one.
+    The manual leaves zlb some choices, such as whether to refuse or to warn. Where those matter, a detached run must
+    also agree with the attached one.
     """
+    verdict = play_and_judge(lab, scenario)
+    if verdict.differences or not _needs_twin(scenario, verdict):
+        return verdict
+    name = scenario.mode.twin
+    twin = play_and_judge(lab, scenario.make_twin())
+    if twin.differences:
+        return replace(
+            twin, differences=[replace(one, name=f"{one.name} in {name}") for one in twin.differences]
+        )
+    differences = _hold_to(lab, scenario, verdict, twin, name)
+    return replace(verdict, differences=differences or list(_list_lost_warnings(verdict, twin, name)))
+
+
+def try_against_release(lab: Lab, scenario: Scenario, release: str) -> Verdict:
+    """Whatever was right in that release must have the same results now, and still reach the peers."""
+    verdict = play_and_judge(lab, scenario)
+    if verdict.differences:
+        return verdict
+    name = f"release {release}"
+    earlier = play_and_judge(lab, scenario, release)
+    if any(one.aspect in RESULT_ASPECTS for one in earlier.differences):
+        return replace(verdict, remark=f"wrong in {name}")
+    differences = _hold_to(lab, scenario, verdict, earlier, name)
+    if scenario.mode.peer != "own":  # where an item may land on the laptop by chance
+        for number, (then, now) in enumerate(zip(earlier.outcomes, verdict.outcomes, strict=True), 1):
+            if then.hosts - {"laptop"} and now.hosts == {"laptop"}:
+                differences.append(
+                    Difference("hosts", {*then.hosts}, {*now.hosts}, "", number, now.said, name)
+                )
+    return replace(verdict, differences=differences)
+
+
+def judge(lab: Lab, scenario: Scenario, actual: list[Outcome]) -> Verdict:
+    """Compare with the plain oracle, and then with each combination of the documented rules that apply."""
+    rules = [rule for rule in DOCUMENTED if rule.applies(scenario)]
+    return _find_closest(lab, scenario, actual, _list_subsets(rules))
+
+
+def play_and_judge(lab: Lab, scenario: Scenario, release: str = "") -> Verdict:
     if scenario.fault.kind == "full disk" and not lab.has_namespaces:
         raise Unavailable("a full disk needs namespaces")
-    lab.begin("")
-    expected = Oracle(lab, scenario).play()
+    for program in scenario.work.list_needed_programs():
+        if not shutil.which(program, path="/usr/bin:/bin"):
+            raise Unavailable(f"needs {program}")
+    user = DetachedUser if scenario.mode.is_detached else AttachedUser
     try:
-        actual = _play(lab, scenario)
+        lab.begin(scenario.mode.peer, scenario.shape, release)
+        actual = user(lab, scenario).play()
         script = lab.make_script()
-        differences = list(compare(expected, actual, "the oracle"))
-        unexplained = [one for one in differences if not is_documented(scenario, one, between_modes=False)]
-        lab.end(is_tidy=True)
-        if not unexplained and _needs_twin(scenario, differences):
-            twin = _play(lab, scenario.make_twin())
-            lab.end(is_tidy=True)
-            differences = compare(twin, actual, scenario.mode.twin)
-            unexplained = [one for one in differences if not is_documented(scenario, one, between_modes=True)]
+        lab.end(is_tidy=not any(outcome.processes for outcome in actual))
     except Stuck as error:
         script = lab.make_script()
         lab.end(is_tidy=False)
-        unexplained = [Difference("progress", "an end", str(error))]
-    return Finding(scenario, unexplained, script) if unexplained else None
+        return Verdict([Difference("progress", "an end", str(error), said=str(error))], script=script)
+    return replace(judge(lab, scenario, actual), script=script)
 
 
-def _play(lab: Lab, scenario: Scenario) -> list[Outcome]:
-    lab.begin(scenario.mode.peer)
-    user = DetachedUser if scenario.mode.is_detached else AttachedUser
-    return user(lab, scenario).play()
+def _list_subsets(rules: Sequence[type[Documented]]) -> list[Rules]:
+    return [subset for size in range(len(rules) + 1) for subset in combinations(rules, size)]
 
 
-def _needs_twin(scenario: Scenario, differences: list[Difference]) -> bool:
-    if not scenario.mode.is_detached or scenario.work.mistake:
+def _find_closest(lab: Lab, scenario: Scenario, actual: list[Outcome], candidates: list[Rules]) -> Verdict:
+    verdicts = []
+    for rules in candidates:
+        lab.begin("")
+        expected = type("Reader", (*rules, Oracle), {})(lab, scenario).play()
+        reference = " with ".join(["the oracle", *(rule.__name__ for rule in rules)])
+        verdicts.append(Verdict(list(compare(expected, actual, reference)), rules, actual))
+        if not verdicts[-1].differences:
+            break
+    return min(verdicts, key=_measure_distance)
+
+
+def _measure_distance(verdict: Verdict) -> tuple[int, int]:
+    return sum(one.aspect in RESULT_ASPECTS for one in verdict.differences), len(verdict.differences)
+
+
+def _hold_to(lab: Lab, scenario: Scenario, verdict: Verdict, other: Verdict, name: str) -> list[Difference]:
+    """Return how the results differ from those of the rules that another run has followed."""
+    wanted = {rule for rule in other.rules if not rule.may_vary}
+    wanted |= {rule for rule in verdict.rules if rule.may_vary}
+    if wanted == set(verdict.rules):
+        return []
+    rules = tuple(rule for rule in DOCUMENTED if rule in wanted)
+    differences = _find_closest(lab, scenario, verdict.outcomes, [rules]).differences
+    return [replace(one, reference=name) for one in differences if one.aspect in RESULT_ASPECTS]
+
+
+def _list_lost_warnings(verdict: Verdict, twin: Verdict, name: str) -> Iterator[Difference]:
+    said = ""
+    for number, (attached, detached) in enumerate(zip(twin.outcomes, verdict.outcomes, strict=True), 1):
+        said += detached.said
+        for word in sorted({*USERS_WORDS.findall("\n".join(list_warnings(attached.said)))}):
+            if word not in said:
+                yield Difference("warning", word, None, "", number, said, name)
+
+
+def _needs_twin(scenario: Scenario, verdict: Verdict) -> bool:
+    if not scenario.mode.is_detached or scenario.work.mistake or scenario.work.edits_one_copy_twice:
         return False
-    if scenario.mode.by_previous_release and scenario.morning.change == "edit code":
-        return (
-            False  # that release has recorded less of the code, so a warning may take the place of a refusal
-        )
+    if scenario.mode.is_from_0_4 and scenario.morning.edits_code:
+        return False  # that release has recorded less of the code, so a warning may replace a refusal
     is_plain = not scenario.fault.kind and not scenario.morning.meanwhile
     may_warn = is_plain and (scenario.morning.change or scenario.work.body.writes in ("common", "undeclared"))
-    return bool(may_warn) or any(not is_documented(scenario, one, between_modes=True) for one in differences)
+    return bool(may_warn) or any(not rule.may_vary for rule in verdict.rules)
 
 
-def shrink(lab: Lab, finding: Finding) -> Finding:
-    """Simplify one choice after another, as long as the same aspect differs."""
-    for part, values in _list_simplifications(finding.scenario):
-        simpler = finding.scenario.change(part, **values) if part else replace(finding.scenario, **values)
-        if simpler == finding.scenario or not simpler.is_valid():
+def shrink(scenario, verdict: Verdict, play: Callable[..., Verdict]) -> tuple:
+    """Simplify one choice after another, as long as the same aspect differs. Return the scenario and its verdict."""
+    aspect = verdict.differences[0].aspect
+    for simplify in scenario.list_simplifications():
+        simpler = simplify(scenario)
+        if simpler == scenario or not simpler.is_valid():
             continue
-        if values.get("count", 0) >= finding.scenario.work.count:
-            continue
-        found = try_scenario(lab, simpler)
-        if found and found.aspect == finding.aspect:
-            finding = found
-    return finding
-
-
-def _list_simplifications(scenario: Scenario) -> Iterator[tuple[str, dict]]:
-    """Yield changes to a part, or with an empty name to the scenario. Whole parts go first, as that saves most."""
-    parts = [(part, _list_resets(getattr(scenario, part))) for part in ("fault", "morning", "work")]
-    for part, resets in parts[:2]:
-        yield part, resets
-    yield "", {"mode_name": "no-grid"}
-    if scenario.mode.is_detached:
-        yield "", {"mode_name": "detached"}
-    for part, resets in parts:
-        for name, simplest in reversed(resets.items()):
-            yield part, {name: simplest}
-    yield "work", {"count": 2}
-
-
-def _list_resets(part) -> dict:
-    changed = list_changes(part)
-    return {field.name: field.default for field in list_choices(part) if field.name in changed}
+        found = play(simpler)
+        if found.differences and found.differences[0].aspect == aspect:
+            scenario, verdict = simpler, found
+    return scenario, verdict

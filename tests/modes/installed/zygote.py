@@ -8,6 +8,7 @@ process id. The new process is orphaned at once, so the requester, a subreaper, 
 import gc
 import json
 import os
+import signal
 import sys
 from importlib import import_module
 
@@ -57,6 +58,7 @@ def serve():
 
 def become(request):
     os.setsid()
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job ignores it
     os.chdir(request["directory"])
     os.environ.clear()
     os.environ.update(request["environment"])

@@ -1,0 +1,111 @@
+"""Draws the scenario of a seed."""
+
+from collections.abc import Sequence
+from random import Random
+
+from tests.modes.choices import draw_changes, list_changes, list_choices, mentions
+from tests.modes.grids import Shape
+from tests.modes.scenario import KINDS, MACHINE_FAULTS, Fault, Morning, Scenario
+from tests.modes.work import MIB, SIZES
+
+Change = tuple[str, dict]
+"""A part of a scenario, and a new value for one of its fields."""
+CANDIDATES = 6
+MODE_WEIGHTS = {"upgraded": 1, "upgraded-detached": 1, "from-0.4": 1, "from-0.4-detached": 1, "far-keeper": 6}
+USUAL_WEIGHT = 4
+SHARED_MODES = ("shared-peer", "shared-keeper", "shared-keeper")
+THEMES = (
+    {
+        "work.body_name": ("edit", "edit", "log", "append", "tee", "write"),
+        "work.files": ("sent",),
+        "work.size": SIZES,
+    },
+    {
+        "work.body_name": ("edit", "edit", "append", "log"),
+        "work.files": ("sent",),
+        "work.has_equal_inputs": (True,),
+        "work.count": (7, 40, 40),
+        "work.size": (0, MIB - 1, MIB + 1, MIB + 1),
+    },
+    {"work.visits": (True,), "work.count": (7, 12), "work.slots": ("-j0",), "fault.kind": MACHINE_FAULTS},
+    {
+        "work.visits": (True,),
+        "work.body_name": ("grow",),
+        "work.files": ("workdir",),
+        "work.count": (7, 12),
+        "work.slots": ("-j0",),
+        "fault.kind": ("keeper crashed", "keeper restarted", "peer crashed", "peer restarted"),
+    },
+)
+"""Choices that matter together, but would rarely meet by chance. Some seeds begin with one of these."""
+THEME_RATE = 0.3
+
+
+def draw_scenario(seed: int, modes: list[str], kinds: list[str], without: Sequence[str] = ()) -> Scenario:
+    """Leave out each choice whose JSON contains a text of `without`.
+
+    Most mornings and faults need a certain kind of work. So several pieces of work are drawn, and the first that allows
+    the most of them is taken.
+    """
+    rng = Random(seed)
+
+    (mode,) = rng.choices(modes, [MODE_WEIGHTS.get(name, USUAL_WEIGHT) for name in modes])
+    kind = KINDS[rng.choice(kinds)]
+
+    def draw(part: str, kind: type, candidate: int = 0) -> list[Change]:
+        return [(part, one) for one in draw_changes(kind, f"{seed} {candidate}", without)]
+
+    theme = [(part, one) for part, one in _draw_theme(rng, kind) if not mentions(one, without)]
+    if ("work", {"body_name": "grow"}) in theme:  # two attempts meet in one file only on a shared disk
+        mode = rng.choice([name for name in SHARED_MODES if name in modes] or [mode])
+    start = Scenario(mode, kind())
+    if not start.is_valid():  # a far keeper cannot run the simplest command
+        start = start.change("work", **rng.choice([{"files": "sent"}] * 5 + [{"body_name": "words"}]))
+    start = _apply(start, draw("shape", Shape) + theme)
+    settled = {name for _, one in theme for name in one} & {
+        *list_changes(start.work),
+        *list_changes(start.fault),
+    }
+    events = draw("morning", Morning) + draw("fault", Fault)
+    events.sort(key=lambda event: Random(f"{seed} {event}").random())
+    candidates = []
+    for candidate in range(CANDIDATES):
+        work = draw("work", kind, candidate)
+        work.sort(key=lambda change: Random(f"{seed} {change}").random())
+        changes = [(part, one) for part, one in work + events if settled.isdisjoint(one)]
+        candidates.append(_apply(start, changes))
+    return max(candidates, key=_rate)
+
+
+def _draw_theme(rng: Random, kind: type) -> list[Change]:
+    """Leave out what this kind of work does not have."""
+    if rng.random() >= THEME_RATE:
+        return []
+    fields = list_choices(kind) + list_choices(Fault)
+    possible = {field.name: (field.default, *field.metadata["others"]) for field in fields}
+    changes = []
+    for path, values in rng.choice(THEMES).items():
+        part, name = path.split(".")
+        if suitable := [value for value in values if value in possible.get(name, ())]:
+            changes.append((part, {name: rng.choice(suitable)}))
+    return changes
+
+
+def _rate(scenario: Scenario) -> tuple:
+    """A mistake ends a scenario before its morning, so it would never win by its events."""
+    events = len(list_changes(scenario.morning).keys() - {"hides_edit"}) + bool(scenario.fault.kind)
+    return bool(scenario.work.mistake), events
+
+
+def _apply(scenario: Scenario, changes: list[Change]) -> Scenario:
+    """Make each change that leaves the scenario valid."""
+    for _ in range(3):  # a change may need a later one
+        refused = []
+        for part, change in changes:
+            changed = scenario.change(part, **change)
+            if changed.is_valid():
+                scenario = changed
+            else:
+                refused.append((part, change))
+        changes = refused
+    return scenario

@@ -1,0 +1,49 @@
+"""Sorts the lines on stderr into the items' own output, zlb's routine messages, and warnings.
+
+zlb does not mark its warnings, so every line that is not listed here counts as one.
+"""
+
+import re
+
+ANYTHING = ""
+"""The pattern that allows every warning."""
+REMARK = re.compile(r"^(?:[^\t\n]*\t)?remark on [^>\n]*\n", re.MULTILINE)
+"""What generated work prints on stderr, perhaps after a `--tag`."""
+ROUTINE = (
+    r"[:,] [\d,]+/[\d,]+ \(\d+ %\)",  # progress
+    r"r-\w+ (is kept by|runs in the background|has already ended)",
+    r"^zlb: commands (run|name) ",
+    r"this machine (may be switched off|must stay on)",
+    r"items? came from c\.db$",
+    r"^zlb wait: job \d+ of \d+: ",
+    r"r-\w+ was submitted in ",
+    r"zlb wait also writes ",
+    r"in Python, zlb\.Grid\(\)\.job",
+    r"compiling \w+ \(only the first time\)$",
+    r"^zlb submit: found ",
+    r"^j-\w+: (complete|found|not found)",
+    r"^done by ",
+    r"^about \d+ integers? w\w+ searched twice$",
+    r"^the trackers keep j-",
+    r"^to come back to it: ",
+)
+SLOW_MACHINE = (r"no item of r-\w+ has started yet", r"r-\w+ waits: ")
+"""True statements that only depend on the load."""
+USERS_WORDS = re.compile(r"STAGE|model\.bin|\bsorted\b|all\.log|helper|report|\b[a-e]\.txt|\bref\b|\blast\b")
+"""Names that generated work uses. Two runs' warnings are compared by these, so that rewording one changes nothing."""
+
+
+def split_stderr(stderr: str) -> tuple[str, str]:
+    """Return what the items have printed, and the rest."""
+    return "".join(REMARK.findall(stderr)), REMARK.sub("", stderr)
+
+
+def list_warnings(said: str) -> list[str]:
+    harmless = re.compile("|".join(ROUTINE + SLOW_MACHINE))
+    return [line for line in said.splitlines() if line and not harmless.search(line)]
+
+
+def find_traceback(said: str) -> str | None:
+    """Return the end of the first one."""
+    found = re.search(r"Traceback \(most recent call last\):\n(?: .*\n)*.*", said)
+    return found and found[0][-280:]

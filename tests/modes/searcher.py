@@ -1,0 +1,186 @@
+"""A user who starts the servers of a generated search, and runs it."""
+
+import re
+
+from tests.modes.grids import Machine, Server, join_grid, make_desk
+from tests.modes.installation import Unavailable
+from tests.modes.machines import Lab
+from tests.modes.outcomes import Difference, Outcome, compare
+from tests.modes.processes import Process, Stuck, Terminal
+from tests.modes.searches import Search
+from tests.modes.trial import Verdict
+
+THROTTLE = ["--simd", "hashlib", "--max-cpu", "25"]
+WORKS, COORDINATES = "working on j-", "coordinates job j-"
+"""What a peer logs. It coordinates only the searches that trackers keep."""
+
+
+class Searcher:
+    """Plays searches. The servers of an undisturbed one are kept for the next, if that needs the same."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.peers: list[Server] = []
+        """The cheat is the last."""
+        self.trackers: list[Server] = []
+        self._endpoints: tuple[list[str], list[str]] = [], []
+        """Of the honest peers and of the trackers."""
+        self._reusable: tuple | None = None
+        self._script: list[str] = []
+        """The commands that have started the servers."""
+
+    def try_search(self, search: Search) -> Verdict:
+        if not self.lab.has_namespaces:
+            raise Unavailable("searches need namespaces")
+        try:
+            if search.servers != self._reusable:
+                self._start_servers(search)
+            self.lab.script = list(self._script)
+            differences = self._run(search)
+        except Stuck as error:
+            differences = [Difference("progress", "an end", str(error), said=str(error))]
+        verdict = Verdict(differences, script=self.lab.make_script(), remark=self._describe_cheat(search))
+        self._reusable = search.servers
+        if differences or search.cheat or search.fault:
+            self.stop_servers()
+        return verdict
+
+    def stop_servers(self) -> None:
+        for server in self.peers + self.trackers:
+            server.kill()
+        self.peers, self.trackers, self._reusable = [], [], None
+
+    def _describe_cheat(self, search: Search) -> str:
+        if len(self.peers) <= search.peers:
+            return ""
+        return (
+            "with a cheat that got work" if WORKS in self.peers[-1].log else "with a cheat that got no work"
+        )
+
+    # The search
+
+    def _run(self, search: Search) -> list[Difference]:
+        earlier = {sign: self._count(sign) for sign in (WORKS, COORDINATES)}
+        outcome = self._submit(search)
+        differences = list(compare([search.expect()], [outcome], "the oracle"))
+        places = ("peers", WORKS, search.uses_peers), ("trackers", COORDINATES, search.uses_trackers)
+        for name, sign, is_wanted in places:
+            is_used = self._count(sign) > earlier[sign]
+            if is_used != is_wanted:
+                differences.append(Difference("use of", is_wanted, is_used, name, said=outcome.said))
+        return differences
+
+    def _submit(self, search: Search) -> Outcome:
+        lab = self.lab
+        words, variables = search.make_command(*self._endpoints)
+        terminal = Terminal(lab.project, variables)
+        if search.fault == "tracker off":
+            self.trackers[0].kill()
+        process = lab.start(words, terminal)
+        said = ""
+        if search.client == "detached":
+            lab.wait(process, "zlb submit")
+            if process.code == 0:
+                said = process.stderr
+                named = [word for word in words if word.startswith("--tracker")]
+                process = lab.start(["zlb", "wait", *named], terminal)
+        if search.fault.endswith("killed"):
+            self._strike(search, process)
+        lab.wait(process, "the search")
+        logs = "".join(server.log for server in self.peers + self.trackers)
+        return Outcome(process.code, process.stdout, said=said + process.stderr, servers_said=logs)
+
+    def _strike(self, search: Search, process: Process) -> None:
+        victim = self.peers[search.peers - 1]
+        self.lab.wait_until(lambda: WORKS in victim.log or process.has_ended(), "the start of the search")
+        if search.fault == "leader killed":
+            victim = max(self.trackers, key=_read_last_term_as_leader)
+        victim.kill()
+
+    def _count(self, sign: str) -> int:
+        return sum(peer.log.count(sign) for peer in self.peers)
+
+    # The servers
+
+    def _start_servers(self, search: Search) -> None:
+        lab = self.lab
+        self.stop_servers()
+        lab.begin("")
+        laptop = Machine("laptop", lab.home)
+        machines = [laptop] * max(search.peers, search.trackers)
+        hosts = ["127.0.0.1"] * len(machines)
+        if search.has_grid:
+            machines = [make_desk(lab, f"desk{number}", number) for number in range(1, len(machines) + 1)]
+            hosts = self._create_grid(machines, laptop)
+        cluster = {
+            f"desk{index + 1}": f"tcp://{hosts[index]}:{7201 + index}" for index in range(search.trackers)
+        }
+        options = ["--slots", "1"]
+        if search.peers_name_trackers:
+            options += [f"--tracker={endpoint}" for endpoint in cluster.values()]
+        honest_options = options + THROTTLE if search.is_slow else options
+
+        self.peers = [Server(lab, machine, honest_options) for machine in machines[: search.peers]]
+        for peer in self.peers:
+            peer.start()
+        self._start_trackers(machines, cluster)
+        if search.cheat:
+            self._start_cheat(search, laptop, options)
+        self._await_servers()
+        self._script = list(lab.script)
+        peers = [f"tcp://{hosts[index]}:{_read_port(self.peers[index])}" for index in range(search.peers)]
+        self._endpoints = peers, list(cluster.values())
+
+    def _name_host(self, machine: Machine) -> str:
+        """Members that have not met need each other's keys."""
+        doctor = self.lab.run(["zlb", "doctor", "--json"], Terminal(machine.home, {}), home=machine.home)
+        key = re.search(r"this machine as ([\w-]+)@", doctor.stdout)[1]
+        self.lab.script[-1] += " | grep -oP '[\\w-]+(?=@)'"
+        self.lab.keep_in_variable(key, "key")
+        return f"{key}@{machine.address}"
+
+    def _create_grid(self, machines: list[Machine], laptop: Machine) -> list[str]:
+        """Return each machine's `KEY@HOST`."""
+        owner, *others = machines
+        founder = Server(self.lab, owner, ["--slots", "1", "--listen", f"tcp://{owner.address}:7001"])
+        founder.start("grid create")
+        for machine in others:
+            join_grid(self.lab, owner, machine, "--own", "--role", "tracker")
+        join_grid(self.lab, owner, laptop, "--own")
+        hosts = [self._name_host(machine) for machine in machines]
+        founder.stop()
+        return hosts
+
+    def _start_trackers(self, machines: list[Machine], cluster: dict[str, str]) -> None:
+        members = ",".join(f"{name}={endpoint}" for name, endpoint in cluster.items())
+        founding = ["--cluster", members] if len(cluster) > 1 else ["--bootstrap"]
+        for machine, (name, endpoint) in zip(machines, cluster.items(), strict=False):
+            address = endpoint.rpartition("@")[2]
+            self.trackers.append(Server(self.lab, machine, ["--data", name, "--listen", address, *founding]))
+            self.trackers[-1].start("tracker")
+
+    def _start_cheat(self, search: Search, machine: Machine, options: list[str]) -> None:
+        if search.has_grid:
+            machine = make_desk(self.lab, "volunteer", 9)
+            join_grid(self.lab, self.peers[0].machine, machine)
+        self.peers.append(Server(self.lab, machine, [*options, "--simd", "hashlib"]))
+        self.peers[-1].start(ZLB_CHEAT=search.cheat)
+
+    def _await_servers(self) -> None:
+        for peer in self.peers:
+            signs = ["integers a second"]
+            if self.trackers:
+                signs.append("enrolled with")
+            elif len(self.peers) > 1:
+                signs.append(" joined")
+            for sign in signs:
+                peer.await_sign(sign)
+
+
+def _read_port(server: Server) -> str:
+    return re.search(r"listening on tcp://\S*:(\d+)", server.log)[1]
+
+
+def _read_last_term_as_leader(tracker: Server) -> int:
+    name = re.search(r"(\S+) listening on", tracker.log)[1]
+    return max(map(int, re.findall(rf"{name} leads, term (\d+)", tracker.log)), default=0)
