@@ -265,6 +265,11 @@ def only_ssh(lab: SshLab) -> None:
     said = laptop.run("zlb run --detach --keeper lab2 --workdir ... echo ::: 1 2>&1")
     check("--detach says who goes on", "goes on only on lab2:" in said, said)
     check("its job is collected", laptop.run("zlb wait") == "1\n")
+    hosts.append(lab.add_machine("hub"))
+    expect(laptop, f"add hub {PEER}", "added")
+    said = laptop.run("zlb run --detach --keeper lab2 --workdir ... 'sleep 5; hostname #' ::: $(seq 12) 2>&1")
+    check("a later open host joins them all", "goes on only" not in said, said)
+    check("a detached job then uses all four", len(set(laptop.run("zlb wait").split())) == 4)
     hosts[0].power_off()
     for command in ("grid members", "top --once", "run --workdir ... echo ::: 1"):
         check(f"zlb {command} shows a host that is down", "down: lab1" in laptop.run(f"zlb {command} 2>&1"))

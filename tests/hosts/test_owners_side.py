@@ -31,6 +31,7 @@ from zlb.hosts.dialogue import (
 from zlb.hosts.remote.owner_line import MARK
 from zlb.hosts.removing import is_collected
 from zlb.hosts.ssh import REMOTE_COMMAND
+from zlb.hosts.visits import HostReport
 from zlb.hosts.wheel import build_wheel
 from zlb.membership import grid_owner, machine_checks
 from zlb.membership.added_hosts import AddedHost, read_hosts, store_host, warn_of_expiry
@@ -265,6 +266,18 @@ def test_remove_says_that_the_logs_of_a_collected_job_are_deleted(lab1, grid, ss
     ssh(say(HostHello("lab1"), UnreleasedJobs(b"", [UnreleasedJob("r-W5MWEC", False, 0)]), HostDone()))
     result = grid("remove", "lab1")
     assert result.exit_code == 0 and "the logs of r-W5MWEC are deleted" in result.stderr
+
+
+@pytest.mark.parametrize("needs_ssh", [True, False])
+def test_only_hosts_with_a_silent_port_are_told_of_a_new_one(needs_ssh, offline, lab1, ssh, tmp_path):
+    (host,) = read_hosts(offline.owner)
+    store_host(offline.owner, replace(host, needs_ssh=needs_ssh))
+    received = tmp_path / "received"
+    received.touch()
+    ssh(f"{say(HostHello('lab1'), AgentReady('3'), HostDone())}; cat >{received}")
+    new = Mock(report=HostReport("lab2", "added"))
+    adding.HostAddition(offline.owner, adding.PeerWishes(), tmp_path).tell_closed_hosts([new], Mock())
+    assert (host.endpoints[0] in received.read_text()) == needs_ssh and not new.report.notes
 
 
 def test_add_without_names_visits_all_hosts_except_revoked_ones(offline, lab1, grid):

@@ -26,7 +26,7 @@ from zlb.hosts.tracker_hosts import TrackerHost, set_up_trackers
 from zlb.hosts.visits import HostReport, HostVisit, OnStep, run_step, visit_hosts
 from zlb.hosts.wheel import build_wheel
 from zlb.membership import grid_owner
-from zlb.membership.added_hosts import AddedHost, forget_host, read_hosts, store_host
+from zlb.membership.added_hosts import AddedHost, forget_host, read_current_hosts, read_hosts, store_host
 from zlb.membership.addresses import list_own_endpoints
 from zlb.membership.grid_membership import GridMembership, find_grid, leave_grid
 from zlb.membership.host_routes import find_routes
@@ -68,6 +68,7 @@ def add_hosts(
                 run_step(visits, addition.set_up)
                 addition.set_up_trackers(visits)
                 run_step(visits, addition.finish)
+        addition.tell_closed_hosts(visits, on_step)
         addition.check_peers(visits, on_step)  # after the logout, which ends all processes on some systems
     finally:
         if existing is None and not read_hosts(grid):
@@ -128,6 +129,28 @@ class HostAddition:
         visit.session.receive(dialogue.HostDone)
         if error := self._tracker_errors.get(visit):
             raise ZlbError(f"its peer runs, but it is not a working tracker: {error}", error.exit_code)
+
+    def tell_closed_hosts(self, visits: Sequence[HostVisit], on_step: OnStep) -> None:
+        """A new host introduces itself to the earlier ones. Those that admit only SSH have to dial it instead."""
+        new = [visit.report for visit in visits if visit.report.outcome == "added"]
+        if not new:
+            return
+        visited = {visit.report.destination for visit in visits}
+        closed = {host.destination for host in read_current_hosts(self._grid) if host.needs_ssh}
+
+        def tell(visit: HostVisit) -> None:
+            visit.say("telling it of the new hosts")
+            visit.session.send(
+                HostOrder("meet", self._order.grid, self._folders.get(visit.report.destination, ""))
+            )
+            visit.session.receive(AgentReady)
+            self.finish(visit)
+
+        with visit_hosts(sorted(closed - visited), on_step) as others:
+            run_step(others, tell)
+        if untold := " ".join(other.report.destination for other in others if other.report.error is not None):
+            for report in new:
+                report.notes.append(f"some hosts could not be told of it: later, run zlb grid add {untold}")
 
     def check_peers(self, visits: Sequence[HostVisit], on_step: OnStep) -> None:
         """Report how this machine reaches each peer, or why it does not."""

@@ -15,11 +15,13 @@
             TrackerReport    ──►
     remove: UnreleasedJobs   ──►
                              ◄──    true               or it closes stdin to refuse
+    meet:   AgentReady       ──►
+                             ◄──    PeerAddresses
     check:  HostFailure      ──►                       if its peer does not answer there
     HostDone                 ──►
 
-A host may send `SetupStep`, `SetupNote` and `HostFailure` at any time. `remove` talks to the release that is installed
-there, so its messages may only gain fields with defaults. `bootstrap.py` writes its messages by hand.
+A host may send `SetupStep`, `SetupNote` and `HostFailure` at any time. `remove` and `meet` talk to the release that is
+installed there, so their messages may only gain fields with defaults. `bootstrap.py` writes its messages by hand.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ def name_folder(grid: bytes, host: AddedHost) -> str:
 class HostOrder(Struct):
     """What the bootstrap program is to do. Only "add" uses the fields after `folder`."""
 
-    action: Literal["add", "remove", "check"]
+    action: Literal["add", "remove", "meet", "check"]
     grid: str
     folder: str = ""
     """The folder to which this destination has led before."""

@@ -1,4 +1,4 @@
-"""The steps on a host that need zlb: `python -m zlb.hosts.remote.agent add|restore|check|remove FOLDER`.
+"""The steps on a host that need zlb: `python -m zlb.hosts.remote.agent add|restore|meet|check|remove FOLDER`.
 
     FOLDER/state       the state directory of this host's peer, with its keys and the jobs that it keeps
     FOLDER/peer.json   the options of the peer
@@ -106,8 +106,11 @@ class HostAgent:
             if isinstance(message, dialogue.TrackerOrder):
                 send(self._tracker.carry_out(message))
                 continue
-            with ThreadPoolExecutor(ADDRESSES_KEPT_MAX) as pool:
-                list(pool.map(partial(remember_peer, self._read_grid()), message))
+            self._remember_peers(message)
+
+    def meet(self) -> None:
+        """Learn of new hosts, and change nothing else."""
+        self._remember_peers(ask(dialogue.AgentReady(sysconfig.get_python_version()), PeerAddresses))
 
     def restore(self) -> None:
         """Start the former peer again, if a failed `add` has stopped it."""
@@ -205,6 +208,10 @@ class HostAgent:
             return record
 
         change_record(self._state_dir / GRID_FILE, GridRecord, change)
+
+    def _remember_peers(self, addresses: PeerAddresses) -> None:
+        with ThreadPoolExecutor(ADDRESSES_KEPT_MAX) as pool:
+            list(pool.map(partial(remember_peer, self._read_grid()), addresses))
 
     def _remember_owner(self, terms: GridTerms) -> None:
         """A host that reaches the owner's peer renews its certificate there."""
@@ -311,7 +318,8 @@ def main() -> None:
     agent = HostAgent(Path(folder))
     try:
         agent.unlink_foreign_state()
-        {"add": agent.add, "restore": agent.restore, "check": agent.check, "remove": agent.remove}[action]()
+        actions = agent.add, agent.restore, agent.meet, agent.check, agent.remove
+        {method.__name__: method for method in actions}[action]()
     except (ZlbError, OSError) as error:
         send(dialogue.HostFailure(str(error)))
         sys.exit(ExitCode.FAILED)

@@ -201,6 +201,10 @@ def serve() -> None:
         if not other.name.endswith(order["grid"]):
             send("SetupNote", text=f"it also has the peer of another grid, in {other}")
     folder = HostFolder(path, order)
+    if action in ("meet", "check"):  # they leave the installation alone, and must not lock out an `add`
+        if folder.ask_agent(action):
+            send("HostDone")
+        return
     lock = folder.lock()
     is_done = False
     try:
