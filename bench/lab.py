@@ -66,7 +66,7 @@ WHERE_MAP = """
 import socket, time, zlb
 print(*zlb.Grid().map(lambda n: time.sleep(2) or socket.gethostname(), range(9)))
 """
-LINKS = ("100mbit", 200), ("1gbit", 1500)
+LINKS = ("100mbit", 200), ("1gbit", 1000)
 """The rates of the laptop's link in `transfer`, and the size of the file in MB."""
 
 
@@ -325,40 +325,47 @@ def environment(lab: SshLab) -> None:
     command = "'echo $CONDA_DEFAULT_ENV $DB $PATH; module load bwa && echo $DB #'"
     said = lab.laptop.run(f"zlb run --workdir ... {command} ::: 1")
     check("both lines take effect", said.startswith("analysis samtools") and said.endswith("bwa\n"), said)
+    other = lab.laptop.run("zlb run --workdir ... conda run -n base printenv ::: CONDA_DEFAULT_ENV")
+    check("conda run chooses another environment", other.strip() == "base", other)
     check("ssh gives the same", said == lab.laptop.run(f"ssh lab1 {command}"))
 
 
 def transfer(lab: SshLab) -> None:
-    """Compares whole zlb run commands through SSH with scp, in turns. Each moves a new file of random bytes."""
+    """Compares zlb run through SSH with scp, in turns, on new random files. An empty file gives the start-up time."""
     laptop = lab.laptop
     host = lab.add_machine("lab1")
     host.block(NOT_SSH)
     expect(laptop, f"add lab1 {PEER}", "added")
     laptop.run("zlb run --workdir ... true ::: 1")
     directions = {
-        "send": (laptop, "scp data lab1:copy", "zlb run --send {} 'test -s {}' ::: data"),
+        "send": (laptop, "scp data lab1:copy", "zlb run --send {} 'test -e {}' ::: data"),
         "return": (host, "scp lab1:data copy", "zlb run --return {} 'mv ~/data {}' ::: result"),
     }
     for rate, size_mb in LINKS:
         shaper = f"root tbf rate {rate} burst 256kb latency 50ms"
         laptop.network.router.run(*(f"tc qdisc replace dev {device} {shaper}" for device in ("wan", "lan")))
         for name, (source, *commands) in directions.items():
-            rounds = []
-            for _ in range(3):
-                source.run(f"head -c {size_mb}MB /dev/urandom >data; sync data")
-                rounds.append([size_mb / time_command(laptop, command) for command in commands])
-                for machine in (laptop, host):
-                    machine.run("rm -f data copy result")
-            scp, zlb = map(statistics.median, zip(*rounds, strict=True))
+            rounds = [time_copies(laptop, source, commands, size) for size in (0, size_mb) * 3]
+            scp_start_s, start_s = map(statistics.median, zip(*rounds[::2], strict=True))
+            scp_s, zlb_s = map(statistics.median, zip(*rounds[1::2], strict=True))
+            scp_rate = size_mb / (scp_s - scp_start_s)
+            zlb_rate = size_mb / (zlb_s - start_s)
             click.echo(
-                f"  {rate}, {name} {size_mb} MB: scp {scp:.1f} MB/s, zlb {zlb:.1f} MB/s, ratio {zlb / scp:.2f}"
+                f"  {rate}, {name} {size_mb} MB: scp {scp_start_s:.1f} s + {scp_rate:.1f} MB/s, "
+                f"zlb {start_s:.1f} s + {zlb_rate:.1f} MB/s; "
+                f"ratio {zlb_rate / scp_rate:.2f}, or {scp_s / zlb_s:.2f} with start-up"
             )
 
 
-def time_command(machine: LabMachine, line: str) -> float:
-    began = time.monotonic()
-    machine.run(line)
-    return time.monotonic() - began
+def time_copies(laptop: LabMachine, source: LabMachine, commands: Sequence[str], size_mb: int) -> list[float]:
+    source.run(f"head -c {size_mb}MB /dev/urandom >data; sync data")
+    times_s = []
+    for command in commands:
+        began = time.monotonic()
+        laptop.run(command)
+        times_s.append(time.monotonic() - began)
+    laptop.run("rm -f data copy result; ssh lab1 rm -f copy")
+    return times_s
 
 
 def service(lab: SshLab) -> None:

@@ -110,6 +110,8 @@ def test_a_host_gets_the_owners_version_whole_and_only_once(has_index, machines,
     assert (environment / "share/tool").exists()
     machines.versions["unrelated"] = "1"
     assert machines.install() == environment
+    del machines.versions["tool"]
+    assert installer.list_installed(machines.install())["tool"] == "1.0"
 
 
 def test_a_version_that_a_host_cannot_have_is_replaced_with_a_note(machines, capsys):

@@ -248,7 +248,7 @@ def test_a_host_that_is_down_is_named_once_unless_a_relay_reaches_it(server, why
     assert not lab.routes.list_down([lab.member.name_node("p-1")])
     for _ in range(2):
         host_routes.warn_of_down_hosts(lab.owner.state_dir)
-    assert caplog.messages == [f"down: lab1 ({why}); see zlb doctor"]
+    assert [line.partition(";")[0] for line in caplog.messages] == [f"down: lab1 ({why})"]
 
 
 def test_a_hanging_login_does_not_hold_up_the_other_hosts(lab, monkeypatch):

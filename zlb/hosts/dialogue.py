@@ -127,6 +127,8 @@ class FileWanted(HostMessage):
     requirements: tuple[str, ...] = ()
     error: str = ""
     """Why the host could not fetch them itself."""
+    kept: dict[str, str] = {}
+    """The host's versions of packages that the owner lacks."""
 
 
 class AgentReady(HostMessage):

@@ -84,7 +84,7 @@ class WheelSupply:
         """Raise `ZlbError` and `OSError`."""
         if wanted.name == "wheel":
             return [self._own]
-        key = wanted.name, wanted.platform, wanted.python, wanted.requirements
+        key = wanted.name, wanted.platform, wanted.python, wanted.requirements, *wanted.kept.items()
         with self._lock:
             if key not in self._prepared:
                 self._prepared[key] = self._prepare(wanted, Path(tempfile.mkdtemp(dir=self._folder)))
@@ -103,7 +103,8 @@ class WheelSupply:
             pack_wheel(path, [WheelEntry("uv.data/scripts/uv", uv.read_bytes())], "uv.dist-info")
             return [path]
         requirements = ["uv"] if wanted.name == "uv" else list(check_packages(wanted.requirements))
-        source, lock = write_preferences(folder, requirements, self._versions)
+        check_packages([f"{name}=={version}" for name, version in wanted.kept.items()])
+        source, lock = write_preferences(folder, requirements, wanted.kept | self._versions)
         variables, options = translate_pip_settings()
         options += ["--quiet", "--color=never", "--no-build", f"--python={sys.executable}"]
         options += [

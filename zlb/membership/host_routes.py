@@ -325,9 +325,11 @@ def describe_down(down: dict[AddedHost, str]) -> list[str]:
     names: dict[str, list[str]] = {}
     for host, why in down.items():
         names.setdefault(why, []).append(host.name)
-    return [
-        humanize.text(f"down: {', '.join(group)} ({why}); see zlb doctor") for why, group in names.items()
-    ]
+    lines = []
+    for why, group in names.items():
+        remedy = "run zlb grid add" if why == NOT_RUNNING else "see zlb doctor"
+        lines.append(humanize.text(f"down: {', '.join(group)} ({why}); {remedy}"))
+    return lines
 
 
 def find_routes(grid: GridMembership) -> HostRoutes:

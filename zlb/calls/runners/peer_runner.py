@@ -368,6 +368,8 @@ class PeerRunner(Runner):
                 return
         if self._refusals:
             raise Refused(self._refusals.get(True) or self._refusals[False])
+        if self._node.only_machine and self._node.neighbours.linked:
+            raise Unreachable("only the peers of other machines answer")
         raise Unreachable(str(NobodyAnswers("peer", endpoints)))
 
     def _is_python_awaited(self) -> bool:

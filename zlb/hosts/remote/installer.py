@@ -92,6 +92,9 @@ class HostInstaller:
         self._current = current
         self._order = order
         self._requirements = order["requirements"] + packages
+        installed = list_installed(current).items()
+        self._kept = {name: version for name, version in installed if name not in ("zlb", *order["versions"])}
+        """The versions of the packages that the owner lacks, which an upgrade should not change."""
         self._scratch = place / "scratch"
         self._shared = place.parent / SHARED
 
@@ -142,7 +145,9 @@ class HostInstaller:
             return
         send("SetupStep", text="it cannot fetch the packages, so this machine sends them")
         version = next(environment.glob("lib/python*")).name[len("python") :]
-        wheels = self._fetch("packages", error, python=version, requirements=self._requirements)
+        wheels = self._fetch(
+            "packages", error, python=version, requirements=self._requirements, kept=self._kept
+        )
         offline = "--no-config", "--offline", "--no-index", "--no-deps", "--reinstall", "--exact"
         # These files are never seen again, so they would only fill the shared cache.
         cache = "--cache-dir", self._scratch / "cache"
@@ -153,7 +158,9 @@ class HostInstaller:
     def _install_from_index(self, uv: Path, wheel: Path, options: "list[str]") -> str:
         index = translate_pip_settings()
         options = options + index.options
-        wanted, lock = write_preferences(self._scratch, self._requirements, self._order["versions"])
+        wanted, lock = write_preferences(
+            self._scratch, self._requirements, {**self._kept, **self._order["versions"]}
+        )
         impatient = dict(index.variables, UV_HTTP_RETRIES="1")  # a firewall may drop the packets
         error = self._try_uv(uv, "pip", "compile", *options, wanted, "-o", lock, **impatient)
         return error or self._try_uv(uv, "pip", "install", *options, "-r", lock, wheel, **index.variables)
