@@ -252,7 +252,7 @@ def only_ssh(lab: SshLab) -> None:
     expect(laptop, "add", "unchanged unchanged unchanged")
     said = laptop.run(f"{SEARCH} 2>&1")
     check("README's search finds its answer", "828028" in said, said)
-    said = laptop.run(f"{SEARCH} --all --range :256Mi 2>&1")
+    said = laptop.run(f"{SEARCH} --all --range :64Mi 2>&1")
     check("a longer one uses all three", all(name in said.partition("done by")[2] for name in HOSTS), said)
     laptop.run("head -c 30M /dev/urandom >common; for n in $(seq 9); do seq $n >$n.log; done")
     said = laptop.run(

@@ -31,6 +31,7 @@ class PretendedHost:
         self.folder.mkdir()
         self.peer = Mock(find_restart=lambda: ("boot", ""), list_environment_changes=list)
         self._monkeypatch = monkeypatch
+        monkeypatch.delenv("PYTHONPATH", raising=False)
         monkeypatch.setenv("HOME", str(folder))
         monkeypatch.setenv("ZLB_STATE_DIR", str(folder / "usual"))
         monkeypatch.setattr(agent, "LastingPeer", lambda *_: self.peer)
@@ -155,6 +156,13 @@ def test_a_changed_environment_restarts_a_healthy_peer(host):
     host.peer.list_environment_changes = lambda: ["PATH"]
     host.run("add")
     assert host.peer.start.call_count == 2
+
+
+def test_a_pythonpath_that_breaks_numpy_is_reported(host, tmp_path, monkeypatch, capsys):
+    (tmp_path / "numpy.py").write_text("raise ImportError('built for Python 3.8')")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    host.run("add")
+    assert "built for Python 3.8" in capsys.readouterr().out
 
 
 def test_a_host_that_was_removed_returns_under_its_name(host):

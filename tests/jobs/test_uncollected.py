@@ -1,6 +1,5 @@
 """Results that were not collected are neither overlooked nor deleted by accident."""
 
-
 import pytest
 from click.testing import CliRunner
 

@@ -39,7 +39,7 @@ from zlb.hosts import dialogue
 from zlb.hosts.dialogue import GridTerms, HostMessage, HostStarted, PeerAddresses, SetupNote, UnreleasedJob
 from zlb.hosts.reach import CONNECT_S, find_answering, remember_peer
 from zlb.hosts.remote.host_tracker import HostTracker
-from zlb.hosts.remote.lasting_peer import LastingPeer, find_peer_processes
+from zlb.hosts.remote.lasting_peer import LastingPeer, explain_shadowing, find_peer_processes
 from zlb.hosts.remote.machine import read_ssh_address
 from zlb.hosts.remote.owner_line import MARK
 from zlb.jobs.folder import list_folders
@@ -247,8 +247,8 @@ class HostAgent:
         if not is_unchanged:
             self._replace_peer(options)
         restart, note = self._peer.find_restart()
-        if note:
-            send(SetupNote(note))
+        for text in filter(None, (note, explain_shadowing())):
+            send(SetupNote(text))
         outcome: Literal["unchanged", "updated"] = "unchanged" if is_unchanged else "updated"
         return HostStarted(
             outcome, restart, self._list_endpoints(), self._folder.name, self._read_grid().record.local

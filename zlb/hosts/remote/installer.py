@@ -113,6 +113,7 @@ class HostInstaller:
         options = ["--python", str(python), "--no-build"]
         if is_damaged:  # the cache has hard links to the same files
             options.append("--no-cache")
+            send("SetupStep", text="its installation is damaged")
         self._fill(uv, environment, options)
         (environment / FOLLOWS_PIP).touch()
         (environment / "origin").write_text(self._describe_origin(environment, python))

@@ -52,6 +52,17 @@ def _find_last_line(output: bytes) -> str:
     return output.decode(errors="replace").strip().rpartition("\n")[2].removeprefix("Error: ")
 
 
+def explain_shadowing() -> str:
+    """A peer imports these late, so it starts even if `module load` has put unsuitable ones ahead of its own."""
+    if not os.environ.get("PYTHONPATH"):
+        return ""
+    command = sys.executable, "-P", "-c", "import numpy, numba"
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    if done.returncode == 0:
+        return ""
+    return f"with its PYTHONPATH, searches and functions cannot import NumPy or numba: {_find_last_line(done.stderr)}"
+
+
 class LastingNode:
     """The `zlb ROLE` process of one host folder. Methods raise `ZlbError` and `OSError`."""
 
