@@ -2,6 +2,7 @@
 
 import re
 import shlex
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -9,6 +10,7 @@ from zlb.core.config import Method
 from zlb.core.errors import NobodyAnswers
 from zlb.core.events import WorkerAccused
 from zlb.drivers.running_nodes import NodeEntry
+from zlb.membership.added_hosts import AddedHost
 from zlb.membership.bans import Ban, read_bans, save_ban
 from zlb.protocols.tracker import commands
 from zlb.search import search_bans
@@ -66,13 +68,13 @@ def test_more_hits_than_trackers_keep_go_to_the_peers(submit, grid, found):
 @pytest.mark.parametrize(
     ("rule", "rest"),
     [
-        ("--all", "0:100 900000:1000000"),
-        ("--lowest", "0:100 828028:828029"),
+        ("--all", "0:5 6:100 900000:1000000"),
+        ("--lowest", "0:6"),
     ],
 )
 def test_a_timeout_at_trackers_says_how_to_search_the_rest(submit, found, monkeypatch, rule, rest):
     def cancel(job):
-        found.work(job, 100, 899_900)
+        found.work(job, 100, 899_900, hits=((5, bytes(32)),))
         found.apply(commands.Steer(job, commands.Status.CANCELLED))
 
     monkeypatch.setattr(found, "cancel", cancel)
@@ -112,7 +114,8 @@ def test_a_detached_search_bans_its_cheat_until_that_is_lifted(call, found, tmp_
     assert (later.banned, later.pardoned) == ((), (MACHINE,))
     accuse(found, later.job)
     call("wait")
-    assert list(read_bans(tmp_path)) == [MACHINE]
+    last = found.registry.jobs[call("submit", "-d", "20", "--detach").stdout.strip()].spec
+    assert (last.banned, last.pardoned) == ((MACHINE,), ())
 
 
 def test_the_search_of_another_member_bans_nobody_here(call, found, tmp_path):
@@ -137,3 +140,24 @@ def test_plain_wait_names_the_other_searches_that_have_ended(call, found):
         found.finish(job)
     assert re.search(f"not shown: .*: {jobs[0]}\n", call("wait").stderr)
     assert "not shown" not in call("wait").stderr
+
+
+def test_a_search_is_followed_after_its_trackers_have_moved(call, found):
+    job = call("submit", "-d", "20", "--detach", "--tracker", "ipc://former").stdout.strip()
+    assert call("status", job).exit_code == 0 and found.endpoints == ("tcp://127.0.0.1:2",)
+
+
+def test_a_failed_check_of_a_plug_in_kernel_is_no_proof(submit, grid, tmp_path):
+    submit("-d", "20")
+    search_bans.ban_cheat(grid.calls[0]._replace(kernel=object()), WorkerAccused("j", CHEAT, "lied", 0))
+    assert not read_bans(tmp_path)
+
+
+def test_trackers_are_bypassed_if_they_lack_a_host_that_this_machine_reaches(
+    submit, grid, found, monkeypatch
+):
+    routes = MagicMock(find_open=lambda wanted, has_others: wanted)
+    routes.list_peers.return_value = {PEER: AddedHost("lab2", "lab2", "lab2", bytes(32), 0, ())}
+    monkeypatch.setattr("zlb.membership.host_routes.get_routes", lambda state_dir: routes)
+    said = submit("-d", "20", "--timeout", "10ms").stderr
+    assert grid.calls and "no link with lab2" in said

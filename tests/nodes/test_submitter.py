@@ -10,6 +10,7 @@ from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.work import Oracle, SearchJob, StopRule
 from zlb.nodes.submitter import Submitter
+from zlb.wire import codec
 from zlb.wire.messages import (
     ErrorReply,
     Goodbye,
@@ -25,6 +26,7 @@ from zlb.wire.messages import (
     Welcome,
     WireInterval,
 )
+from zlb.wire.status_messages import Forwarded, StatusRequest
 
 P, AT = NodeId("p"), Endpoint("tcp://127.0.0.1:1")
 WELCOME = Welcome("p", 1, AT, AT, "", ())
@@ -140,3 +142,10 @@ def test_a_worker_that_only_publishes_is_not_lost() -> None:
         node.on_message(second * SECOND, P, LoadUpdate("p", 1, second, 0, 0.0, 0, 1))
         node.on_tick(second * SECOND)
     assert node.neighbours.linked == [P]
+
+
+def test_a_browser_that_cheats_does_not_get_the_machine_of_its_dashboard_banned() -> None:
+    node, dashboard, browser = submitter(), "desk.key.u-1", "browser-1.key.1"
+    for message in (StatusRequest(True), REQUEST):
+        node.on_message(0, P, Forwarded(dashboard, "s", bytes(codec.encode(message)), browser))
+    assert node.coordinator.supervisor.bans.is_browser(browser)

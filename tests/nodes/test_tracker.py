@@ -4,7 +4,14 @@ import pytest
 
 from tests.support.tracker_room import Room, at, led, submit
 from zlb.core.errors import ErrorCode
-from zlb.core.events import CommandApplied, NeighbourRefused, ReadConfirmed, RoleChanged, Stopped
+from zlb.core.events import (
+    ClusterKnown,
+    CommandApplied,
+    NeighbourRefused,
+    ReadConfirmed,
+    RoleChanged,
+    Stopped,
+)
 from zlb.core.ids import NodeId
 from zlb.core.limits import ASKS_BYTES_MAX, ENTRY_BYTES_MAX, MS, SECOND
 from zlb.protocols.raft.sessions import command, open_session, read_session_number, repeatable
@@ -431,3 +438,17 @@ def test_a_follower_that_moved_is_listed_where_it_is_now() -> None:
     room.start(follower, "tcp://moved:7000", incarnation=2)
     room.run(3 * SECOND)
     assert room.nodes[room.leader].registry.trackers[NodeId(follower)] == "tcp://moved:7000"
+
+
+def test_a_tracker_names_its_members_only_while_it_knows_a_leader() -> None:
+    room, leader, others = led()
+
+    def list_members():
+        return [
+            event.members for node, event in room.events if node == leader and isinstance(event, ClusterKnown)
+        ][-1]
+
+    assert len(list_members()) == 3
+    room.away.update(others)
+    room.run(3 * SECOND)
+    assert not list_members()

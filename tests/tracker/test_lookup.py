@@ -182,3 +182,9 @@ def test_a_lone_tracker_may_start_afresh_unless_the_grid_has_others(grid, state,
     remember(grid, "y", REMOTE[:1])
     with pytest.raises(ZlbError, match=r"192\.0\.2\.1"):
         refuse_second_cluster(state)
+
+
+def test_one_wiped_member_of_two_does_not_replace_its_cluster(grid, state):
+    remember(grid, "x", THREE[:2])
+    remember(grid, "wiped", THREE[:1])
+    assert find_trackers(state).endpoints == THREE[:2]
