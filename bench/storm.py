@@ -165,7 +165,8 @@ class Storm:
         dice = self._dice[name]
         # A CPU limit makes jobs take as long on any host, but rules out functions.
         share = self.network.function_options if name in FUNCTION_PEERS else ("--max-cpu", "30")
-        lent = "--slots", "1", "--nice", "0", *share
+        # A peer that loaded numba during the storm would seem to leak.
+        lent = "--slots", "1", "--nice", "0", "--simd", "llvmlite", *share
         listen = "--listen", dice.choice(endpoints[name])
         module = (
             ["storm_peer", str(self._quiet_file(name))]
