@@ -97,7 +97,7 @@ class Commands(Work):
     def needs_directory(self) -> bool:
         """Whether it names a path that it does not send, or asks for the submitter's directory."""
         names_path = self.body.reads_item or self.folder not in ("here", "below")
-        names_path = names_path or self.style == "no command" or self.body.writes == "elsewhere"
+        names_path = names_path or self.style == "no command"
         return self.files == "workdir" or (names_path and not self.declares_files)
 
     @property

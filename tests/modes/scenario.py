@@ -202,7 +202,11 @@ class Scenario:
             return False  # nobody is there to read the lines
         elif mode.is_from_0_4 and not work.suits_release_0_4():
             return False
-        elif mode.peer == "far" and mode.is_detached and work.needs_directory:
+        elif (
+            mode.peer == "far"
+            and mode.is_detached
+            and (work.needs_directory or work.body.writes == "elsewhere")
+        ):
             return False  # that keeper cannot run it
         restarts = morning.again == "retry" or morning.meanwhile == "cancel"
         if mode.is_from_0_4 and restarts and morning.from_elsewhere:
