@@ -408,3 +408,10 @@ def test_a_peer_needs_to_share_only_the_output_directory_until_an_item_names_a_f
     written = {path.stem: path.read_text() for path in tmp_path.glob("*.txt")}
     assert written == {"first": "1\n", "second": "1\n", "real": "0\n"}
     assert not list(tmp_path.glob(".zlb-run-*"))
+
+
+def test_a_peer_must_share_every_output_directory(far, directory, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (shared := tmp_path.with_name(f"{tmp_path.name}-out")).mkdir()
+    assert zlb_run(*far.option, f"echo {{}} 2> {shared}/log > {directory}/out", ":::", "p").code == 0
+    assert (directory / "out").read_text() == "p\n"

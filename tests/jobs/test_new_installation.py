@@ -57,9 +57,11 @@ def test_calls_wait_for_the_restart_of_a_peer_that_was_upgraded(releases, desk, 
     program = client.start("-c", MAP + "print('results', *grid.map(work, range(3)))", peer.endpoint)
     upgrade_during_first_call()
     program.wait_for("gets no more calls: zlb was upgraded")
+    program.wait_for("calls are waiting for .*restart it")
     peer.end(signal.SIGTERM)
     server.serve("peer", listen=peer.endpoint)
     assert program.wait_for("^results (.*)")[1] == "0 1 2"
+    assert sum("gets no more calls" in line for line in program.said) == 1
 
 
 @pytest.mark.slow
