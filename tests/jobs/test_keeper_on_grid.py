@@ -188,8 +188,8 @@ def test_default_job_follows_what_has_happened_on_the_keeper(lab):
     newest = detach("echo", ":::", "last")
     lab.wait_until(lambda: not any(lab.kept(job).read_summary().is_open for job in (uncollected, newest)))
     lab.zlb("laptop", "cancel", cancelled)
-    answer = lab.zlb("laptop", "wait", code=6)
-    assert answer.out == "first\nlast\n" and f"{cancelled} was cancelled" in answer.err
+    answer = lab.zlb("laptop", "wait")
+    assert answer.out == "first\nlast\n" and f"name one of: {cancelled}" in answer.err
     lab.wait_until(lambda: not lab.kept(cancelled).read_summary().is_open)
     lab.zlb("laptop", "wait", cancelled, code=6)
     lab.zlb("laptop", "retry", cancelled)

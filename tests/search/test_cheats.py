@@ -132,7 +132,7 @@ def test_whoever_was_found_out_is_remembered(
     alone = grid([cheater], *ALL)
     assert (alone.code, alone.done["status"], found(alone)) == (6, "failed", [])
     assert (
-        f"(all peers are banned: failed a check in an earlier job (see trust.json): {cheater.node})"
+        f"(all peers are banned: failed a check in an earlier job (see zlb grid bans): {cheater.node})"
         in alone.err
     )
 
@@ -141,7 +141,8 @@ def test_with_cheats_alone_there_is_no_result(volunteer: Callable, grid: Callabl
     cheats = [volunteer("skip=1.0"), volunteer("skip=1.0")]
     answer = grid(cheats, *(word for word in ALL if word != "--json"))
     assert answer.code == 6
-    first, second, last = answer.err.splitlines()[:3]
+    assert all(f"zlb grid unban {cheat.node}" in answer.err for cheat in cheats)
+    first, second, last = [line for line in answer.err.splitlines() if "unban" not in line][:3]
     assert {line.split()[0] for line in (first, second)} == {cheat.node for cheat in cheats}
     assert ": failed (all peers are banned: p-" in last
 

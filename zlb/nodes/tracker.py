@@ -122,8 +122,7 @@ class Tracker(LinkedNode):
         """The elections that we have started since we last knew a leader."""
         self.grid_peers: tuple[Endpoint, ...] = ()
         """Peers that a leader dials while none has registered. That is how a grid learns of a new cluster."""
-        self._described: tuple[str, int, bool] = "", self.registry.version, False
-        """The state that the last `ClusterKnown` was based on."""
+        self._described = ClusterKnown("", ())
 
     # -- events
 
@@ -290,12 +289,11 @@ class Tracker(LinkedNode):
 
     def _describe_cluster(self, has_leader: bool) -> None:
         """After a restart the registry is that of the last snapshot, whose members may be out of date."""
-        registry = self.registry
-        state = registry.history, registry.version, has_leader
-        if registry.history and state != self._described:
-            self._described = state
-            members = tuple(registry.trackers.values()) if has_leader else ()
-            self._emit(ClusterKnown(registry.history, members))
+        history = self.registry.history
+        members = tuple(self.registry.trackers.values()) if has_leader else ()
+        if history and (history, members) != self._described:
+            self._described = ClusterKnown(history, members)
+            self._emit(self._described)
 
     def _call_trackers(self, now: int) -> None:
         """Keep links with all members: where the log says, or before it does, where we were told at the start."""
