@@ -142,9 +142,8 @@ class Bus:
         self._held_goodbyes: dict[Address, Message] = {}
         """A relay closes our circuits at GOODBYE, so it gets that after the nodes behind it have had theirs."""
         self._greeting: tuple[Route, Hello] | None = None
-        """The HELLO that the node is answering."""
         self._welcome: tuple[Route, Welcome] | None = None
-        """The WELCOME that the node is handling."""
+        """These two are the latest greetings, which the node is handling."""
         self._router: Socket | None = None
         self._publications = Publications(self._socket, self._resolver)
         self.listen, self.publish_endpoint = self._bind_all(listen, publish)
