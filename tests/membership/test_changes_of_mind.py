@@ -3,6 +3,7 @@
 import json
 import shutil
 import socket
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -125,8 +126,10 @@ def test_revocations_outlive_leave_and_create(offline):
 def test_a_service_restores_revocations_that_an_earlier_release_dropped(offline, monkeypatch):
     laptop = offline.join("laptop")
     offline.revoke("laptop")  # only members.json has it
-    monkeypatch.setattr(connections, "Bus", lambda me, context, listen, publish, keys, *_: keys)
-    keys = connections.open_bus("p-1", offline.owner.state_dir, listen="tcp://127.0.0.1:7401")
+    monkeypatch.setattr(
+        connections, "Bus", lambda me, context, listen, publish, keys, *_: SimpleNamespace(keys=keys)
+    )
+    keys = connections.open_bus("p-1", offline.owner.state_dir, listen="tcp://127.0.0.1:7401").keys
     assert keys.rules.is_revoked(laptop.curve.public)
 
 

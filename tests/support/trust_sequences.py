@@ -74,7 +74,9 @@ class Machines:
         monkeypatch.setattr(peer, "serve", self._serve)
         monkeypatch.setattr(service, "find_login_service", lambda: login)
         monkeypatch.setattr(run_peer, "open_sandbox", self._open_sandbox)
-        monkeypatch.setattr(connections, "Bus", lambda me, context, listen, publish, keys, *_: keys)
+        monkeypatch.setattr(
+            connections, "Bus", lambda me, context, listen, publish, keys, *_: SimpleNamespace(keys=keys)
+        )
         monkeypatch.setattr(keyed_call, "call_peers", self._ask_owner)
         monkeypatch.setattr(grid_owner, "call_peers", lambda *_: {})
         monkeypatch.setattr(grid_owner, "require_usable_endpoint", lambda listen: None)
@@ -122,10 +124,10 @@ class Machines:
     def _serve(self, options, state_dir: Path, output, entry=None) -> None:
         member_list._listed.pop(state_dir, None)  # as in a new process
         options = apply_settings(options)
-        keys = connections.open_bus("p-1", state_dir, options.grid.record.peers, options.listen)
-        state, bus = SimpleNamespace(path=state_dir), SimpleNamespace(keys=keys)
+        bus = connections.open_bus("p-1", state_dir, options.grid.record.peers, options.listen)
+        state = SimpleNamespace(path=state_dir)
         owners = run_peer._name_owners(options, state, self._open_sandbox(options, state_dir), bus)
-        self.peers[self._name] = SimpleNamespace(keys=keys, owners=owners)
+        self.peers[self._name] = SimpleNamespace(keys=bus.keys, owners=owners)
 
     def _define(self, arguments, **_) -> None:
         self.services[self._name] = arguments

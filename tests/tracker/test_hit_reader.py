@@ -39,6 +39,6 @@ def test_each_hit_is_delivered_once(states, delivered: list[int], surplus: int) 
     for state in states:
         is_last = False
         while not is_last:
-            _, new_hits, is_last, _ = reader.read(Listing(*state))
+            _, new_hits, is_last, *_ = reader.read(Listing(*state))
             got += [n for n, _ in new_hits]
     assert (got, reader.surplus) == (delivered, surplus)
