@@ -66,7 +66,7 @@ WHERE_MAP = """
 import socket, time, zlb
 print(*zlb.Grid().map(lambda n: time.sleep(2) or socket.gethostname(), range(9)))
 """
-LINKS = ("100mbit", 200), ("1gbit", 1000)
+LINKS = ("100mbit", 200), ("1gbit", 600)
 """The rates of the laptop's link in `transfer`, and the size of the file in MB."""
 
 
