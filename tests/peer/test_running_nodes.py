@@ -1,5 +1,6 @@
 """Peers, trackers and searches find each other through their state directory."""
 
+import hashlib
 import os
 import signal
 import subprocess
@@ -162,6 +163,10 @@ def test_the_executables_form_a_system_and_killed_ones_do_not_count(spawn, submi
     answer = submit("-d", "20", more=more)
     assert answer.integers == [828028] and "found 2 peers and a tracker" in answer.err
     assert "and a tracker" not in submit("-d", "20", "--local", "1", more=more).err
+    (tmp_path / "words").write_text("wrong\nsecret\n")
+    digest = hashlib.sha256(b"secret").hexdigest()
+    guessed = submit("--words", str(tmp_path / "words"), "--digest", digest, more=more)
+    assert "secret" in guessed.out and "found 2 peers on" in guessed.err
     assert submit("-d", "20", "--detach", more=more).out.startswith("j-")
     search = spawn(Process, "zlb.cli.commands.submit", "-d", "60", "--range", ":1Ti", "--json", more=more)
     search.wait_for_event("accepted")

@@ -250,7 +250,9 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
         if name in flags.typed:
             raise click.UsageError(f"--words and --{name.replace('_', '-')} cannot be combined")
     if not (target.is_named or identify_grid(target.state_dir)):  # `Grid` finds a grid's peers itself
-        target = target._replace(peers=find_local_peers(target))
+        target, found = find_default_target(target, may_track=False)
+        if found and not flags.quiet:
+            shared.complain(click.get_current_context(), found)
     kernel, name, params = search_request.choose_kernel(flags)
     rule, hits_wanted = search_request.choose_stop_rule(flags, is_short=False)
     timeout = None if flags.timeout is None else flags.timeout / SECOND
