@@ -17,9 +17,9 @@ from tests.support.waiting import wait_until
 from zlb.calls.client.attempt_log import AttemptLog
 from zlb.calls.client.options import DEFAULT_OPTIONS
 from zlb.calls.pool.account_locks import DeviceLocks
+from zlb.calls.pool.memory_samples import MemorySamples
 from zlb.core.devices import GPUS_TAKEN
 from zlb.drivers.system.gpus import CUDA, find_gpus
-from zlb.drivers.system.process_usage import measure_processes
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="uses flock and /proc")]
 MB = 1 << 20
@@ -255,13 +255,13 @@ def test_the_peak_memory_is_that_of_each_attempt(attempts, monkeypatch, tmp_path
         for child in children:
             child.communicate(b"\n")
 
-    def measure(*arguments, **keywords):
-        if (used := measure_processes(*arguments, **keywords)) > 200 * MB:
+    def take_sample(samples, *arguments, take=MemorySamples._take):
+        take(samples, *arguments)
+        if samples.peak_bytes > 200 * MB:
             sampled.touch()
-        return used
 
     sampled = tmp_path / "sampled"
-    monkeypatch.setattr("zlb.calls.pool.worker_handle.measure_processes", measure)
+    monkeypatch.setattr(MemorySamples, "_take", take_sample)
     with zlb.Grid(1) as grid:
         for size in 200 * MB, 0:
             grid.submit(lambda size: len(b"x" * size), size).result()

@@ -38,7 +38,13 @@ class ManualRunner(Runner):
         self.stopped, self.is_closed = [], False
         self.queue = CallQueue(
             self._start,
-            Mock(capture=lambda *_: NO_PROGRAM, extend=lambda *_: NO_PROGRAM, setup=RunSetup(), places={}),
+            Mock(
+                capture=lambda *_: NO_PROGRAM,
+                extend=lambda *_: NO_PROGRAM,
+                setup=RunSetup(),
+                places={},
+                reports=None,
+            ),
         )
 
     def _start(self, feed, on_output):
