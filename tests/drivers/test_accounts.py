@@ -10,7 +10,7 @@ import pytest
 import zmq
 
 from tests.support.accounts import NOBODY, needs_root
-from tests.support.buses import connect, hear, run_until
+from tests.support.buses import WITHIN_S, connect, hear, run_until
 from tests.support.role_callers import CALLERS, NODES, ask_for_calls, open_bus, plain_bus, running
 from zlb.drivers.bus import Bus
 from zlb.drivers.curve import new_curve_key
@@ -86,6 +86,50 @@ def test_another_account_that_takes_over_the_port_gets_nothing(monkeypatch) -> N
                 until=lambda: program.guard.counts["account"] or second.received,
             )
             assert not second.received
+
+
+@pytest.mark.parametrize("is_second_ours", [True, False])
+def test_a_connection_does_not_inherit_the_check_of_one_that_broke(is_second_ours, monkeypatch) -> None:
+    ours, theirs = accounts._find_own(), "65533"
+    account = theirs if is_second_ours else ours
+    monkeypatch.setattr(accounts, "find_listener_account", lambda *_: account)
+    with plain_bus() as program:
+        program.guard.checks_accounts = True
+        with plain_bus("tcp://127.0.0.1:*") as first, closing(first):
+            program.send(first.listen, Hello(program.me, 1, first.listen, "", ""))
+            (questions,) = program.guard.sockets
+            assert questions.poll(WITHIN_S * 1000)
+            dealer = program._dealers[first.listen]
+            monitor = dealer.get_monitor_socket(zmq.EVENT_DISCONNECTED)
+        with monitor:
+            assert monitor.poll(WITHIN_S * 1000)
+            dealer.disable_monitor()
+        program.guard.on_ready()
+        account = ours if is_second_ours else theirs
+
+        with zmq.Context() as context, closing(Bus(first.me, context, first.listen, None)) as second:
+            src, _ = hear(Hello, second)
+            second.send(src, Welcome(second.me, 1, second.listen, second.listen, "", ()))
+            assert "was not checked" in hear(ErrorReply, second, program)[1].detail
+            assert not program.received
+            connect(program, second)
+            assert program.guard.may_return_pickles(second.me) == is_second_ours
+
+
+def test_a_link_survives_a_reconnect_to_the_same_account() -> None:
+    with plain_bus() as program:
+        program.guard.checks_accounts = True
+        with plain_bus("tcp://127.0.0.1:*") as first, closing(first):
+            connect(program, first)
+        with zmq.Context() as context, closing(Bus(first.me, context, first.listen, None)) as second:
+            src, _ = run_until(
+                lambda bus, *_: bus is second,
+                program,
+                second,
+                meanwhile=lambda: program.send(first.me, TaskAck("j", 1)),
+            )
+            second.send(src, TaskAck("j", 2))
+            assert hear(TaskAck, program)[0] == first.me
 
 
 @pytest.mark.parametrize("lister", ["native", "psutil", "psutil without root"])

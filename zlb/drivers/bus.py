@@ -174,7 +174,7 @@ class Bus:
         route = self._to.get(to)
         if route is None:
             if type(message) is Hello:
-                self._drop_if_rerouted(Endpoint(to))
+                self._drop_if_outdated(Endpoint(to))
             route = self._find_route(to)
         if route is None:
             self.counts["lost"] += 1
@@ -664,12 +664,13 @@ class Bus:
             return endpoint
         return endpoints.with_key(endpoint, self.keys.own.public)
 
-    def _drop_if_rerouted(self, endpoint: Endpoint) -> None:
-        """Close a DEALER without a link if another way to its endpoint has been found meanwhile."""
+    def _drop_if_outdated(self, endpoint: Endpoint) -> None:
+        """Close a DEALER without a link if its account check lags, or there is a new route to its endpoint."""
         dealer = self._dealers.get(endpoint)
-        if self.keys is None or dealer is None or dealer in self._nodes:
+        if dealer is None or dealer in self._nodes:
             return
-        if self.keys.find_detour(endpoint) != self._detours.get(dealer):
+        is_rerouted = self.keys is not None and self.keys.find_detour(endpoint) != self._detours.get(dealer)
+        if is_rerouted or dealer in self.guard.unchecked:
             self.hang_up(endpoint)
 
     def _drop_if_dead(self, endpoint: Endpoint) -> None:

@@ -5,6 +5,9 @@ only thing that belongs to a connection: a dialler chooses its routing id, and a
 
 * A listener with keys is asked about the dialler's CURVE key. The name is that key.
 * A DEALER without keys can ask to be checked, too. The name then says whether we trust the listener's account.
+
+If a DEALER's connection breaks before it has read our answer, libzmq gives that answer to the next connection, and
+stays one answer behind from then on. So these names are numbered, and only a DEALER's latest one is valid.
 """
 
 from __future__ import annotations
@@ -25,13 +28,15 @@ ZAP_ENDPOINT = "inproc://zeromq.zap.01"
 KEYED_DOMAIN = b"zlb"
 ACCEPTED, BUSY, REFUSED = b"200", b"300", b"400"
 TRUSTED, UNTRUSTED = "trusted account", "other account"
-"""The two values of `User-Id` on connections without keys."""
+"""How `User-Id` begins on connections without keys."""
 
 
 @dataclass(slots=True)
 class _Dialled:
     where: Endpoint
     was_trusted: bool = False
+    name: str = ""
+    """From the answer to its latest question."""
 
 
 class Handshakes:
@@ -67,6 +72,11 @@ class Handshakes:
     def forget(self, dealer: zmq.Socket[bytes]) -> None:
         self._dialled.pop(dealer.getsockopt_string(zmq.ZAP_DOMAIN).encode(), None)
 
+    def is_latest(self, dealer: zmq.Socket[bytes], name: str) -> bool:
+        """Return whether `name`, from a message that `dealer` has received, was meant for its current connection."""
+        self.answer()  # A connection that took an old answer has not waited for its own.
+        return self._dialled[dealer.getsockopt_string(zmq.ZAP_DOMAIN).encode()].name == name
+
     def answer(self) -> None:
         """Answer the questions that are waiting, up to a bound."""
         for _ in range(HANDSHAKES_PER_S_MAX):
@@ -97,14 +107,21 @@ class Handshakes:
     def _judge_account(self, dialled: _Dialled | None, address: str) -> tuple[bytes, str]:
         if dialled is None:  # The DEALER is closed, and lingers.
             return BUSY, UNTRUSTED
-        if has_trusted_listener(dialled.where, address):
+        is_trusted = has_trusted_listener(dialled.where, address)
+        dialled.name = f"{TRUSTED if is_trusted else UNTRUSTED} {next(self._numbers)}"
+        if is_trusted:
             dialled.was_trusted = True
-            return ACCEPTED, TRUSTED
+            return ACCEPTED, dialled.name
         if dialled.was_trusted:  # It must not get what was queued for the peer whose place it has taken.
             line = f"not reconnecting to {dialled.where}: its account is no longer known to be a trusted one"
             self._on_refused("account", dialled.where, line)
             return BUSY, UNTRUSTED
-        return ACCEPTED, UNTRUSTED
+        return ACCEPTED, dialled.name
+
+
+def is_trusted_name(user_id: str | None) -> bool:
+    """Return whether a `User-Id` says that the kernel has confirmed a trusted account."""
+    return user_id is not None and user_id.startswith(TRUSTED)
 
 
 def has_trusted_listener(where: Endpoint, address: str = "") -> bool:

@@ -39,7 +39,7 @@ from zlb.core.limits import BYTES_PER_WINDOW_MAX, MESSAGES_PER_WINDOW_MAX, SECON
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.drivers.curve import KEYED, PLAIN, CurveKey, find_mechanism
-from zlb.drivers.handshakes import TRUSTED, Handshakes, has_trusted_listener
+from zlb.drivers.handshakes import Handshakes, has_trusted_listener, is_trusted_name
 from zlb.drivers.port_probe import PortProbe
 from zlb.drivers.probation import Accepted, Probation, Watched, find_accepted
 from zlb.drivers.socket_poller import SocketPoller
@@ -185,6 +185,8 @@ class Guard:
     ) -> None:
         self.keys, self._me, self._context, self._poller = keys, me, context, poller
         self._linked_routes, self._on_replaced = linked_routes, on_replaced
+        self.unchecked: set[Socket] = set()
+        """DEALERs whose connections get an earlier one's account check. The bus replaces them at the next HELLO."""
         self._plain_role = LocalRole.OTHER_ACCOUNT
         """The role of local connections without keys that have proved nothing."""
         self.checks_accounts = False
@@ -330,11 +332,29 @@ class Guard:
         visitor = self._visitors.get(route)
         if visitor is None or (visitor.user_id is not None and visitor.user_id != part.get("User-Id")):
             if visitor is not None:
+                if isinstance(route, zmq.Socket) and self._reconnect(route, visitor, part):
+                    return visitor
                 self._on_replaced(route)
             visitor = self._remember(route, self._meet(route, part))
         if visitor.watched is not None:
             visitor.watched.is_heard = True
         return visitor
+
+    def _reconnect(self, dealer: Socket, visitor: Visitor, part: zmq.Frame) -> bool:
+        """Check the first message of a DEALER's new connection. Return whether that continues the previous one.
+
+        Raise `RemoteProtocolError` if its account was not checked: see `handshakes`.
+        """
+        user_id = str(part.get("User-Id"))
+        if not self._open_handshakes().is_latest(dealer, user_id):
+            self.unchecked.add(dealer)
+            self._on_replaced(dealer)
+            raise RemoteProtocolError(ErrorCode.DENIED, "the account behind this connection was not checked")
+        self.unchecked.discard(dealer)
+        if not visitor.user_id or is_trusted_name(visitor.user_id) != is_trusted_name(user_id):
+            return False
+        visitor.user_id = user_id
+        return True
 
     def find_holder(self, route: Route) -> str:
         """See `Visitor.holder`."""
@@ -345,7 +365,7 @@ class Guard:
             return Visitor(self._plain_role)
         user_id = str(part.get("User-Id"))
         if isinstance(route, zmq.Socket):
-            return Visitor(LocalRole.SELF if user_id == TRUSTED else self._plain_role, user_id=user_id)
+            return Visitor(LocalRole.SELF if is_trusted_name(user_id) else self._plain_role, user_id=user_id)
         visitor = Visitor(GridRole.STRANGER, bytes.fromhex(user_id), user_id)
         if self._probation is not None and type(route) is bytes:
             self._probation.on_accepted(time.monotonic_ns())
@@ -514,7 +534,8 @@ class Guard:
     def _check_name(self, visitor: Visitor, message: Hello | Welcome) -> None:
         """A node id belongs to one key, and while it is linked, to the proof with which it was linked."""
         linked = self.linked.get(NodeId(message.node), visitor)
-        is_same = linked.key == visitor.key and (linked.user_id == TRUSTED) == (visitor.user_id == TRUSTED)
+        is_same_account = is_trusted_name(linked.user_id) == is_trusted_name(visitor.user_id)
+        is_same = linked.key == visitor.key and is_same_account
         if self.keys is not None and isinstance(visitor.role, GridRole):
             is_same = is_same and self.keys.rules.may_use_name(visitor.key, message.node)
         if not is_same:
@@ -570,6 +591,7 @@ class Guard:
 
     def forget_dealer(self, dealer: Socket) -> None:
         self._visitors.pop(dealer, None)
+        self.unchecked.discard(dealer)
         if self._handshakes is not None:
             self._handshakes.forget(dealer)
 
