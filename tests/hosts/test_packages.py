@@ -5,6 +5,9 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import msgspec
@@ -112,6 +115,26 @@ def test_a_host_gets_the_owners_version_whole_and_only_once(has_index, machines,
     assert machines.install() == environment
     del machines.versions["tool"]
     assert installer.list_installed(machines.install())["tool"] == "1.0"
+
+
+def test_a_host_whose_index_is_down_uses_its_cache_only_for_the_owners_version(machines, monkeypatch, capsys):
+    monkeypatch.delenv("UV_OFFLINE")
+    monkeypatch.setenv("UV_HTTP_RETRIES", "0")
+    (machines.index / "tool").symlink_to(".")
+    handler = partial(SimpleHTTPRequestHandler, directory=machines.index)
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        index = pip_settings.IndexSettings({"UV_INDEX_URL": f"http://127.0.0.1:{server.server_port}"}, [])
+        monkeypatch.setattr(installer, "translate_pip_settings", lambda: index)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        machines.install()
+        server.shutdown()
+    (machines.place / "current/origin").write_text("an earlier release")
+    assert installer.list_installed(machines.install())["tool"] == "1.0"
+    assert "packages" not in machines.asked and "in its cache" in capsys.readouterr().out
+
+    machines.versions["tool"] = "2.0"
+    assert installer.list_installed(machines.install())["tool"] == "2.0"
+    assert "packages" in machines.asked
 
 
 def test_a_version_that_a_host_cannot_have_is_replaced_with_a_note(machines, capsys):

@@ -1,7 +1,7 @@
 """Builds the Python environment of a host with uv. It must run in Python 3.6.
 
 The owner's versions of packages are preferences, not constraints: uv keeps the pins in an existing lock file wherever
-it can. Packages come from the host's own index if that works, and otherwise from the owner's machine.
+it can. Packages come from the host's own index or cache if that works, and otherwise from the owner's machine.
 """
 
 import csv
@@ -91,6 +91,7 @@ class HostInstaller:
         self._place = place
         self._current = current
         self._order = order
+        self._packages = packages
         self._requirements = order["requirements"] + packages
         installed = list_installed(current).items()
         self._kept = {name: version for name, version in installed if name not in ("zlb", *order["versions"])}
@@ -164,7 +165,14 @@ class HostInstaller:
         )
         impatient = dict(index.variables, UV_HTTP_RETRIES="1")  # a firewall may drop the packets
         error = self._try_uv(uv, "pip", "compile", *options, wanted, "-o", lock, **impatient)
-        return error or self._try_uv(uv, "pip", "install", *options, "-r", lock, wheel, **index.variables)
+        if not error:
+            return self._try_uv(uv, "pip", "install", *options, "-r", lock, wheel, **index.variables)
+        # The cache will do only if it has the preferred versions, which `lock` still lists.
+        offline = dict(index.variables, UV_OFFLINE="1")
+        if self._try_uv(uv, "pip", "install", *options, "-c", lock, wheel, *self._packages, **offline):
+            return error
+        send("SetupStep", text="it cannot fetch the packages, but had them in its cache")
+        return ""
 
     def _fetch(self, name: str, error: str, **details: object) -> "list[Path]":
         return fetch(self._scratch, name, platform=describe_platform(), error=error, **details)
