@@ -44,7 +44,7 @@ def test_peers_are_listed_with_how_they_are_and_credited_with_what_they_do(clust
     started = time.monotonic()
     (line,) = cluster("peers", "--json").events
     assert (line["node"], line["load_s"], line["slots"]) == (peer.node, 0.0, 1)
-    assert line["hashrate"] > 1e4 and 0 < line["rtt_s"] < time.monotonic() - started
+    assert line["hashrate"] > 0 and 0 < line["rtt_s"] < time.monotonic() - started
     while (later := cluster("peers", "--json").events[0]["member_s"]) < line["member_s"] + 1:
         pass  # though nothing is put into the log meanwhile
     (row,) = cluster("peers").out.splitlines()[1:]

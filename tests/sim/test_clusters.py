@@ -94,9 +94,11 @@ BUGS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("run", [two_clusters.run_growth, two_clusters.run_with_liar])
-def test_correct_trackers_survive_aimed_faults(run: Callable[[int], ScenarioOutcome]) -> None:
-    assert sum(run(seed).fault_counts["lies"] for seed in range(4)) > 0
+@pytest.mark.parametrize(
+    ("run", "fault"), [(two_clusters.run_growth, "Add"), (two_clusters.run_with_liar, "lies")]
+)
+def test_correct_trackers_survive_aimed_faults(run: Callable[[int], ScenarioOutcome], fault: str) -> None:
+    assert sum(run(seed).fault_counts[fault] for seed in range(4)) > 0
 
 
 @pytest.mark.parametrize("plant", BUGS)
