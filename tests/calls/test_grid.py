@@ -593,7 +593,7 @@ def test_a_worker_that_dies_before_replying_leaves_no_result_file(grid):
     before = set(Path(scratch_directory()).glob("*-result-*"))
     with pytest.raises(zlb.WorkerLost):
         grid.options(retries=0).submit(die_after_storing).result(DEADLINE_S)
-    assert set(Path(scratch_directory()).glob("*-result-*")) <= before
+    wait_until(lambda: set(Path(scratch_directory()).glob("*-result-*")) <= before)
 
 
 def test_a_closed_grid_is_freed(state_dir):

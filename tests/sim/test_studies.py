@@ -287,7 +287,7 @@ def test_a_slow_server_costs_as_many_answers_as_linkerd_has_measured(
     policy: str, seconds: float, deviation: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Linkerd has measured the policies alone, without avoiding a silent backend."""
-    monkeypatch.setattr("zlb.protocols.gateway.backend.UNANSWERED_MAX", 1 << 62)
+    monkeypatch.setattr("zlb.protocols.gateway.silence.UNANSWERED_MAX", 1 << 62)
     row = gateways.measure_slow(policy, seconds)
     assert row.within == pytest.approx(row.reference, abs=deviation)
 
