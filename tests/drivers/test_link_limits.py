@@ -252,7 +252,11 @@ def test_only_a_members_commands_link_without_keys_and_only_with_its_account(
         connect(command, outsider)
 
 
-def test_a_file_client_without_the_key_is_told_why(grid, tmp_path) -> None:
+@pytest.mark.parametrize("keeps_reconnecting", [False, True])
+def test_a_file_client_without_the_key_is_told_why(keeps_reconnecting, grid, tmp_path, monkeypatch) -> None:
+    if keeps_reconnecting:  # as libzmq does if the listener closes the connection first
+        monkeypatch.setattr("zlb.drivers.link_guard.Guard.explain_mismatch", lambda *_: "")
+        monkeypatch.setattr("zlb.files.connection.CONNECT_NS", 0)
     server = grid.machine("otter", GridRole.OWNER, plain_listen="tcp://127.0.0.1:*")
     with (
         closing(FileConnection(server.listen, tmp_path)) as client,

@@ -298,6 +298,11 @@ class Bus:
         self._routes.close(route)
         self._lanes.forget(route)
 
+    def explain_silence(self, endpoint: Endpoint) -> str:
+        """Return why a dialled endpoint does not answer, if keys are the reason. For clients that send no HELLO."""
+        dealer = self._dealers.get(endpoint)
+        return "" if dealer is None else self.guard.probe_mismatch(dealer, endpoint)
+
     def hang_up(self, who: Address) -> None:
         """Perform the effect `HangUp`."""
         dealer = self._dealers.pop(Endpoint(who), None)

@@ -276,6 +276,10 @@ class Guard:
         is_unanswered = dealer in self._visitors and self._visitors[dealer].hellos == UNANSWERED_HELLOS
         if not is_unanswered and int(dealer.getsockopt(zmq.EVENTS)) & zmq.POLLOUT:
             return ""
+        return self.probe_mismatch(dealer, endpoint)
+
+    def probe_mismatch(self, dealer: Socket, endpoint: Endpoint) -> str:
+        """Like `explain_mismatch`, for a DEALER that is known to get nowhere. This connects to the listener."""
         with suppress(ValueError):
             mechanism = find_mechanism(endpoint) if endpoints.is_local(endpoint) else ""
             if mechanism == KEYED and not self.is_keyed(dealer):

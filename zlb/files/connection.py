@@ -151,6 +151,8 @@ class FileConnection:
                 self.patience_ns if calls.is_answered else min(CONNECT_NS, self.patience_ns)
             ):
                 calls.forget(sequence)
+                if mismatch := self._bus.explain_silence(endpoint):
+                    raise NoFileServer(errno.EPROTO, f"{endpoint} refused: {mismatch}")
                 why = f"no file server answers at {show_address(endpoint)}: is zlb files serve running there?"
                 raise NoFileServer(errno.EHOSTUNREACH, why)
             try:
