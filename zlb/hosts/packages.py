@@ -148,7 +148,8 @@ def _read_installed(info: Path, prefix: Path) -> Iterator[WheelEntry]:
             continue
         else:
             name = f"{info.stem}.data/scripts/{path.name}"
-            content = re.sub(rb"\A#!.*python.*", b"#!python", content)
+            # uv starts Python through sh if its path is relative, long or has spaces.
+            content = re.sub(rb"\A#!(?:.*python.*|/bin/sh\n'{3}exec'.*\n' '{3})", b"#!python", content)
         yield WheelEntry(name, content, os.access(path, os.X_OK))
 
 
