@@ -250,6 +250,10 @@ def test_a_failed_command_returns_its_files_and_replaces_only_those_of_failures(
     for word in ("first", "second"):
         assert commands.submit(shell, f"echo {word} > log; echo half > result; false").exception()
     assert read_all() == {"log": "second\n", "result": "good\n", "result.failed": "half\n"}
+    assert caplog.messages == [
+        "failed items do not replace your files, such as result: the item's version is result.failed"
+    ]
+    caplog.clear()
     assert commands.submit(shell, "echo half >> result; false", zlb.File("result")).exception()
     assert Path("result").read_text() == "good\n"
     commands.submit(shell, "echo done > log").result()

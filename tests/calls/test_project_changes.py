@@ -449,3 +449,9 @@ def test_the_database_of_another_program_is_spared_while_that_runs(is_alive, cap
         assert os.path.exists("db-wal") == is_alive
     assert query("db.new" if is_alive else "db") == [(1,)]
     assert ("db is open here" in caplog.text) == is_alive
+
+
+@pytest.mark.parametrize("line", ["echo half > a", "ln -sf empty a"])
+def test_the_version_of_a_failed_item_is_announced(line, caplog):
+    deliver(run_item(line), has_failed=True)
+    assert "such as a: the item's version is a.failed" in caplog.text

@@ -101,6 +101,8 @@ class FileDelivery:
             _append(arrival, name, late)
         elif self._has_failed:
             suffix = _put_failed(draft, target, may_be_repeated=late is not None)
+            if suffix:
+                announce_failed_version(name, name + suffix)
         elif not os.path.lexists(target):
             move_into_place(draft, target)
         elif late and not (_is_known(arrival) or late.may_replace(target)):
@@ -121,6 +123,11 @@ class FileDelivery:
 
 def add_suffix(path: Path, suffix: str) -> Path:
     return path.with_name(path.name + suffix) if suffix else path
+
+
+def announce_failed_version(name: str, beside: str) -> None:
+    text = f"failed items do not replace your files, such as {name}: the item's version is {beside}"
+    warn_once("failed versions", text)
 
 
 def overwrite(draft: Path, target: Path) -> None:

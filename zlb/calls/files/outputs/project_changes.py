@@ -36,6 +36,7 @@ from zlb.calls.files.outputs.file_delivery import (
     FileDelivery,
     LateDelivery,
     add_suffix,
+    announce_failed_version,
     has_same_contents,
     is_as_sent,
     overwrite,
@@ -270,7 +271,9 @@ class ProjectDelivery(FileDelivery):
         numbered = (f"{self._suffix}-{number}" for number in itertools.count(2))
         paths = (add_suffix(target, suffix) for suffix in itertools.chain(("", self._suffix), numbered))
         path = next(path for path in paths if not find_type(path) or is_usable(path))
-        if path != target and not self._has_failed:
+        if path != target and self._has_failed:
+            announce_failed_version(self._name(target), self._name(path))
+        elif path != target:
             text = f"{self._name(target)} is not what an item was sent, and is kept"
             self._warn(f"beside {target}", f"{text}. The item's version is {path.name}")
         return path
