@@ -27,8 +27,7 @@ FILES = {
     "bare": '[[ $1 ]] && echo bare "$1"\n',
 }
 VARIABLES = {"KMER": "31", "BASH_FUNC_greet%%": '() { echo "hello $1 $KMER"; }'}
-SAME = r"""
-echo ::: a 'b  c' "it's" '$HOME' '*'
+TEMPLATES = r"""
 echo {} {.} {/} {//} {/.} {#} ::: d/e.f.g /x .rc
 echo {2} {1.} {-1} ::: a.x b.y ::: 1 2
 echo {1} {2} {3} ::: a b :::+ 1 2 ::: x y
@@ -36,17 +35,21 @@ echo {1} {2} {3} ::: a b :::+ 1 2 ::: x y
 echo :::: ids ::::+ sheet.csv
 echo {1}-{2} :::: - ids < gaps
 -r echo out-{} < gaps
--0 'printf "<%s>\n" {}' < <(printf 'a\nb\0c\0')
 -I @ echo @ {} {.} ::: a.b
 -N2 echo {2} x{1} ::: 1 2 3 4 5
 -N3 echo {} end ::: 1 2 3 4
 -N0 echo same ::: 1 2
 --tag 'echo {1}; echo {2}' ::: a b ::: 1
---colsep , 'head -n {2} {1}' :::: sheet.csv
 --colsep ' +' echo {2} {} ::: 'a  b' 'c d e'
---colsep '\t' --header : 'cat {reads} > {sample}.out' :::: sheet.tsv
 --header : echo {size}-{name/} ::: name d/a d/b ::: size 1 2
 --plus echo {..} {/..} {...} {%.gz} {#d} ::: d/s.1.fq.gz a.gz
+""".strip().splitlines()
+"""The submitter fills these in, so one place is enough. `bin/compare` takes items and templates to the others."""
+SAME = r"""
+echo ::: a 'b  c' "it's" '$HOME' '*'
+-0 'printf "<%s>\n" {}' < <(printf 'a\nb\0c\0')
+--colsep , 'head -n {2} {1}' :::: sheet.csv
+--colsep '\t' --header : 'cat {reads} > {sample}.out' :::: sheet.tsv
 --plus 'cat {} {%_1.fq.gz}_2.fq.gz > {/..}.both' ::: reads/*_1.fq.gz
 --link 'cat {1} {2}' ::: reads/*_1.fq.gz ::: reads/*_2.fq.gz
 wc -l ::: *.txt
@@ -112,8 +115,8 @@ def read_files(directory):
 
 
 @needs_programs("parallel")
-@pytest.mark.parametrize("line", SAME)
-def test_a_line_gives_the_same_result_in_every_place(line, directory, far, near, monkeypatch):
+@pytest.mark.parametrize("line", TEMPLATES + SAME)
+def test_a_line_gives_the_result_of_gnu_parallel(line, directory, far, near, monkeypatch):
     for name, value in (
         VARIABLES | {"PARALLEL_HOME": str(directory.parent), "PARALLEL_SHELL": "bash"}
     ).items():
@@ -124,7 +127,10 @@ def test_a_line_gives_the_same_result_in_every_place(line, directory, far, near,
         ["parallel", "--will-cite", "-k", *words], input=stdin, capture_output=True, check=False
     )
     expected = theirs.returncode == 0, theirs.stdout.decode(), read_files(directory)
-    for name, place in {"local": ("--local", "-j1"), "far": far.option, "near": near.option}.items():
+    places = {"far": far.option}
+    if line not in TEMPLATES:
+        places |= {"local": ("--local", "-j1"), "near": near.option}
+    for name, place in places.items():
         write_files(own := directory.with_name(name))
         monkeypatch.chdir(own)
         ours = zlb_run(*place, "--quiet", "-k", *words, stdin=stdin)

@@ -26,23 +26,10 @@ def test_lowest_at_20_bits(submit: Callable, match: str, n: int) -> None:
     assert answer.out == f"{n}\t{hashlib.sha256(str(n).encode()).hexdigest()}\n"
 
 
-@pytest.mark.parametrize(
-    ("encoding", "trailing", "leading"),
-    [
-        ("dec", 31214, 88484),
-        ("hex", 7562, 191101),
-        ("u32be", 18656, 129544),
-        ("u32le", 10361, 21462),
-        ("u64be", 30366, 30556),
-        ("u64le", 6057, 31429),
-    ],
-)
-def test_lowest_at_16_bits_in_every_encoding(
-    submit: Callable, encoding: str, trailing: int, leading: int
-) -> None:
-    for match, n in (("trailing", trailing), ("leading", leading)):
-        answer = submit("-r", ":1M", "-d", "16", "--lowest", "-e", encoding, "-m", match)
-        assert (answer.code, answer.integers) == (0, [n])
+def test_lowest_with_another_encoding_and_rule(submit: Callable) -> None:
+    """`tests/kernels/test_kernel_search.py` has the answers for all encodings."""
+    answer = submit("-r", ":1M", "-d", "16", "--lowest", "-e", "u32le", "-m", "leading")
+    assert (answer.code, answer.integers) == (0, [21462])
 
 
 @pytest.mark.parametrize(("header", "nonce"), [(GENESIS, 2083236893), (BLOCK_125552, 2504433986)])

@@ -21,36 +21,15 @@ SLEEP = ("--algo", "sleep", "--all", "--json", "-v")
 ENDLESS = (*SLEEP, "-r", ":2**60")
 
 
-@pytest.fixture(scope="session")
-def hits(submit: Callable) -> list[int]:
-    """What `zlb-submit` finds alone."""
-    return sorted(submit(*ALL).integers)
+def test_every_hit_in_one_process(submit: Callable) -> None:
+    """`bin/compare searches` and `bench/storm.py` check the hits of peers, also of those that are killed."""
+    hits = sorted(submit(*ALL).integers)
 
-
-def test_every_hit_in_one_process(hits: list[int]) -> None:
     def is_hit(n: int) -> bool:
         return hashlib.sha256(b"%d" % n).digest()[-2:] in TWELVE_ZERO_BITS
 
     assert [n for n in hits if n < HASHED] == list(filter(is_hit, range(HASHED)))
     assert all(map(is_hit, hits))
-
-
-@pytest.mark.parametrize("peers", [1, 3])
-def test_every_hit_with_peers(submit: Callable, peer: Callable, hits: list[int], peers: int) -> None:
-    answer = submit(*ALL, *(argument for _ in range(peers) for argument in ("--peer", peer().endpoint)))
-    assert answer.code == 0
-    assert sorted(answer.integers) == hits
-
-
-def test_every_hit_though_a_peer_is_killed(client: Callable, peer: Callable, hits: list[int]) -> None:
-    first, second = peer(), peer()
-    job = client(*ALL, "--peer", first.endpoint, "--peer", second.endpoint, "--chunk", "100ms")
-    found = [job.next() for _ in range(len(hits) // 3)]
-    second.end(signal.SIGKILL)
-    found += [job.next() for _ in range(len(hits) - len(found))]
-    assert job.popen.wait(60) == 0
-    assert job.lines.empty()
-    assert sorted(int(line.split("\t")[0]) for line in found) == hits
 
 
 def test_kill_9_loses_only_what_was_not_reported(
