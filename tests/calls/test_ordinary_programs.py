@@ -25,6 +25,14 @@ from zlb.calls.program.submitter import large_values, watched_modules
 
 pytestmark = pytest.mark.slow
 ITEMS = [10, 20, 30]
+TABLES = [tuple(IDIOMS)[start : start + 16] for start in range(0, len(IDIOMS), 16)]
+"""The idioms that share a grid. Each map compares the modules of all of them, so one large table would be slow."""
+ROWS = [
+    pytest.param((place, names), name, id=f"{place}-{name}")
+    for place in ("local", "peer")
+    for names in TABLES
+    for name in names
+]
 
 
 class Program:
@@ -86,12 +94,13 @@ def open_grid(peers, place, **options):
     return zlb.Grid(*peers.endpoints if place == "peer" else [1], state_dir=peers.state_dir, **options)
 
 
-def open_table(peers, place, is_before_zlb):
+def open_table(peers, place, names, is_before_zlb):
     """Yield a grid and the programs, each of which has changed its setting before its first call."""
     prefix = f"{place}_early" if is_before_zlb else place
     programs = {
         name: Program(f"{prefix}{n}", idiom, peers.home, is_before_zlb)
         for n, (name, idiom) in enumerate(IDIOMS.items())
+        if name in names
     }
     for program in programs.values():
         program.change(2)
@@ -103,14 +112,14 @@ def open_table(peers, place, is_before_zlb):
         del sys.modules[name]
 
 
-@pytest.fixture(scope="module", params=["local", "peer"])
+@pytest.fixture(scope="module")
 def table(request, peers):
-    yield from open_table(peers, request.param, is_before_zlb=False)
+    yield from open_table(peers, *request.param, is_before_zlb=False)
 
 
-@pytest.fixture(scope="module", params=["local", "peer"])
+@pytest.fixture(scope="module")
 def early_table(request, peers):
-    yield from open_table(peers, request.param, is_before_zlb=True)
+    yield from open_table(peers, *request.param, is_before_zlb=True)
 
 
 @pytest.fixture(autouse=True)
@@ -118,7 +127,7 @@ def forget_warnings(monkeypatch):
     monkeypatch.setattr(pickled_calls, "_warned", set())
 
 
-@pytest.mark.parametrize("name", IDIOMS)
+@pytest.mark.parametrize(("table", "name"), ROWS, indirect=["table"])
 def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatch, tmp_path):
     grid, programs, place = table
     program, options = programs[name], {"checkpoint": tmp_path / "run.db"}
@@ -141,7 +150,7 @@ def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatc
     assert len({tuple(grid.map(program.script.draw, ITEMS, **options)) for _ in range(2)}) == 1
 
 
-@pytest.mark.parametrize("name", IDIOMS)
+@pytest.mark.parametrize(("early_table", "name"), ROWS, indirect=["early_table"])
 def test_the_programs_value_wins_in_a_module_that_was_imported_before_zlb(
     early_table, name, caplog, monkeypatch
 ):
