@@ -3,7 +3,10 @@ name: check
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 1 * * *"
 
 permissions:
   contents: read
@@ -11,7 +14,7 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     container:
       image: python:3.11-bookworm
       options: --privileged --init # tests create network namespaces
@@ -23,7 +26,7 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/run
+      - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && 'all' || '' }}
 
   versions: # without most programs that .ci/run installs, so the tests that need them are skipped
     strategy:

@@ -34,7 +34,7 @@ def test_the_given_tree_runs_and_its_failure_is_reported(all_cores, tmp_path):
         all_cores.race({"old": all_cores.describe_zlb(tmp_path, "md5", {}, 1)}, 1, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_table_has_ratios_with_ranges_and_marks_a_missing_rival(root):
     options = ["--all-cores", "--only=sha256d", "--rounds=2", "--seconds=0", "--no-save", "--old", root]
     table = subprocess.check_output([sys.executable, root / "bench/kernel.py", *options], text=True)

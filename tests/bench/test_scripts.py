@@ -71,6 +71,7 @@ NAMES = sorted(path.stem for path in BENCH.glob("*.py") if "__main__" in path.re
 ENOUGH_S = 300
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", [name for name in NAMES if name not in NO_BENCHMARKS])
 def test_benchmark_runs_and_leaves_the_results_alone(name: str, request: pytest.FixtureRequest) -> None:
     if name == "sandbox":

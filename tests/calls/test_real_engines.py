@@ -30,6 +30,7 @@ def require(module):
         pytest.skip(describe_missing("test-engines", module))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("engine", "module"), [("dask", "distributed"), ("ray", "ray")])
 def test_calls_and_searches_on_a_cluster_that_loses_workers(engine, module, environment, root):
     require(module)

@@ -259,6 +259,7 @@ def test_balance_compares_policies_and_writes_one_page(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.nightly
 def test_very_many_peers_are_modelled_by_rounds(tmp_path: Path) -> None:
     many = ["balance", "--peers", "10002", "--topology", "regular", "--duration", "100ms", "--task", "20ms"]
     done = call(*many, "--json", "--out", str(tmp_path))

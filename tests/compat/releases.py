@@ -26,6 +26,14 @@ DEADLINE_S = 200
 ZLB = "-c", "from zlb.cli.main import main; main()"
 
 
+def pair_releases(*pairs: tuple[str, str]) -> list:
+    """Return test parameters. Pairs with a release before the latest one run only at night."""
+    return [
+        pytest.param(*pair, marks=() if set(pair) <= {CURRENT, PREVIOUS} else pytest.mark.nightly)
+        for pair in pairs
+    ]
+
+
 def declare_kernel(site: Path, package: str, entry_point: str) -> None:
     """Write the metadata of an installed package that provides one kernel."""
     metadata = site / f"{package}-0.1.0.dist-info"

@@ -4,7 +4,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import CURRENT, PREVIOUS, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, open_releases
+from tests.compat.releases import (
+    CURRENT,
+    PREVIOUS,
+    RELEASE_0_3,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    open_releases,
+    pair_releases,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -76,7 +84,7 @@ def test_an_old_checkpoint_finishes_in_sh_unless_its_command_has_changed(old_and
 
 @pytest.mark.parametrize(
     ("ours", "theirs"),
-    [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT), (CURRENT, RELEASE_0_4), (RELEASE_0_4, CURRENT)],
+    pair_releases((CURRENT, PREVIOUS), (PREVIOUS, CURRENT), (CURRENT, RELEASE_0_4), (RELEASE_0_4, CURRENT)),
 )
 def test_recent_releases_share_files_directories_and_checkpoints(
     tmp_path_factory, tmp_path, monkeypatch, ours, theirs

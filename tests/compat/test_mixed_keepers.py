@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import CURRENT, PREVIOUS, RELEASE_0_4, open_releases
+from tests.compat.releases import CURRENT, PREVIOUS, RELEASE_0_4, open_releases, pair_releases
 from tests.support.grid_machines import GridMachines
 from tests.support.internet import Internet, explain_unavailable
 from zlb.protocols.membership.admission import GridRole
@@ -71,7 +71,7 @@ def finish(submitter, job, words):
 
 @pytest.mark.parametrize(
     ("of_keeper", "of_submitter"),
-    [(RELEASE_0_4, CURRENT), (CURRENT, RELEASE_0_4), (PREVIOUS, CURRENT), (CURRENT, PREVIOUS)],
+    pair_releases((RELEASE_0_4, CURRENT), (CURRENT, RELEASE_0_4), (PREVIOUS, CURRENT), (CURRENT, PREVIOUS)),
 )
 def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
     submitter = lab.install_submitter(of_submitter)
@@ -82,7 +82,8 @@ def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
 
 
 @pytest.mark.parametrize(
-    ("of_keeper", "of_submitter"), [(RELEASE_0_4, RELEASE_0_4), (RELEASE_0_4, CURRENT), (PREVIOUS, PREVIOUS)]
+    ("of_keeper", "of_submitter"),
+    pair_releases((RELEASE_0_4, RELEASE_0_4), (RELEASE_0_4, CURRENT), (PREVIOUS, PREVIOUS)),
 )
 def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_keeper, of_submitter):
     peer = lab.start_keeper(of_keeper)
@@ -92,6 +93,7 @@ def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_keeper, o
     finish(lab.install_submitter(CURRENT), job, words)
 
 
+@pytest.mark.nightly
 def test_a_job_keeps_its_name_on_an_old_keeper(lab):
     lab.start_keeper(RELEASE_0_4)
     submitter = lab.install_submitter(CURRENT)

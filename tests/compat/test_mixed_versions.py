@@ -19,6 +19,7 @@ from tests.compat.releases import (
     Releases,
     declare_kernel,
     open_releases,
+    pair_releases,
 )
 from tests.support.namespaces import network
 from tests.support.ports import free_ports
@@ -67,6 +68,7 @@ def run_every_kind_of_job(client: Installation, peer: str, tmp_path: Path) -> No
 
 
 # Each pair costs several processes, so the two tests share out the releases and directions between them.
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("ours", "theirs"), [(CURRENT, SECOND), (THIRD, CURRENT), (CURRENT, RELEASE_0_3), (RELEASE_0_4, CURRENT)]
 )
@@ -80,13 +82,13 @@ def test_without_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path
 
 @pytest.mark.parametrize(
     ("ours", "theirs"),
-    [
+    pair_releases(
         (CURRENT, PREVIOUS),
         (PREVIOUS, CURRENT),
         (CURRENT, RELEASE_0_4),
         (RELEASE_0_3, CURRENT),
         (SECOND, CURRENT),
-    ],
+    ),
 )
 def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -> None:
     with network(2) as net:
@@ -148,6 +150,7 @@ def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_pa
         assert len(statuses) == len(results), "a job was lost or accepted twice"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("role", ["peer", "tracker"])
 @pytest.mark.parametrize(("dialler", "listener"), [(FIRST, CURRENT), (CURRENT, FIRST)])
 def test_the_first_release_is_told_to_upgrade(

@@ -16,7 +16,7 @@ from zlb.drivers.system.file_descriptors import raise_limit
 from zlb.feeds.feed import FeedFollower, FeedOptions
 from zlb.nodes.push_feed import PushSinkNode
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 FOLLOWERS, SERVERS = 100, 5
 

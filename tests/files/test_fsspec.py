@@ -43,14 +43,17 @@ class ZlbFixtures(abstract.AbstractFixtures):  # type: ignore[misc]
         return posixpath.join
 
 
+@pytest.mark.nightly
 class TestCopy(abstract.AbstractCopyTests, ZlbFixtures):  # type: ignore[misc]
     pass
 
 
+@pytest.mark.nightly
 class TestGet(abstract.AbstractGetTests, ZlbFixtures):  # type: ignore[misc]
     pass
 
 
+@pytest.mark.nightly
 class TestPut(abstract.AbstractPutTests, ZlbFixtures):  # type: ignore[misc]
     pass
 

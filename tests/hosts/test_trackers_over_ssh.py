@@ -7,6 +7,8 @@ import pytest
 from tests.support.ssh_lab import INSTALLED, SshLab, explain_unavailable
 from tests.support.waiting import wait_until
 
+pytestmark = pytest.mark.nightly
+
 
 def read_cluster(laptop):
     state = json.loads(laptop.run("zlb jobs >/dev/null; zlb tracker status --json"))
@@ -15,7 +17,6 @@ def read_cluster(laptop):
     }
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1200)
 def test_three_added_trackers_keep_a_search_and_their_majority():
     if why := explain_unavailable():

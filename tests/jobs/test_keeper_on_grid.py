@@ -210,7 +210,7 @@ def test_collected_failures_are_read_without_the_keeper_until_a_retry(lab):
     assert lab.zlb("laptop", "wait", job).out == "fine"
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_jobs_survive_their_submitter_and_crashes_of_keeper_and_peer(lab):
     pytest.importorskip("sklearn")

@@ -26,7 +26,7 @@ MEMORY_AT = 0x10000000
 ALIGNED = 64
 
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.nightly,
     pytest.mark.skipif(
         not (shutil.which(LINKER) and shutil.which(EMULATOR)),
         reason=f"no {LINKER} or no {EMULATOR}: install binutils-aarch64-linux-gnu and qemu-user",

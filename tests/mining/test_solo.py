@@ -47,6 +47,7 @@ def fill_mempool(node) -> None:
         node("sendrawtransaction", node("signrawtransactionwithwallet", raw)["hex"], 0)
 
 
+@pytest.mark.nightly
 def test_150_blocks_pay_three_unequal_peers(node, peer, start_miner, mine, zlb, state_dir) -> None:
     operator, *addresses = map(node.new_address, ["p2sh-segwit", "bech32", "legacy", "bech32m"])
     options = [*node.options, "--address", operator, "--json"]

@@ -35,7 +35,7 @@ def test_a_seed_determines_a_scenario_that_can_be_replayed():
         assert draw_search(seed) == Search.from_json(draw_search(seed).to_json())
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_the_generator_draws_every_choice():
     """A choice that `is_valid` always rejects would test nothing."""
     scenarios = [draw(seed) for seed in range(1000)]

@@ -103,6 +103,7 @@ def test_trackers_without_planted_bugs_survive_targeted_faults(
     assert sum(run(seed).fault_counts[fault] for seed in range(4)) > 0
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("plant", BUGS)
 def test_planted_bugs_are_found(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch

@@ -23,6 +23,7 @@ def test_followers_end_up_with_the_current_value(run, kinds) -> None:
     assert all(counts[kind] for kind in kinds), counts
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("run", "owner", "method"),
     [

@@ -50,7 +50,7 @@ def test_a_step_after_a_pause_takes_longer(pause_ns, extra_ns):
     assert thread.busy_ns == STEP_NS + extra_ns
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("dead", ["p0", "p2"])
 def test_volunteers_spread_over_reachable_members_and_move_when_one_dies(dead):
     grid = invite(64, reachable=4, links=32)

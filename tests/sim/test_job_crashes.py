@@ -20,6 +20,7 @@ def test_a_seed_always_gives_the_same_run():
     assert jobs.run(1) == jobs.run(1)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("name", "bug", "finding"),
     [

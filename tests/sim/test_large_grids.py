@@ -5,12 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 from statistics import median
 
+import pytest
+
 from tests.simulated.fault_mixes import (
     FAULT_MIX,
 )
 from tests.support.large_grid import LargeGrid
 from zlb.core.limits import SECOND
 from zlb.protocols.tracker.roster import ROSTER_NS, ROSTERS_PER_PERIOD
+
+pytestmark = pytest.mark.nightly
 
 
 def measure(peers: int) -> tuple[float, float]:

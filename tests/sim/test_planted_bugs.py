@@ -423,6 +423,7 @@ GRIDS = {"what_a_silent_child_holds_is_lost": {"faults": LEASE_FAULTS, "topology
 """For bugs that random grids rarely expose."""
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("tamper", BUGS, ids=lambda tamper: tamper.__name__)
 def test_is_found(tamper: Tamper) -> None:
     first = FIRST.get(tamper.__name__, 0)
@@ -438,6 +439,7 @@ def test_rejected_work_that_stays_done_is_found() -> None:
     pytest.fail("not found in 200 seeds")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("first", [0, 1000, 2000])
 @pytest.mark.parametrize("tamper", RECOVERY_BUGS, ids=lambda tamper: tamper.__name__)
 def test_recovery_bugs_are_found_from_any_seed(tamper: Tamper, first: int) -> None:

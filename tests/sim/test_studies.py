@@ -33,6 +33,8 @@ from zlb.sim.studies import (
 )
 from zlb.sim.studies.rows import as_csv
 
+pytestmark = pytest.mark.nightly
+
 TOLD: list[str] = []
 
 

@@ -34,7 +34,7 @@ from zlb.sim.studies import (
     trust,
 )
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 DATA = Path(__file__).parents[2] / "docs/internals/studies"
 TOLERANCE = 0.03
 """A smaller change hardly shows on a page, and is not worth minutes of simulation."""

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.wheels import make_wheel
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 SCRIPT = """
 import os, pathlib, zlb

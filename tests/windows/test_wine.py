@@ -19,7 +19,7 @@ from zlb.core.endpoints import shown, with_key
 from zlb.drivers.curve import own_curve_key
 from zlb.drivers.system.cores import count_cores
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.nightly
 
 
 def test_the_portable_tests_pass(windows, root: Path) -> None:

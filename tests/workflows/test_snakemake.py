@@ -115,6 +115,7 @@ def workflow(tmp_path, environment):
         yield Workflow(peers, environment)
 
 
+@pytest.mark.nightly
 def test_snakemakes_own_tests_of_executors_pass(workflow):
     suite = shutil.copy(Path(__file__).with_name("plugin_suite.py"), workflow.peers.home)
     command = sys.executable, "-m", "pytest", "-q", "--basetemp", workflow.path, suite
