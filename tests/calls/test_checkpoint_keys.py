@@ -33,6 +33,7 @@ def by_rate(config, *_):
     return config["rate"]
 
 
+@pytest.mark.slow
 def test_items_with_equal_keys_resume(grid, caplog):
     first, configs = make_configs(1, 2)
     list(grid.map(train, configs, checkpoint="c.db", key=by_rate))

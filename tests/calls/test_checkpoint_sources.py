@@ -82,6 +82,7 @@ def test_results_of_two_states_match_neither(run):
     assert "sweep_model.py" in run(load(MODEL).f)[1]
 
 
+@pytest.mark.slow
 def test_restart_still_sees_an_edit_to_a_module_that_the_function_holds(run):
     run(through(load(MODEL)))
     edited = through(load(MODEL.replace("red", "blue")))
@@ -108,6 +109,7 @@ def test_a_version_vouches_for_all_files(run):
     assert run(load(MODEL.replace("2", "3")).f, version="1") == ([2], "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("decorator", ["functools.cache", "functools.singledispatchmethod"])
 def test_a_decorated_special_method_is_reached(run, decorator):
     source = f"import functools\nclass Model:\n    @{decorator}\n    def __call__(self, n):\n        return n * 2\n"

@@ -33,6 +33,7 @@ def test_task_that_dask_repeats_by_itself_does_not_run_again(monkeypatch):
         adapters._run_once(b"key", abs, -1)
 
 
+@pytest.mark.slow
 def test_programs_own_connection_to_ray_is_not_replaced(monkeypatch):
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     ray = Mock(is_initialized=lambda: True)

@@ -418,6 +418,7 @@ def test_a_call_cancelled_during_the_delivery_leaves_no_files(directory):
     assert list_files() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", [9, 20, 70, -70])
 def test_a_damaged_container_is_refused(directory, cut):
     with pytest.raises(ValueError, match="list of files is invalid"):

@@ -250,6 +250,7 @@ def test_bad_arguments_are_refused(arguments, error, text):
         zlb.Pool(**arguments)
 
 
+@pytest.mark.slow
 def test_refused_work_does_not_hold_up_join():
     pool = zlb.Pool(1)
     with pytest.raises(ValueError, match="chunksize"):

@@ -47,6 +47,7 @@ def several(count):
 ONE = "a call of check failed, and its exception was never retrieved:"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunksize", [1, 4])
 @pytest.mark.parametrize("has_checkpoint", [False, True])
 def test_a_dropped_map_logs_its_first_failure_and_the_count(
@@ -65,6 +66,7 @@ def test_a_map_that_is_dropped_after_its_end_logs_too(grid, list_errors):
     assert list_errors() == [(ONE, "odd 1")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunksize", [1, 3, 8])
 def test_only_the_unread_part_of_a_map_counts(grid, list_errors, chunksize):
     results = grid.map(check, range(8), chunksize=chunksize, return_exceptions=True)
@@ -85,6 +87,7 @@ def test_a_map_that_has_raised_or_was_read_logs_nothing(grid, list_errors):
     assert list_errors() == []
 
 
+@pytest.mark.slow
 def test_dropped_futures_log_the_first_at_once_and_the_count_at_shutdown(grid, list_errors):
     futures = [grid.submit(check, number) for number in range(10)]
     wait(futures)

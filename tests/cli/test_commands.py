@@ -104,6 +104,7 @@ def test_every_option_is_explained(command: click.Command) -> None:
             assert param.make_metavar(click.Context(command)), param.name
 
 
+@pytest.mark.slow
 def test_loads_nothing_heavy(root: Path) -> None:
     """What ends at once must also start at once."""
     codes = {
@@ -222,6 +223,7 @@ def test_completion(arguments: list[str], incomplete: str, offered: list[str]) -
     assert [item.value for item in complete.get_completions(arguments, incomplete)] == offered
 
 
+@pytest.mark.slow
 def test_a_search_in_one_process_sets_up_nothing_for_grids() -> None:
     beyond = "zmq", "zlb.drivers.bus", "zlb.calls.host.function_runs", "zlb.protocols.membership.links"
     lines = json.dumps(["zlb-submit -d 4 -r :100 --local 1 --quiet"])

@@ -146,6 +146,7 @@ def test_variables_and_the_plan(cluster):
     assert "this process" in call(*plan, "--local", ZLB_ENGINE=ADDRESS).stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", JOBS)
 def test_a_lost_cluster_ends_the_command(cluster, words):
     cluster.on_submit = lambda: setattr(cluster, "is_lost", True)

@@ -137,6 +137,7 @@ def test_the_caret_stands_below_the_character(text: str) -> None:
     assert shown[len(caret) - 1] == (bad if bad.isprintable() else "?")
 
 
+@pytest.mark.slow
 @given(
     INTEGERS, st.sampled_from(["{}", "{:_}", "{:#x}", "{:#o}", "{:#b}", "{:#_x}", "0X{:X}", "{} - 0", "1*{}"])
 )

@@ -97,6 +97,7 @@ def test_the_peer_finds_the_programs_of_the_installing_terminal(login, call, mon
         assert shlex.split(line % ()) == [f"PATH={expected}"]
 
 
+@pytest.mark.slow
 def test_a_failed_installation_changes_nothing(login, call, tmp_path: Path) -> None:
     for mistake in (("--policy", "none"), ("--join", "zlb1:a"), ("--state-dir", "a\nExecStart=b")):
         assert call("service", "install", *mistake).exit_code == 2
@@ -111,6 +112,7 @@ def test_a_failed_installation_changes_nothing(login, call, tmp_path: Path) -> N
     assert read_arguments(login)[:2] == ["--slots", "3"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("looks_alive", [0, 3])
 def test_a_peer_that_does_not_come_up_is_reported(
     login, call, tmp_path: Path, monkeypatch, looks_alive

@@ -186,6 +186,7 @@ def test_a_refusal(call: Call, tracked: Any) -> None:
     assert (result.exit_code, result.stderr) == (6, "zlb submit: it is too large\n")
 
 
+@pytest.mark.slow
 def test_too_many_spans_for_one_entry(call: Call, tracked: Any) -> None:
     ranges = [word for n in range(4) for word in ("-r", f"{20 * n}:+10")]
     result = call("submit", "--header", HEADER, "--roll-version", "64Ki", "-d", "9", *ranges, *AT)

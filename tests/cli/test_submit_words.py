@@ -12,6 +12,7 @@ def words(tmp_path):
     return str(path)
 
 
+@pytest.mark.slow
 def test_a_word_is_printed_with_its_line(call, words):
     found = call("submit", "--local", "1", "--words", words, "--algo", "md5", "--digest", MD5_OF_PASSWORD)
     assert (found.exit_code, found.stdout) == (0, f"3\t{MD5_OF_PASSWORD}\tpassword\n")

@@ -88,6 +88,7 @@ def is_as_signed(data: bytes) -> bool:
     return is_signed(found.certificate.key, found.signature, found.body)
 
 
+@pytest.mark.slow
 def test_one_changed_byte_anywhere_is_refused(call: Call, file: Path) -> None:
     data = file.read_bytes()
     assert is_as_signed(data)
@@ -415,6 +416,7 @@ def test_the_help_names_no_option_that_is_none(call: Call) -> None:
     assert "zlb keys show. [default: any]" in " ".join(said.split())
 
 
+@pytest.mark.slow
 def test_a_process_needs_no_sockets_and_no_compiler_for_it(root: Path, file: Path) -> None:
     watched = (
         "import sys\nfrom zlb.cli.main import zlb\ntry:\n    zlb(prog_name='zlb')\nfinally:\n"

@@ -73,6 +73,7 @@ def test_an_item_is_text_inside_any_quotes(command):
     assert not os.listdir()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command", ["printf %s {}", "printf %s '<{}>'", 'printf %s "<{}>"', "printf %s $'<{}>'"]
 )

@@ -116,6 +116,7 @@ def test_an_edit_is_named_until_it_is_accepted_also_in_a_moved_project(name, dir
     assert name not in zlb_run(*RUN).err
 
 
+@pytest.mark.slow
 def test_a_change_during_the_run_counts_for_code_but_not_for_what_commands_may_write():
     write({"main.sh": "echo 1 | tee -a lib.sh cache.json", "lib.sh": "", "cache.json": ""})
     words = "--local", "--checkpoint", "c.db", "bash main.sh --with=lib.sh", ":::", "a"

@@ -82,6 +82,7 @@ def test_a_recorded_session_cannot_be_replayed(grid: Grid) -> None:
         assert listener.received == received + 1
 
 
+@pytest.mark.slow
 def test_contexts_with_keys_come_and_go_and_leave_nothing_behind() -> None:
     server, client = new_curve_key(), new_curve_key()
     before = 0

@@ -130,6 +130,7 @@ def test_a_renewal_keeps_the_link_even_if_another_process_shows_the_old_certific
     assert review(listener) == []
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts a connection's bytes")
 @pytest.mark.parametrize("role", [None, GridRole.GUEST, GridRole.WORKER], ids=["stranger", "guest", "worker"])
 @pytest.mark.parametrize("limit", ["PROBATION_BYTES_MAX", "PROBATION_TOTAL_BYTES_MAX"])

@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.accounts import needs_root
 from tests.support.skips import require_command
 
@@ -31,6 +33,7 @@ listener.close()
 """
 
 
+@pytest.mark.slow
 @needs_root
 def test_a_redial_leaves_the_port_free_for_the_listener() -> None:
     require_command("unshare", "-n", "ip", "link", "set", "lo", "up")

@@ -60,6 +60,7 @@ class Triangle:
         self.hello, _ = link(self.dialler, self.endpoint, self.target, self.relay)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("local", ["native", "tcp"])
 def test_more_than_a_window_of_data_arrives_whole(
     open_bus: Open, local: str, monkeypatch: pytest.MonkeyPatch

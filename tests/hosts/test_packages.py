@@ -148,6 +148,7 @@ def test_a_version_that_a_host_cannot_have_is_replaced_with_a_note(machines, cap
     assert "tool 2.0 instead of 3.0" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_the_owner_downloads_for_the_hosts_platform_and_python(machines):
     tags = (
         "cp313-cp313-manylinux_2_17_aarch64",

@@ -130,6 +130,7 @@ def test_a_tunnel_carries_large_messages_both_ways(server, has_unix_sockets, lab
     assert dealer.recv() == data
 
 
+@pytest.mark.slow
 def test_a_loopback_entrance_admits_no_other_process(lab, monkeypatch):
     monkeypatch.setattr(ssh_tunnel, "HAS_IPC", False)
     port = endpoints.parse(lab.log_in("lab1").open_entrance(RemotePort("127.0.0.1", lab.port))).port
@@ -137,6 +138,7 @@ def test_a_loopback_entrance_admits_no_other_process(lab, monkeypatch):
     assert subprocess.check_output([sys.executable, "-c", program]) == b"0\n"
 
 
+@pytest.mark.slow
 def test_a_tunnel_is_private_and_ends_with_a_killed_program(lab):
     program = "from zlb.drivers.ssh_tunnel import *; tunnel = open_tunnel('lab1'); "
     program += f"print(tunnel.open_entrance(RemotePort('127.0.0.1', {lab.port}))); input()"
@@ -162,6 +164,7 @@ def test_a_prompt_ends_the_login_with_its_question(lab, monkeypatch):
     assert all("-oBatchMode=yes" in line and " -a " in line for line in lab.log.read_text().splitlines())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("server", "has_own"), [("has a master", False), ("has a stale master", True), ("forwards", True)]
 )
@@ -184,6 +187,7 @@ def test_another_machine_at_the_same_address_does_not_count(lab):
     assert lab.routes.find_open([lab.endpoint]) and lab.routes.uses_ssh(lab.host)
 
 
+@pytest.mark.slow
 def test_any_port_is_reached_with_one_login_but_never_a_third_machine(lab, monkeypatch):
     monkeypatch.setattr(host_routes, "find_listening", lambda *_: [])
     port = lab.listen(lab.member.curve)[1]
@@ -193,6 +197,7 @@ def test_any_port_is_reached_with_one_login_but_never_a_third_machine(lab, monke
     assert len(lab.tunnels) == 1 and f"-W[127.0.0.1]:{port}" in lab.log.read_text()
 
 
+@pytest.mark.slow
 def test_a_bus_dials_through_ssh_and_again_after_the_login_has_ended(lab):
     assert locate_peers(lab.owner) == (lab.endpoint,)
     with closing(open_bus("u-1", lab.owner.state_dir, [lab.endpoint])) as bus:
@@ -207,6 +212,7 @@ def test_a_bus_dials_through_ssh_and_again_after_the_login_has_ended(lab):
     assert len(lab.tunnels) == 2
 
 
+@pytest.mark.slow
 def test_a_host_is_not_taken_to_listen_at_the_local_end_of_its_tunnel(lab):
     with closing(open_bus("u-1", lab.owner.state_dir, [lab.endpoint])) as bus:
         bus.send(lab.endpoint, Hello(bus.me, 1, lab.endpoint, "", ""))
@@ -240,6 +246,7 @@ def test_a_revoked_host_is_not_dialled(lab):
     assert not (lab.routes.list_peers() or lab.routes.find_open([lab.endpoint]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("server", "why"), [("denies", "ssh: Permission denied"), ("forwards", "its peer is not running")]
 )

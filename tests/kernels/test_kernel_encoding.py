@@ -44,6 +44,7 @@ def test_encodes_edges_like_python(encoding: Encoding) -> None:
             assert encoding.encode(n) == OWN_WORDS[encoding.name](n), n
 
 
+@pytest.mark.slow
 @given(name=st.sampled_from(sorted(ENCODINGS)), n=st.integers(0, 2**64 - 1))
 def test_encodes_like_python(name: str, n: int) -> None:
     n %= ENCODINGS[name].capacity

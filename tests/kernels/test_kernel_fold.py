@@ -208,6 +208,7 @@ def test_a_block_folds_to_what_hashlib_says(function: HashFunction, message: byt
         assert digest(function, message, at, make)[1][: len(wanted)] == wanted
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", [MD5, SHA1, SHA256, SHA512], ids=lambda function: function.name)
 def test_the_later_a_word_in_lanes_the_less_is_left_to_do(function: HashFunction) -> None:
     left = []

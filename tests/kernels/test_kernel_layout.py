@@ -140,6 +140,7 @@ def test_rows_cover_the_range_and_nothing_else(case: Case) -> None:
     assert at == case.stop
 
 
+@pytest.mark.slow
 @given(case=cases())
 def test_columns_have_room_for_the_last_group_of_a_row(case: Case) -> None:
     layout = case.layout()
@@ -149,6 +150,7 @@ def test_columns_have_room_for_the_last_group_of_a_row(case: Case) -> None:
     assert layout.varying[0]
 
 
+@pytest.mark.slow
 @given(case=cases())
 def test_a_prepared_tail_is_the_schedule_with_its_constants(case: Case) -> None:
     layout, function = case.layout(), case.function
@@ -168,6 +170,7 @@ def test_a_prepared_tail_is_the_schedule_with_its_constants(case: Case) -> None:
         assert sums == compress(function.plain, function, function.initial, block)
 
 
+@pytest.mark.slow
 @given(data=st.binary(max_size=300))
 def test_a_midstate_is_where_hashlib_goes_on_from(data: bytes) -> None:
     whole = data[: len(data) // BLOCK * BLOCK]

@@ -33,23 +33,27 @@ def zeros(match: str, digest: bytes) -> int:
     return len(bits) - len(bits.rstrip("0") if match == "trailing" else bits.lstrip("0"))
 
 
+@pytest.mark.slow
 @given(match=st.sampled_from(MATCHES), digest=DIGESTS, difficulty=st.integers(0, 256))
 def test_difficulty_is_a_number_of_zero_bits(match: str, digest: bytes, difficulty: int) -> None:
     assert rule_for_difficulty(match, difficulty).accepts(digest) == (zeros(match, digest) >= difficulty)
 
 
+@pytest.mark.slow
 @given(match=st.sampled_from(MATCHES), digest=DIGESTS, difficulty=st.integers(0, 256))
 def test_the_test_of_one_word_turns_away_no_winner(match: str, digest: bytes, difficulty: int) -> None:
     rule = rule_for_difficulty(match, difficulty)
     assert rule.word_test().passes(digest) or not rule.accepts(digest)
 
 
+@pytest.mark.slow
 @given(match=st.sampled_from(MATCHES), digest=DIGESTS, difficulty=st.integers(0, 32))
 def test_up_to_32_bits_one_word_decides(match: str, digest: bytes, difficulty: int) -> None:
     rule = rule_for_difficulty(match, difficulty)
     assert rule.word_test().passes(digest) == rule.accepts(digest)
 
 
+@pytest.mark.slow
 @given(digest=DIGESTS, other=DIGESTS)
 def test_a_digest_is_met_by_itself_alone(digest: bytes, other: bytes) -> None:
     rule = rule_for_digest(digest)
@@ -59,6 +63,7 @@ def test_a_digest_is_met_by_itself_alone(digest: bytes, other: bytes) -> None:
     assert rule.word_test().passes(other) == (digest[-4:] == other[-4:])
 
 
+@pytest.mark.slow
 @given(digest=DIGESTS, other=DIGESTS, given=st.sets(st.integers(0, 255), max_size=12), binary=st.booleans())
 def test_part_of_a_digest_is_met_where_its_digits_are(
     digest: bytes, other: bytes, given: set[int], binary: bool
@@ -108,6 +113,7 @@ def test_other_parts_are_refused(text: str, why: str) -> None:
     assert why in str(refusal.value)
 
 
+@pytest.mark.slow
 @given(digest=DIGESTS, bound=DIGESTS)
 def test_a_lower_bound_is_met_by_itself_and_above(digest: bytes, bound: bytes) -> None:
     rule = rule_for_bound(bound)

@@ -190,6 +190,7 @@ def whole(part: dict[str, Any], start: int, stop: int, hits_max: int, patterns: 
 EDGES = (0, BLOCK, 2**32, 2**63, CAPACITY)
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(EDGES),
     st.integers(-60, 60),

@@ -31,6 +31,7 @@ def at(address, key=0):
     return with_key(f"tcp://{address}", bytes([key]) * 32)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("invited", "seen", "owner"),
     [

@@ -21,6 +21,7 @@ def test_only_the_opener_creates_a_bus():
     assert {file for file, _ in find_calls("Bus")} == {"connections.py", "grid_owner.py"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Trackers", "find_grid", "FeedOptions", "run_tasks"])
 def test_zlb_itself_never_relies_on_the_default_directory(name):
     calls = list(find_calls(name))

@@ -176,6 +176,7 @@ def test_renewal_at_an_old_owner_asks_for_an_upgrade(offline, monkeypatch):
     assert "needs zlb 0.3.0" in renew(member)
 
 
+@pytest.mark.slow
 def test_the_doctor_renews_or_warns(offline):
     member, offline.is_up = offline.join("lab"), False
     offline.now_s += 340 * DAY_S

@@ -92,6 +92,7 @@ def test_old_blocks_can_be_reorganised_and_forfeited(chain) -> None:
     assert [line.address for line in read_reports(chain.state_dir)[0].credit] == [OPERATOR]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_balances_match_the_chain_through_reorganisations_interruptions_and_restarts(chain, seed) -> None:
     rng, branches = random.Random(seed), []

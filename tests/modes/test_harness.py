@@ -28,6 +28,7 @@ def draw(seed):
     return draw_scenario(seed, list(MODES), list(KINDS))
 
 
+@pytest.mark.slow
 def test_a_seed_determines_a_scenario_that_can_be_replayed():
     for seed in range(20):
         scenario = draw(seed)

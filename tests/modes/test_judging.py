@@ -75,6 +75,7 @@ def test_an_interrupted_item_may_start_a_few_times(lab, times, word):
 ON_DESK = Outcome(0, "system\n9\n0\n", INPUT, hosts=frozenset({"desk1"}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("then", "now", "aspects"),
     [

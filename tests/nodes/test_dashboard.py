@@ -81,6 +81,7 @@ def test_a_cheating_browser_is_banned_and_not_the_peer_that_forwards_for_it(veri
     assert scenario.finish(accused=BROWSERS[:1])["browser-a"] == 0
 
 
+@pytest.mark.slow
 def test_a_closed_tab_loses_at_most_a_second():
     scenario = Scenario()
     scenario.world.call(8 * SECOND, "web", lambda node, now: node.on_leave(now, "browser-a"))

@@ -30,6 +30,7 @@ def test_the_scenario_finds_calls_that_share_a_gpu(monkeypatch):
         list(map(run, range(4)))
 
 
+@pytest.mark.slow
 def test_no_kind_starves_another():
     scenario = make(1000, 20 * MS)
     scenario.add_search("search", 5 * RATE)

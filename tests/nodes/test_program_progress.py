@@ -43,6 +43,7 @@ class WatchedProgram:
         return {name: rows[0] for name, rows in programs.items() if rows}
 
 
+@pytest.mark.slow
 def test_a_few_peers_get_reports_and_only_when_there_is_news():
     program = WatchedProgram(peers=5)
     program.after(30)
@@ -68,6 +69,7 @@ def test_another_peer_takes_over_from_one_that_has_died():
     assert not program.after(60).dead
 
 
+@pytest.mark.slow
 def test_a_new_peer_at_the_same_endpoint_replaces_a_dead_one():
     program = WatchedProgram(peers=2)
     program.after(10)

@@ -2,6 +2,8 @@
 
 import random
 
+import pytest
+
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import FalseResult, Notice, Stopped, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
@@ -97,6 +99,7 @@ def test_it_gives_up_if_no_peer_answers() -> None:
     assert now == 3 * SECOND
 
 
+@pytest.mark.slow
 def test_a_long_list_is_handed_out_in_a_bounded_window() -> None:
     tasks = [TASK._replace(id=str(number)) for number in range(2 * TASKS_WINDOW)]
     node = TaskSubmitter(NodeId("s"), 1, [AT], tasks, lambda *_: "", random.Random(1), 3 * SECOND)

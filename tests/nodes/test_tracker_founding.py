@@ -60,6 +60,7 @@ def test_a_wrong_list_is_reported_and_corrected_in_any_start_order(wrong: str, o
     assert room.jobs("a") == ["j"] and room.nodes["a"].replica.configuration.voters == tuple("abc")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("late", ["abc", "abcd"])
 def test_a_refused_newcomer_can_be_added_and_a_late_founder_still_joins(late: str) -> None:
     room = start(found("abc", lost="a"), d="bcd")

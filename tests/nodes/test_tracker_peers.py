@@ -26,6 +26,7 @@ def live(room: Room, to: str, *peers: str, ns: int) -> None:
 # -- heartbeats
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [False, True])
 def test_it_is_known_how_long_a_peer_has_been_a_member_though_nothing_happens_meanwhile(
     restarted: bool,

@@ -161,6 +161,7 @@ def test_an_unchanged_project_is_scanned_once(monkeypatch):
     assert files.pack() is first
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_watched", [True, False])
 def test_each_change_is_seen_at_once(monkeypatch, is_watched):
     monkeypatch.setattr(project_files, "SCAN_LIFETIME", 1e9)

@@ -348,6 +348,7 @@ def flip(file: Path, at: int, bits: int) -> None:
         opened_file.write(bytes([old ^ bits]))
 
 
+@pytest.mark.slow
 def test_changed_bytes_in_the_file_are_noticed_or_harmless(filled: Path, opened: Open) -> None:
     dice, file = Random(1), filled / "log.sqlite3"
     sound, whole = file.read_bytes(), opened(filled).load()
@@ -412,6 +413,7 @@ def test_a_torn_end_of_the_wal_is_what_was_not_acknowledged(
         store.close()
 
 
+@pytest.mark.slow
 def test_damage_in_the_wal_is_not_taken_for_its_end(
     crashed: tuple[Path, list[Saved]], tmp_path: Path, opened: Open
 ) -> None:
@@ -430,6 +432,7 @@ def test_damage_in_the_wal_is_not_taken_for_its_end(
         assert (copy / "log.sqlite3-wal").read_bytes() == kept
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 2**32 - 1), min_size=4, max_size=40), st.binary(min_size=8, max_size=8))
 def test_sums_of_the_wal_are_those_of_its_definition(words: list[int], seed: bytes) -> None:
     words = words[: len(words) // 2 * 2]

@@ -57,6 +57,7 @@ def run(tmp_path_factory):
     return CheckpointRunView(path, path.parent)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("search_s", [0, 60])
 @pytest.mark.parametrize(
     ("show", "text", "numbers"),

@@ -120,6 +120,7 @@ def test_managers_keep_tasks_in_their_group_unless_another_is_less_busy() -> Non
     assert route("hierarchical", Position(busy, 6, hops=2)) == 7
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.integers(1, 10**9), min_size=1, max_size=20),
     st.integers(0, 10**9),

@@ -64,6 +64,7 @@ def test_a_peer_gets_a_file_from_the_store_of_another():
     assert grid.sent["p0"] >= SIZE - 4 * SEGMENT and grid.sent.total() == SIZE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("holder", ["has it", "has evicted it", "is silent", "is unknown"])
 def test_the_file_of_one_item_comes_from_the_peer_that_had_it_earlier(holder):
     grid, file = make_grid(2), FileData(5, SIZE)
@@ -79,6 +80,7 @@ def test_the_file_of_one_item_comes_from_the_peer_that_had_it_earlier(holder):
     assert grid.world.now < 30 * SECOND
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["crash", "outage"])
 def test_an_interrupted_transfer_resumes(fault):
     grid = make_grid(1)

@@ -87,6 +87,7 @@ def test_a_call_goes_to_the_peer_that_has_its_argument():
     assert (used.where, grid.sent.total()) == (made.where, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [70_000, SIZE])
 @pytest.mark.parametrize(("siblings", "copies"), [(0, 3), (4, 0)])
 def test_other_peers_fetch_it_from_there_and_no_slot_waits(size, siblings, copies):
@@ -95,6 +96,7 @@ def test_other_peers_fetch_it_from_there_and_no_slot_waits(size, siblings, copie
     assert (grid.sent["s"], grid.sent.total()) == (0, copies * size)
 
 
+@pytest.mark.slow
 def test_peers_that_are_no_neighbours_dial_each_other_and_hang_up_afterwards(monkeypatch):
     monkeypatch.setattr("zlb.nodes.peer.PartialView.hear_of", lambda *_: None)
     grid = Grid(peers=3)
@@ -133,6 +135,7 @@ def test_the_submitter_sends_it_at_once_if_the_result_is_of_no_use(how):
     assert grid.sent["s"] >= SIZE
 
 
+@pytest.mark.slow
 def test_kept_results_are_bounded_and_end_with_the_run():
     grid = Grid(peers=1)
     first, second, *_ = [grid.make_result() for _ in range(10)]
@@ -158,6 +161,7 @@ def test_a_run_cannot_take_the_result_of_another():
     assert grid.sent["other"] == SIZE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pieces", [0, 3])
 def test_a_fetch_survives_the_death_of_the_holder(pieces):
     grid = Grid()
@@ -172,6 +176,7 @@ def test_a_fetch_survives_the_death_of_the_holder(pieces):
     assert 0 < grid.sent["s"] <= SIZE
 
 
+@pytest.mark.slow
 def test_a_holder_that_is_out_of_reach_is_waited_for_only_once():
     grid = Grid()
     grid.world.network.is_cut = lambda *ends: "s" not in ends
@@ -190,6 +195,7 @@ def test_a_slow_holder_is_used_only_if_the_submitter_is_slow_too(submitter, uplo
     assert (fetched.size - fetched.from_others) // FILE_PIECE_BYTES in uploaded
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("why", ["old", "volunteer", "sandbox"])
 def test_such_peers_keep_nothing_and_get_no_new_items(why):
     grid = Grid()
@@ -241,6 +247,7 @@ def test_a_shared_object_crosses_a_slow_uplink_about_once():
     assert grid.use_everywhere(make_shared(3 * SIZE)) < 1.3 * 3 * SIZE / 1e6 * SECOND
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_confined", [False, True])
 def test_a_sandboxed_submitter_cannot_make_a_peer_dial_anybody(is_confined):
     grid, dialled = Grid(peers=4), []

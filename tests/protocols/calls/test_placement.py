@@ -40,6 +40,7 @@ def test_a_slow_peer_does_not_lengthen_a_warm_map(slots, duration_ns):
     assert time_warm_map(3, slots, duration_ns) <= 1.05 * time_warm_map(2, slots, duration_ns)
 
 
+@pytest.mark.slow
 def test_a_slow_peer_does_its_share_of_a_long_map():
     scenario = make(110, 200 * MS)
     scenario.slowness["p1"] = 10

@@ -42,12 +42,14 @@ def test_a_broken_peer_fails_no_call_and_is_named_once(broken, duration_ns):
     assert duration_ns < SECOND or count_repeats(scenario) <= 8 * len(broken)
 
 
+@pytest.mark.slow
 def test_a_peer_that_takes_seconds_to_fail_fails_no_call_either():
     scenario = make([["p0"]] * 12, 10 * SECOND)
     scenario.failure_ns = 2 * HOLD_NS
     assert list_failed(scenario) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_volunteer", [False, True])
 def test_a_broken_peer_is_found_although_its_failures_have_large_results(is_volunteer):
     scenario = make([])
@@ -63,6 +65,7 @@ def test_an_item_that_fails_everywhere_does_not_clear_a_broken_peer():
     assert list_failed(scenario) == [0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bad", "repeats_max"), [(range(60), 0), (range(0, 60, 4), 0), ([0], 0), (range(10, 40), 6)]
 )
@@ -104,6 +107,7 @@ def test_a_suspect_is_cleared_when_its_trials_fail_elsewhere_too():
     assert count_repeats(scenario) == TRIALS
 
 
+@pytest.mark.slow
 def test_the_failures_of_a_suspect_that_leaves_are_still_compared():
     scenario = make([["p0"]] * 8, 10 * SECOND)
     scenario.world.call(2 * SECOND, "p0", Peer.on_stop)
@@ -131,6 +135,7 @@ def test_a_call_from_before_a_peer_broke_does_not_clear_it():
     assert list_failed(scenario) == []
 
 
+@pytest.mark.slow
 def test_a_repaired_peer_gets_work_again():
     scenario = make([broken := ["p0"]] * 90)
     scenario.world.run(10 * SECOND)

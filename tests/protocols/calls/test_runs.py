@@ -88,6 +88,7 @@ def test_a_peer_forgets_a_run_after_the_grace_period():
     assert isinstance(scenario.calls[0].outcome, Died)
 
 
+@pytest.mark.slow
 def test_prefetching_keeps_a_distant_peer_busy():
     scenario = CallsScenario(1, [Call(20 * MS, 2) for _ in range(1000)], peers=1)
     scenario.world.network.get_latency_ns = lambda *_: 50 * MS
@@ -95,6 +96,7 @@ def test_prefetching_keeps_a_distant_peer_busy():
     assert scenario.world.now < 1000 * 20 * MS / SLOTS / 0.95
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [100_000, 1_200_000])
 @pytest.mark.parametrize(("siblings", "machines"), [(0, 3), (2, 2), (3, 1)])
 def test_large_data_travels_once_per_machine(size, siblings, machines):
@@ -176,6 +178,7 @@ def test_a_peer_that_stops_gives_up_its_calls():
     assert sum(call.attempts for call in scenario.calls) == SLOTS
 
 
+@pytest.mark.slow
 def test_a_call_without_retries_waits_for_its_silent_peer_although_another_is_free():
     scenario = start(1, 10 * SECOND, peers=2)
     scenario.isolate(next(name for name, pool in scenario.pools.items() if pool.running))
@@ -196,6 +199,7 @@ def test_bytes_in_flight_are_bounded():
     assert sum(len(piece.data) for piece in channel.poll(0)) == CALL_BYTES_IN_FLIGHT_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_fetched", [True, False])
 @pytest.mark.parametrize("end", ["release", "stop"])
 def test_a_peer_drops_its_copy_of_a_blob_that_is_no_longer_needed(end, is_fetched):

@@ -35,6 +35,7 @@ def test_a_postponed_call_comes_back_unstarted():
     assert (waiting.outcome, waiting.starts) == (Recalled(), 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("short", range(4))
 def test_a_waiting_call_moves_to_whichever_busy_peer_frees_a_slot(short):
     others = [Call((15 if number == short else 100) * SECOND, 0) for number in range(4)]

@@ -18,6 +18,7 @@ from zlb.wire.gateway_messages import BackendWork, GatewayLoad, ServerLoad
 SERVERS = [f"10.0.0.{number}:80" for number in range(1, 6)]
 
 
+@pytest.mark.slow
 def test_a_server_that_turns_slow_gets_next_to_nothing_and_returns_by_itself() -> None:
     model = GatewayModel(gateways=1)
     victim = model.servers[0]
@@ -233,6 +234,7 @@ def test_the_cpu_time_of_each_class_is_learned_from_that_of_the_machine() -> Non
     assert classes.estimate("GET /page") == 10 * MS, "it waits for something, and takes a place meanwhile"
 
 
+@pytest.mark.slow
 def test_cpu_time_is_shared_with_other_gateways_by_their_work() -> None:
     router = Router(SERVERS[:1], 1000, random.Random(1))
     total_ns = now = 0

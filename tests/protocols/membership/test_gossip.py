@@ -22,6 +22,7 @@ def update(node: str = "a", incarnation: int = 1, sequence: int = 1, load: Load 
     return LoadUpdate(node, incarnation, sequence, *load[:5])
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from("ab"), st.integers(0, 3), st.integers(0, 3))))
 def test_load_update_only_the_greatest_of_a_node_is_new(stamps: list[tuple[str, int, int]]) -> None:
     fresh, newest = AdvertFilter(2), dict[str, tuple[int, int]]()

@@ -400,6 +400,7 @@ def test_links_with_a_tracker_are_kept_alive_though_nobody_has_anything_to_say()
 # -- whom to dial
 
 
+@pytest.mark.slow
 def test_a_peer_serves_any_number_of_coordinators_one_after_the_other() -> None:
     core, sockets = links(), set[str]()
     for n in range(200):

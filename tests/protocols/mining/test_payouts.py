@@ -120,6 +120,7 @@ def test_work_without_an_address_belongs_to_the_current_operator() -> None:
     assert {line.address: line.hashes for line in accounts.list_credit()} == {ALICE: 1, BOB: 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("addresses", [ADDRESSES[2::5], ADDRESSES], ids=["small outputs", "mixed"])
 def test_the_coinbase_keeps_to_a_size_limit(addresses: list[str]) -> None:
     highest = msgspec.structs.replace(BLOCK, height=2**31 - 1)

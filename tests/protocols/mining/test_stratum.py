@@ -128,6 +128,7 @@ def test_shares_below_a_suggestion_earn_nothing_in_jobs_issued_under_it() -> Non
     assert earned == {(True, 128), (False, 0)}
 
 
+@pytest.mark.slow
 def test_a_miner_that_withholds_easy_shares_is_credited_at_its_own_minimum() -> None:
     session, job = open_server()
     earned = []

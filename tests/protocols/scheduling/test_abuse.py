@@ -228,6 +228,7 @@ def test_who_vanished_with_what_is_forgotten_once_that_is_done() -> None:
     assert bench.core.ledger.is_complete and not any(bench.core.ledger._abandoned_by.values())
 
 
+@pytest.mark.slow
 def test_checks_that_nobody_can_do_do_not_pile_up() -> None:
     bench = spot_bench(size=640 * 200)
     for node in (B, C, D):

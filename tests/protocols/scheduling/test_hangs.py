@@ -168,6 +168,7 @@ def test_what_was_abandoned_is_forgotten_once_it_is_done() -> None:
     assert not bench.core.ledger.abandoned
 
 
+@pytest.mark.slow
 def test_progress_of_ten_thousand_strangers_costs_no_quantiles(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(nodes=(), size=10**6, chunk_count=10)
     for number in range(2_000):

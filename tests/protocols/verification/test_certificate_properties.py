@@ -116,6 +116,7 @@ def test_a_row_that_overlaps_is_found(cut: Cut, data: st.DataObject) -> None:
     assert any(line.startswith("overlap: ") for line in found.faults)
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(st.integers(400, TOP), st.sampled_from([2, 3]), st.data())
 def test_many_shares_that_are_dropped_are_found(stop: int, bits: int, data: st.DataObject) -> None:

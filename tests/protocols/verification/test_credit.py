@@ -1,5 +1,6 @@
 """Credit of peers: what changes is told in pieces, and all of a reward is given out."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -9,6 +10,7 @@ from zlb.protocols.verification.credit import OTHERS, add_changes, find_changes,
 PEERS = st.dictionaries(st.sampled_from("abcdefgh").map(NodeId), st.integers(0, 1 << 70), max_size=8)
 
 
+@pytest.mark.slow
 @given(PEERS, PEERS, st.integers(1, 3))
 def test_changes_lead_there_piece_by_piece(
     before: dict[NodeId, int], now: dict[NodeId, int], count: int

@@ -73,6 +73,7 @@ def test_a_proven_peer_survives_one_failed_check() -> None:
     assert proven.add_failure().accepted and proven.add_failure().correct.lower < proven.correct.lower
 
 
+@pytest.mark.slow
 def test_old_evidence_fades_to_some_2500_results() -> None:
     assert after(BATCH).correct.good == pytest.approx(0.98 * BATCH) and after(BATCH).in_batch == 0
     assert after(100_000).correct.good == pytest.approx(BATCH / 0.02, rel=0.03)
