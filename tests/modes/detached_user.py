@@ -83,7 +83,10 @@ class DetachedUser(AttachedUser):
                 self.shut_down(self.lab.keeper)
             earlier = len(self.list_starts())
             self.lab.keeper.start()
-            self.await_items(self.later_items, skipped=earlier)
+            needs_directory = not isinstance(self.work, Map) and self.work.needs_directory
+            bypasses_peer = needs_directory and not self.scenario.has_desks
+            if not bypasses_peer:  # otherwise nothing has interrupted the items
+                self.await_items(self.later_items, skipped=earlier)
 
     def _ctrl_c(self) -> None:
         with self._holding_last_item():

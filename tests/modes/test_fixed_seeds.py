@@ -142,6 +142,11 @@ RARE_SCENARIOS = {
         "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},
         "morning": {"again": "repeat", "change": "edit code", "if_changed": "restart"},
     },
+    "a local job outlives the only peer": {
+        "mode": "own-keeper",
+        "commands": {"count": 2, "visits": True},
+        "fault": {"kind": "keeper crashed"},
+    },
     "edited library": {
         "mode": "detached",
         "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},
