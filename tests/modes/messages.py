@@ -28,7 +28,7 @@ ROUTINE = (
     r"^zlb submit: found ",
     r"^j-\w+: (complete|found|not found)",
     r"^done by ",
-    r"^about \d+ integers? w\w+ searched twice$",
+    r"^about [\d.]+ (M )?integers? w\w+ searched twice$",
     r"^the trackers keep j-",
     r"^to come back to it: ",
 )

@@ -81,9 +81,7 @@ class Twin:
         begun = {n for n in may if n in self.words}
         assert words or not begun, "what others have searched comes first"
         assert words or failed or not any(self.failed.get(n) for n in may)
-        if words:
-            self.released += len(span)
-        elif not failed:
+        if not words and not failed:
             assert lease.span[0] == min(may)
         self.live[lease.id] = self.all[lease.id] = Held(lease, set(span), set(span))
 
@@ -102,6 +100,7 @@ class Twin:
         untouched = {n for n in self.waiting if not (n in self.words or self.failed.get(n))}
         mine = piece & (untouched if late else held.remaining)
         held.remaining -= mine
+        self.released += len(mine & self.words.keys())
         first, done, withheld = set(), set(), set()
         for run in runs(mine):
             wrong = {(worker, n) for n in run & self.known - told}
@@ -299,6 +298,17 @@ def test_what_was_searched_more_than_once_bounds_what_was_tested_more_than_once(
     for worker in (A, B, C):
         ledger.report(leased(ledger, worker), [(0, 10)])
     assert ledger.is_complete and ledger.tested - ledger.done.measure == ledger.recomputed == 20
+
+
+def test_a_confirmation_that_is_given_back_unsearched_is_not_counted_as_recomputed() -> None:
+    ledger = QuorumLedger([(0, 10)], [], 2)
+    ledger.report(leased(ledger, A), [(0, 10)])
+    ledger.end(leased(ledger, B), silent=False)
+    shrunk = leased(ledger, B)
+    ledger.give_back(shrunk, [(1, 10)])
+    ledger.report(shrunk, [(0, 1)])
+    ledger.report(leased(ledger, B), [(1, 10)])
+    assert (ledger.is_complete, ledger.tested, ledger.recomputed) == (True, 20, 10)
 
 
 def test_whoever_fails_does_not_take_the_word_of_others_with_it() -> None:

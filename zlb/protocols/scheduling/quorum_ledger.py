@@ -86,7 +86,6 @@ class QuorumLedger(Ledger):
                 lease = self._add_lease(worker, (quorum.start, stop), now, quorum.failed)
                 lease.excluded = quorum.workers
                 self._leased[lease.id] = quorum
-                self.recomputed += lease.size
                 return lease
         return super().lease(worker, count, now)
 
@@ -120,6 +119,8 @@ class QuorumLedger(Ledger):
             new = sum(b - a for a, b in lease.unreported.remove(start, stop))
             self.tested += new
             self._correct_estimate(lease, new)
+            if earlier is not None:  # not counted at the grant, because a worker may give the lease back
+                self.recomputed += new
             pieces = lease.remaining.remove(start, stop)
             # late: it counts if nobody has begun it since
             if lease.id not in self.leases and earlier is None:
