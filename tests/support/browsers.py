@@ -7,7 +7,9 @@ from contextlib import contextmanager
 
 from playwright.sync_api import Browser, sync_playwright
 
-CHROMIUM = shutil.which(os.environ.get("CHROMIUM", "chromium"))
+HEADLESS_SHELL = shutil.which("chromium-headless-shell")
+"""The same engine without the browser's windows, which take most of the CPU time even if they are not shown."""
+CHROMIUM = shutil.which(os.environ.get("CHROMIUM", HEADLESS_SHELL or "chromium"))
 LAN_NAME = "grid.test"
 """Leads to this machine but, like a LAN address, is not a secure context."""
 FLAGS = (

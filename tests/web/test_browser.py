@@ -51,7 +51,7 @@ def chromium():
 @pytest.fixture(scope="module")
 def grid(environment):
     with spawning(environment) as spawn:
-        native = start_peer(spawn, "--nice", "0")
+        native = start_peer(spawn, "--nice", "0", "--max-cpu", "20%")  # most searches here are endless
         yield (
             native,
             WebServer(spawn, "--peer", native.endpoint, "--lend", "--host", LAN_NAME, "--owner", HOSTILE),
