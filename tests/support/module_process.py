@@ -19,11 +19,18 @@ from multiprocessing import get_context
 from multiprocessing.connection import Connection
 from typing import IO
 
+from tests.support import reused_rates
+
 IMPORTED = (
     "zlb.search.result_checker",
     "zlb.peer.run_peer",
     "zlb.search.direct_search",
+    "zlb.api.catalog.catalog",
+    "zlb.api.command_job",
+    "zlb.cli.commands.collect",
+    "zlb.cli.commands.jobs",
     "zlb.cli.commands.peer",
+    "zlb.cli.commands.run",
     "zlb.cli.commands.submit",
     "zlb.cli.commands.tracker",
     "zlb.cli.commands.tracker_members",
@@ -109,6 +116,7 @@ def _run(
     os.environ.update(env)
     sys.argv, sys.path = [*args], path
     sys.stdout.reconfigure(line_buffering=True)
+    reused_rates.install()
     sys.modules.pop(args[0], None)  # it is executed anew, as __main__
     try:
         runpy.run_module(args[0], run_name="__main__", alter_sys=True)

@@ -1,0 +1,48 @@
+"""Lets the forked peers of a test run share their measured rate. A measurement costs more CPU time than most tests.
+
+Peers that `subprocess` starts, as in the guides and the comparison of modes, each measure their own.
+"""
+
+import hashlib
+import os
+from pathlib import Path
+
+from zlb.core.work import Measured
+from zlb.drivers import kernel_threads
+from zlb.drivers.benchmark import RateMeasurement
+
+
+class FinishedMeasurement:
+    """Stands for a `RateMeasurement` that has reported its outcome."""
+
+    pid = None
+
+    def stop(self):
+        pass
+
+    def join(self):
+        pass
+
+
+def measure_once(work, on_done, nice):
+    """The rate is stored beside the kernel that its measurement has compiled."""
+    key = hashlib.sha256(repr((work, os.environ.get("ZLB_SIMD"))).encode()).hexdigest()
+    stored = Path(os.environ["ZLB_KERNEL_DIR"], f"rate-{key}")
+    if stored.exists():
+        on_done(Measured(float(stored.read_text())))
+        return FinishedMeasurement()
+
+    def store(outcome):
+        if isinstance(outcome, Measured) and stored.parent.is_dir():
+            draft = stored.with_suffix(f".{os.getpid()}")
+            draft.write_text(repr(outcome.per_s))
+            draft.replace(stored)
+        on_done(outcome)
+
+    return RateMeasurement(work, store, nice)
+
+
+def install():
+    """Call this in the peer's process."""
+    if "ZLB_KERNEL_DIR" in os.environ:
+        kernel_threads.RateMeasurement = measure_once
