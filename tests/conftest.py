@@ -124,6 +124,7 @@ def pytest_collection(session: pytest.Session) -> Iterator[None]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # simulations allocate many objects, and hardly any cycles
         gc.enable()
 
 

@@ -35,11 +35,12 @@ SPEAKING = '#!/bin/sh\nprintf "%s|" "$@"\n'
 
 @pytest.fixture
 def clone(tmp_path: Path, root: Path, project_files: list[Path]) -> Path:
-    """A bare clone: no .venv, and a path with a space."""
+    """The top and `bin/` of a bare clone: no .venv, and a path with a space."""
     clone = tmp_path / "a clone"
+    shutil.copytree(root / "bin", clone / "bin")
     for path in project_files:
-        (clone / path).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(root / path, clone / path)
+        if len(path.parts) == 1:
+            shutil.copy(root / path, clone / path)
     for launcher in (clone / "bin").iterdir():
         launcher.chmod(0o755)  # some programs drop the modes when they unpack a ZIP
     return clone
@@ -199,11 +200,14 @@ def test_shows_why_pip_failed_and_tries_again_next_time(
 
 
 @pytest.fixture
-def first_calls(clone: Path, env: dict[str, str], tmp_path: Path) -> Iterator[list[subprocess.Popen[str]]]:
+def first_calls(
+    root: Path, clone: Path, env: dict[str, str], tmp_path: Path
+) -> Iterator[list[subprocess.Popen[str]]]:
     """Two calls that find a half-made .venv. What zlb needs is taken from here: CI itself begins with a call that
     fetches it."""
     download = "download", "--retries=1", "--dest", str(tmp_path), "setuptools"
     require_command(sys.executable, "-m", "pip", *download)
+    shutil.copytree(root / "zlb", clone / "zlb")
     furnish(clone)
     (clone / ".venv/zlb-building").touch()
     change_setup(clone)

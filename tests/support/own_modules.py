@@ -14,7 +14,9 @@ from pathlib import Path
 import pytest
 
 PACKAGES = "tests", "bench", "docs"
-TESTS_WITH_CALLS = "tests.calls.", "tests.commands.", "tests.jobs."
+TESTS_WITH_CALLS = tuple(
+    f"tests.{folder}." for folder in ("calls", "commands", "jobs", "membership", "projects", "store", "web")
+)
 
 
 def is_in_suite(module: str) -> bool:
