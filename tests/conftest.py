@@ -53,6 +53,15 @@ def store_dir() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def account_state_dir(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep the tests' jobs out of the user's state directory, where they would displace the records of real ones."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delenv("ZLB_STATE_DIR", raising=False)
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("account")))
+        yield
+
+
 @pytest.fixture
 def memory_path() -> Iterator[Path]:
     """A directory that lies in memory, where the system has one: for tests that sync often."""
