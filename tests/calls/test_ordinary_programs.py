@@ -33,6 +33,7 @@ ROWS = [
     for names in TABLES
     for name in names
 ]
+"""Use them with `scope="module"`. Otherwise pytest builds the table again for each row."""
 
 
 class Program:
@@ -96,7 +97,7 @@ def open_grid(peers, place, **options):
 
 def open_table(peers, place, names, is_before_zlb):
     """Yield a grid and the programs, each of which has changed its setting before its first call."""
-    prefix = f"{place}_early" if is_before_zlb else place
+    prefix = f"early_{place}" if is_before_zlb else place
     programs = {
         name: Program(f"{prefix}{n}", idiom, peers.home, is_before_zlb)
         for n, (name, idiom) in enumerate(IDIOMS.items())
@@ -127,7 +128,7 @@ def forget_warnings(monkeypatch):
     monkeypatch.setattr(pickled_calls, "_warned", set())
 
 
-@pytest.mark.parametrize(("table", "name"), ROWS, indirect=["table"])
+@pytest.mark.parametrize(("table", "name"), ROWS, indirect=["table"], scope="module")
 def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatch, tmp_path):
     grid, programs, place = table
     program, options = programs[name], {"checkpoint": tmp_path / "run.db"}
@@ -150,12 +151,12 @@ def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatc
     assert len({tuple(grid.map(program.script.draw, ITEMS, **options)) for _ in range(2)}) == 1
 
 
-@pytest.mark.parametrize(("early_table", "name"), ROWS, indirect=["early_table"])
+@pytest.mark.parametrize(("early_table", "idiom"), ROWS, indirect=["early_table"], scope="module")
 def test_the_programs_value_wins_in_a_module_that_was_imported_before_zlb(
-    early_table, name, caplog, monkeypatch
+    early_table, idiom, caplog, monkeypatch
 ):
     grid, programs, place = early_table
-    program = programs[name]
+    program = programs[idiom]
     monkeypatch.setitem(sys.modules, "__main__", program.script)
     answers = [repr(answer) for answer in grid.map(program.script.call, ITEMS)]
     if program.idiom.warns:
