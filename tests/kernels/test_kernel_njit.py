@@ -86,6 +86,10 @@ def test_batches_of_any_shape_agree_with_hashlib(batch):
         assert not guarded[-1].any()
 
 
+@pytest.mark.skipif(
+    not any(variant.sha for variant in choose_for_trials(sha256=True)),
+    reason="not applicable: this CPU has no SHA instructions, so the test above is the same",
+)
 def test_batches_without_sha_instructions():
     """In a new process: numba compiles the function once."""
     code = "import runpy, sys; t = runpy.run_path(sys.argv[1]); t[sys.argv[2]](t['compiled_batch'])"
