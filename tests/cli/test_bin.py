@@ -221,6 +221,7 @@ def first_calls(
         started.communicate()
 
 
+@pytest.mark.nightly
 def test_two_first_calls_at_once(first_calls: list[subprocess.Popen[str]], clone: Path) -> None:
     """The one test that needs the network: pip fetches what builds zlb."""
     (out_1, err_1), (out_2, err_2) = (started.communicate(timeout=SECONDS_MAX) for started in first_calls)

@@ -25,6 +25,8 @@ SEEDS = {
     "library examples": ("examples", 1, 2),
 }
 """The seeds of a group share one grid, because starting it costs more than they do."""
+NIGHTLY = {"job commands"}
+"""`tests/jobs` tries each of those commands for every commit."""
 
 
 def run_compare(root, *arguments, code=0):
@@ -43,7 +45,9 @@ def count_passed(output):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("group", SEEDS)
+@pytest.mark.parametrize(
+    "group", [pytest.param(group, marks=[pytest.mark.nightly] if group in NIGHTLY else []) for group in SEEDS]
+)
 def test_no_seed_shows_a_difference(group, root):
     subject, *seeds = SEEDS[group]
     output = run_compare(root, *subject.split(), "--no-shrink", *(f"--seed={seed}" for seed in seeds))
@@ -70,6 +74,7 @@ FAULTY_ZLBS = {
 """What each does at its start, a scenario that shows it, and a part of the report."""
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", FAULTY_ZLBS)
 def test_a_faulty_zlb_is_noticed(name, root, tmp_path):

@@ -85,6 +85,7 @@ def test_many_tasks_at_once_reach_peers_that_are_no_neighbours() -> None:
     assert submit(hearsay=8) < 0.7 * submit(hearsay=0)
 
 
+@pytest.mark.nightly
 def test_a_hundred_peers_by_rounds_do_as_whole_ones_do() -> None:
     setting = BalancingSettings(peers=120, topology="regular", duration_ns=4 * SECOND)
     whole = run(setting, "two-choices+stealing")

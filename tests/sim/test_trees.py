@@ -142,6 +142,7 @@ def test_in_a_chain_everybody_works_and_nothing_is_searched_twice(length: int) -
     assert {view.node: view.tested for view in ended.workers} == hashed
 
 
+@pytest.mark.nightly
 def test_a_tree_is_nearly_as_fast_as_if_all_were_reached() -> None:
     tree = Room([[], [0], [0], [1], [1], [2]], [0], 240_000).finish()
     full = Room([[]] * 6, range(6), 240_000).finish()

@@ -130,6 +130,7 @@ def test_snakemakes_own_tests_of_executors_pass(workflow):
     assert done.returncode == 0 and "2 passed" in done.stdout, done.stdout
 
 
+@pytest.mark.nightly
 @needs_programs("bwa", "samtools")
 def test_the_example_gives_the_local_results_although_a_peer_is_killed(workflow, root, tmp_path):
     def read_results():
