@@ -72,7 +72,7 @@ def start_machine(
     hide = f'mount -t tmpfs none "{hidden}"' if hidden else ":"
     prefix = "unshare", "-mu", "sh", "-ec", f'hostname "{home.name}"; {hide}; exec "$@"', "sh"
     options = "--slots", "1", "--nice", "0", "--listen", "tcp://127.0.0.1:*"
-    own = {"HOME": str(home), "TMPDIR": str(home), "ZLB_STATE_DIR": state_dir}
+    own = {"HOME": str(home), "TMPDIR": str(home), "ZLB_STATE_DIR": state_dir, "XDG_STATE_HOME": ""}
     command = [*prefix, sys.executable, "-m", "zlb", "peer", *options]
     environment = os.environ | own | variables
     with subprocess.Popen(command, cwd=home, env=environment, stdout=subprocess.PIPE, text=True) as peer:
