@@ -30,7 +30,7 @@ ROUTINE = (
     r"^done by ",
     r"^about [\d.]+ (M )?integers? w\w+ searched twice$",
     r"^the trackers keep j-",
-    r"^to come back to it: ",
+    r"^to (come back to|cancel) it: ",
 )
 SLOW_MACHINE = (
     r"no item of r-\w+ has started yet",
