@@ -306,7 +306,8 @@ def test_a_confirmation_that_is_given_back_unsearched_is_not_counted_as_recomput
     ledger.end(leased(ledger, B), silent=False)
     shrunk = leased(ledger, B)
     ledger.give_back(shrunk, [(1, 10)])
-    ledger.report(shrunk, [(0, 1)])
+    for _ in range(2):  # a duplicate report counts once
+        ledger.report(shrunk, [(0, 1)])
     ledger.report(leased(ledger, B), [(1, 10)])
     assert (ledger.is_complete, ledger.tested, ledger.recomputed) == (True, 20, 10)
 
