@@ -26,7 +26,7 @@ class FinishedMeasurement:
 
 def measure_once(work, on_done, nice):
     """The rate is stored beside the kernel that its measurement has compiled."""
-    key = hashlib.sha256(repr((work, os.environ.get("ZLB_SIMD"))).encode()).hexdigest()
+    key = hashlib.sha256(repr((work, nice, os.environ.get("ZLB_SIMD"))).encode()).hexdigest()
     stored = Path(os.environ["ZLB_KERNEL_DIR"], f"rate-{key}")
     if stored.exists():
         on_done(Measured(float(stored.read_text())))
