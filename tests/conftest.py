@@ -55,9 +55,8 @@ def store_dir() -> Iterator[None]:
 
 @pytest.fixture(scope="session", autouse=True)
 def account_state_dir(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Keep the tests' jobs out of the user's state directory, where they would displace the records of real ones."""
+    """Keep the tests' jobs out of the default state directory, where they would displace the records of real ones."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.delenv("ZLB_STATE_DIR", raising=False)
         patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("account")))
         yield
 
