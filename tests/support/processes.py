@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -120,10 +121,23 @@ class Answer:
 
 
 @pytest.fixture(scope="session")
-def environment(tmp_path_factory: pytest.TempPathFactory, kernel_dir: Path) -> dict[str, str]:
+def shared_state_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return tmp_path_factory.mktemp("state")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def forget_earlier_runs(shared_state_dir: Path) -> None:
+    """Otherwise `zlb jobs` would list the runs of whichever modules this worker has tested before."""
+    shutil.rmtree(shared_state_dir / "jobs", ignore_errors=True)  # most modules leave none
+
+
+@pytest.fixture(scope="session")
+def environment(
+    tmp_path_factory: pytest.TempPathFactory, shared_state_dir: Path, kernel_dir: Path
+) -> dict[str, str]:
     """One state directory for all tests, so that machines are measured once."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
-    places = {"ZLB_STATE_DIR": str(tmp_path_factory.mktemp("state")), "ZLB_KERNEL_DIR": str(kernel_dir)}
+    places = {"ZLB_STATE_DIR": str(shared_state_dir), "ZLB_KERNEL_DIR": str(kernel_dir)}
     # The detached jobs of an account share its cores, so those of parallel tests would wait for each other.
     places["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("account"))
     return kept | places | {"PYTHONUNBUFFERED": "1"}
