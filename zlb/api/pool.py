@@ -74,7 +74,7 @@ class Pool:
 
     Asynchronous results have the same methods as those of `multiprocessing`, and raise `multiprocessing.TimeoutError`.
     On other machines, calls start in an empty directory unless you pass `project=True`. For the other differences, see
-    docs/guides/python.md.
+    docs/reference/pool.md.
     """
 
     def __init__(

@@ -323,7 +323,8 @@ def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[
     )
     if not answers:
         where = " or ".join(invitation.addresses)
-        why = f"nobody answers at {where}: is the peer there running, and its port open? See docs/guides/machines.md"
+        advice = "is the peer there running, and its port open? See docs/reference/membership.md"
+        why = f"nobody answers at {where}: {advice}"
         raise ZlbError(why, ExitCode.UNREACHABLE)
     endpoint, answer = next(iter(answers.items()))
     member = grid.read_certificate(answer.certificate) if isinstance(answer, JoinReply) else None
