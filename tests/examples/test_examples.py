@@ -4,8 +4,10 @@ import hashlib
 import math
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.support.skips import needs_file_modes
@@ -56,6 +58,40 @@ def test_peers_share_tasks_though_one_is_killed_and_one_stopped(
 ) -> None:
     *_, last = run(root, environment, "decentralised_balancer.py", "--peers", "4", "--tasks", "80")
     assert last.startswith("80 tasks done by ") and last.endswith(" 0 lost") and " 1 peers" not in last
+
+
+@pytest.fixture
+def traceless(environment: dict[str, str], tmp_path: Path) -> Iterator[dict[str, str]]:
+    """An environment in which an example must leave no file and no process."""
+    home = tmp_path / "home"
+    home.mkdir()
+    yield environment | dict.fromkeys(("HOME", "TMPDIR", "XDG_STATE_HOME", "ZLB_STATE_DIR"), str(home))
+    assert not list(home.iterdir())
+    processes = psutil.process_iter(["environ"], ad_value={})
+    assert not [process for process in processes if process.info["environ"].get("HOME") == str(home)]
+
+
+def test_feed_reaches_three_levels_and_outlives_a_follower(root: Path, traceless: dict[str, str]) -> None:
+    steps = [line.strip() for line in run(root, traceless, "feed_tree.py") if line.startswith(" ")]
+    assert steps[:3] == ["A joins on level 1", "B joins on level 2", "C joins on level 3"]
+    assert steps[3:6] == ["A receives 21.5", "B receives 21.5", "C receives 21.5"]
+    assert steps[6:] == ["B receives 21.6", "C receives 21.6"]
+
+
+def test_open_file_outlives_both_servers(root: Path, traceless: dict[str, str]) -> None:
+    results = [line.split(" = ")[1] for line in run(root, traceless, "file_servers.py") if " = " in line]
+    assert results == ["0", "7", "5", "0", "b'hello, world'"]
+
+
+def test_gateway_avoids_the_backends_of_another_and_outlives_it(
+    root: Path, traceless: dict[str, str]
+) -> None:
+    lines = run(root, traceless, "two_gateways.py")
+    busy, before, after = (line.split(": ")[1].split() for line in lines if line.startswith("  B "))
+    (idle,) = {"1", "2", "3"} - set(busy)
+    assert before == [idle] * 20
+    assert len(after) == 20
+    assert set(after) & set(busy)
 
 
 def test_python_programs(root: Path, environment: dict[str, str]) -> None:
