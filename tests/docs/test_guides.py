@@ -18,7 +18,8 @@ from zlb.core.range_syntax import parse_range
 
 PATH = f"{os.environ['PATH']}:{bitcoind.CACHE}"
 ROOT = Path(__file__).resolve().parents[2]
-RULES = [ROOT / "docs/reference" / name for name in ("call-files.md", "calls.md", "run.md")]
+RULE_NAMES = "calls", "checkpoints", "outputs", "run", "sent-files"
+RULES = [ROOT / f"docs/reference/{name}.md" for name in RULE_NAMES]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/guides/**/*.md")), *RULES]
 BLOCK = re.compile(r"^(?:<!-- ([^\n]*) -->\n)?```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 DATA_LANGUAGES = {"text", "json", "ini", "toml", "yaml", "html", "nginx"}
@@ -149,6 +150,23 @@ STORIES = pytest.mark.end_to_end("README: the first search, the three executable
 )
 def test_page_works_as_printed(page: Path, tmp_path: Path) -> None:
     run_page(page.read_text(), tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("system", "shown"),
+    [
+        ("Grid", "…killed…"),
+        ("Balancer", "…two-choices+stealing…"),
+        ("Feeds", "…level 3…"),
+        ("Files", "…hello, world…"),
+        ("Gateways", "…B serves on…"),
+    ],
+)
+def test_the_readme_demonstrates_each_system(system: str, shown: str, tmp_path: Path) -> None:
+    (command,) = re.findall(rf"\| \*\*{system}\*\* \|.*\| `(.*)` \|", (ROOT / "README.md").read_text())
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    run_page(f"```console\n$ {command}\n{shown}\n```", tmp_path)
 
 
 @pytest.mark.parametrize(

@@ -53,7 +53,7 @@ class InterruptedItemRunsAgain(Documented):
 class FailedCommandKeepsYourFile(Documented):
     """A file that a failed command overwrites stays, unless a failure has left it. The new one is `NAME.failed`."""
 
-    link = "reference/call-files.md#outputs"
+    link = "reference/outputs.md#failed-items"
 
     @staticmethod
     def applies(scenario):
@@ -76,7 +76,7 @@ class FailedCommandKeepsYourFile(Documented):
 class FailedCommandDeletesNothing(Documented):
     """The file stays."""
 
-    link = "guides/projects.md#what-comes-back"
+    link = "reference/outputs.md#failed-items"
 
     @staticmethod
     def applies(scenario):
@@ -97,7 +97,7 @@ class InputsAreReadAtSubmission(Documented):
     A resumed run may repeat these items. Other items and files are as in a shell.
     """
 
-    link = "reference/call-files.md#inputs"
+    link = "reference/sent-files.md#named-files"
     may_vary = True
 
     @staticmethod
@@ -136,7 +136,7 @@ class InputsAreReadAtSubmission(Documented):
 class ReplacedOutputIsAnnounced(Documented):
     """The results are a shell's, and a warning names a file that items have replaced without having seen it."""
 
-    link = "reference/call-files.md#outputs"
+    link = "reference/outputs.md#existing-files"
     may_vary = True
 
     @staticmethod
@@ -151,7 +151,7 @@ class ReplacedOutputIsAnnounced(Documented):
 class AppendingIsAnnounced(Documented):
     """The results are a shell's, and zlb says in which order it adds the lines."""
 
-    link = "reference/call-files.md#outputs"
+    link = "reference/outputs.md#appending"
     may_vary = True
 
     @staticmethod
@@ -165,7 +165,7 @@ class AppendingIsAnnounced(Documented):
 class UncollectedFilesAreAnnounced(Documented):
     """The results are a shell's, with a warning that another job has files for the directory."""
 
-    link = "guides/jobs.md#detach-commands"
+    link = "reference/outputs.md#detached-jobs"
     may_vary = True
 
     @staticmethod
@@ -272,7 +272,7 @@ class WorkerImportsTheModulesThatItNeeds(Documented):
 class CheckpointRefusesAfterAnEdit(Documented):
     """Nothing runs, is printed or is written, and the error names the option that decides."""
 
-    link = "guides/overnight.md#checkpoints"
+    link = "reference/checkpoints.md#changes-and-their-effects"
 
     @staticmethod
     def applies(scenario):
@@ -291,7 +291,7 @@ class CheckpointRefusesAfterAnEdit(Documented):
 class CheckpointWarnsAfterAnEditToAnotherFile(Documented):
     """The stored results are reused, and a warning names the file."""
 
-    link = "guides/overnight.md#checkpoints"
+    link = "reference/checkpoints.md#changes-and-their-effects"
 
     @staticmethod
     def applies(scenario):
@@ -304,7 +304,7 @@ class CheckpointWarnsAfterAnEditToAnotherFile(Documented):
 class RestartWithoutEffectIsAnnounced(Documented):
     """After an edit that only causes a warning, the stored results are reused, and zlb says so."""
 
-    link = "guides/overnight.md#checkpoints"
+    link = "reference/checkpoints.md#choose-what-happens"
 
     @staticmethod
     def applies(scenario):
