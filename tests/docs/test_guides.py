@@ -156,7 +156,7 @@ def test_page_works_as_printed(page: Path, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("system", "shown"),
     [
-        ("Grid", "…killed…"),
+        ("Grid", "828028…"),
         ("Balancer", "…two-choices+stealing…"),
         ("Feeds", "…level 3…"),
         ("Files", "…hello, world…"),
