@@ -45,9 +45,6 @@ def agent(
 
     HOST:PORT must be the address that gateways use for it. Ten times a second the agent reports CPU use, memory use
     and the number of requests in flight, including those of other clients.
-
-    If the agent is silent for 2 s, gateways judge its backend by the responses alone. A backend that they discovered
-    through a tracker gets no requests after 4 s.
     """
     if not peer and not tracker:
         raise click.UsageError("give a gateway with --peer, or the gateways' tracker with --tracker")

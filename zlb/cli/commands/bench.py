@@ -17,7 +17,7 @@ from zlb.cli.options.hash_on import find_devices, hash_on_option
 from zlb.cli.options.simd import simd_option
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
-from zlb.kernels.hashes.registry import describe_hashes
+from zlb.kernels.hashes.registry import HASHES
 
 if TYPE_CHECKING:
     from zlb.kernels.opencl.description import DeviceInfo
@@ -40,7 +40,7 @@ WHAT, OUTPUT = "What to measure", "Output"
     "--algo",
     type=types.KernelType(),
     default="sha256",
-    help=f"Hash to measure: {describe_hashes()}.",
+    help=f"Hash to measure: {', '.join(HASHES)}.",
 )
 @simd_option(WHAT)
 @hash_on_option(WHAT)
@@ -49,7 +49,7 @@ WHAT, OUTPUT = "What to measure", "Output"
 def bench(
     seconds: int, threads: int | None, algo: str, simd: str | None, hash_on: str, state_dir: Path, json: bool
 ) -> None:
-    """Measure the hash rate of this machine. What --hash-on names is measured in turn."""
+    """Measure the hash rate of this machine. The devices of --hash-on are measured one after the other."""
     choice = find_devices(hash_on)
     if choice is None or choice.uses_cpu:
         _bench_cpu(seconds, threads, algo, simd, state_dir, json)

@@ -131,13 +131,7 @@ def feed() -> None:
 def publish(command: str | None, every: int, file: Path | None, **given: Any) -> None:
     """Publish values under NAME until Ctrl-C: lines of stdin, unless --command or --file is given.
 
-    A follower that joins later gets the latest value at once.
-
-    The last line of stdin is still served after EOF. A publisher that stops spends up to 1.5 s delivering its last
-    value. Followers keep that value and wait.
-
-    --file waits until the file has been unchanged for 0.5 s. On Linux it also waits for your own writer to close the
-    file, except for a sensor or log that keeps it open. --command 'cat FILE' samples a file in any state.
+    A follower that joins later gets the latest value at once. The last line of stdin is still served after EOF.
     """
     _check_input(command, file)
     from zlb.drivers.dns import show_own
@@ -178,8 +172,7 @@ def publish(command: str | None, every: int, file: Path | None, **given: Any) ->
     "--table",
     type=click.Choice([str(mode) for mode in TableMode]),
     default=str(TableMode.BROADCAST),
-    help="How servers share follower assignments: broadcast each change, send full lists with each heartbeat, or"
-    " use the Raft log of --tracker.",
+    help="Share follower assignments as changes, as full lists, or in the Raft log of --tracker.",
 )
 @shared.tracker_option(WHERE, "For --table log: any of the trackers; repeatable.")
 @shared.common_options(
@@ -198,13 +191,6 @@ def serve(
 
     Start it on several machines with the same --command or --file. Without either, it pushes what zlb feed publish
     publishes on this machine.
-
-    A value's version comes from the clock or the file's modification time. A server whose source fails or lags gets
-    values from the others. If versions go down, as with a restored file, followers still get the current value within
-    seconds.
-
-    If all servers fail, remote followers wait for one to return at its old endpoint. Restart the followers if you
-    switch between publish and serve.
     """
     _check_input(command, file)
     from zlb.drivers.dns import show_own

@@ -55,12 +55,8 @@ Examples:
 def files() -> None:
     """Share a directory, and use the files of other machines: zlb://HOST/path.
 
-    get and put report and skip unreadable files, and the exit code is then 6. New files and directories get their
-    source's permissions, less the umask and set-id bits; existing ones keep their own. An abandoned get leaves a
-    .zlb-*.part file.
-
-    Directory copies skip files of equal size and modification time. Repeating a command that created its target
-    directory updates that directory. Any other existing directory is copied into, as with cp -r.
+    get and put report and skip unreadable files, and the exit code is then 6. Directory copies skip files of equal
+    size and modification time. docs/guides/files.md has the details.
     """
 
 
@@ -81,8 +77,7 @@ def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **giv
 
     Clients cannot leave DIR. Symbolic links are listed, but not followed.
 
-    --quota counts the apparent size of files, and writes beyond it fail with EDQUOT. A killed writer leaves a
-    .zlb-*.part file, which counts too. The server removes it after seven days.
+    --quota counts the apparent size of files, and writes beyond it fail with EDQUOT.
     """
     from zlb.files.serving import serve_directory
 
@@ -121,8 +116,7 @@ def serve_names(address: str, quiet: bool, **given: Any) -> None:
 
     Clients transfer data directly, so they must be able to reach that address. This server stores nothing itself.
 
-    Either server may be restarted, but only one directory server may modify a tree. A crash during a rename can leave
-    both names. Unreferenced files are removed at the next start.
+    Either server may be restarted, but only one directory server may modify a tree.
     """
     from zlb.files.address import parse_address
     from zlb.files.serving import serve_names

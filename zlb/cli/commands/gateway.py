@@ -72,13 +72,12 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
 )
 @shared.peer_option(
     WHERE,
-    "Gossip endpoint of another gateway with the same backends; the others are discovered. Repeatable.",
+    "Gossip endpoint of any other gateway with the same backends. Repeatable.",
     envvar=None,
 )
 @shared.tracker_option(
     WHERE,
-    "A tracker through which gateways and agents find each other; repeatable. "
-    "If no backend is given, all that run an agent are used.",
+    "A tracker through which gateways and agents find each other. Repeatable.",
     envvar=None,
 )
 @shared.keys_option(WHERE)
@@ -117,7 +116,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     type=ip_network,
     multiple=True,
     metavar="ADDRESS[/BITS]",
-    help="A proxy or network in front whose X-Forwarded-For, -Proto and -Host headers are trusted; repeatable.",
+    help="Trust the X-Forwarded-* headers from this proxy or network. Repeatable.",
 )
 @option(
     "--share-port",
@@ -172,7 +171,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     "--idle-timeout",
     type=types.DurationType(),
     default="60s",
-    help="Fail a request if its server or client transfers nothing for this long. Raise it for long polling.",
+    help="Fail a request that transfers nothing for this long. Raise it for long polling.",
 )
 @option(
     "--access-log",

@@ -198,9 +198,8 @@ def wait(
 ) -> None:
     """Follow a job to its end. Print the hits of a search, or collect the output and files of a detached job.
 
-    Without JOB, collect the uncollected jobs of the current directory, or those of all directories if it has none. A
-    cancelled job is collected only if it is named, or is the only one. With nothing to collect, follow the only open
-    job, or else the newest. Ctrl-C leaves the jobs running.
+    Without JOB, collect the jobs that you detached in this directory, or else those of all directories. If there are
+    none, follow the only open job, or the newest. Ctrl-C leaves the jobs running.
     """
     if takes_all and job is not None:
         raise click.UsageError("--all takes no JOB")
@@ -370,9 +369,8 @@ def credit(
 ) -> None:
     """Show what each peer has contributed to some or all jobs, and what mining volunteers are owed and were paid.
 
-    --reward only calculates the amounts, and pays nobody.
-
-    A negative amount owed is an advance: if the operator's remainder of a block is dust, the largest payout gets it.
+    --reward only calculates the amounts, and pays nobody. If a block leaves the operator too little to spend, that is
+    added to the largest payout, whose receiver may then be owed a negative amount.
     """
     from zlb.cli.output import tables
     from zlb.cli.output.mining_credit import explain_mining_credit, mining_credit_lines

@@ -153,17 +153,6 @@ def mine(ctx: click.Context, /, **given: Any) -> None:
     """Mine Bitcoin blocks for a node and pay peers in the coinbase, or work for a Stratum pool.
 
     Each accepted block is a line on stdout: its height, a tab, and its hash. CPUs earn nothing on the main network.
-
-    The pool client supports fractional difficulty, version rolling (BIP 310) and mining.set_extranonce. It follows
-    client.reconnect on the same host only. It exits if every pool refuses the login or has an untrusted certificate.
-
-    With --serve, a miner may suggest its first difficulty. Hardware with a minimum difficulty, such as a Bitaxe, is
-    credited at that minimum. Stale, duplicate and low-difficulty shares are rejected with the codes 21, 22 and 23, but
-    still submitted if they are valid blocks. A coinbase of 255 bytes fits two to four payouts, so payees take turns.
-
-    In the password of --rpc, percent-encode / ? # [ ] %. A node's rpcwhitelist needs getblockchaininfo,
-    getblocktemplate, submitblock, getblockhash, getbestblockhash and getblockheader, and on regtest and signet also
-    getrawmempool and gettxoutsetinfo.
     """
     typed = _find_typed(ctx)
     if ctx.invoked_subcommand is not None:

@@ -82,8 +82,7 @@ On SIGUSR1 it first lets running functions and commands finish.
 )
 @shared.listen_options(
     WHERE,
-    "Endpoint to listen on. If the default port is taken, the next free one is used. A grid member reuses "
-    "its last public endpoint.",
+    "Endpoint to listen on. If the default port is taken, the next free one is used.",
     default=types.DEFAULT_PEER,
 )
 @option(
@@ -98,8 +97,7 @@ On SIGUSR1 it first lets running functions and commands finish.
 @option(
     "--join",
     metavar="INVITATION",
-    help="Join a grid with an invitation from zlb grid invite; needed only once. It also saves --sandbox, "
-    "--allow-read, --allow-network, --trust-owner, --functions-from, --advertise and --beacon for later peers.",
+    help="Join a grid with an invitation from zlb grid invite. Needed only once; it also saves the trust options.",
 )
 @option(
     "--save", is_flag=True, help="On a grid member: add the settings given now to those that --join saves."
@@ -162,8 +160,7 @@ On SIGUSR1 it first lets running functions and commands finish.
     "--functions-from",
     type=types.FingerprintType(),
     multiple=True,
-    help="Run Python functions signed by the key with this fingerprint (zlb keys show); repeatable. Your own key"
-    " is always accepted.",
+    help="Also run code signed by the key with this fingerprint (zlb keys show). Repeatable.",
 )
 @option(
     "--trust-owner",
@@ -173,8 +170,7 @@ On SIGUSR1 it first lets running functions and commands finish.
 @option(
     "--sandbox",
     is_flag=True,
-    help="Run the functions, commands and named tasks of any submitter, without access to your files or the network."
-    " Needs Linux and bubblewrap.",
+    help="Run any submitter's code, without access to your files or the network. Needs Linux and bubblewrap.",
 )
 @option(
     "--allow-read",
@@ -215,12 +211,6 @@ def peer(ctx: click.Context, /, **given: Any) -> None:
 
     It logs jobs, connections and errors until you press Ctrl-C. Without --listen, --peer and --tracker, it links with
     the running peers and trackers of the same state directory. A grid member also finds the grid's trackers.
-
-    Outside a grid, searches do not find a peer that has one of those options, --idle-only or --quiet-hours: name it
-    with --peer.
-
-    A grid member has only one public endpoint. A second peer without options listens on loopback, and one with options
-    exits with code 7 unless they include --listen '127.0.0.1:*'.
     """
     from zlb.drivers.system.this_process import hide_argument
 

@@ -83,7 +83,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     "--col-sep",
     heading=ITEMS,
     metavar="SEP",
-    help="Split lines into columns at a character such as , or '\\t', as in CSV, or at a regular expression.",
+    help="Split lines into columns at a character, as in CSV, or at a regular expression.",
 )
 @shared.option("--header", heading=ITEMS, metavar=":", help="The first line of each list names its columns.")
 @shared.option(
@@ -104,7 +104,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     "--max-lines",
     heading=ITEMS,
     type=types.NumberType(1, GROUP_MAX),
-    help="With --quote, give each command the words of N lines, as xargs does. With --pipe, keep N lines together.",
+    help="With --quote, pass the words of N lines. With --pipe, keep N lines together.",
 )
 @shared.option(
     "-l",
@@ -113,7 +113,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=ITEMS,
     type=types.NumberType(0, GROUP_MAX),
     metavar="[N]",
-    help="Give each command N lines, or one. A line that ends with a blank goes on in the next.",
+    help="Give each command N lines, or one. A trailing blank continues a line.",
 )
 @shared.option(
     "--pipe",
@@ -139,7 +139,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=COMMAND,
     metavar="NAME[=VALUE]",
     multiple=True,
-    help="Set this variable everywhere. Those that the command names go to peers that lack them. Repeatable.",
+    help="Set this variable on every machine, by default to its value here. Repeatable.",
 )
 @shared.option(
     "--project",
@@ -147,8 +147,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     metavar="[DIR]",
     envvar="ZLB_PROJECT",
     allow_from_autoenv=False,
-    help="Start each command in a private copy of this directory, or of DIR above it, and bring its changes back. "
-    "Leaves out what .zlbignore lists.",
+    help="Run each command in a private copy of this directory, or of DIR above it, and bring its changes back.",
 )
 @shared.option(
     "--include",
@@ -203,7 +202,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     type=CommandLimitType(),
     default=0,
     show_default="0: all slots",
-    help="Run at most N commands at once, on all machines together. +1, -1 and 90% count from this machine's cores.",
+    help="Run at most N commands at once in the whole grid. +1, -1 and 90% count from local cores.",
 )
 @shared.option("--timeout", heading=LIMITS, type=types.DurationType(), help="Kill a command after this long.")
 @shared.option(
@@ -218,9 +217,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=LIMITS,
     metavar="WHEN",
     default="never",
-    help="Stop early: now,fail=1 kills the other commands, soon,fail=10% lets them finish; also success=N. "
-    "A success in the checkpoint counts in its turn, so the failed items before it run again. "
-    "Stored output of later items may be printed too.",
+    help="Stop early: now,fail=1 or now,success=1. With soon,fail=10%, running commands finish.",
 )
 @shared.option(
     "--max-output",
@@ -235,7 +232,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=LIMITS,
     type=types.CountType(),
     metavar="BYTES",
-    help="Memory to reserve for each command, such as 2Gi; also the limit of its processes together.",
+    help="Memory reservation and limit for each command, such as 2Gi.",
 )
 @shared.option("--cores", heading=LIMITS, type=types.NumberType(1, SLOTS_MAX), help="Slots for each command.")
 @shared.option(
@@ -265,7 +262,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     "--detach",
     heading=WHERE,
     is_flag=True,
-    help="Hand the run to a keeper, print its id, and exit. zlb wait collects the output and the files.",
+    help="Run in the background, print the job id, and exit. zlb wait collects the output and the files.",
 )
 @shared.option(
     "--keeper",

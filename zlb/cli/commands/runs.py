@@ -101,6 +101,6 @@ def forget(job: str, tracker: tuple[Endpoint, ...], json: bool) -> None:
 
     On a terminal, it asks before it deletes results that were not collected.
 
-    For a search whose trackers are gone for good, this makes the other commands stop waiting for them.
+    If a search's trackers are gone for good, forget it, so that other commands stop waiting for them.
     """
     control(job, "forget", json)

@@ -45,8 +45,7 @@ def install(ctx: click.Context, /, **given: Any) -> None:
     """Start a peer now and at each login. If it fails to start, nothing is changed.
 
     It takes the options of zlb peer; run it again to change them. An invitation is used at once and is not stored.
-    On a grid member, --trust-owner, --functions-from and --sandbox replace all saved options of that kind. Without
-    them the saved ones stay, unless you pass --remember.
+    If you give any of --trust-owner, --functions-from and --sandbox, they replace the saved trust options.
 
     The peer keeps this terminal's ZLB_* options, and on Linux and macOS its PATH. If it fails within 5 s, the exit code
     is 6.

@@ -20,7 +20,7 @@ from zlb.core.errors import ExitCode, ZlbError
     "--clear-undo", heading="Store", is_flag=True, help="Delete the former versions that zlb undo restores."
 )
 @store_dir_option("Store")
-@shared.state_dir_option("Store", "The stores that its peers have used are included, unless you name one.")
+@shared.state_dir_option("Store", "Also use the stores of this directory's peers, unless you name a store.")
 @option("--json", heading="Output", is_flag=True, help="One JSON object per store.")
 def store(clear: bool, clear_undo: bool, store_dir: Path | None, state_dir: Path, json: bool) -> None:
     """Show or empty this machine's store, which keeps inputs and outputs so that they are not sent again."""

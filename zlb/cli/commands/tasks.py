@@ -40,8 +40,7 @@ TASKS_MAX = 1_000_000
 
 EPILOG = """\b
 A line of FILE: {"kernel": "sha256", "params": {"difficulty": 16}, "range": ":1e6", "cost": "50ms", "hits": 1}
-Only kernel is needed. cost is the expected run time; a task ends after `hits` hits (default 1).
-The params prefix and suffix of a hash are text, or bytes as "hex:00ff".
+Only kernel is required.
 
 \b
 Examples:

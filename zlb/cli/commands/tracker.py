@@ -65,8 +65,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     "--new-cluster-from",
     type=types.EXISTING_DIRECTORY,
     metavar="DIR",
-    help="Disaster recovery: start a single-member cluster with the jobs in DIR, a survivor's data directory. "
-    "DIR is not modified; --data must be a new directory.",
+    help="Disaster recovery: start a cluster of one, in a new --data, from a backup or a survivor's directory.",
 )
 @option(
     "--id",
@@ -91,8 +90,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 @option(
     "--adopt",
     is_flag=True,
-    help="Accept a moved or restored data directory. It must be the latest state, and no other copy may ever "
-    "run.",
+    help="Accept a moved data directory. It must be the latest state, and no other copy may ever run.",
 )
 @option("--json", heading=OUTPUT, is_flag=True, help="One JSON object per line.")
 @shared.common_options(
@@ -105,11 +103,6 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
     Its jobs outlive the submitter. Without options it is a cluster of one, unless this machine knows another cluster.
     Peers and commands find the trackers of their state directory and of their grid. A cluster of three tolerates the
     loss of one. The commands below administer a running cluster.
-
-    --new-cluster-from is refused while the old cluster could still form a majority, and may be repeated at later
-    starts. The member's id and endpoint come from --id and --listen, not from the backup. zlb wait and zlb.Job go on,
-    and deliver each hit once. They fail if the backup lacks their job, or if it now ends without a hit that they have
-    delivered.
     """
     if ctx.invoked_subcommand is not None:
         said = [name for name in given if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE]

@@ -220,8 +220,8 @@ def listen_options(heading: str, help_text: str, **attrs: Any) -> Callable[[Func
         "--advertise",
         heading=heading,
         type=types.EndpointType(),
-        show_default="--listen; instead of *, the address that a connection comes from",
-        help="Endpoint that other nodes should connect to, if it differs from --listen (behind NAT).",
+        show_default="from --listen",
+        help="Endpoint that other nodes should connect to, for example behind NAT.",
     )
     return lambda function: listen(advertise(function))
 
@@ -264,8 +264,7 @@ def engine_option(heading: str) -> Callable[[Function], Function]:
         type=types.EngineType(),
         envvar="ZLB_ENGINE",
         show_envvar=True,
-        help="An existing cluster to use instead of peers: dask:tcp://HOST:8786, ray:HOST:6379 or ray:auto. "
-        "Its workers need this version of zlb.",
+        help="Use a Dask or Ray cluster instead of peers: dask:tcp://HOST:8786, ray:HOST:6379 or ray:auto.",
     )
 
 

@@ -38,8 +38,7 @@ def hash_on_option(heading: str) -> Callable[[shared.Function], shared.Function]
         type=DevicesType(),
         default=CPU,
         envvar="ZLB_HASH_ON",
-        help="Where this machine hashes: cpu, gpu, all (both), or a list such as opencl:0,cpu. zlb kernels lists "
-        "the devices. GPUs need the extra 'gpu'.",
+        help="Devices to hash on: cpu, gpu, all, or a list such as opencl:0,cpu. zlb kernels lists them.",
     )
 
 

@@ -19,8 +19,7 @@ def simd_option(heading: str) -> Callable[[Function], Function]:
         callback=_choose,
         allow_from_autoenv=False,
         show_default="ZLB_SIMD, else llvmlite; peers move SHA-256 to numba",
-        help="Back end for hashing on this machine: llvmlite (picks the fastest instructions), numba (SHA-256 only), "
-        "hashlib, or an instruction set such as avx2.",
+        help="Hashing back end: llvmlite, numba, hashlib, or an instruction set such as avx2.",
     )
 
 

@@ -24,7 +24,7 @@ from zlb.core.config import Method, Scheme, SearchOptions
 from zlb.core.ids import Endpoint, Span
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX
 from zlb.core.range_syntax import RangeError, parse_integer
-from zlb.kernels.hashes.registry import describe_hashes
+from zlb.kernels.hashes.registry import HASHES
 from zlb.search.request import parse_verification
 
 SEARCH, STOP, RUN, WHERE, OUTPUT = "What to search", "When to stop", "How to run", "Where", "Output"
@@ -104,8 +104,7 @@ class SubmitFlags:
     like: Mapping[str, object] | None = flag(
         heading=SEARCH,
         type=TypedPuzzleType(),
-        help='A puzzle as written in a challenge: \'sha256(X + "YNT7") = "9a1f..."\'. X is a number, XXXX are four '
-        "letters and digits.",
+        help='A puzzle as written in a challenge: \'sha256(X + "YNT7") = "9a1f..."\'.',
     )
     range: tuple[Span, ...] = flag(
         "-r",
@@ -118,8 +117,7 @@ class SubmitFlags:
         "-d",
         type=types.NumberType(0, 512),
         metavar="BITS",
-        help="Number of zero bits that the hash must end in. Alternatives: --digest, --target, --at-least, --nbits, "
-        "--header.",
+        help="Number of zero bits that the hash must end in.",
     )
     target: bytes | None = flag(
         type=puzzle_types.HexType(),
@@ -148,7 +146,7 @@ class SubmitFlags:
         "-a",
         type=types.KernelType(),
         show_default="sha256",
-        help=f"{describe_hashes()} or another installed kernel.",
+        help=f"{', '.join(HASHES)} or another kernel.",
     )
     times: int | None = flag(type=types.CountType(), help="Number of hash iterations.")
     words: Path | None = flag(
@@ -158,8 +156,7 @@ class SubmitFlags:
         "-e",
         type=puzzle_types.EncodingType(),
         show_default="dec",
-        help="How an integer becomes bytes: dec, hex, u32le, u32be, u64le, u64be; dec:6 is zero-padded, "
-        "[a-z0-9]:4 gives strings of four such characters, [a-z]:1-4 of one to four.",
+        help="How integers become bytes: dec, hex, u32le, u64be, dec:6 (padded), [a-z]:1-4 and so on.",
     )
     prefix: bytes | None = flag(
         type=puzzle_types.BytesType(), help="Bytes before the integer: text, hex:00ff or @FILE."
@@ -178,7 +175,7 @@ class SubmitFlags:
     param: tuple[Given, ...] = flag(
         type=ParamType(),
         multiple=True,
-        help="A parameter of a kernel without options: 100, 0xff, hex:00ff, json:[1], @FILE or text; repeatable.",
+        help="A kernel's parameter: 100, 0xff, hex:00ff, json:[1], @FILE or text. Repeatable.",
     )
     examples: None = flag(
         is_flag=True,
@@ -233,15 +230,15 @@ class SubmitFlags:
     hash_on: str | None = shared_flag(hash_on_option(""))
     name: str | None = flag(metavar="TEXT", help="A name for the job.")
     detach: bool = flag(
-        is_flag=True, help="With --tracker: print the job id and exit. Reattach with zlb wait."
+        is_flag=True, help="Leave the search to the trackers, print its id, and exit. Reattach with zlb wait."
     )
     priority: int | None = flag(
         type=types.NumberType(0, PRIORITY_MAX),
         show_default="5",
-        help="With --tracker: 0 to 9. Higher priorities run first.",
+        help="0 to 9; higher priorities run first. Needs a running tracker.",
     )
     deadline: int | None = flag(
-        type=types.DurationType(), help="With --tracker: the job fails if it takes longer."
+        type=types.DurationType(), help="Fail the job if it takes longer. Needs a running tracker."
     )
     dry_run: bool = flag(is_flag=True, help="Print the plan (probability, time, peers) without searching.")
 

@@ -13,22 +13,16 @@ class HashEntry(NamedTuple):
     digest_bits: int
     doubles: str = ""
     """The name of another hash, if this one applies it twice."""
-    note: str = ""
 
 
 HASHES = {
     "sha256": HashEntry("fips180", 256),
-    "sha256d": HashEntry("fips180", 256, doubles="sha256", note="SHA-256 twice"),
+    "sha256d": HashEntry("fips180", 256, doubles="sha256"),
     "sha1": HashEntry("fips180", 160),
     "md5": HashEntry("md5", 128),
     "sha512": HashEntry("fips180", 512),
     "sha3_256": HashEntry("fips202", 256),
     "keccak256": HashEntry("fips202", 256),
     "blake2b": HashEntry("blake2b", 512),
-    "hash160": HashEntry("ripemd160", 160, note="RIPEMD-160 of SHA-256"),
+    "hash160": HashEntry("ripemd160", 160),
 }
-
-
-def describe_hashes() -> str:
-    """List the hashes for a help text."""
-    return ", ".join(f"{name} ({entry.note})" if entry.note else name for name, entry in HASHES.items())
