@@ -13,6 +13,7 @@ from zlb.core.job_phase import Complete, Waiting
 from zlb.core.job_summary import RunningItem
 from zlb.jobs.submitter import start_report
 from zlb.jobs.submitter.start_report import JobStart
+from zlb.wire.call_batches import INSTALLING
 
 HERE, THERE = "laptop.aaaaaaaaaaaaaaaa.p-1", "desk.bbbbbbbbbbbbbbbb.p-1"
 
@@ -27,13 +28,17 @@ def seen(running=(), succeeded=(), failed=()):
     )
 
 
+PREPARING = FIRST.in_phase(Waiting("machine", f"calls are waiting for desk: {INSTALLING}"))
 CASES = {
     "both run": ([seen([HERE, THERE])], JobStart.STARTED),
     "the other is slower": ([seen([THERE], succeeded=[HERE])], JobStart.STARTED),
     "the other lacks the program": ([seen([HERE, THERE])] * 20 + [seen([HERE])], JobStart.ONLY_HERE),
     "the other fails": ([seen(succeeded=[HERE], failed=[THERE])], JobStart.ONLY_HERE),
     "keeper of 0.4.0": ([seen([""])], JobStart.STARTED),
-    "no machine fits": ([FIRST.in_phase(Waiting("machine", "no GPU"))], JobStart.UNCONFIRMED),
+    "no machine fits": ([FIRST.in_phase(Waiting("machine", "no GPU")), seen([THERE])], JobStart.UNCONFIRMED),
+    "the runner starts": ([FIRST.in_phase(Waiting("runner")), seen([THERE])], JobStart.STARTED),
+    "a short installation": ([PREPARING] * 20 + [seen([THERE])], JobStart.STARTED),
+    "a long installation": ([PREPARING], JobStart.UNCONFIRMED),
     "nothing happens": ([FIRST], JobStart.UNCONFIRMED),
     "all has failed": ([seen(failed=[THERE]).in_phase(Complete())], JobStart.FAILED),
     "all fails so far": ([seen(failed=[THERE])], JobStart.FAILED),

@@ -12,6 +12,7 @@ from zlb.core.ids import find_machine
 from zlb.core.job_phase import Failed, Waiting
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.submitter.job_warnings import show_warnings
+from zlb.wire.call_batches import INSTALLING
 
 FOLLOW_S = 10.0
 RUNNING_S = 0.5
@@ -81,10 +82,15 @@ def _is_settled(summary: JobSummary, start: JobStart, leaving: str | None) -> bo
     if summary.progress.failed and not summary.failures:  # the count is a moment ahead of the causes
         return False
     if start is JobStart.UNCONFIRMED:
-        return isinstance(summary.phase, Waiting) and summary.phase.lacks != "runner"
+        return isinstance(summary.phase, Waiting) and not _is_starting(summary.phase)
     if start is JobStart.ONLY_HERE:
         return all(find_machine(item.peer) == leaving for item in summary.running)
     return True
+
+
+def _is_starting(phase: Waiting) -> bool:
+    """Return whether this wait is a normal part of a job's start, and not an obstacle."""
+    return phase.lacks == "runner" or phase.explanation.endswith(INSTALLING)
 
 
 def _report(summary: JobSummary, start: JobStart) -> None:
