@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.tracker_room import Room, at, led, submit
+from zlb.core.endpoints import with_key
 from zlb.core.ids import JobId
 from zlb.core.limits import MS, PEERS_PER_ACK_MAX, SECOND
 from zlb.protocols.raft.sessions import repeatable
@@ -313,3 +314,24 @@ def test_only_peers_that_announce_it_get_rosters_as_changes() -> None:
         room.run(200 * MS)
     assert [len(roster.jobs) for roster in room.take("old", Roster)] == [4, 4]
     assert [[job.job for job in roster.jobs] for roster in room.take("p", Roster)] == [["j0"], ["j1"]]
+
+
+@pytest.mark.parametrize(
+    ("key", "source", "listed"),
+    [
+        (b"a" * 32, "127.0.0.1", "10.0.0.1"),
+        (b"a" * 32, "[::1]", "10.0.0.1"),
+        (b"a" * 32, "10.0.1.1", "10.0.1.1"),
+        (b"b" * 32, "127.0.0.1", "127.0.0.1"),
+    ],
+)
+def test_a_peer_of_the_trackers_machine_is_not_listed_on_loopback(
+    key: bytes, source: str, listed: str
+) -> None:
+    room = Room("a")
+    tracker = room.start("a", with_key("tcp://10.0.0.1:7101", b"a" * 32), incarnation=2)
+    room.elect()
+    room.hear("a", "p", Hello("p", 1, at("a"), with_key(f"tcp://{source}:7401", key), ""))
+    room.beat("a", "p", listen=with_key("tcp://[::]:7401", key))
+    room.run(SECOND)
+    assert tracker.registry.peers["p"].endpoint == with_key(f"tcp://{listed}:7401", key)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from functools import partial
 
-from zlb.core.endpoints import is_wildcard
+from zlb.core import endpoints
 from zlb.core.ids import NodeId
 from zlb.core.limits import PEERS_PER_ACK_MAX, SECOND
 from zlb.core.node import Core, Subcore
@@ -97,8 +97,7 @@ class RosterService(Subcore):
         """Before that no roster is sent to all."""
 
     def on_heartbeat(self, now: int, src: NodeId, heartbeat: Heartbeat, duties: LeaderDuties | None) -> None:
-        # A peer that listens on all addresses has named a dialable one in its HELLO.
-        listen = self.neighbours.listen_of(src) if is_wildcard(heartbeat.listen) else heartbeat.listen
+        listen = self._locate(src, heartbeat.listen)
         beat = Beat(src, heartbeat.incarnation, listen, heartbeat.slots, self._may_coordinate(src, ""))
         takes_changes = self.neighbours.supports(src, Capability.ROSTER_CHANGES)
         self._peers[src] = heartbeat.version if takes_changes else 0
@@ -116,6 +115,23 @@ class RosterService(Subcore):
             self._tell([src])
         if self.replica.known_leader is not None:  # else nobody hears of it, and it had better go elsewhere
             self._send(src, HeartbeatAck(self.registry.version, self._sampler.draw(now)))
+
+    def _locate(self, peer: NodeId, listen: str) -> str:
+        """Return where other machines can dial a peer.
+
+        If it listens on all addresses, that is the one from which its HELLO came. But a peer of our own machine
+        may have come over loopback. It is then listed under our address.
+        """
+        if not endpoints.is_wildcard(listen):
+            return listen
+        seen = self.neighbours.listen_of(peer)
+        if seen not in (endpoints.with_host(listen, host) for host in ("127.0.0.1", "::1")):
+            return seen
+        own = endpoints.parse(self.neighbours.listen)
+        is_forwarded = own.key and endpoints.with_key(listen, own.key) != listen  # by ssh, for example
+        if is_forwarded or own.transport != "tcp" or endpoints.is_wildcard(self.neighbours.listen):
+            return seen
+        return endpoints.with_host(listen, own.host.strip("[]"))
 
     def forward_heartbeats(self) -> None:
         beats, self._beats = tuple(self._beats.values()), {}
