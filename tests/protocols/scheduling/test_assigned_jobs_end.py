@@ -9,6 +9,7 @@ from zlb.core.limits import HITS_PER_JOB_MAX, SECOND
 from zlb.core.work import StopRule
 from zlb.protocols.scheduling import assigned_jobs
 from zlb.protocols.tracker import commands as c
+from zlb.protocols.tracker import queries
 from zlb.protocols.tracker.commands import Status
 from zlb.wire.messages import (
     JobClosed,
@@ -267,3 +268,17 @@ def test_a_job_that_nobody_can_do_fails() -> None:
     assigned.tick(SECOND)
     assigned.answer()
     assert assigned.registry.jobs[J].status is Status.FAILED
+
+
+def test_the_duration_of_a_job_includes_the_time_in_which_the_log_stood_still() -> None:
+    assigned = Office()
+    assigned.begin(rule=StopRule.FIRST, wanted=1)
+    registry = assigned.registry
+    apply = registry.apply
+    registry.apply = lambda _, command: apply(registry.jobs[J].submitted_at, command)
+    assigned.tick(2 * SECOND)
+    assigned.report(assigned.lease(1)[0])
+    commit_three_times(assigned, 0)
+    registry.restore(registry.snapshot())
+    (line,) = queries.ListJobs.read(queries.answer(registry, c.pack(queries.ListJobs())))
+    assert (line.status, line.elapsed_ns // SECOND) == (Status.FOUND, 2)

@@ -396,10 +396,9 @@ class AssignedJobs(Core):
     def _absorb(self, now: int, job: JobId, assigned: _AssignedJob, effects: list[Effect]) -> None:
         for effect in effects:
             match effect:
-                case Emit(JobEnded(_, status, detail)):
-                    assigned.finish = Finish(
-                        job, assigned.epoch, Status(status), detail[: limits.TEXT_BYTES_MAX]
-                    )
+                case Emit(JobEnded(_, status, detail, elapsed_ns=elapsed_ns)):
+                    detail = detail[: limits.TEXT_BYTES_MAX]
+                    assigned.finish = Finish(job, assigned.epoch, Status(status), detail, max(0, elapsed_ns))
                     assigned.checkpoint_at = now
                 case Emit(JobProgress()):
                     pass

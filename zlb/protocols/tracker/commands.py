@@ -198,6 +198,8 @@ class Finish(Command, frozen=True):
     epoch: Count
     status: Status
     detail: Text
+    coordinated_ns: Count = 0
+    """How long the coordinator has run the job. Replicas up to 0.6.0 drop this, and no command depends on it."""
 
 
 class ShareFeed(Command, frozen=True):

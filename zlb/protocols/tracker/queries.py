@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 class JobLine(Struct, frozen=True, array_like=True):
-    """A job in short. Times are log time in ns, except `submitted_wall_ns`."""
+    """A job in short. `elapsed_ns` is log time, or the time that its last coordinator took if that is longer."""
 
     job: str
     name: str
@@ -232,7 +232,7 @@ def _line(registry: Registry, job: JobId, time_ns: int) -> JobLine:
         hits=len(_shown(entry)),
         tested=entry.tested,
         recomputed=entry.recomputed,
-        elapsed_ns=max(0, until - entry.submitted_at),
+        elapsed_ns=max(entry.coordinated_ns, until - entry.submitted_at),
         submitted_wall_ns=spec.submitted_wall_ns,
     )
 

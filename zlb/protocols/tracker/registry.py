@@ -98,6 +98,8 @@ class JobEntry(Struct):
     finders: list[str] = msgspec.field(default_factory=list)
     found_by: dict[int, int] = msgspec.field(default_factory=dict)
     """For each hit, an index into `finders`. It lacks those that passed through a node of 0.6.0 or earlier."""
+    coordinated_ns: int = 0
+    """See `Finish`. Unlike log time, it includes the periods in which the trackers had no leader."""
 
     def add_finders(self, checkpoint: Checkpoint) -> None:
         """A hit that is found again keeps its first finder."""
@@ -398,6 +400,7 @@ class Registry:
         assert entry is not None
         if finish.status in OPEN:
             return Denied.MALFORMED
+        entry.coordinated_ns = finish.coordinated_ns
         self._end(JobId(finish.job), entry, finish.status, finish.detail)
         return None
 
