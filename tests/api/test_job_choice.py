@@ -40,6 +40,8 @@ def search(job, status=Status.RUNNING, **facts):
         ([run("a", COMPLETE), search("b")], "logs", "a"),
         ([run("a", COMPLETE), run("b", is_own=False)], "read", "a"),
         ([run("a", is_own=False)], "read", "a"),
+        ([run("a", is_own=False)], "collect", "a"),
+        ([search("a", Status.COMPLETE), search("b", is_own=False)], "collect", "a"),
         ([run("a"), search("b", is_own=False)], "steer", "a"),
         ([run("a"), run("b", Stopping())], "steer", "a"),
         ([run("a", FAILED, keeper=""), run("b", FAILED)], "retry", "b"),

@@ -499,14 +499,14 @@ def test_the_job_need_not_be_named_if_it_is_clear_which(call: Call, tracked: Any
     assert "there is no job yet" in call("wait").stderr
     tracked.job("j-1")
     assert call("status").stdout.startswith("job     j-1\n")
-    assert "j-1 is still running" in call("wait", "--timeout", "50ms").stderr
+    assert "j-1 is still running" in call("wait", "--tracker", "ipc://t", "--timeout", "50ms").stderr
     tracked.job("j-2")
     refused = call("wait")
     assert (refused.exit_code, "several jobs are open; name one of: j-1 j-2" in refused.stderr) == (2, True)
     for job in ("j-1", "j-2"):
         tracked.work(job)
         tracked.finish(job, "failed", "why")
-    assert call("result").stderr.startswith("j-2: failed")
+    assert call("result", "--tracker", "ipc://t").stderr.startswith("j-2: failed")
 
 
 def test_an_id_can_be_typed_as_it_was_read_out(call: Call, tracked: Any) -> None:

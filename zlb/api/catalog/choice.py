@@ -19,6 +19,7 @@ READING: tuple[Purpose, ...] = "read", "collect", "logs"
 FOR_RUNS: tuple[Purpose, ...] = "logs", "retry"
 """Searches keep no journal, and repeat failed work by themselves."""
 NAMED_MAX = 10
+NEVER_DEFAULT = "another account's or another member's job is never the default"
 
 
 class IncompleteList(ZlbError):
@@ -35,7 +36,11 @@ def choose_default(listing: JobListing, purpose: Purpose) -> CatalogEntry:
             advice = "name a job, because the list is incomplete: " if entries else ""
             raise IncompleteList(f"{advice}{error}", error.exit_code)
     if entries:
-        return _choose(entries, purpose)
+        chosen = _choose(entries, purpose)
+        if purpose == "collect" and chosen.is_tracked and not chosen.is_own:
+            # A script would take its hits for the answer to its own search.
+            raise _refuse(NEVER_DEFAULT, entries)
+        return chosen
     if purpose in FOR_RUNS:
         raise ZlbError("no map or zlb run has been recorded on this machine yet", ExitCode.FAILED)
     raise ZlbError("there is no job yet", ExitCode.FAILED)
@@ -65,7 +70,7 @@ def choose_awaited(listing: JobListing, directory: str | None) -> list[CatalogEn
         and not (is_cancelled(entry) and _is_superseded(entry, entries[position + 1 :], directory))
     ]
     if not any(entry.is_uncollected for entry in awaited):
-        return [choose_default(listing, "read")]
+        return [choose_default(listing, "collect")]
     if directory is not None:  # a search has no directory, so it belongs to each
         awaited = [entry for entry in awaited if entry.directory == directory or entry.is_tracked] or awaited
     if len(awaited) == 1:
@@ -119,7 +124,7 @@ def _choose(entries: Sequence[CatalogEntry], purpose: Purpose) -> CatalogEntry:
         return _require_one(active)
     others = [entry for entry in entries if not entry.is_own and (entry.is_open or purpose == "retry")]
     if others:
-        raise _refuse("another account's or another member's job is never the default", others)
+        raise _refuse(NEVER_DEFAULT, others)
     raise ZlbError("there is no open job", ExitCode.FAILED)
 
 
