@@ -5,6 +5,7 @@ import json
 import re
 import shlex
 import shutil
+import socket
 from contextlib import redirect_stderr, redirect_stdout
 
 import pytest
@@ -168,3 +169,13 @@ def test_revoking_the_former_name_of_a_machine_that_is_back_says_that_it_stays(o
         "lab was already removed from the grid",
         "neighbour has the same host name, and is still a member",
     ]
+
+
+def test_an_invitation_warns_unless_its_port_is_open(offline, owner):
+    with socket.socket() as peer:
+        peer.bind(("127.0.0.1", 0))
+        offline.owner.change(lambda record: setattr(record, "listen", f"tcp://*:{peer.getsockname()[1]}"))
+        answer = owner("invite", "--json")
+        assert json.loads(answer.stdout)["invitation"] and answer.stderr.count("nobody can join") == 1
+        peer.listen()
+        assert owner("invite", "--json").stderr == ""

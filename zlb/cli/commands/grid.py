@@ -131,10 +131,12 @@ create.params[-1:-1] = [
 @_json_option
 def invite(**given: Any) -> None:
     """Print the commands that add a machine. Anyone can use them, so treat them as passwords."""
-    from zlb.cli.output.invitations import print_invitations
+    from zlb.cli.output.invitations import print_invitations, warn_if_nobody_admits
 
     has_role = _check_role(given)
-    print_invitations(_find(given), given, has_role)
+    found = _find(given)
+    print_invitations(found, given, has_role)
+    warn_if_nobody_admits(found)
 
 
 @grid.command("invitations")

@@ -15,8 +15,13 @@ from typing import Any, NamedTuple
 import click
 
 from zlb.cli.options import command as shared
+from zlb.cli.options.invocation import suggest
+from zlb.core import endpoints
+from zlb.core.ids import Endpoint
+from zlb.drivers.system.sockets import LOOPBACK
 from zlb.membership import grid_owner
 from zlb.membership.grid_membership import GridMembership
+from zlb.membership.open_ports import is_any_listening
 from zlb.membership.signing_key import own_key
 from zlb.protocols.membership.permissions import GridRole, Operation, permits
 
@@ -47,6 +52,8 @@ PLAIN_HEADINGS = {
     "tracker": "a tracker's machine also submits jobs, and runs none of your commands or functions",
 }
 ADD_OWN = "for your own machines, run zlb grid add HOST... or zlb grid invite --own"
+KNOCK_S = 1.0
+"""How long this machine's peer may take to accept a connection."""
 
 
 def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: bool) -> None:
@@ -103,6 +110,16 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
             click.echo("or let zlb set up your own machines over SSH: zlb grid add HOST...", err=True)
         else:  # whoever invites twenty volunteers does not mean to give twenty machines full rights
             click.echo(ADD_OWN, err=True)
+
+
+def warn_if_nobody_admits(grid: GridMembership) -> None:
+    """Only the owner's peer admits machines, at the port that invitations name. `zlb grid add` does not start it."""
+    endpoint = Endpoint(endpoints.with_host(grid.record.listen, LOOPBACK))
+    if not is_any_listening([endpoint], KNOCK_S):
+        warning = (
+            f"warning: nobody can join until a peer runs on this machine; to start it: {suggest('peer')}"
+        )
+        shared.complain(click.get_current_context(), warning)
 
 
 def _explain_role(grid: GridMembership, role: GridRole) -> None:
