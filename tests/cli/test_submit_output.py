@@ -509,9 +509,10 @@ def test_dry_run_tells_how_the_peers_are_and_the_capacity_of_the_seed(
     assert said[14].endswith("1 slot of 2.5 M/s, busy for 3.00 s")
     assert said[15:] == [
         "subjob  500000 integers at first, then up to 25 M",
-        "seed    125000 integers each (2.5 M/s x 50 ms x 1), in a tree of height 6, with --scheme round-trip",
         "time    about 84 ms, the whole range 5 min 44 s, at 12.5 M/s (as the peers say)",
     ]
+    said = submit("-d", "20", "--dry-run", "--scheme", "round-trip", *at).stdout
+    assert "seed    125000 integers each (2.5 M/s x 50 ms x 1), in a tree of height 6" in said
     (plan,) = lines(submit("-d", "20", "--dry-run", "--json", "--scheme", "seed:2", *at))
     assert plan["subjob"] == {"first": "250000", "grown": "250000", "seed": "250000", "seed_height": 6}
     assert plan["seen"][4] == {

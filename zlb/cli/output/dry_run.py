@@ -297,7 +297,7 @@ def _grid(request: SearchRequest, resources: Resources) -> list[tuple[str, str]]
     if (sizes := find_sizes(request, resources)) is not None:
         config = request.options.coordinator
         rows.append(("subjob", _subjob(sizes, config)))
-        if resources.seen:
+        if resources.seen and config.scheme is Scheme.ROUND_TRIP:
             rows.append(("seed", _round_trip(sizes, resources, config.seed_factor)))
     return rows
 
