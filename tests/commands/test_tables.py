@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.commands import zlb_run
+from zlb.commands import items
 
 HEADER = "--header", ":"
 COMMAS = "--colsep", ","
@@ -39,3 +40,12 @@ def test_a_doubtful_row_causes_one_warning(options, table, values, warning):
 def test_a_title_or_an_open_quote_is_refused(table, cause):
     ended = zlb_run("--dry-run", *HEADER, "echo", stdin=table)
     assert (ended.code, ended.out) == (2, "") and cause in ended.err
+
+
+def test_a_blank_last_line_is_reported_before_the_first_item_is_taken(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(items, "PATIENCE_S", 60)
+    path = tmp_path / "list"
+    path.write_text("a\nb\n\n")
+    _, rows = items.read_items([items.ItemList(path=str(path))], items.ItemFormat())
+    assert "item 3 is blank" in caplog.text
+    assert list(rows) == [("a",), ("b",), ("",)]
