@@ -61,8 +61,37 @@ def test_variables_apply_to_found_trackers(submit, found):
 
 
 def test_more_hits_than_trackers_keep_go_to_the_peers(submit, grid, found):
-    submit("-d", "8", "--all")
+    assert "the tracker is not used: it keeps at most 100,000 hits" in submit("-d", "8", "--all").stderr
     assert grid.calls[0].target.peers == (PEER,) and not found.registry.jobs
+
+
+def test_a_checkpoint_says_that_it_bypasses_the_tracker(submit, grid, found, tmp_path):
+    answer = submit("-d", "20", "--checkpoint", str(tmp_path / "c"))
+    assert "the tracker is not used: with --checkpoint" in answer.stderr and not found.registry.jobs
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "cause"),
+    [
+        (["--detach"], {}, "--detach"),
+        (["--priority", "8"], {}, "--priority"),
+        ([], {"ZLB_TRACKERS": "ipc://t"}, "ZLB_TRACKERS"),
+    ],
+)
+def test_the_refusal_of_a_checkpoint_names_what_was_given(submit, found, tmp_path, words, variables, cause):
+    answer = submit("-d", "20", "--checkpoint", str(tmp_path / "c"), *words, env=variables)
+    assert answer.exit_code == 2 and f"--checkpoint and {cause} cannot" in answer.stderr
+
+
+@pytest.mark.parametrize("command", ["wait", "result"])
+def test_the_hits_of_another_account_are_printed_only_if_its_job_is_named(call, tracked, command):
+    tracked.job("j-1", name="theirs")
+    tracked.work()
+    tracked.finish()
+    answer = call(command)
+    assert (answer.exit_code, answer.stdout) == (2, "") and "name one of: j-1" in answer.stderr
+    assert call(command, "j-1").stdout.startswith("828028")
+    assert call(command, "theirs").stdout.startswith("828028")
 
 
 @pytest.mark.parametrize(

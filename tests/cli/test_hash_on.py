@@ -50,7 +50,7 @@ def test_the_typed_option_keeps_a_search_off_the_peers_that_zlb_finds(call, gpu,
     peers = ("tcp://127.0.0.1:7001",)
     monkeypatch.setattr(submit, "find_local_peers", lambda target: peers)
     monkeypatch.setattr(
-        submit, "find_default_target", lambda target, may_track: (target._replace(peers=peers), "")
+        submit, "find_default_target", lambda target, bypass: (target._replace(peers=peers), "")
     )
     assert "this process, on opencl:0" in call("submit", "-d", "9", "--dry-run", "--hash-on", "gpu").stdout
     inherited = call("submit", "-d", "9", "--dry-run", env={"ZLB_HASH_ON": "gpu"})

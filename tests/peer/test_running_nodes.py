@@ -59,16 +59,16 @@ def test_a_starting_node_is_waited_for_but_not_forever(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("takes_searches", "roster", "may_track", "expected", "said"),
+    ("takes_searches", "roster", "bypass", "expected", "said"),
     [
-        (True, [PeerLine("p", PEER, 1, 0, ())], True, (TRACKER,), "1 peer and a tracker"),
-        (True, [PeerLine("p", PEER, 1, 0, ())], False, (PEER,), "1 peer on"),
-        (True, [PeerLine("p", "", 1, 0, ())], True, (PEER,), "none can coordinate"),
-        (True, [], True, (PEER,), "tracker is not used"),
-        (False, [PeerLine("p", PEER, 1, 0, ())], True, (), ""),
+        (True, [PeerLine("p", PEER, 1, 0, ())], "", (TRACKER,), "1 peer and a tracker"),
+        (True, [PeerLine("p", PEER, 1, 0, ())], "why", (PEER,), "not used: why"),
+        (True, [PeerLine("p", "", 1, 0, ())], "", (PEER,), "none can coordinate"),
+        (True, [], "", (PEER,), "tracker is not used"),
+        (False, [PeerLine("p", PEER, 1, 0, ())], "", (), ""),
     ],
 )
-def test_where_a_search_goes(tmp_path, monkeypatch, takes_searches, roster, may_track, expected, said):
+def test_where_a_search_goes(tmp_path, monkeypatch, takes_searches, roster, bypass, expected, said):
     trackers = MagicMock()
     trackers().__enter__().list_peers.return_value = roster
     monkeypatch.setattr("zlb.tracker.tracker_client.Trackers", trackers)
@@ -76,7 +76,7 @@ def test_where_a_search_goes(tmp_path, monkeypatch, takes_searches, roster, may_
     with NodeEntry(tmp_path, "peer", takes_searches) as peer, NodeEntry(tmp_path, "tracker") as tracker:
         peer.publish(PEER)
         tracker.publish(TRACKER)
-        target, line = default_target.find_default_target(GridTarget(tmp_path, 0), may_track)
+        target, line = default_target.find_default_target(GridTarget(tmp_path, 0), bypass)
     assert target.endpoints == expected and said in line
 
 

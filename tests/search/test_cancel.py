@@ -15,7 +15,7 @@ def test_every_searched_integer_is_credited(spawn, zlb, tmp_path) -> None:
     ).wait_for("listening")
     options = "--listen", "tcp://127.0.0.1:*", "--slots", "1", "--nice", "0", "--max-cpu", "50", "--json"
     peer = spawn(Peer, "zlb.cli.commands.peer", *at, *options)
-    job = zlb("submit", *at, "-r", ":2**50", "-d", "20", "--all", "--detach").out.strip()
+    job = zlb("submit", *at, "-r", ":2**36", "-d", "20", "--all", "--detach").out.strip()
     while not zlb("result", job, *at).out:
         pause()
     assert zlb("cancel", *at).code == 0

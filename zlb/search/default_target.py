@@ -3,33 +3,35 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import cache
 from typing import TYPE_CHECKING
 
 from zlb.core import humanize
 from zlb.core.errors import ZlbError
 from zlb.core.ids import find_machine
 from zlb.core.limits import HITS_PER_JOB_MAX, SECOND
-from zlb.core.work import StopRule
 from zlb.drivers.running_nodes import select_peers
 from zlb.membership.grid_target import GridTarget, find_grid_peers
 from zlb.membership.own_nodes import find_own_nodes, identify_grid
+from zlb.search.hit_limit import estimate_hits
 from zlb.search.request import SearchRequest
-from zlb.tracker.lookup import Endpoints, FoundTrackers, find_trackers, show
+from zlb.tracker.lookup import Endpoints, FoundTrackers, find_trackers, listens, show
 
 if TYPE_CHECKING:
     from zlb.protocols.tracker.queries import PeerLine
 
 REGISTER_S, REGISTER_POLL_S = 5, 0.1
-"""How long a new tracker may take to elect itself and to list the peers, and how often it is asked meanwhile."""
+"""How long a new tracker may take to elect itself, and then to list the peers, and how often it is asked meanwhile."""
 
 
-def suits_trackers(request: SearchRequest) -> bool:
-    """Return False for a search that trackers would refuse, or whose hits they might not have room for."""
-    hits = request.expected_hits or 0
-    if request.job.rule is not StopRule.ALL:
-        hits = min(hits, request.job.hits_wanted)
-    return request.checkpoint is None and hits < HITS_PER_JOB_MAX / 2
+def explain_bypass(request: SearchRequest) -> str:
+    """Return why a search avoids the trackers that zlb finds, or "" if it does not."""
+    if request.checkpoint is not None:
+        return "with --checkpoint, this process keeps the progress"
+    if estimate_hits(request) >= HITS_PER_JOB_MAX / 2:
+        return f"it keeps at most {HITS_PER_JOB_MAX:,} hits, and this search may find more"
+    return ""
 
 
 def find_tracked_target(target: GridTarget) -> tuple[GridTarget, str]:
@@ -40,19 +42,26 @@ def find_tracked_target(target: GridTarget) -> tuple[GridTarget, str]:
     return target._replace(trackers=found.own), f"found {_describe(found)}"
 
 
-def find_default_target(target: GridTarget, may_track: bool) -> tuple[GridTarget, str]:
-    """Return the target of any other search, and a line that says what was found."""
+def find_default_target(target: GridTarget, bypass: str) -> tuple[GridTarget, str]:
+    """Return the target of any other search, and a line that says what was found.
+
+    `bypass` is a reason not to use trackers, if the search has one.
+    """
+
+    @cache
+    def locate_peers() -> Endpoints:
+        return tuple(dict.fromkeys(local + find_grid_peers(target.state_dir)))
+
     local = find_local_peers(target)
     peers = humanize.count(len(local), "peer")
     remarks = [f"found {peers} on this machine"] if local else []
-    if may_track and _may_use_trackers(target, local) and (found := find_trackers(target.state_dir)).own:
-        problem = _wait_for_roster(target, found, len(local))
+    if _may_use_trackers(target, local) and (found := find_trackers(target.state_dir)).own:
+        problem = bypass or _wait_for_roster(target, found, len(local), locate_peers)
         if not problem:
             beside = f"{peers} and " if local and found.source == "running" else ""
             return target._replace(trackers=found.own), f"found {beside}{_describe(found)}"
         remarks.append(f"the tracker is not used: {problem}")
-    endpoints = dict.fromkeys(local + find_grid_peers(target.state_dir))
-    return target._replace(peers=tuple(endpoints)), "; ".join(remarks)
+    return target._replace(peers=locate_peers()), "; ".join(remarks)
 
 
 def find_local_peers(target: GridTarget) -> Endpoints:
@@ -75,21 +84,38 @@ def _describe(found: FoundTrackers) -> str:
     return f"{trackers} on this machine" if found.is_local else f"{trackers} in the grid"
 
 
-def _wait_for_roster(target: GridTarget, found: FoundTrackers, local_peers: int) -> str:
-    """Return why a job would wait at the trackers, or "". The peers may belong to another cluster."""
+def _wait_for_roster(
+    target: GridTarget, found: FoundTrackers, local_peers: int, locate_peers: Callable[[], Endpoints]
+) -> str:
+    """Return why a job would wait at the trackers, or "". The peers may belong to another cluster.
+
+    A new cluster answers as soon as it has a leader, but lists each peer only after that peer's next heartbeat.
+    """
     from zlb.tracker.tracker_client import Trackers
+
+    def expects_more(roster: Sequence[PeerLine]) -> bool:
+        if len(roster) < local_peers:
+            return True
+        is_new = all(peer.member_ns < REGISTER_S * SECOND for peer in roster)
+        if not (is_new and _explain_unusable(target, roster)):
+            return False
+        return listens(target.state_dir, locate_peers())
 
     if not found.find_running(target.state_dir):
         return f"none listens at {show(found.endpoints)}"
-    deadline = time.monotonic() + REGISTER_S
     try:
         with Trackers(found.endpoints, REGISTER_S * SECOND, state_dir=target.state_dir) as trackers:
             roster = trackers.list_peers()
-            while len(roster) < local_peers and time.monotonic() < deadline:
+            deadline = time.monotonic() + REGISTER_S
+            while time.monotonic() < deadline and expects_more(roster):
                 time.sleep(REGISTER_POLL_S)
                 roster = trackers.list_peers()
     except ZlbError as error:
         return str(error)
+    return _explain_unusable(target, roster)
+
+
+def _explain_unusable(target: GridTarget, roster: Sequence[PeerLine]) -> str:
     if not roster:
         return "no peer has registered with it"
     if not any(peer.endpoint for peer in roster):

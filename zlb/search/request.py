@@ -46,6 +46,8 @@ class SearchRequest(NamedTuple):
     """Set if the integers stand for the nonces and versions of a block header."""
     words: Mapping[int, str] | None = None
     """Set if the integers are line numbers of a word list: the words that were found so far."""
+    is_detached: bool = False
+    """Whether nobody reads the hits as they arrive, so that trackers or the dashboard must keep them all."""
 
     @classmethod
     def create(

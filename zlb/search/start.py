@@ -16,6 +16,7 @@ from zlb.core import humanize
 from zlb.core.config import Method
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import COUNT_MAX, TEXT_BYTES_MAX
+from zlb.search.hit_limit import check_hit_limit
 from zlb.search.request import SearchRequest
 from zlb.search.run import SearchRun
 
@@ -28,6 +29,7 @@ def open_search(request: SearchRequest) -> SearchRun:
     """
     if request.checkpoint is not None and request.certificate is not None:
         raise ValueError("a checkpoint and a certificate cannot be combined: a certificate covers one run")
+    check_hit_limit(request)
     request = request.with_options(
         certified=request.certificate is not None, submitted_wall_ns=time.time_ns()
     )

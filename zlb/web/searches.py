@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from zlb.core.errors import ZlbError
 from zlb.core.events import Event, HitFound, JobProgress
-from zlb.core.limits import HITS_PER_JOB_MAX
 from zlb.core.range_syntax import RangeError, parse_range
 from zlb.core.work import StopRule
 from zlb.drivers.stop_token import StopToken
@@ -55,9 +54,7 @@ class SearchForm(Struct, forbid_unknown_fields=True):
         except RangeError as error:
             raise ValueError(f"invalid range: {error.reason}") from None
         request = SearchRequest.create(target, self.kernel, params, (span,), StopRule(self.stop))
-        if self.stop == "all" and (request.expected_hits or 0) > HITS_PER_JOB_MAX:
-            raise ValueError(f"this search would have over {HITS_PER_JOB_MAX:,} hits: use zlb submit")
-        return request._replace(name=self.name)
+        return request._replace(name=self.name, is_detached=True)
 
 
 class HostedSearch:

@@ -23,11 +23,12 @@ from zlb.kernels.hashes.registry import HASHES
 from zlb.membership.grid_target import GridTarget, find_grid_peers
 from zlb.membership.own_nodes import identify_grid
 from zlb.search.default_target import (
+    explain_bypass,
     find_default_target,
     find_local_peers,
     find_tracked_target,
-    suits_trackers,
 )
+from zlb.search.hit_limit import check_hit_limit
 from zlb.search.request import SearchRequest
 from zlb.search.start import find_fallback, open_search
 
@@ -163,7 +164,7 @@ def _resolve_target(request: SearchRequest, flags: SubmitFlags) -> tuple[GridTar
     # A script may have started the peers at the same moment. They list themselves while these modules load.
     for module in ("zlb.cli.output.job_report", "zlb.search.direct_search", "zlb.drivers.kernel_threads"):
         import_module(module)
-    return find_default_target(target, may_track=suits_trackers(request))
+    return find_default_target(target, explain_bypass(request))
 
 
 def _add_devices(ctx: click.Context, request: SearchRequest) -> SearchRequest:
@@ -191,9 +192,14 @@ def _connect_engine(target: GridTarget) -> GridTarget:
 
 
 def _print_plan(ctx: click.Context, request: SearchRequest, flags: SubmitFlags) -> None:
-    """Fail as the search would if its certificate cannot be written."""
+    """Fail as the search would if it expects too many hits, or if its certificate cannot be written."""
     from zlb.cli.output import dry_run
 
+    if flags.dry_run:  # otherwise `open_search` follows, and would repeat the warning
+        try:
+            check_hit_limit(request)
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
     if request.certificate is not None:
         from zlb.search.certificate_writer import require_writable
 
@@ -277,7 +283,7 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
             raise click.UsageError(f"--words and --{name.replace('_', '-')} cannot be combined")
     _warn_of_cpu(click.get_current_context(), "a word list")
     if not (target.is_named or identify_grid(target.state_dir)):  # `Grid` finds a grid's peers itself
-        target, found = find_default_target(target, may_track=False)
+        target, found = find_default_target(target, bypass="it cannot search a word list")
         if found and not flags.quiet:
             shared.complain(click.get_current_context(), found)
     kernel, name, params = search_request.choose_kernel(flags)

@@ -53,10 +53,8 @@ def drop_tracker_options(flags: SubmitFlags, target: GridTarget) -> list[str]:
 
     Raise `click.UsageError` if the command line asks for such a thing.
     """
-    if target.trackers and flags.checkpoint is not None and flags.words is None:
-        raise click.UsageError(
-            "--checkpoint and --tracker cannot be combined: trackers keep the progress themselves"
-        )
+    if flags.checkpoint is not None:
+        _refuse_checkpoint_at_trackers(flags, target)
     ignored: dict[str, str] = {}
     if not target.trackers:
         for name in _TRACKER_FLAGS:
@@ -67,6 +65,17 @@ def drop_tracker_options(flags: SubmitFlags, target: GridTarget) -> list[str]:
             if name in flags.from_environment and (name != "detach" or flags.detach):
                 ignored[name] = f"--{name} needs --tracker"
     return _drop(flags, ignored)
+
+
+def _refuse_checkpoint_at_trackers(flags: SubmitFlags, target: GridTarget) -> None:
+    """Name the option or variable with which the user has asked for trackers."""
+    causes = [f"--{name}" for name in ("tracker", *_TRACKER_FLAGS) if name in flags.typed]
+    if target.trackers:
+        causes.append("ZLB_TRACKERS" if "tracker" in flags.from_environment else "a tracker")
+    if causes:
+        raise click.UsageError(
+            f"--checkpoint and {causes[0]} cannot be combined: trackers keep the progress themselves"
+        )
 
 
 def drop_hash_options(flags: SubmitFlags) -> list[str]:
@@ -142,7 +151,7 @@ def place_request(
 
     Lower the default verification if it is needless or, with a note, unsupported. Never lower an explicit level.
     """
-    request = request._replace(target=target, options=flags.search_options)
+    request = request._replace(target=target, options=flags.search_options, is_detached=flags.detach)
     is_explicit = "verify" in flags.typed | flags.from_environment
     method = request.options.verify
     text = request.options.verify_text
