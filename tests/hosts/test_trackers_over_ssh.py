@@ -35,6 +35,7 @@ def test_three_added_trackers_keep_a_search_and_their_majority():
         assert members == dict.fromkeys(hosts, True)
         hosts[leader].power_off()
         assert laptop.run("zlb wait").startswith("828028\t")
+        assert "127.0.0.1" not in laptop.run("zlb peers")
         survivor = next(name for name in hosts if name != leader)
         (refused,) = laptop.change_grid("remove", f"--force {survivor}", code=6)
         assert "lose their majority" in refused["error"]

@@ -1,4 +1,4 @@
-"""A member without a peer of its own searches just after the grid's trackers have started."""
+"""A member searches just after the grid's trackers have started."""
 
 from types import SimpleNamespace
 from unittest.mock import MagicMock
@@ -18,17 +18,18 @@ OLD_WORKER = PeerLine("b", "", 1, 60 * SECOND, ())
 
 
 @pytest.mark.parametrize(
-    ("rosters", "peer_listens", "expected", "waited_s"),
+    ("rosters", "local_peers", "peer_listens", "expected", "waited_s"),
     [
-        ([[COORDINATOR]], True, TRACKER, 0),
-        ([[], [NEW_WORKER], [NEW_WORKER, COORDINATOR]], True, TRACKER, 2),
-        ([[]] * 9, True, PEER, default_target.REGISTER_S),
-        ([[]], False, PEER, 0),
-        ([[OLD_WORKER]], True, PEER, 0),
+        ([[COORDINATOR]], (), True, TRACKER, 0),
+        ([[], [NEW_WORKER], [NEW_WORKER, COORDINATOR]], (), True, TRACKER, 2),
+        ([[]] * 9, (), True, PEER, default_target.REGISTER_S),
+        ([[]], (), False, PEER, 0),
+        ([[OLD_WORKER]], (), True, PEER, 0),
+        ([[COORDINATOR], [COORDINATOR, NEW_WORKER]], (PEER, "ipc://second"), True, TRACKER, 1),
     ],
 )
-def test_a_search_waits_only_while_a_coordinator_may_be_about_to_register(
-    tmp_path, monkeypatch, rosters, peer_listens, expected, waited_s
+def test_a_search_waits_only_while_a_needed_peer_may_be_about_to_register(
+    tmp_path, monkeypatch, rosters, local_peers, peer_listens, expected, waited_s
 ):
     trackers = MagicMock()
     trackers().__enter__().list_peers.side_effect = rosters
@@ -39,6 +40,7 @@ def test_a_search_waits_only_while_a_coordinator_may_be_about_to_register(
     monkeypatch.setattr(default_target, "_may_use_trackers", lambda *_: True)
     monkeypatch.setattr(default_target, "find_trackers", lambda _: FoundTrackers((TRACKER,), "running"))
     monkeypatch.setattr(default_target, "find_grid_peers", lambda _: (PEER,))
+    monkeypatch.setattr(default_target, "find_local_peers", lambda _: local_peers)
     monkeypatch.setattr(default_target, "listens", lambda *_: peer_listens)
     target, _ = default_target.find_default_target(GridTarget(tmp_path, 0), bypass="")
     assert (target.endpoints, len(sleeps)) == ((expected,), waited_s)
