@@ -171,11 +171,11 @@ def test_revoking_the_former_name_of_a_machine_that_is_back_says_that_it_stays(o
     ]
 
 
-def test_an_invitation_warns_unless_its_port_is_open(offline, owner):
+def test_an_invitation_warns_unless_its_port_is_open(offline, owner, monkeypatch):
     with socket.socket() as peer:
         peer.bind(("127.0.0.1", 0))
         offline.owner.change(lambda record: setattr(record, "listen", f"tcp://*:{peer.getsockname()[1]}"))
         answer = owner("invite", "--json")
         assert json.loads(answer.stdout)["invitation"] and answer.stderr.count("nobody can join") == 1
-        peer.listen()
+        monkeypatch.setattr(invitations, "wait_for_running", lambda _: peer.listen())  # it is starting
         assert owner("invite", "--json").stderr == ""

@@ -18,6 +18,7 @@ from zlb.cli.options import command as shared
 from zlb.cli.options.invocation import suggest
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
+from zlb.drivers.running_nodes import wait_for_running
 from zlb.drivers.system.sockets import LOOPBACK
 from zlb.membership import grid_owner
 from zlb.membership.grid_membership import GridMembership
@@ -114,6 +115,7 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
 
 def warn_if_nobody_admits(grid: GridMembership) -> None:
     """Only the owner's peer admits machines, at the port that invitations name. `zlb grid add` does not start it."""
+    wait_for_running(grid.state_dir)  # a script may just have started it
     endpoint = Endpoint(endpoints.with_host(grid.record.listen, LOOPBACK))
     if not is_any_listening([endpoint], KNOCK_S):
         warning = (
