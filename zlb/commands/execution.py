@@ -254,6 +254,10 @@ class ShellCommand:
                 from zlb.commands.copy_demands import adapt_line
 
                 call = call._replace(values=[adapt_line(line, project) for line in call.values])
+            if call.extras.stdin is not None:
+                from zlb.commands.copy_demands import check_block
+
+                check_block(call.extras.stdin, project)
             code = _prepare_project(project, code, call.values)
             call_files.running.item_values = call.values
         if call.returns or project:

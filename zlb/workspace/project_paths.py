@@ -91,6 +91,12 @@ class PathReplacer:
             return text
         return re.sub(self._pattern, lambda found: found[1] + self.replacements[found[2]], text)
 
+    def occurs_in(self, data: bytes | memoryview) -> bool:
+        """Return whether data names one of the directories."""
+        if not any(_occurs(os.fsencode(path), data) for path in self.replacements):
+            return False
+        return re.search(os.fsencode(self._pattern), data) is not None
+
     def in_pickle(self, data: Data) -> Data | bytes:
         """Translate the strings and paths of a pickle of protocol 4 or 5. Return `data` itself if none changes."""
         if not any(_occurs(clue, data) for clue in self._clues):

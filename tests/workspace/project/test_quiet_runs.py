@@ -1,5 +1,7 @@
 """A correct run prints only the project's size, and a failed one prints each cause once."""
 
+from pathlib import Path
+
 import pytest
 
 from tests.support.commands import zlb_run
@@ -29,6 +31,50 @@ def test_a_failure_brings_the_note_on_the_copy_and_a_long_cause_once():
 def test_an_output_with_the_path_of_the_copy_is_named():
     end = zlb_run("--project", "pwd | tee a.log > {}", ":::", "list")
     assert "list contains the path of the project's copy" in end.err
+
+
+@pytest.fixture
+def raw(tmp_path_factory):
+    """A directory outside the project, with one file."""
+    directory = tmp_path_factory.mktemp("raw")
+    (directory / "a.txt").write_text("one\n")
+    return directory
+
+
+@pytest.mark.parametrize(
+    ("line", "warning"),
+    [
+        ("echo {} > sums", "sums contains the path"),
+        ("echo {} > {}.md5", "a.txt.md5 contains the path"),
+        ("(echo {}; seq 99999) > long", "long contains the path"),
+        ("mkdir -p out/{//}", "arrives under another name"),
+        ("mkdir -p .{//}", "arrives under another name"),
+        ("echo {} > {//}/.hidden; printf '%s\\0' {} > binary; cp {} plain", ""),
+    ],
+)
+def test_the_copy_of_an_included_path_is_noticed_in_outputs(raw, line, warning):
+    end = zlb_run("--project", "--include", str(raw), line, ":::", str(raw / "a.txt"))
+    assert end.code == 0, end.err
+    assert warning in end.err
+    assert ("project's copy" in end.err) == bool(warning)
+
+
+@pytest.mark.parametrize(("suffix", "warns"), [("/a.txt", True), ("-other/a.txt", False)])
+def test_paths_in_a_block_stay_as_they_are_with_a_warning(raw, suffix, warns):
+    block = f"first\n{raw}{suffix}\n"
+    end = zlb_run("--project", "--include", str(raw), "--pipe", "wc -c", stdin=block.encode())
+    assert int(end.out) == len(block)
+    assert ("paths in the input of --pipe" in end.err) == warns
+
+
+@pytest.mark.parametrize("name", ["Makefile", "sub/makefile", "rules.mk"])
+def test_paths_in_a_makefile_lead_to_the_copy(raw, name):
+    Path("sub").mkdir()
+    Path(name).write_text(f"{raw}/a.txt\n")
+    end = zlb_run(
+        "--project", "--include", str(raw), f"test $(cat {name}) -ef {{}}", ":::", str(raw / "a.txt")
+    )
+    assert end.code == 0, end.err
 
 
 def test_a_list_of_commands_has_a_plain_title():

@@ -19,7 +19,7 @@ from zlb.workspace.notices import DISCARDED_TOPIC, SPARED, notices
 from zlb.workspace.parts import is_outside
 
 SEARCHED_BYTES_MAX = 64 << 10
-"""A larger output is not searched for the path of the copy."""
+"""Only this much of an output is searched for the path of the copy."""
 
 
 def list_changes(project: ProjectCopy, survey: TreeSurvey, still_open: Collection[str]) -> list[OutputFile]:
@@ -44,6 +44,8 @@ def list_changes(project: ProjectCopy, survey: TreeSurvey, still_open: Collectio
             _report_lost(
                 "open", f"a call has left {name} open, and what is written to it later is lost: close it"
             )
+        if described and project.why_portable:
+            _check_name(project, name)
         rows += described
     return _spare_inputs(rows) if has_dropped else rows
 
@@ -108,7 +110,8 @@ def _describe_file(
         # `cp`, `mv` and `sed -i` pass on the mode of a shared file, which is not read-only at home.
         mode = status.st_mode | (sent.mode & 0o222 if sent else stat.S_IWUSR)
         status = os.stat_result((mode, *status[1:]), {"st_mtime_ns": status.st_mtime_ns})
-    _check_for_copys_path(project, name, path, status.st_size)
+    if project.why_portable:
+        _check_contents(project, name, path)
     writing = find_writing(seen_at, path, status, sent)
     if (
         sent
@@ -166,13 +169,24 @@ def _report_outside(project: ProjectCopy, name: str, is_deleted: bool) -> None:
         _report_lost("outside", text)
 
 
-def _check_for_copys_path(project: ProjectCopy, name: str, path: str, size: int) -> None:
+def _check_name(project: ProjectCopy, name: str) -> None:
+    """Warn of a name that was built from the portable copy's path, as by `cp --parents`."""
+    if project.paths.to_home.occurs_in(os.fsencode(f"/{name}")):
+        # `notices` puts the user's path into the text, which gives the name that was meant.
+        text = (
+            f"./{name} arrives under another name, with the path of the project's copy: pass relative paths"
+        )
+        _report_lost("name with the copy", text)
+
+
+def _check_contents(project: ProjectCopy, name: str, path: str) -> None:
     """Warn of a text that names the portable copy. In logs and in the hidden files of tools, that is harmless."""
-    if not project.why_portable or size > SEARCHED_BYTES_MAX or name.endswith(".log") or "/." in f"/{name}":
+    is_hidden = any(part.startswith(".") and part != ".." for part in name.split("/"))
+    if is_hidden or name.endswith(".log"):
         return
     with open(path, "rb") as file:
-        contents = file.read(size)
-    if os.fsencode(project.files.path) in contents and b"\0" not in contents:
+        contents = file.read(SEARCHED_BYTES_MAX)
+    if b"\0" not in contents and project.paths.to_home.occurs_in(contents):
         text = f"{name} contains the path of the project's copy instead of yours: write relative paths"
         _report_lost("path of the copy", text)
 

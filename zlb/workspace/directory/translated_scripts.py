@@ -16,7 +16,7 @@ from zlb.workspace.directory.file_tree import FileTree, TreeSurvey
 from zlb.workspace.directory.sent_entries import Entries, SentEntry, open_bytes
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 from zlb.workspace.project_paths import ProjectPaths
-from zlb.workspace.scripts import SCRIPT_BYTES_READ, SHEBANG, is_script
+from zlb.workspace.scripts import SCRIPT_BYTES_READ, SHEBANG, is_translated
 
 
 class ScriptTranslator:
@@ -78,7 +78,7 @@ def _read_script(name: str, source: Source, offset: int, size: int) -> str:
         return ""
     with open_bytes(source) as file:
         file.seek(offset)
-        if not is_script(name, file.read(len(SHEBANG))):
+        if not is_translated(name, file.read(len(SHEBANG))):
             return ""
         file.seek(offset)
         code = file.read(size)
