@@ -170,7 +170,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_study_is_a_table_a_file_and_a_figure(small: None, tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     done = call("study", "loss", "--out", str(tmp_path / "new"))
-    assert (done.exit_code, done.stderr) == (0, f"{STUDIES['loss']} This takes minutes.\na line\n")
+    assert (done.exit_code, done.stderr) == (0, f"{STUDIES['loss']} This can take minutes.\na line\n")
     assert "73.786 %" in done.stdout
     (row,) = csv.DictReader((tmp_path / "new" / "loss.csv").read_text().splitlines())
     assert (row["devices"], row["levels"]) == ("5", "6")
@@ -218,8 +218,16 @@ def test_without_matplotlib_the_figure_is_left_out(
     assert [path.name for path in tmp_path.iterdir()] == ["loss.csv"]
 
 
+def test_without_matplotlib_balance_says_so_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    done = call("balance", "--peers", "2", "--duration", "1s", "--quiet", "--out", str(tmp_path))
+    assert done.exit_code == 0
+    assert done.stderr.startswith("no figure: matplotlib is not installed; run: ")
+    assert "No figures: matplotlib is not installed" in (tmp_path / "balance.html").read_text()
+
+
 def test_every_study_there_is_can_be_asked_for(root: Path) -> None:
-    modules = {path.stem for path in (root / "zlb/sim/studies").glob("*.py")} - {"__init__", "rows"}
+    modules = {path.stem for path in (root / "zlb/sim/studies").glob("*.py")} - {"__init__", "plots", "rows"}
     assert modules == {*STUDIES}
     assert call("study", "nonsense").exit_code == 2
 

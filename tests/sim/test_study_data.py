@@ -3,13 +3,12 @@
 If a test here fails, refresh the data with `zlb sim study NAME --out docs/internals/studies`, and correct the page.
 """
 
-import csv
 from dataclasses import asdict
-from pathlib import Path
 from statistics import mean
 
 import pytest
 
+from tests.support.study_rows import read_rows
 from zlb.cli.commands.sim import STUDIES
 from zlb.core.config import Polling
 from zlb.core.limits import SECOND
@@ -17,6 +16,7 @@ from zlb.core.timers import NEVER
 from zlb.sim.scenarios.volunteers import Fleet
 from zlb.sim.studies import (
     balancer,
+    burst,
     cheats,
     chunks,
     churn,
@@ -29,13 +29,14 @@ from zlb.sim.studies import (
     membership,
     queueing,
     replicas,
+    scaling,
+    speedup,
     thresholds,
     tree,
     trust,
 )
 
 pytestmark = pytest.mark.nightly
-DATA = Path(__file__).parents[2] / "docs/internals/studies"
 TOLERANCE = 0.03
 """A smaller change hardly shows on a page, and is not worth minutes of simulation."""
 
@@ -49,28 +50,19 @@ WHOLE_ROWS = {
         balancer.measure(5, "complete", balancer.BURST_S, None, "two-choices+stealing"),
         balancer.measure(*balancer.GRIDS[0], 0.5, "two-choices"),
     ],
+    "burst": lambda: burst.run(ignore, burst.POLICIES[-1:]),
     "chunks": lambda: chunks.run(ignore, [chunks.production()], chunks.IDEAL_S[:1]),
     "experts": lambda: experts.run(ignore, ["two-choices"], experts.REPORTS[-1:]),
     "files": lambda: [files.measure(files.Caching.LEASE, True, files.Writes.THROUGH)],
     "gateways": lambda: [gateways.measure(4, 2.0)],
     "gossip": lambda: gossip.run(ignore, gossip.PEERS[:2]),
     "membership": lambda: membership.run(ignore, membership.PEERS[:1]),
+    "scaling": lambda: scaling.run(ignore, scaling.PEERS[:1]),
+    "speedup": lambda: speedup.run(ignore, speedup.PEERS[:2]),
     "thresholds": lambda: [thresholds.measure_two(0.1, thresholds.LIVES)],
     "trust": lambda: trust.run(ignore, trust.LOADS[:1], trust.POLICIES[-1:]),
 }
 """Rows that are quick to compute at full size. The other studies each have a test of a part of a row."""
-
-
-def parse_cell(text: str) -> object:
-    try:
-        return float(text)
-    except ValueError:
-        return {"": None, "True": True, "False": False}.get(text, text)
-
-
-def read_rows(name: str) -> list[dict]:
-    with (DATA / f"{name}.csv").open() as file:
-        return [{key: parse_cell(text) for key, text in row.items()} for row in csv.DictReader(file)]
 
 
 def read_row(name: str, **wanted: object) -> dict:

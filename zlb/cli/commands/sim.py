@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import sys
 import time
 from collections.abc import Sequence
@@ -16,13 +15,13 @@ from zlb.cli.commands.sim_gateways import gateways
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
+from zlb.cli.output.figures import render_png
 from zlb.cli.output.status_line import StatusLine
 from zlb.cli.output.whole_files import prepare_directory, write_whole
 from zlb.core import humanize
 from zlb.core.config import Method
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import INTEGERS_MAX, MS, RATE_MAX, SECOND, SLOTS_MAX, WORKERS_PER_JOB_MAX
-from zlb.drivers.extras import describe_missing
 
 if TYPE_CHECKING:
     from zlb.sim.scenarios.volunteers import Fleet, FleetRun, Volunteers
@@ -30,6 +29,7 @@ if TYPE_CHECKING:
 
 FLEET, JOB, OUTPUT = "Nodes", "Job", "Output"
 STUDIES = {
+    "speedup": "How does the throughput of a search grow with the number of peers?",
     "loss": "How much work is lost when one worker fails?",
     "chunks": "How large should subjobs be?",
     "churn": "How much of the volunteers' capacity is used?",
@@ -39,6 +39,8 @@ STUDIES = {
     "files": "What does file caching gain, and how stale are reads?",
     "gateways": "How well do gateways balance requests?",
     "balancer": "How well do peers balance tasks without a central scheduler?",
+    "burst": "How does a burst of tasks spread over time?",
+    "scaling": "How do message rate and convergence depend on the number of peers?",
     "queueing": "How much does load information help?",
     "thresholds": "How well do neighbours balance their loads?",
     "membership": "How soon do peers form a connected overlay?",
@@ -58,7 +60,7 @@ HOURS_MIN = 1e-6
 REACHABLE_MAX = 1_000
 FILE_COLUMNS = 120
 """Of a table that does not go to a terminal."""
-FIGURE_INCHES, FIGURE_DPI = (9, 6), 120
+FIGURE_INCHES = 9, 6
 VARIABLES = "ZLB_SIM"
 """Of its own: `ZLB_PEERS` are endpoints, not a number."""
 
@@ -67,7 +69,7 @@ Examples:
   zlb-sim jobs --peers 10 --hours 0.1            a few seconds; time grows with peers and hours
   zlb-sim jobs --peers 100 --churn seti --disturbed --verify shares --json
   zlb-sim jobs --topology invitation --peers 100 --slots 8 --hours 0.01
-  zlb-sim balance --peers 50 --load 0.9 --policy random --policy two-choices
+  zlb-sim balance --burst 400 --duration 10s --policy random --policy two-choices+stealing
   zlb-sim study loss
   zlb-sim study chunks --out studies
 
@@ -214,14 +216,14 @@ def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **
 )
 @option("-q", "--quiet", is_flag=True, help="Show no progress.")
 def study(name: str, out: Path | None, quiet: bool) -> None:
-    """Run a study, and compare its results with published or calculated ones. Each takes minutes."""
+    """Run a study, and compare its results with published or calculated ones. Most take minutes."""
     from importlib import import_module
 
     asked: Study = import_module(f"zlb.sim.studies.{name}").STUDY
     if out is not None:
         prepare_directory(out, (f"{name}.csv", f"{name}.png"))
     if not quiet:
-        click.echo(f"{STUDIES[name]} This takes minutes.", err=True)
+        click.echo(f"{STUDIES[name]} This can take minutes.", err=True)
     rows = asked.run((lambda _line: None) if quiet else lambda line: click.echo(line, err=True))
     _show(name, asked, rows)
     if out is not None:
@@ -304,22 +306,13 @@ def _keep(name: str, asked: Study, rows: Sequence[Row], out: Path) -> None:
     """Write the rows as CSV, and the figure if there is something to draw it with."""
     from zlb.sim.studies.rows import as_csv
 
-    write_whole(out / f"{name}.csv", as_csv(rows).encode())
-    try:
-        import matplotlib as mpl
-    except ImportError:
-        click.echo(f"no figure: {describe_missing('bench', 'matplotlib')}", err=True)
-        return
-    mpl.use("agg")
-    from matplotlib import pyplot
+    def draw(figure: Any) -> None:
+        asked.draw(rows, figure.add_subplot(title=STUDIES[name]))
 
-    figure, axes = pyplot.subplots(figsize=FIGURE_INCHES, layout="constrained")
-    axes.set_title(STUDIES[name])
-    asked.draw(rows, axes)
-    picture = io.BytesIO()
-    figure.savefig(picture, dpi=FIGURE_DPI, format="png")
-    pyplot.close(figure)
-    write_whole(out / f"{name}.png", picture.getvalue())
+    write_whole(out / f"{name}.csv", as_csv(rows).encode())
+    picture = render_png(draw, FIGURE_INCHES)
+    if picture is not None:
+        write_whole(out / f"{name}.png", picture)
 
 
 sim.add_command(balance)

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import base64
 import html
-import io
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from zlb import __version__
+from zlb.cli.output.figures import render_png
 from zlb.core import humanize
 from zlb.core.limits import SECOND
 from zlb.drivers.extras import describe_missing
+from zlb.sim.studies.plots import HeatMap, plot_heat_maps
 
 if TYPE_CHECKING:
     from zlb.sim.scenarios.balancing import BalancingResult
@@ -98,36 +99,18 @@ def write_report(results: Sequence[BalancingResult]) -> str:
     )
 
 
+def _make_heat_map(result: BalancingResult) -> HeatMap:
+    """Return a run's heat map. Its title says so if only some peers' loads were recorded."""
+    shown, peers = len(result.loads[0]), result.setting.peers
+    title = f"{result.policy}, {shown} of {peers:,} peers" if shown < peers else result.policy
+    return HeatMap(title, result.loads, result.setting.duration_ns / SECOND)
+
+
 def _draw(results: Sequence[BalancingResult]) -> str:
     """Return the load of every peer over time, a heat map for each policy, as an image within the page."""
-    try:
-        import matplotlib as mpl
-    except ImportError:
+    runs = [_make_heat_map(result) for result in results]
+    picture = render_png(lambda figure: plot_heat_maps(figure, runs), (9, 1 + 2.2 * len(runs)))
+    if picture is None:
         return f"<p>No figures: {html.escape(describe_missing('bench', 'matplotlib'))}</p>"
-    mpl.use("agg")
-    from matplotlib import pyplot
-    from matplotlib.colors import PowerNorm
-
-    figure, all_axes = pyplot.subplots(
-        len(results), figsize=(9, 1 + 2.2 * len(results)), layout="constrained", sharex=True, squeeze=False
-    )
-    top = max(max(map(max, result.loads)) for result in results) or 1.0
-    norm = PowerNorm(0.4, vmin=0, vmax=top)  # so that short queues show beside long ones
-    image: Any = None
-    for result, axes in zip(results, all_axes[:, 0], strict=True):
-        seconds = result.setting.duration_ns / SECOND
-        columns = list(zip(*result.loads, strict=True))
-        extent = (0, seconds, len(columns), 0)
-        some = f", {len(columns)} of {result.setting.peers:,} peers" * (len(columns) < result.setting.peers)
-        image = axes.imshow(
-            columns, aspect="auto", extent=extent, norm=norm, interpolation="nearest", cmap="magma"
-        )
-        axes.set_title(result.policy + some, loc="left", fontsize=10)
-        axes.set_ylabel("peer")
-    all_axes[-1, 0].set_xlabel("time, s")
-    figure.colorbar(image, ax=all_axes, label="load, s of work")
-    out = io.BytesIO()
-    figure.savefig(out, dpi=110, format="png")
-    pyplot.close(figure)
-    packed = base64.b64encode(out.getvalue()).decode()
+    packed = base64.b64encode(picture).decode()
     return f'<h2>Load of every peer over time</h2><img alt="heat maps of loads" src="data:image/png;base64,{packed}">'

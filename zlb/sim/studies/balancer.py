@@ -19,7 +19,8 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Task
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.sim.scenarios.balancing import BalancingSettings, BalancingSimulation, find_ideal, find_speeds
-from zlb.sim.studies.rows import Column, Say, Study, plot_lines, split_axes
+from zlb.sim.studies.plots import plot_lines, set_log_y, split_axes
+from zlb.sim.studies.rows import Column, Say, Study
 
 GRIDS = ((5, "complete", 200), (100, "regular", 24))
 """The number of peers, the topology, and the simulated time in seconds, of which the first half is a warm-up."""
@@ -30,6 +31,7 @@ TEXTBOOK_GRID, TEXTBOOK_LOAD = (16, "complete", 60), 0.8
 """Where the classic algorithms are compared with `POLICIES`. Some need a complete graph."""
 BURST, BURST_S = 20, 60
 """The number of tasks per peer that are all given to one, and the simulated time in seconds."""
+LOAD_LABEL = "load, as a fraction of capacity"
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,10 +133,11 @@ def draw(rows: Sequence[BalancerRow], axes: Any) -> None:
     response, variance = split_axes(axes, 1, 1)
     plot_lines(shown, response, "policy", "load", "response")
     response.plot([row.load for row in shown], [row.ideal for row in shown], "k:", label="one central queue")
-    response.set(xlabel="load", ylabel=f"mean response time with {peers} peers, s")
+    response.set(xlabel=LOAD_LABEL, ylabel=f"mean response time with {peers} peers, s")
     response.legend()
     plot_lines(shown, variance, "policy", "load", "variance")
-    variance.set(yscale="log", xlabel="load", ylabel="variance of peer loads, s²")
+    variance.set_xlabel(LOAD_LABEL)
+    set_log_y(variance, "variance of peer loads, s²")
 
 
 STUDY = Study(BalancerRow, run, draw, "zlb")

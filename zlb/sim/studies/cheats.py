@@ -27,7 +27,8 @@ from zlb.sim.engine.faults import stream
 from zlb.sim.engine.world import SimulatedMachine, WorldObserver
 from zlb.sim.scenarios.cheaters import SimulatedCheat
 from zlb.sim.scenarios.volunteers import SUBMITTER, Fleet, Topology, Volunteers
-from zlb.sim.studies.rows import Column, Say, Study, label_log_bars, mark_bars
+from zlb.sim.studies.plots import label_log_bars, mark_bars
+from zlb.sim.studies.rows import Column, Say, Study
 from zlb.wire.messages import LeaseReport, TaskReport
 
 PEERS = 40
@@ -269,10 +270,12 @@ def run_both_layouts(say: Say) -> list[CheatRow]:
 def draw(rows: Sequence[CheatRow], axes: Any) -> None:
     """Plot the leases until cheats were accused, in grey if not all were, and the calculated ones as marks."""
     rows = [row for row in rows if not row.behind_hub]
-    names = [f"{row.lie}, {row.method}: {row.accused} of {row.cheats}" for row in rows]
+    names = [f"{row.lie}, {row.method}: {row.accused} of {row.cheats} caught" for row in rows]
     colors = ["C0" if row.accused == row.cheats else "lightgrey" for row in rows]
     axes.barh(names, [row.leases for row in rows], color=colors)
-    mark_bars(axes, names, [row.longest for row in rows], "k|", ms=12, label="by planted samples alone")
+    mark_bars(
+        axes, names, [row.longest for row in rows], "k|", ms=12, label="formula for planted samples alone"
+    )
     label_log_bars(axes, 0.5, "leases until a cheat is caught or the job ends (grey: not all caught)")
     axes.legend(loc="upper right")
 

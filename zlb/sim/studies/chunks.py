@@ -23,7 +23,8 @@ from zlb.protocols.scheduling.chunk_size import SMOOTHING, ChunkSizer
 from zlb.protocols.scheduling.lease_scheduler import SPLIT_RTTS
 from zlb.sim.engine.cpu_speed import SIGMA, CpuSpeed, DisturbedSpeed, SteadySpeed, draw_lognormal
 from zlb.sim.engine.faults import stream
-from zlb.sim.studies.rows import Column, Say, Study, label_log_bars, mark_bars
+from zlb.sim.studies.plots import label_log_bars, mark_bars
+from zlb.sim.studies.rows import Column, Say, Study
 
 WORKERS = 100
 RATE = 1e6
@@ -335,12 +336,12 @@ def draw(rows: Sequence[ChunkRow], axes: Any) -> None:
     for i, (ideal, volatile) in enumerate(settings):
         mine = [row for row in rows if (row.ideal_s, row.volatile) == (ideal, volatile)]
         at = [rules.index(row.rule) + i * height for row in mine]
-        label = f"{ideal:g} s{', volatile' * volatile}"
+        label = f"job of {ideal:g} s{', slowdowns' * volatile}"
         axes.barh(at, [max(row.overhead, 0.01) for row in mine], height, label=label)
-        mark_bars(axes, at, [row.reference for row in mine], "k|", label=None if i else "reference")
+        mark_bars(axes, at, [row.reference for row in mine], "k|", label=None if i else "independent model")
     axes.set_yticks([n + 0.4 - height / 2 for n in range(len(rules))], rules)
     label_log_bars(axes, 0.05, "time above the ideal, %")
-    axes.legend()
+    axes.legend(fontsize=9)
 
 
 STUDY = Study(ChunkRow, run, draw, "a model with zlb's sizing rule")

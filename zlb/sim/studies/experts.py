@@ -20,7 +20,8 @@ from zlb.protocols.balancing.policy import Candidate, Position
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.routing_policies import THRESHOLD
 from zlb.sim.engine.faults import stream
-from zlb.sim.studies.rows import Column, Say, Study, plot_lines
+from zlb.sim.studies.plots import plot_lines
+from zlb.sim.studies.rows import Column, Say, Study
 
 EXPERTS, ROUTERS, TOKENS = 64, 8, 4_096
 """`TOKENS` is the size of a batch: 64 for each expert on average."""
@@ -125,7 +126,9 @@ def draw(rows: Sequence[ExpertRow], axes: Any) -> None:
     """Plot the dropped tokens over the room that experts have, with the most reports."""
     most = {row.policy: row.reports for row in rows}
     plot_lines([row for row in rows if row.reports == most[row.policy]], axes, "policy", "factor", "dropped")
-    axes.set(xlabel="capacity factor", ylabel="fraction of tokens dropped")
+    axes.set(
+        xlabel="capacity factor: an expert's capacity over the mean load", ylabel="fraction of tokens dropped"
+    )
     axes.legend()
 
 

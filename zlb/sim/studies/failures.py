@@ -18,7 +18,8 @@ from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.membership import PERIOD_NS, MembershipSimulation
-from zlb.sim.studies.rows import Column, Say, Study, plot_bars, split_axes
+from zlb.sim.studies.plots import plot_bars, split_axes
+from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 20
 STOPPED = 1

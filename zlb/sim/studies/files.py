@@ -15,7 +15,8 @@ from typing import Annotated, Any
 from zlb.core.limits import MS, SECOND
 from zlb.sim.engine.file_disk import Writes
 from zlb.sim.scenarios.file_caches import Caching, FileCaches
-from zlb.sim.studies.rows import Column, Say, Study, plot_bars, split_axes
+from zlb.sim.studies.plots import plot_bars, split_axes
+from zlb.sim.studies.rows import Column, Say, Study
 
 DURATION_S = 300
 

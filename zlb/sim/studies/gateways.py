@@ -11,7 +11,8 @@ from typing import Annotated, Any
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
 from zlb.sim.scenarios.gateways import GatewayModel
-from zlb.sim.studies.rows import Column, Say, Study, plot_bars, split_axes
+from zlb.sim.studies.plots import plot_bars, split_axes
+from zlb.sim.studies.rows import Column, Say, Study
 
 EXCHANGE, SLOW, MIXED = "equal servers", "a slow server", "heavy requests"
 
@@ -135,7 +136,7 @@ def draw(rows: Sequence[GatewayRow], axes: Any) -> None:
     equal, slow, mixed = ([row for row in rows if row.case == case] for case in panels)
     series = {name: [row.mean for row in equal if row.policy == name] for name in (DEFAULT_POLICY, BASELINE)}
     names = [
-        f"{row.gateways}, {'no gossip' if row.period is None else f'every {row.period:g}'}"
+        f"gateways: {row.gateways}\n{'no gossip' if row.period is None else f'gossip every {row.period:g}'}"
         for row in equal
         if row.policy == BASELINE
     ]
@@ -143,13 +144,15 @@ def draw(rows: Sequence[GatewayRow], axes: Any) -> None:
         panels[EXCHANGE],
         names,
         series,
-        f"{EXCHANGE}, by gateways and gossip:\nmean latency in service times",
+        f"{EXCHANGE}:\nmean latency in service times",
         "{:.2f}",
     )
     late = {"": [100 - (row.within or 0) for row in slow]}
     plot_bars(panels[SLOW], [row.policy for row in slow], late, f"{SLOW}:\n% later than 1 s", "{:.2f}")
     names = [row.policy.replace(" ", "\n", 1) for row in mixed]
-    plot_bars(panels[MIXED], names, {"": [row.mean for row in mixed]}, f"{MIXED}:\nmean latency")
+    plot_bars(
+        panels[MIXED], names, {"": [row.mean for row in mixed]}, f"{MIXED}:\nmean latency\nin service times"
+    )
 
 
 STUDY = Study(GatewayRow, run, draw, "zlb's router with modelled backends")

@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from zlb.core.config import PeerConfig
+from zlb.sim.studies.plots import set_log_x, set_log_y
 from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 30, 100, 1_000, 10_000
@@ -118,14 +119,16 @@ def run(say: Say, peers: Sequence[int] = PEERS, losses: Sequence[float] = LOSSES
 def draw(rows: Sequence[GossipRow], axes: Any) -> None:
     """Plot the time over the number of peers."""
     for loss in dict.fromkeys(row.loss for row in rows):
+        style = "x--" if loss else "o-"  # the lines for flooding coincide
         for how in HOWS:
             points = [row for row in rows if (row.how, row.loss) == (how, loss)]
             label = f"{how}, {loss:.0%} lost"
-            axes.plot([row.peers for row in points], [row.seconds for row in points], "o-", label=label)
+            axes.plot([row.peers for row in points], [row.seconds for row in points], style, label=label)
         axes.plot(
             [row.peers for row in points], [row.serf for row in points], ":", label=f"Serf, {loss:.0%} lost"
         )
-    axes.set(xscale="log", yscale="log", xlabel="peers", ylabel="seconds to reach 99.99 % of peers")
+    set_log_x(axes, [row.peers for row in rows], "peers")
+    set_log_y(axes, "seconds to reach 99.99 % of peers")
     axes.legend()
 
 

@@ -18,7 +18,8 @@ from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.volunteers import Fleet, Volunteers, scale_configuration
-from zlb.sim.studies.rows import Column, Say, Study, label_log_bars, mark_bars
+from zlb.sim.studies.plots import label_log_bars, mark_bars
+from zlb.sim.studies.rows import Column, Say, Study
 
 TREES = ((5, 1), (5, 6), (5, 7), (100, 1), (100, 2), (100, 3), (100, 6), (1000, 1))
 """The number of devices k and of levels h: log_k of 34,360 subjobs, rounded down or up, and 6. One level
@@ -101,7 +102,9 @@ def run(
 
 def draw(rows: Sequence[LossRow], axes: Any) -> None:
     """Plot the losses as bars, and the references as marks."""
-    names = [f"{row.scheme}, {row.devices} workers{f', h = {row.levels}' * bool(row.levels)}" for row in rows]
+    names = [
+        f"{row.scheme}, {row.devices} workers{f', height {row.levels}' * bool(row.levels)}" for row in rows
+    ]
     bars = axes.barh(names, [row.loss for row in rows])
     axes.bar_label(bars, [f"{row.loss:.3g} %" for row in rows], label_type="center", color="w")
     axes.plot(
@@ -109,7 +112,7 @@ def draw(rows: Sequence[LossRow], axes: Any) -> None:
     )
     mark_bars(axes, names, [row.worst for row in rows], "kx", label="worst case")
     label_log_bars(axes, 0.005, "work lost with one worker, % of the job")
-    axes.legend()
+    axes.legend(labelspacing=1.2, borderpad=1)
 
 
 STUDY = Study(LossRow, run, draw, "zlb; the trees are a model")

@@ -15,7 +15,8 @@ from zlb.core.config import PeerConfig
 from zlb.core.limits import MS, SECOND
 from zlb.sim.scenarios.membership import MembershipSimulation
 from zlb.sim.scenarios.topologies import Graph, find_diameter
-from zlb.sim.studies.rows import Column, Say, Study, plot_lines
+from zlb.sim.studies.plots import plot_bars
+from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 16, 30, 100
 LINKS_MIN = 7
@@ -117,10 +118,13 @@ def run(say: Say, peers: Sequence[int] = PEERS, events: Sequence[str] = tuple(EV
 
 
 def draw(rows: Sequence[MembershipRow], axes: Any) -> None:
-    """Plot the time over the number of peers."""
-    plot_lines(rows, axes, "event", "peers", "after")
-    axes.set(xlabel="peers", ylabel="seconds until the overlay has formed")
-    axes.legend()
+    """Plot the time for each event, with a bar for each number of peers."""
+    events = list(dict.fromkeys(row.event for row in rows))
+    series: dict[str, list[float]] = {}
+    for row in rows:
+        series.setdefault(f"{row.peers} peers", []).append(row.after)
+    plot_bars(axes, events, series, "seconds until the overlay has formed", "{:.1f}")
+    axes.legend(loc="upper right")
 
 
 STUDY = Study(MembershipRow, run, draw, "zlb")

@@ -20,6 +20,7 @@ from typing import Annotated, Any
 
 from zlb.protocols.balancing.routing_policies import fill_to_one_level
 from zlb.sim.engine.faults import stream
+from zlb.sim.studies.plots import set_log_x, set_log_y
 from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 300
@@ -191,8 +192,9 @@ def draw(rows: Sequence[QueueRow], axes: Any) -> None:
         (line,) = axes.plot([row.age for row in points], [row.response for row in points], label=policy)
         axes.plot([row.age for row in points], [row.reference for row in points], "x", color=line.get_color())
     axes.axhline(1 / (1 - OLD_LOAD), color="gray", ls=":", label="random")
-    axes.set(xscale="log", yscale="log", xlabel="report interval, in service times")
-    axes.set_ylabel(f"mean response at load {OLD_LOAD}, in service times")
+    axes.plot([], [], "kx", label="theory or independent simulation")
+    set_log_x(axes, [row.age for row in rows if row.age], "report interval, in service times")
+    set_log_y(axes, f"mean response at load {OLD_LOAD}, in service times")
     axes.legend()
 
 

@@ -11,6 +11,7 @@ from zlb.core.config import PushConfig
 from zlb.core.limits import MS, SECOND
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.push_feeds import PushedFeed
+from zlb.sim.studies.plots import split_axes
 from zlb.sim.studies.rows import Column, Say, Study
 
 HEARTBEATS_NS = (50 * MS, 100 * MS, 250 * MS, 500 * MS, SECOND)
@@ -128,13 +129,18 @@ def run(say: Say, kills: int = KILLS, stalls: int = STALLS) -> list[ReplicaRow]:
 
 
 def draw(rows: Sequence[ReplicaRow], axes: Any) -> None:
-    """Plot the time until followers are served again over the heartbeat period, and the calculated one as dots."""
+    """Plot the time until followers are served again, and the updates that they miss, over the heartbeat period."""
+    failover, updates = split_axes(axes, 1, 1)
     heartbeats = [row.heartbeat_s for row in rows]
-    axes.loglog(heartbeats, [row.served_s for row in rows], label="followers are served again")
-    axes.loglog(heartbeats, [row.reference_s for row in rows], "o", fillstyle="none", label="2.5 heartbeats")
-    axes.set_xlabel("seconds between heartbeats")
-    axes.set_ylabel("seconds after the death of a server")
-    axes.legend()
+    failover.plot(heartbeats, [row.served_s for row in rows], "o-", label="simulated")
+    failover.plot(heartbeats, [row.reference_s for row in rows], "k:", label="2.5 heartbeats")
+    failover.set_ylabel("time from a server's death until its followers are served, s")
+    updates.plot(heartbeats, [row.late for row in rows], "o-", label="missed and sent later, per follower")
+    updates.plot(heartbeats, [row.lost for row in rows], "s-", label="never delivered, in total")
+    updates.set_ylabel(f"updates, with one published every {UPDATE_NS / SECOND:g} s")
+    for panel in (failover, updates):
+        panel.set_xlabel("heartbeat interval, s")
+        panel.legend(loc="upper left")
 
 
 STUDY = Study(ReplicaRow, run, draw, "zlb")

@@ -22,7 +22,8 @@ from zlb.protocols.balancing.moving_policies import use_thresholds
 from zlb.protocols.balancing.policy import Queue
 from zlb.sim.engine.faults import stream
 from zlb.sim.scenarios.topologies import Graph, build_graph, find_diameter
-from zlb.sim.studies.rows import Column, Say, Study, plot_bars, split_axes
+from zlb.sim.studies.plots import plot_bars, remove_axes, set_log_x
+from zlb.sim.studies.rows import Column, Say, Study
 
 ALONE = "one exchange", "two machines"
 """The names of rows about two machines that get the same load."""
@@ -229,21 +230,40 @@ def run(
 
 
 def draw(rows: Sequence[ThresholdRow], axes: Any) -> None:
-    """Plot imbalance and moves of two machines over the gap, and the imbalance that each network keeps."""
-    two, networks = split_axes(axes, 1, 1)
-    shown = [row for row in rows if row.network == ALONE[1]]
-    for field, label in (("left", "load difference"), ("moves", "moves per task")):
-        two.plot([row.gap for row in shown], [getattr(row, field) for row in shown], "o-", label=label)
-    two.set_xlabel("two machines: T_accept - T_offer")
-    two.legend()
-    shown = sorted((row for row in rows if row.network not in ALONE), key=lambda row: row.cut / row.machines)
+    """Plot the imbalance over the diameter of a path, over the gap for two machines, and for each network."""
+    panels = remove_axes(axes).subplot_mosaic([["paths", "networks"], ["two", "networks"]])
+    _draw_paths([row for row in rows if row.network in ("pair", "path")], panels["paths"])
+    _draw_two([row for row in rows if row.network == ALONE[1]], panels["two"])
+    _draw_networks([row for row in rows if row.network not in ALONE], panels["networks"])
+
+
+def _draw_paths(rows: Sequence[ThresholdRow], axes: Any) -> None:
+    for gap in dict.fromkeys(row.gap for row in rows):
+        diameters = [row.diameter for row in rows if row.gap == gap]
+        axes.plot(diameters, [100 * row.left for row in rows if row.gap == gap], "o-", label=f"gap {gap:g}")
+    set_log_x(axes, [row.diameter for row in rows], "diameter of a path of machines")
+    axes.set(ylabel="imbalance left, %", ylim=(0, 100))
+    axes.legend()
+
+
+def _draw_two(rows: Sequence[ThresholdRow], axes: Any) -> None:
+    gaps = [row.gap for row in rows]
+    axes.plot(gaps, [row.left for row in rows], "C2o-", label="load difference")
+    axes.plot(gaps, [row.moves for row in rows], "C3s-", label="moves per task")
+    axes.set(xlabel="gap, T_accept - T_offer", ylabel="mean for two machines")
+    axes.legend()
+
+
+def _draw_networks(rows: Sequence[ThresholdRow], axes: Any) -> None:
+    rows = sorted(rows, key=lambda row: row.cut / row.machines)
     names = [
         f"{row.network} of {row.machines}\ncut {row.cut}, diameter {row.diameter}"
-        for row in shown
+        for row in rows
         if not row.gap
     ]
-    series = {f"gap {gap:g}": [100 * row.left for row in shown if row.gap == gap] for gap in (0.0, 0.2)}
-    plot_bars(networks, names, series, "imbalance left between halves, %", "{:.0f}")
+    series = {f"gap {gap:g}": [100 * row.left for row in rows if row.gap == gap] for gap in (0.0, 0.2)}
+    plot_bars(axes, names, series, "imbalance left between halves, %", "{:.0f}")
+    axes.set_xticks(range(0, 101, 25))
 
 
 STUDY = Study(ThresholdRow, run, draw, "a model with zlb's rule")

@@ -86,8 +86,9 @@ def draw(rows: Sequence[TreeRow], axes: Any) -> None:
     for polling in Polling:
         own = [row for row in rows if row.polling == polling]
         depths = [row.depth for row in own]
-        (line,) = axes.plot(depths, [row.mean_s for row in own], label=str(polling))
+        (line,) = axes.plot(depths, [row.mean_s for row in own], label=f"{polling} polling")
         axes.plot(depths, [row.reference_s for row in own], "o", color=line.get_color(), fillstyle="none")
+    axes.plot([], [], "ko", fillstyle="none", label="formula (upper bound for long polling)")
     axes.set_xlabel("depth of the follower")
     axes.set_ylabel("latency in seconds, polling every second")
     axes.legend()

@@ -21,7 +21,8 @@ from zlb.protocols.balancing.policy_names import find_policy
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.scenarios.balancing import BalancingPeer, BalancingSettings, BalancingSimulation
 from zlb.sim.scenarios.topologies import HUBS
-from zlb.sim.studies.rows import Column, Say, Study, plot_lines
+from zlb.sim.studies.plots import plot_lines, set_log_y
+from zlb.sim.studies.rows import Column, Say, Study
 
 PEERS = 20
 BAD = 0.2
@@ -116,7 +117,8 @@ def run(
 def draw(rows: Sequence[TrustRow], axes: Any) -> None:
     """Plot the wrong results over the load, on the complete graph."""
     plot_lines([row for row in rows if row.topology == "complete"], axes, "policy", "load", "wrong")
-    axes.set(yscale="log", xlabel="load, as a fraction of capacity", ylabel="false results per task")
+    axes.set_xlabel("load, as a fraction of capacity")
+    set_log_y(axes, "false results per task")
     axes.legend()
 
 
