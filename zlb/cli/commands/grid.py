@@ -52,8 +52,7 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
         "--own",
         heading=INVITATION,
         is_flag=True,
-        help="Invite a machine of your own: your machines run each other's code with full rights. "
-        "Add --role tracker if it also runs a tracker.",
+        help="Invite a machine of your own. Your machines run each other's code with full rights.",
     )
     volunteer = option(
         "--volunteer",
@@ -66,8 +65,7 @@ def _invitation_options(role: str) -> Callable[[shared.Function], shared.Functio
         heading=INVITATION,
         type=click.Choice(ROLES),
         default=role,
-        help="Role of the invited machine: a worker computes, a submitter also submits jobs and is trusted "
-        "with pickled results, a tracker also runs trackers.",
+        help="A worker computes. A submitter is trusted, and also submits. A tracker also keeps jobs.",
     )
     uses = option(
         "--uses",

@@ -88,18 +88,18 @@ def sim() -> None:
     "--topology",
     type=click.Choice(["direct", "invitation"]),
     default="direct",
-    help="invitation: a real grid, whose peers dial one member from behind NAT. direct: an ideal one.",
+    help="invitation: a real grid, with peers behind NAT. direct: an ideal one.",
 )
 @option(
     "--reachable",
     type=types.NumberType(1, REACHABLE_MAX),
     show_default="1",
-    help="With --topology invitation: number of members that accept connections and may sublease.",
+    help="With --topology invitation: number of hubs, which accept connections and sublease.",
 )
 @option(
     "--measure-cpu",
     is_flag=True,
-    help="With --topology invitation: use each message's real CPU time, so runs are not reproducible.",
+    help="With --topology invitation: use real CPU times, so runs are not reproducible.",
 )
 @shared.seed_option(FLEET)
 @option(
@@ -162,8 +162,7 @@ def sim() -> None:
 def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **given: Any) -> None:
     """Simulate one job on many volunteer machines.
 
-    With --topology direct, messages take no CPU time, and above 100 peers all timers are scaled by N/100, so that a
-    virtual hour takes minutes. Use --topology invitation to see how large a real grid can be.
+    The default topology is idealised. Use --topology invitation to see how large a real grid can be.
 
     Round-trip times have a sigma of 0.5, and no messages are lost. The slowdowns of --disturbed cost 3.6 % of capacity.
     With --churn seti, sessions last Weibull(0.393, 2.964 h) and absences lognormal(-0.586, 2.444) h, and departures are

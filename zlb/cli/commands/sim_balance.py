@@ -50,8 +50,7 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     "--topology",
     metavar="NAME",
     default="complete",
-    help="Topology: pair, path, ring, grid, torus, hypercube, regular (5 random neighbours), complete, "
-    "hubs (two, linked with all others).",
+    help="pair, path, ring, grid, torus, hypercube, complete, regular (5 random neighbours) or hubs (2 hubs).",
 )
 @option(
     "--speed-sigma",

@@ -54,7 +54,7 @@ Examples:
   zlb-submit --digest e7b0... --lowest     the first integer whose digest has this prefix
   zlb-submit --words list.txt --algo md5 --digest 5f4dcc3b5aa765d61d8327deb882cf99
   zlb-submit -d 28 --all --json --peer tcp://127.0.0.1:7001 --peer tcp://127.0.0.1:7002
-  zlb-submit -d 36 --tracker tcp://127.0.0.1:7101 --detach
+  zlb-submit -d 36 --detach
   zlb-submit -d 36 --engine dask:tcp://127.0.0.1:8786
   printf %s 828028 | sha256sum             checks a hit of the default encoding
 
