@@ -121,6 +121,8 @@ class InProject:
             return False
         if not self.outside:
             return self.outside_use == "read" and (self.include == "option" or self.has_outside_items)
+        if self.outside_use == "make" and self.forgets_include:
+            return False  # zlb cannot observe the paths in a tool's configuration
         if USES[self.outside_use].writes and (self._has_equal_keys() or self.failure == "bad input"):
             return False
         return self.root == "."
@@ -194,6 +196,8 @@ class ProjectCommands(InProject, Commands):
     def make_outside_step(self) -> str:
         if not self.outside or self.edition == "draft":
             return ""
+        if self.outside_use == "make":
+            return "make -s -f outer.mk"
         return "bash outer.sh" if self.outside_use == "script" else self._spell_use()
 
     def _spell_use(self) -> str:
@@ -204,6 +208,9 @@ class ProjectCommands(InProject, Commands):
         if self.outside_use == "script":
             programs["outer.sh"] = ". ./inner.sh\n"
             programs["inner.sh"] = self._spell_use().replace("DISK", str(disk))
+        if self.outside_use == "make":
+            recipe = self._spell_use().replace("DISK", str(disk)).replace("$", "$$")
+            programs["outer.mk"] = f"all:\n\t{recipe}\n"
         return programs
 
     def _list_options(self) -> list[str]:

@@ -33,6 +33,8 @@ USES = {
     "script": Use(
         "cat RAW/table | wc -l", "subprocess.run(['cat', raw / 'table'], capture_output=True).stdout"
     ),
+    # For commands, this is the recipe of a Makefile.
+    "make": Use("cat RAW/table 2>/dev/null | wc -c", "(raw / 'table').stat().st_size"),
     "create": Use("echo {#} > RAW/{#}.made", "(raw / f'{path.name}.made').write_text('new')", True),
     "mkdir": Use("mkdir -p RAW/{#}.d", "(raw / f'{path.name}.d').mkdir(exist_ok=True)", True),
     "replace": Use("echo {#} > RAW/{#}.old", "(raw / f'{path.name}.old').write_text('new')", True),

@@ -157,6 +157,10 @@ RARE_SCENARIOS = {
         "mode": "far-keeper",
         "project commands": {"count": 2, "outside": "tilde", "outside_use": "replace"},
     },
+    "a Makefile names an included path": {
+        "mode": "far-peer",
+        "project commands": {"count": 2, "outside": "absolute", "outside_use": "make", "copy": "portable"},
+    },
     "the printed option brings a call its input": {
         "mode": "far-peer",
         "project map": {"outside": "variable", "include": "forgotten"},
