@@ -322,3 +322,19 @@ def test_the_advice_does_not_depend_on_where_a_job_is_collected(project, monkeyp
     monkeypatch.chdir("data")
     report(PathComparison(ELSEWHERE, (), []), "missed", "a")
     assert caplog.messages[0].endswith(f"={project}/data")
+
+
+@pytest.mark.parametrize(
+    ("is_disk", "is_same_machine", "warns"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+def test_equal_inode_numbers_of_two_disks_prove_no_sharing(
+    tmp_path, monkeypatch, is_disk, is_same_machine, warns
+):
+    inode = tmp_path.stat().st_ino
+    if is_disk:
+        monkeypatch.setattr("zlb.workspace.project.path_comparison.ROOT_INODES", {inode})
+    fact = PathFact("missed", str(tmp_path / "new"), 0, time.time_ns(), 1, inode, "", is_same_machine)
+    (tmp_path / "new").touch()
+    effects = []
+    PathComparison(ELSEWHERE, [], effects).receive({"fact": fact.encode()}, "lab")
+    assert bool(effects) == warns

@@ -29,6 +29,8 @@ from zlb.workspace.warned import warn_on_stderr
 
 CLOCK_SLACK_NS = 2_000_000_000
 """For the clocks of a worker and its file server, and for coarse file times."""
+ROOT_INODES = frozenset((1, 2, 128, 256))
+"""Those of the top directory of every tmpfs, ext4, XFS and Btrfs file system."""
 _EFFECTS = {
     "missed": "a {item} on {machine} did not find {path}, which exists here",
     "read": "a {item} on {machine} has read {path}, which has other contents here",
@@ -157,5 +159,6 @@ def _has_changed_on_shared_disk(fact: PathFact, path: str, changed: str) -> bool
         has_changed = os.stat(changed).st_ctime_ns >= fact.time_ns - CLOCK_SLACK_NS
     except OSError:
         return False
-    # `/` and `/tmp` have the same inode number on many machines.
-    return is_same and has_changed and (fact.is_same_machine or is_users_path(directory))
+    # `/tmp`, and a disk such as `/data`, have the same inode number on many machines.
+    is_distinctive = is_users_path(directory) and fact.inode not in ROOT_INODES
+    return is_same and has_changed and (fact.is_same_machine or is_distinctive)
