@@ -36,12 +36,30 @@ def test_a_run_is_warned_until_the_files_for_its_directory_are_collected(desk, t
     assert "still has files" not in zlb_run("echo", ":::", "b").err
 
 
+@pytest.mark.parametrize("words", [WITH_FILE, ("--project", "touch", ":::", "a")], ids=["output", "project"])
+def test_a_run_is_warned_of_files_for_any_part_of_its_project(desk, tmp_path, monkeypatch, words):
+    desk.environment.pop("VIRTUAL_ENV", None)
+    for name in ("stages/first/results", "second"):
+        (tmp_path / name).mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "stages/first")
+    warning = f"{finish(desk, *words).job} still has files"
+    monkeypatch.chdir(tmp_path / "second")
+
+    def is_warned(*options):
+        return warning in desk("run", "--project", *options, "echo", ":::", "b").err
+
+    assert not is_warned()
+    assert is_warned("--include", "../stages")
+    if "--project" in words:
+        assert is_warned("--include", "../stages/first/results", "--detach")
+
+
 def test_warning_names_no_single_job_if_several_have_files(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(
         pending_files, "list_folders", lambda _: [Mock(read_control=lambda: Mock(is_released=False))] * 3
     )
-    monkeypatch.setattr(pending_files, "_has_files", lambda _: True)
-    pending_files.warn_of_pending_files(tmp_path)
+    monkeypatch.setattr(pending_files, "_has_files", lambda *_: True)
+    pending_files.warn_of_pending_files(tmp_path, None)
     [warning] = caplog.messages
     assert warning.endswith("first run zlb wait")
 

@@ -71,7 +71,7 @@ class AttachedMap:
         sink = MapSink(
             checkpoint,
             journal,
-            partial(self._watch, path, request.find_unrecorded_directory() if journal else ""),
+            partial(self._watch, request, request.find_unrecorded_directory() if journal else ""),
         )
         return open_map(self._queue, request.plan, spec, rows, sink)
 
@@ -101,7 +101,7 @@ class AttachedMap:
         summary = describe_new_job(kind.name, function_name, given_name=self._name)
         return Journal(summary, request.note_item or note_arguments, read_ending, self._last_attempts)
 
-    def _watch(self, checkpoint: Path | None, unrecorded_in: str, calls: MapCalls) -> None:
+    def _watch(self, request: MapRequest, unrecorded_in: str, calls: MapCalls) -> None:
         self.calls = calls
         if calls.journal is None:
             return
@@ -109,8 +109,8 @@ class AttachedMap:
         from zlb.jobs.submitter.pending_files import warn_of_pending_files
 
         self.job_id = calls.journal.job
-        warn_of_pending_files(self._state_dir)
-        path = checkpoint.absolute() if checkpoint else None
+        warn_of_pending_files(self._state_dir, request.options.project)
+        path = request.checkpoint.absolute() if request.checkpoint else None
         record_attached(
             self._state_dir, calls.journal, calls, path, self._queue.find_grid_name(), unrecorded_in
         )

@@ -164,7 +164,7 @@ class Submission:
         """
         if request.checkpoint:
             self._replaced = collect_for_writing(self._target.state_dir, request.checkpoint)
-        warn_of_pending_files(self._target.state_dir)
+        warn_of_pending_files(self._target.state_dir, request.options.project)
         with self._explain_errors():
             self.folder.make()
             store_environment(self.folder)
