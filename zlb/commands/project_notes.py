@@ -30,6 +30,8 @@ class ProjectNotes:
     def check(self, item: Item, call: CommandCall) -> None:
         if self._items_are_commands:
             self._check_variables(" ".join(item))
+        if not self._plan.line.sends:
+            self._project.named.check_ignored(item)
         if self._is_streamed and not call.files:
             self._project.named.check_late(item)
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import zlb_run
+from tests.support.project_trees import write_files
 
 pytestmark = pytest.mark.slow
 
@@ -75,6 +76,42 @@ def test_paths_in_a_makefile_lead_to_the_copy(raw, name):
         "--project", "--include", str(raw), f"test $(cat {name}) -ef {{}}", ":::", str(raw / "a.txt")
     )
     assert end.code == 0, end.err
+
+
+@pytest.mark.parametrize(
+    ("options", "item", "warns"),
+    [
+        ((), "big/a", True),
+        ((), "big", True),
+        (("--send", "{}"), "big/a", False),
+        (("--include", "big/a"), "big/a", False),
+        ((), "big/new", False),
+        ((), "settings", False),
+        ((), ".git", False),
+    ],
+)
+def test_an_ignored_item_is_named_unless_it_is_sent(options, item, warns):
+    write_files({".zlbignore": "big/", "big/a": "1", ".git/HEAD": ""})
+    end = zlb_run("--project", *options, "echo", ":::", item)
+    assert end.code == 0
+    assert ("is ignored, so its item" in end.err) == warns
+
+
+@pytest.mark.parametrize(
+    ("line", "first", "warns"),
+    [
+        ("cat >> all", b"1\n2\n3\n", True),
+        ("cat >> all", b"1\n2\n3\n4\n", False),
+        ("cat > part{#}", b"1\n2\n3\n", False),
+    ],
+)
+def test_lines_that_a_shorter_block_has_appended_are_announced(line, first, warns):
+    words = "--project", "--checkpoint", "run.db", "--pipe", "-N2", line
+    assert "twice" not in zlb_run(*words, stdin=first).err
+    end = zlb_run(*words, stdin=b"1\n2\n3\n4\n5\n")
+    assert ("lines may appear twice" in end.err) == warns
+    Path("all").unlink(missing_ok=True)
+    assert "twice" not in zlb_run(*words, stdin=b"1\n2\n3\n4\n5\n").err
 
 
 def test_a_list_of_commands_has_a_plain_title():

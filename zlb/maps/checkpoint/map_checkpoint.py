@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zlb.calls.describing import RowDigest
@@ -68,6 +69,9 @@ class MapCheckpoint(MapKeys, ResultWriter):
             self._shared_outputs = set(self.version.shared_outputs)
             self._shared_names = set(map(place_path, self._shared_outputs))
             """The same, as calls name their inputs."""
+            self._former_logs = [
+                name for name in self._shared_outputs if Path(self._directory, name).exists()
+            ]
             self._expects_matches = self.version.number in store.counts and not self._current.has_other_files
             store.use_version(self.version.number)
             self._baseline = self._open_baseline()
@@ -141,6 +145,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
     def find(self, first: int, rows: Sequence[Row]) -> list[StoredResult | None]:
         if not rows:
             self._report_lookups()
+            self._check_former_blocks()
         choices = [self._list_choices(number, row) for number, row in enumerate(rows, first)]
         digests = [self._digest(number, choice[0]) for number, choice in enumerate(choices, first)]
         taken = self._store.take([digest.key if digest else None for digest in digests])
@@ -209,6 +214,14 @@ class MapCheckpoint(MapKeys, ResultWriter):
             count = self._store.counts[self.version.number]
             text = "no stored result matches the arguments of this map, so all calls run"
             self._warn(text, f"it has {count:,}{self._key_advice}")
+
+    def _check_former_blocks(self) -> None:
+        """At the end of the input. If that has grown, its former last block has run again as part of a longer one."""
+        if not (self._hooks and self._hooks.is_piped):
+            return
+        if self._matched < self._store.counts.get(self.version.number, 0) and self._former_logs:
+            text = "the input has other blocks now, but what the former ones have appended stays"
+            self._warn(f"{text}, so lines may appear twice", min(self._former_logs))
 
     def _load(self, stored: StoredRow, digest: RowDigest) -> StoredResult | None:
         if self._baseline and self._baseline.is_outdated(stored, digest.texts):

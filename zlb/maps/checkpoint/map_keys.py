@@ -42,6 +42,8 @@ class CommandHooks(NamedTuple):
     """What any call may return. See `own_outputs.py`."""
     sites: Sequence[str] = ()
     """The directories of the packages that follow."""
+    is_piped: bool = False
+    """Whether the items are the blocks of one input."""
 
 
 def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:

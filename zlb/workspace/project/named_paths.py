@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from zlb.core import humanize
 from zlb.store.versions import sign_file
-from zlb.workspace.project.scan import ProjectScan
+from zlb.workspace.project.scan import Omission, ProjectScan
 from zlb.workspace.warned import warn_once
 
 
@@ -17,6 +17,17 @@ class NamedPaths:
 
     def __init__(self, scan: ProjectScan) -> None:
         self._scan = scan
+        self._ignored = {name for name, why in scan.omitted.items() if why is Omission.IGNORED}
+
+    def check_ignored(self, texts: Iterable[str]) -> None:
+        """Take the values of a command's item. A pipeline would succeed without its file."""
+        if not self._ignored:
+            return
+        for path in filter(os.path.exists, texts):
+            name = self._scan.parts.find_name(path)
+            if name and self._scan.find_omitted(name) in self._ignored:
+                text = f"{path} is ignored, so its item does not get it: if it is an input, add --send {{}}"
+                warn_once(f"{self._scan.root}: ignored", humanize.text(text))
 
     def check_late(self, texts: Iterable[str]) -> None:
         """Take the values of an item that a pipe or a generator has just produced."""
