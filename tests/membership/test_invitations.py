@@ -179,3 +179,23 @@ def test_an_invitation_warns_unless_its_port_is_open(offline, owner, monkeypatch
         assert json.loads(answer.stdout)["invitation"] and answer.stderr.count("nobody can join") == 1
         monkeypatch.setattr(invitations, "wait_for_running", lambda _: peer.listen())  # it is starting
         assert owner("invite", "--json").stderr == ""
+
+
+def test_both_sides_learn_that_an_invitation_has_no_address(offline, owner, monkeypatch):
+    monkeypatch.setattr("zlb.membership.addresses.list_own_addresses", list)
+    monkeypatch.setattr(invitations, "is_any_listening", lambda *_: True)
+    assert owner("invite", "--json").stderr == ""  # it advertises one
+    offline.owner.change(lambda record: setattr(record, "advertise", ""))
+    answer = owner("invite", "--json")
+    assert answer.exit_code == 0 and "no network address" in answer.stderr
+    invitation = json.loads(answer.stdout)["invitation"]
+    with pytest.raises(ZlbError, match="has no address") as refusal:
+        offline.join("ann", invitation)
+    assert refusal.value.exit_code == 2
+    assert "is withdrawn" in owner("withdraw", invitation).stdout
+
+
+def test_a_grid_on_loopback_is_refused_with_the_option_to_change(tmp_path):
+    options = "--listen", "tcp://127.0.0.1:7401", "--advertise", "tcp://127.0.0.1:7401"
+    answer = CliRunner().invoke(zlb, ["grid", "create", *options, "--state-dir", tmp_path])
+    assert answer.exit_code == 2 and "use --listen 'tcp://*:7401'" in answer.stderr

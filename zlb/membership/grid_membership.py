@@ -228,6 +228,9 @@ def join_grid(
         invitation = read_invitation(text)
     except ValueError as error:
         raise ZlbError(str(error), ExitCode.USAGE) from None
+    if not invitation.addresses:
+        why = "this invitation has no address, because the inviting machine had no network: ask for a new one"
+        raise ZlbError(why, ExitCode.USAGE)
     grid = find_grid(state_dir)
     if grid is None:
         record = GridRecord(invitation.grid, name or choose_machine_name(), invitation.is_open)

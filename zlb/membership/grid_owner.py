@@ -51,7 +51,8 @@ def require_usable_endpoint(listen: Endpoint) -> None:
     """Raise `ZlbError` if a peer of a grid could not listen there, or no machine could join it."""
     if not endpoints.needs_key(listen):
         why = (
-            f"no other machine can reach {listen}: listen on tcp://*:7401; for an SSH tunnel add --advertise"
+            f"no other machine can reach {listen}: use --listen 'tcp://*:7401', "
+            "even if --advertise names an SSH tunnel or this machine"
         )
         raise ZlbError(why, ExitCode.USAGE)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()

@@ -21,6 +21,7 @@ from zlb.core.ids import Endpoint
 from zlb.drivers.running_nodes import wait_for_running
 from zlb.drivers.system.sockets import LOOPBACK
 from zlb.membership import grid_owner
+from zlb.membership.addresses import list_own_endpoints
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.open_ports import is_any_listening
 from zlb.membership.signing_key import own_key
@@ -53,6 +54,10 @@ PLAIN_HEADINGS = {
     "tracker": "a tracker's machine also submits jobs, and runs none of your commands or functions",
 }
 ADD_OWN = "for your own machines, run zlb grid add HOST... or zlb grid invite --own"
+NO_ADDRESS = (
+    "warning: this machine has no network address, so its invitations cannot be used; "
+    "connect it, or restart its peer with zlb peer --save --advertise tcp://HOST:PORT, and then invite again"
+)
 KNOCK_S = 1.0
 """How long this machine's peer may take to accept a connection."""
 
@@ -111,6 +116,8 @@ def print_invitations(grid: GridMembership, given: Mapping[str, Any], has_role: 
             click.echo("or let zlb set up your own machines over SSH: zlb grid add HOST...", err=True)
         else:  # whoever invites twenty volunteers does not mean to give twenty machines full rights
             click.echo(ADD_OWN, err=True)
+    if not list_own_endpoints(grid.record):
+        click.echo(NO_ADDRESS, err=True)
 
 
 def warn_if_nobody_admits(grid: GridMembership) -> None:

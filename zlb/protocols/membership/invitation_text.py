@@ -27,7 +27,8 @@ Address = Annotated[str, Meta(max_length=ENDPOINT_BYTES_MAX)]
 class InvitationText(Struct, array_like=True, frozen=True):
     """`addresses` (`HOST:PORT`) and the CURVE key `curve` of a peer of the grid `grid`, which accepts new machines."""
 
-    addresses: Annotated[tuple[Address, ...], Meta(min_length=1, max_length=ADDRESSES_TOLD_MAX)]
+    addresses: Annotated[tuple[Address, ...], Meta(max_length=ADDRESSES_TOLD_MAX)]
+    """Empty if the inviting machine had no network."""
     curve: Public
     grid: Public
     is_open: bool
