@@ -57,6 +57,15 @@ def test_an_untrusted_peer_gets_no_run(submitter, role):
     assert list_answers(effects)[0].why
 
 
+@pytest.mark.parametrize("has_project", [False, True])
+def test_volunteers_are_recommended_only_without_a_project(submitter, has_project):
+    submitter.calls.has_project = has_project
+    submitter.neighbours.role_of = lambda _: GridRole.WORKER
+    [answer] = list_answers(link(submitter, CURRENT))
+    assert answer.why.startswith("volunteers stay idle")
+    assert ("--volunteers" in answer.why) != has_project
+
+
 @pytest.mark.parametrize("is_volunteer", [False, True])
 @pytest.mark.parametrize("software", [UNANNOUNCED, RELEASE_0_2])
 def test_a_peer_that_is_too_old_gets_no_run(submitter, software, is_volunteer):

@@ -39,6 +39,7 @@ IDLE_VOLUNTEER = (
     "volunteers stay idle, because they would see your code and data: "
     "to use them, pass Grid(volunteers=True) or zlb run --volunteers"
 )
+IDLE_IN_PROJECT = "volunteers stay idle, because a project runs only on trusted machines"
 
 
 class CallSubmitter(LinkedNode):
@@ -238,9 +239,11 @@ class CallSubmitter(LinkedNode):
         is_account = isinstance(role, LocalRole)
         if self.only_machine and not is_account:
             return "it no longer has the role submitter, which a keeper needs: invite it again, or submit the job again"
-        if not self.uses_volunteers:
-            return explain_denial(role, Operation.RETURN_PICKLES) if is_account else IDLE_VOLUNTEER
-        return ""
+        if self.uses_volunteers:
+            return ""
+        if is_account:
+            return explain_denial(role, Operation.RETURN_PICKLES)
+        return IDLE_IN_PROJECT if self.calls.has_project else IDLE_VOLUNTEER
 
 
 def _read(reference: weakref.ref[BlobData], offset: int, size: int) -> bytes:

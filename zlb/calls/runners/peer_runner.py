@@ -69,7 +69,7 @@ from zlb.membership.bans import read_bans
 from zlb.membership.connections import open_bus
 from zlb.membership.host_routes import list_down_hosts, warn_of_down_hosts
 from zlb.membership.signing_key import own_key
-from zlb.nodes.call_submitter import IDLE_VOLUNTEER, CallSubmitter
+from zlb.nodes.call_submitter import IDLE_IN_PROJECT, IDLE_VOLUNTEER, CallSubmitter
 from zlb.protocols.calls.attempts import choose_slots_percent
 from zlb.protocols.calls.events import (
     AttemptEnded,
@@ -641,7 +641,7 @@ class PeerRunner(Runner):
             self.referee.note_guest(node, self._node.neighbours.route_of(node))
         with self._answered:
             if refusal:
-                self._refusals[refusal.endswith(IDLE_VOLUNTEER)] = refusal
+                self._refusals[refusal.endswith((IDLE_VOLUNTEER, IDLE_IN_PROJECT))] = refusal
             else:
                 self._accepted[node] = self._node.neighbours.route_of(node)
                 self._record.set_route(node, self._accepted[node])
