@@ -81,7 +81,8 @@ clone = Path(__file__).resolve().parents[1]
 if find_spec("aiohttp") is None and Path(sys.prefix).resolve() == clone / ".venv":
     print("Installing aiohttp, which gateways need, into .venv (first run only).")
     pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*pip, "install", "aiohttp"], check=True)
+    if subprocess.run([*pip, "install", "aiohttp"], check=False).returncode != 0:
+        sys.exit("pip could not install aiohttp. Fix the error above, and run this example again.")
 
 with ExitStack() as cleanup:
     # An empty state directory keeps the example apart from any grid that this machine has joined.

@@ -1,17 +1,34 @@
 #!/bin/sh
 # Two peers on this machine share a search; whichever port is free will do.
 bin=$(dirname "$(readlink -f "$0")")/../bin
-log=$(mktemp -d)
-trap 'kill $first $second 2>/dev/null; wait; rm -r "$log"' EXIT
+"$bin/zlb" --version >/dev/null || exit  # In a new clone, this shows the progress of the installation.
+log=$(mktemp -d) || exit
+peers=
+trap 'kill $peers 2>/dev/null; wait; rm -r "$log"' EXIT
 
-endpoint() { # of the peer that writes to file $1, once it says where it listens
-    until grep -qs listening "$1"; do sleep 0.1; done
-    sed -n 's/.* listening on \([^,]*\),.*/\1/p' "$1"
+start_peer() { # NAME [OPTION...]; sets $endpoint to where it listens
+    name=$1
+    shift
+    # Show its errors, but not its hint on how to submit a search: this script does that.
+    mkfifo "$log/$name.err" || exit
+    grep --line-buffered -v 'waiting for work' <"$log/$name.err" >&2 &
+    "$bin/zlb-peer" --listen 'tcp://127.0.0.1:*' --slots 1 "$@" >"$log/$name" 2>"$log/$name.err" &
+    peers="$peers $!"
+    until grep -qs 'listening on' "$log/$name"; do
+        if ! kill -0 $! 2>/dev/null; then
+            echo "Peer $name did not start." >&2
+            exit 1
+        fi
+        sleep 0.1
+    done
+    endpoint=$(sed -n 's/.* listening on \([^,]*\),.*/\1/p' "$log/$name")
+    echo "Peer $name listens on $endpoint." >&2
 }
 
-"$bin/zlb-peer" --listen 'tcp://127.0.0.1:*' --slots 1 >"$log/first" & first=$!
-one=$(endpoint "$log/first")
-"$bin/zlb-peer" --listen 'tcp://127.0.0.1:*' --slots 1 --peer "$one" >"$log/second" & second=$!
-two=$(endpoint "$log/second")
+start_peer A
+one=$endpoint
+start_peer B --peer "$one"
+two=$endpoint
 
+echo "They search for the first number whose SHA-256 ends in 20 zero bits." >&2
 "$bin/zlb-submit" --peer "$one" --peer "$two" --range '0:2**32' --difficulty 20 --lowest

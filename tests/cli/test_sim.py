@@ -242,6 +242,13 @@ def test_gateways_are_simulated_as_told() -> None:
     assert "use a longer --duration" in call("gateways", "--duration", "1ms").stderr
 
 
+def test_the_table_of_balance_has_a_legend() -> None:
+    small = "balance", "--peers", "2", "--duration", "1s"
+    legend = call(*small).stderr.splitlines()
+    assert [line.split()[0] for line in legend] == ["ideal", "moves", "balanced", "last"]
+    assert call(*small, "--json").stderr == call(*small, "--quiet").stderr == ""
+
+
 def test_balance_compares_policies_and_writes_one_page(tmp_path: Path) -> None:
     small = [
         "balance",

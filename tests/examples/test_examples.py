@@ -2,8 +2,10 @@
 
 import hashlib
 import math
+import shutil
 import subprocess
 import sys
+import venv
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -41,6 +43,33 @@ def run(root: Path, environment: dict[str, str], name: str, *arguments: str) -> 
 @needs_file_modes
 def test_example(root: Path, environment: dict[str, str], name: str, integers: list[int]) -> None:
     assert [int(line.split("\t")[0]) for line in run(root, environment, name)] == integers
+
+
+def read_stderr(environment: dict[str, str], *command: Path, code: int) -> str:
+    """What a command, which must exit with `code`, writes to stderr."""
+    said = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=120, check=False)
+    assert said.returncode == code, said.stderr
+    return said.stderr
+
+
+@needs_file_modes
+def test_two_peers_narrates_and_asks_for_nothing(root: Path, environment: dict[str, str]) -> None:
+    said = read_stderr(environment, root / "examples/two_peers.sh", code=0)
+    assert "Peer B listens on tcp://" in said and "submit from" not in said
+
+
+@needs_file_modes
+def test_two_peers_shows_why_a_peer_did_not_start(root: Path, environment: dict[str, str]) -> None:
+    said = read_stderr(environment | {"ZLB_TRACKERS": "bad://"}, root / "examples/two_peers.sh", code=1)
+    assert "Peer A did not start" in said and "bad://" in said
+
+
+@needs_file_modes
+def test_two_gateways_reports_that_pip_failed(root: Path, tmp_path: Path) -> None:
+    venv.create(tmp_path / ".venv", symlinks=True, with_pip=False)
+    examples = shutil.copytree(root / "examples", tmp_path / "examples")
+    said = read_stderr({}, tmp_path / ".venv/bin/python", examples / "two_gateways.py", code=1)
+    assert "could not install aiohttp" in said and "Traceback" not in said
 
 
 @needs_file_modes

@@ -99,7 +99,7 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     metavar="DIR",
     help="Write balance.csv, and balance.html: a report with parameters, tables and, with matplotlib, figures.",
 )
-@option("-q", "--quiet", is_flag=True, help="Show no progress.")
+@option("-q", "--quiet", is_flag=True, help="Show no progress and no legend.")
 @click.pass_context
 def balance(
     ctx: click.Context,
@@ -139,7 +139,7 @@ def balance(
         if as_json:
             click.echo(shared.as_json(_as_fields(result)))
     if not as_json:
-        _show(results)
+        _show(results, quiet)
     if out is not None:
         _keep(results, out)
 
@@ -233,7 +233,7 @@ def _as_fields(result: BalancingResult) -> dict[str, object]:
     }
 
 
-def _show(results: list[BalancingResult]) -> None:
+def _show(results: list[BalancingResult], quiet: bool) -> None:
     from rich.table import Table
 
     from zlb.cli.output.balance_report import COLUMNS, as_cells
@@ -245,6 +245,9 @@ def _show(results: list[BalancingResult]) -> None:
     for result in results:
         table.add_row(*as_cells(result))
     SafeConsole(width=None if sys.stdout.isatty() else 120).print(table)
+    if not quiet:
+        for heading in ("ideal", "moves", "balanced", "last"):
+            click.echo(f"{heading:<9} {COLUMNS[heading]}", err=True)
 
 
 def _keep(results: list[BalancingResult], out: Path) -> None:
