@@ -59,14 +59,6 @@ def adapt_line(line: str, project: ProjectPaths) -> str:
     )
 
 
-def check_block(block: bytes | memoryview, project: ProjectPaths) -> None:
-    """In a worker: warn of paths in a block of `--pipe`. It is data, so a portable copy must not translate it."""
-    if not project.is_overlay and project.to_copy.occurs_in(block):
-        text = "absolute paths in the input of --pipe do not lead to the project's copy"
-        remedy = "if the command opens them, use relative paths, or pass them as items"
-        notices.add(f"{text}: {remedy}", f"{DISCARDED_TOPIC}: block")
-
-
 def _match_names(home: str, paths: Iterable[str]) -> str:
     """Return a pattern for the names that these paths have in the home; nothing if none lies there."""
     names = [name for path in paths if home and (name := name_below(home, path))]

@@ -255,11 +255,12 @@ class ShellCommand:
 
                 call = call._replace(values=[adapt_line(line, project) for line in call.values])
             if call.extras.stdin is not None:
-                from zlb.commands.copy_demands import check_block
+                from zlb.workspace.directory.untranslated_data import check_block
 
                 check_block(call.extras.stdin, project)
             code = _prepare_project(project, code, call.values)
             call_files.running.item_values = call.values
+            call_files.running.item_script = code.script
         if call.returns or project:
             _note_redirections(code, call.values)
         is_isolated = settings.is_isolated and not call.settings.directory

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+import zlb
 from tests.support.commands import zlb_run
 from tests.support.project_trees import write_files
 
@@ -112,6 +113,40 @@ def test_lines_that_a_shorter_block_has_appended_are_announced(line, first, warn
     assert ("lines may appear twice" in end.err) == warns
     Path("all").unlink(missing_ok=True)
     assert "twice" not in zlb_run(*words, stdin=b"1\n2\n3\n4\n5\n").err
+
+
+def test_other_items_may_append_to_the_same_log_without_a_warning_of_lines_twice():
+    words = "--project", "--checkpoint", "run.db", "echo {} >> all", ":::"
+    zlb_run(*words, "a", "b")
+    assert "twice" not in zlb_run(*words, "b", "c").err
+
+
+@pytest.mark.parametrize(
+    ("line", "item", "warns"),
+    [
+        ("grep -c {} done.txt || true", "a", True),
+        ("wc -l done.txt", "settings", True),
+        ("wc -l", "done.txt", True),
+        ("echo {} >> done.txt", "a", False),
+        ("wc -l", "binary", False),
+        ("wc -l", "settings", False),
+        ("wc -l", "tool.py", False),
+    ],
+)
+def test_paths_in_the_data_that_a_command_names_are_announced(line, item, warns):
+    path = Path("settings").absolute()
+    write_files({"done.txt": f"{path}\n", "binary": f"\0 {path}", "tool.py": f"# {path}"})
+    end = zlb_run("--project", line, ":::", item)
+    assert end.code == 0
+    assert ("absolute paths in" in end.err) == warns
+
+
+def test_paths_in_the_data_that_a_call_reads_are_announced(caplog):
+    with zlb.Grid(1, project=True, requirements=[]) as grid:
+        for path in (Path("settings"), Path("settings").absolute()):
+            Path("labels.json").write_text(f'{{"{path}": 1}}')
+            grid.submit(Path("labels.json").read_text).result()
+            assert ("absolute paths in labels.json" in caplog.text) == path.is_absolute()
 
 
 def test_a_list_of_commands_has_a_plain_title():

@@ -89,6 +89,8 @@ class RunningCall:
         self.list_discarded: Callable[[], list[str]] = list
         self.opened: dict[str, Opened] | None = None
         """By absolute path; None unless files are being followed."""
+        self.item_script = ""
+        """The shell code of the running command."""
         self.item_values: Sequence[str] = ()
         """In a project: the values of a command's placeholders."""
         self.meter: PeakMeter | None = None
@@ -122,6 +124,7 @@ class RunningCall:
     def follow_opened(self) -> None:
         self.opened = {}
         self.item_values = ()
+        self.item_script = ""
         self.may_lose_output = False
         if not self._has_hook:  # it cannot be removed, so workers without such calls never get it
             self._has_hook = True

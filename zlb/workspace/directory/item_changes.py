@@ -14,12 +14,10 @@ from zlb.workspace.directory.declared_outputs import find_writing
 from zlb.workspace.directory.file_tree import TreeSurvey
 from zlb.workspace.directory.project_copy import ProjectCopy
 from zlb.workspace.directory.sent_entries import SentEntry
+from zlb.workspace.directory.untranslated_data import SEARCHED_BYTES_MAX
 from zlb.workspace.file_patterns import OUTSIDE, ROOT
 from zlb.workspace.notices import DISCARDED_TOPIC, SPARED, notices
 from zlb.workspace.parts import is_outside
-
-SEARCHED_BYTES_MAX = 64 << 10
-"""Only this much of an output is searched for the path of the copy."""
 
 
 def list_changes(project: ProjectCopy, survey: TreeSurvey, still_open: Collection[str]) -> list[OutputFile]:

@@ -21,6 +21,7 @@ from zlb.workspace.directory.portable_copy import PrivateCopy, SlotCopy, name_co
 from zlb.workspace.directory.project_trees import ProjectTrees
 from zlb.workspace.directory.sent_entries import Entries, SentEntry, find_stranger, parent_of
 from zlb.workspace.directory.translated_scripts import ScriptTranslator
+from zlb.workspace.directory.untranslated_data import DataCheck
 from zlb.workspace.file_patterns import PARENTS_MAX
 from zlb.workspace.manifest import FileEntry, ManifestRules
 from zlb.workspace.notices import notices
@@ -71,6 +72,7 @@ class ProjectCopy:
         self.paths = self._map_mirror(self._mirror) if self._mirror else self._map_root()
         self.paths.is_overlay = not self.why_portable
         self.scripts = ScriptTranslator(self.paths) if self.why_portable and self._mirror else None
+        self.data_check = DataCheck(self.files, self.paths, rules.workdir) if self.why_portable else None
         self._is_announced = False
         self._unsharing = threading.Lock()
 

@@ -218,6 +218,8 @@ class WorkDirectory:
         if self.project:
             self.project.announce()
             self.project.numba_cache.keep(self._files.tree, survey)
+            if self.project.data_check:
+                self.project.data_check.check_item()
             if self.project.scripts:
                 self.project.scripts.restore(self._files.tree, survey)
             files = list_changes(self.project, survey, still_open)
