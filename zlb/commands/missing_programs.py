@@ -112,27 +112,26 @@ class ProgramWatch:
         self._was_signalled = False
         if sys.platform == "win32" or not self._has_hook:
             yield
-            return
-        if optional != self._optional:
-            self._optional = optional
-            with open(os.path.join(self._folder, "lacking"), "wb") as file:
-                file.write(os.fsencode(f"/{'/'.join(self._advice.keys() - optional)}/"))
-        former = signal.signal(signal.SIGURG, self._kill_command)
-        try:
-            yield
-        finally:
-            signal.signal(signal.SIGURG, former)
+        else:
+            if optional != self._optional:
+                self._optional = optional
+                with open(os.path.join(self._folder, "lacking"), "wb") as file:
+                    file.write(os.fsencode(f"/{'/'.join(self._advice.keys() - optional)}/"))
+            former = signal.signal(signal.SIGURG, self._kill_command)
+            try:
+                yield
+            finally:
+                signal.signal(signal.SIGURG, former)
 
     def _kill_command(self, *_: object) -> None:
         """All are stopped first, or one would take the end of another for the end of its input."""
-        if sys.platform == "win32" or not os.path.exists(os.path.join(self._folder, "missed")):
-            return
-        self._was_signalled = True
-        stopped: set[int] = set()
-        while found := set(list_processes(os.getpid())[0][1:]) - stopped:
-            stopped |= found
-            _signal_all(found, signal.SIGSTOP)
-        _signal_all(stopped, signal.SIGKILL)
+        if sys.platform != "win32" and os.path.exists(os.path.join(self._folder, "missed")):
+            self._was_signalled = True
+            stopped: set[int] = set()
+            while found := set(list_processes(os.getpid())[0][1:]) - stopped:
+                stopped |= found
+                _signal_all(found, signal.SIGSTOP)
+            _signal_all(stopped, signal.SIGKILL)
 
     def explain_ending(self, stderr: bytes) -> str:
         """Like `explain`, for the programs that the latest command has missed."""

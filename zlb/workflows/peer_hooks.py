@@ -6,7 +6,6 @@ path, and it must not import zlb. `plan` is what `RuleRunner` has written.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import sys
 import sysconfig
@@ -86,11 +85,13 @@ def _lock_image_pulls() -> None:
     pull = Image.pull
 
     def pull_alone(image: Any, dryrun: bool = False) -> None:
-        if image.is_local or not os.access(os.path.dirname(image.path), os.W_OK):
+        if sys.platform == "win32" or image.is_local or not os.access(os.path.dirname(image.path), os.W_OK):
             pull(image, dryrun)
-            return
-        with open(f"{image.path}.{os.getuid()}.lock", "wb") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            pull(image, dryrun)
+        else:
+            import fcntl
+
+            with open(f"{image.path}.{os.getuid()}.lock", "wb") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                pull(image, dryrun)
 
     Image.pull = pull_alone

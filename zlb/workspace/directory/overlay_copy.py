@@ -17,11 +17,10 @@ from pathlib import Path
 
 from zlb.drivers.system import overlays
 from zlb.drivers.system.whole_files import remove_entry
-from zlb.workspace.directory import mount_points
+from zlb.workspace.directory import mount_points, part_mounts
 from zlb.workspace.directory.file_tree import FileTree, TreeSurvey
 from zlb.workspace.directory.leftovers import release_mount_points
 from zlb.workspace.directory.lower_trees import LowerTree
-from zlb.workspace.directory.part_mounts import PartMounts, is_on_device
 from zlb.workspace.directory.placed_files import FilePlacer
 from zlb.workspace.directory.project_trees import ProjectTrees
 from zlb.workspace.directory.sent_entries import Entries, SentEntry, add_parents, find_stranger, share_largest
@@ -103,7 +102,7 @@ class OverlayCopy:
         self._point = _make(private, "mirror") if nesting else path
         self.merged_root = os.path.join(self._point, *nesting)
         """The root within the overlay itself, from where all names lead to their entries."""
-        self._parts = PartMounts(self.merged_root, mounts)
+        self._parts = part_mounts.PartMounts(self.merged_root, mounts)
         self._rules = ManifestRules()
         self.common: Entries = {}
         self._trees = trees
@@ -238,7 +237,9 @@ class OverlayCopy:
 
     def _has_lost_path(self) -> bool:
         """If the user renames the project, the overlay goes along, and `path` may become another directory."""
-        return bool(self._work) and not (is_on_device(self.path, self._device) and self._parts.are_intact())
+        return bool(self._work) and not (
+            part_mounts.is_on_device(self.path, self._device) and self._parts.are_intact()
+        )
 
     def _empties(self, name: str, status: os.stat_result) -> bool:
         """Return whether a call has deleted a lower directory, and perhaps made something else of that name."""

@@ -8,9 +8,9 @@ import sys
 
 from zlb.drivers.system import overlays
 from zlb.store.versions import sign_copy
+from zlb.workspace.directory import mount_points
 from zlb.workspace.directory.left_files import identify_directory
 from zlb.workspace.directory.mirror import Mirror
-from zlb.workspace.directory.mount_points import is_vacant
 from zlb.workspace.directory.sent_entries import Entries
 from zlb.workspace.manifest import FileEntry, ManifestRules
 from zlb.workspace.parts import name_below
@@ -31,7 +31,7 @@ def plan_mounts(rules: ManifestRules, mirror: Mirror, entries: Entries) -> dict[
         entry = entries[name].entry if name else FileEntry(name)
         if _can_mount(real, entry, rules):
             wanted.add((real, name))
-        elif os.path.basename(real) == place.name and is_vacant(os.path.dirname(real)):
+        elif os.path.basename(real) == place.name and mount_points.is_vacant(os.path.dirname(real)):
             # zlb makes no file to mount on, because other programs would read that.
             wanted.add((os.path.dirname(real), mirror.name_of(place.parent)))
         else:

@@ -105,7 +105,7 @@ def _choose_conda(given: object) -> str:
         )
     if not given:
         return ""
-    if sys.platform == "win32":
+    if os.name == "nt":
         raise ProjectError("a conda environment cannot follow from Windows: use WSL")
     prefix = os.environ.get("CONDA_PREFIX") or sys.prefix
     if not os.path.isdir(os.path.join(prefix, "conda-meta")):
