@@ -204,6 +204,7 @@ def drawing(rounds: int, _seconds: float) -> Figures:
     def make_snapshot() -> str:
         same = {"state": "busy", "idle_reason": "", "slots": 4, "trust": 0.9, "version": "0.2.0"}
         same |= {"cpu": 0.9, "memory_used": 2**30, "memory_total": 2**34, "gpus": [], "labels": []}
+        same |= {"hash_devices": []}
         peers = [
             same
             | {"node": f"p{number}", "title": f"peer-{number}", "speed": 1e8 * random.random()}

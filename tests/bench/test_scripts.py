@@ -74,6 +74,11 @@ NAMES = sorted(path.stem for path in BENCH.glob("*.py") if "__main__" in path.re
 ENOUGH_S = 300
 
 
+def list_results() -> list[Path]:
+    """Not all files, because the tracker's benchmark may be running, with its logs in the same directory."""
+    return [*BENCH.glob("*.jsonl"), *BENCH.glob("figures/*")]
+
+
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", [name for name in NAMES if name not in NO_BENCHMARKS])
 def test_benchmark_runs_and_leaves_the_results_alone(name: str, request: pytest.FixtureRequest) -> None:
@@ -89,12 +94,12 @@ def test_benchmark_runs_and_leaves_the_results_alone(name: str, request: pytest.
         pytest.skip("chromium is not installed")
     if name == "wine" and not (INSTALLED / "wine").exists():
         pytest.skip("needs Wine and Python for Windows: run .ci/wine-setup")
-    kept = {path: path.stat().st_mtime_ns for path in BENCH.rglob("*.*l")}
+    kept = {path: path.stat().st_mtime_ns for path in list_results()}
     command = [sys.executable, str(BENCH / f"{name}.py"), *QUICK, *PARTS.get(name, ())]
     done = subprocess.run(command, capture_output=True, text=True, timeout=ENOUGH_S, check=False)
     assert done.returncode == 0, done.stderr
     assert re.search(r"\d", done.stdout)
-    assert {path: path.stat().st_mtime_ns for path in BENCH.rglob("*.*l")} == kept
+    assert {path: path.stat().st_mtime_ns for path in list_results()} == kept
 
 
 def test_a_suite_of_requests_is_tried(tmp_path: Path) -> None:
