@@ -1,6 +1,8 @@
 """The host's side of a device, with a stand-in that hashes with hashlib and may misbehave."""
 
 import hashlib
+import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -87,6 +89,8 @@ def device(monkeypatch):
     monkeypatch.setattr(pipeline, "time", fake)
     monkeypatch.setattr(pipeline, "BLOCKS_MIN", 500)
     monkeypatch.setattr(search, "PROOF_COUNT", 50)
+    # A canary at the very end of a range is so short that a fault shows as another.
+    monkeypatch.setattr(search, "random", SimpleNamespace(Random=lambda: random.Random(1)))
     monkeypatch.setattr(search, "choose_loop", lambda loops, size: loops[0])  # another would be proven anew
     return fake
 
