@@ -14,7 +14,7 @@ from zlb.workspace.directory.declared_outputs import find_writing
 from zlb.workspace.directory.file_tree import TreeSurvey
 from zlb.workspace.directory.project_copy import ProjectCopy
 from zlb.workspace.directory.sent_entries import SentEntry
-from zlb.workspace.directory.untranslated_data import SEARCHED_BYTES_MAX
+from zlb.workspace.directory.untranslated_outputs import check_contents, check_name
 from zlb.workspace.file_patterns import OUTSIDE, ROOT
 from zlb.workspace.notices import DISCARDED_TOPIC, SPARED, notices
 from zlb.workspace.parts import is_outside
@@ -43,7 +43,7 @@ def list_changes(project: ProjectCopy, survey: TreeSurvey, still_open: Collectio
                 "open", f"a call has left {name} open, and what is written to it later is lost: close it"
             )
         if described and project.why_portable:
-            _check_name(project, name)
+            check_name(project.paths, name)
         rows += described
     return _spare_inputs(rows) if has_dropped else rows
 
@@ -109,7 +109,7 @@ def _describe_file(
         mode = status.st_mode | (sent.mode & 0o222 if sent else stat.S_IWUSR)
         status = os.stat_result((mode, *status[1:]), {"st_mtime_ns": status.st_mtime_ns})
     if project.why_portable:
-        _check_contents(project, name, path)
+        check_contents(project.paths, name, path)
     writing = find_writing(seen_at, path, status, sent)
     if (
         sent
@@ -165,28 +165,6 @@ def _report_outside(project: ProjectCopy, name: str, is_deleted: bool) -> None:
         _report_lost("outside", f"{text}: create it if it is missing, and add --include {shlex.quote(entry)}")
     else:
         _report_lost("outside", text)
-
-
-def _check_name(project: ProjectCopy, name: str) -> None:
-    """Warn of a name that was built from the portable copy's path, as by `cp --parents`."""
-    if project.paths.to_home.occurs_in(os.fsencode(f"/{name}")):
-        # `notices` puts the user's path into the text, which gives the name that was meant.
-        text = (
-            f"./{name} arrives under another name, with the path of the project's copy: pass relative paths"
-        )
-        _report_lost("name with the copy", text)
-
-
-def _check_contents(project: ProjectCopy, name: str, path: str) -> None:
-    """Warn of a text that names the portable copy. In logs and in the hidden files of tools, that is harmless."""
-    is_hidden = any(part.startswith(".") and part != ".." for part in name.split("/"))
-    if is_hidden or name.endswith(".log"):
-        return
-    with open(path, "rb") as file:
-        contents = file.read(SEARCHED_BYTES_MAX)
-    if b"\0" not in contents and project.paths.to_home.occurs_in(contents):
-        text = f"{name} contains the path of the project's copy instead of yours: write relative paths"
-        _report_lost("path of the copy", text)
 
 
 def _report_lost(topic: str, text: str) -> None:
