@@ -31,6 +31,7 @@ from zlb.maps.result_writer import FinishedCalls, ResultWriter
 from zlb.workspace.file_patterns import matches
 from zlb.workspace.inputs.checkpoint_files import note_closed, note_opened
 from zlb.workspace.outputs.output_files import sync_outputs, sync_record
+from zlb.workspace.parts import show_name
 from zlb.workspace.places import place_path
 
 if TYPE_CHECKING:
@@ -57,6 +58,8 @@ class MapCheckpoint(MapKeys, ResultWriter):
         self._output_patterns = code.hooks.output_patterns if code.hooks else ()
         self._accepts_changes = if_changed == "reuse"
         self._looked_up = self._matched = 0
+        self._has_new_input = False
+        """Whether an item runs that is known by its input's contents, so that it may be an edited former one."""
         self._is_handed_over = False
         self._warned: set[str] = set()
         self._recorder: Recorder | None = None
@@ -69,9 +72,9 @@ class MapCheckpoint(MapKeys, ResultWriter):
             self._shared_outputs = set(self.version.shared_outputs)
             self._shared_names = set(map(place_path, self._shared_outputs))
             """The same, as calls name their inputs."""
-            self._former_logs = [
+            self._former_logs = {
                 name for name in self._shared_outputs if Path(self._directory, name).exists()
-            ]
+            }
             self._expects_matches = self.version.number in store.counts and not self._current.has_other_files
             store.use_version(self.version.number)
             self._baseline = self._open_baseline()
@@ -145,7 +148,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
     def find(self, first: int, rows: Sequence[Row]) -> list[StoredResult | None]:
         if not rows:
             self._report_lookups()
-            self._check_former_blocks()
+            self._check_former_inputs()
         choices = [self._list_choices(number, row) for number, row in enumerate(rows, first)]
         digests = [self._digest(number, choice[0]) for number, choice in enumerate(choices, first)]
         taken = self._store.take([digest.key if digest else None for digest in digests])
@@ -167,6 +170,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
             if digest and not result:
                 self._digests[first + index] = digest
                 self._check_shared_inputs(digest)
+                self._has_new_input |= bool(digest.files or (self._hooks and self._hooks.is_piped))
             elif digest and matched and stored:
                 self._check_match(first + index, stored, matched, digest.texts)
         self._looked_up += len(rows)
@@ -215,13 +219,17 @@ class MapCheckpoint(MapKeys, ResultWriter):
             text = "no stored result matches the arguments of this map, so all calls run"
             self._warn(text, f"it has {count:,}{self._key_advice}")
 
-    def _check_former_blocks(self) -> None:
-        """At the end of the input. If that has grown, its former last block has run again as part of a longer one."""
-        if not (self._hooks and self._hooks.is_piped):
-            return
-        if self._matched < self._store.counts.get(self.version.number, 0) and self._former_logs:
-            text = "the input has other blocks now, but what the former ones have appended stays"
-            self._warn(f"{text}, so lines may appear twice", min(self._former_logs))
+    def _check_former_inputs(self) -> None:
+        """At the end of the items. An edited file or a grown block has a new key, and leaves its old result unused."""
+        has_unused = self._matched < self._store.counts.get(self.version.number, 0)
+        if self._has_new_input and has_unused:
+            self._warn_of_former_lines(self._former_logs)
+
+    def _warn_of_former_lines(self, logs: set[str]) -> None:
+        if logs:
+            name = min(logs)
+            text = "if an item runs again, what it has appended before stays, so lines may appear twice"
+            self._warn(text, show_name(name, Path(self._directory, name)))
 
     def _load(self, stored: StoredRow, digest: RowDigest) -> StoredResult | None:
         if self._baseline and self._baseline.is_outdated(stored, digest.texts):
@@ -241,6 +249,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
         return StoredResult(value, len(stored.data), digest.key)
 
     def _drop(self, stored: StoredRow) -> None:
+        self._warn_of_former_lines(self._former_logs.intersection(output.name for output in stored.outputs))
         if not self._store.is_read_only:
             self._store.remove(stored.row)
 
