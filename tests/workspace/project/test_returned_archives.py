@@ -15,14 +15,15 @@ ZIP = f'{sys.executable} -c \'import sys, zipfile; z = zipfile.ZipFile("a.zip", 
 @pytest.mark.parametrize(
     ("line", "name", "warns"),
     [
-        ("tar cf a.tar {}", "a.tar", True),
+        ("tar cf backup {}", "backup", True),
+        ("gzip < {} > a.gz", "a.gz", False),
         ("echo 1 > small; tar czf a.tar.gz small {}", "a.tar.gz", True),
         ("seq 99999 > {}; tar czf a.tgz {}", "a.tgz", True),
         (ZIP + " {}", "a.zip", True),
         ("tar czf a.tgz -C {//} {/}", "a.tgz", False),
         (ZIP + " {/}", "a.zip", False),
-        ("cp {} a.zip", "a.zip", False),
-        ("tar czf whole {}; head -c 30 whole > a.tgz", "a.tgz", False),
+        (r"printf 'PK\3\4' > a.zip", "a.zip", False),
+        ("tar czf .whole {}; head -c 30 .whole > a.tgz", "a.tgz", False),
     ],
 )
 def test_an_archive_is_returned_and_named_if_it_has_the_path_of_the_copy(monkeypatch, line, name, warns):
