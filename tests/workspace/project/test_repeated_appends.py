@@ -38,12 +38,6 @@ def test_a_log_is_named_if_an_item_appends_again(options, edits, items, lines, w
     assert sorted(Path("all").read_text().split()) == lines.split()
 
 
-def test_other_items_of_a_project_are_no_repetition():
-    write_files({"a": "1\n", "b": "2\n", "c": "3\n"})
-    run(PROJECT, "ab")
-    assert WARNING not in run(PROJECT, "c")
-
-
 def test_an_item_that_had_appended_nothing_is_repeated_quietly():
     write_files({"a": "1\n", "b": "2\n", "c": ""})
     line = "if test -s {}; then cat {} >> all; fi"
@@ -51,3 +45,20 @@ def test_an_item_that_had_appended_nothing_is_repeated_quietly():
     write_files({"c": "3\n"})
     assert WARNING not in run(PROJECT, "abc", line)
     assert sorted(Path("all").read_text().split()) == ["1", "2", "3"]
+
+
+@pytest.mark.parametrize(("first", "warns"), [("abc", True), ("ab", False)])
+def test_a_group_that_has_grown_appends_again(first, warns):
+    options = (*PROJECT, "-n2")
+    run(options, first, "echo {} >> all")
+    assert (WARNING in run(options, "abcd", "echo {} >> all")) == warns
+    assert Path("all").read_text().count("c") == 1 + warns
+
+
+def test_only_the_run_that_restarts_names_the_log():
+    write_files({"all": "header\n"})
+    options = (*PROJECT, "-n2", "--if-changed", "restart")
+    run(options, "ab", "echo {} >> all")
+    assert WARNING in run(options, "ab", "echo new {} >> all")
+    assert WARNING not in run(options, "abcd", "echo new {} >> all")
+    assert WARNING in run((*PROJECT, "--if-changed", "restart"), "ab", "echo newer {} >> all")

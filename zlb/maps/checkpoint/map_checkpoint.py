@@ -58,8 +58,8 @@ class MapCheckpoint(MapKeys, ResultWriter):
         self._output_patterns = code.hooks.output_patterns if code.hooks else ()
         self._accepts_changes = if_changed == "reuse"
         self._looked_up = self._matched = 0
-        self._has_new_input = False
-        """Whether an item runs that is known by its input's contents, so that it may be an edited former one."""
+        self._may_repeat = False
+        """Whether an item runs that may have run before under another key."""
         self._is_handed_over = False
         self._warned: set[str] = set()
         self._recorder: Recorder | None = None
@@ -72,9 +72,8 @@ class MapCheckpoint(MapKeys, ResultWriter):
             self._shared_outputs = set(self.version.shared_outputs)
             self._shared_names = set(map(place_path, self._shared_outputs))
             """The same, as calls name their inputs."""
-            self._former_logs = {
-                name for name in self._shared_outputs if Path(self._directory, name).exists()
-            }
+            shared = {name for version in store.versions for name in version.shared_outputs}
+            self._former_logs = {name for name in shared if Path(self._directory, name).exists()}
             self._expects_matches = self.version.number in store.counts and not self._current.has_other_files
             store.use_version(self.version.number)
             self._baseline = self._open_baseline()
@@ -148,7 +147,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
     def find(self, first: int, rows: Sequence[Row]) -> list[StoredResult | None]:
         if not rows:
             self._report_lookups()
-            self._check_former_inputs()
+            self._check_unused_results()
         choices = [self._list_choices(number, row) for number, row in enumerate(rows, first)]
         digests = [self._digest(number, choice[0]) for number, choice in enumerate(choices, first)]
         taken = self._store.take([digest.key if digest else None for digest in digests])
@@ -170,7 +169,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
             if digest and not result:
                 self._digests[first + index] = digest
                 self._check_shared_inputs(digest)
-                self._has_new_input |= bool(digest.files or (self._hooks and self._hooks.is_piped))
+                self._may_repeat |= self._may_have_had_other_key(digest)
             elif digest and matched and stored:
                 self._check_match(first + index, stored, matched, digest.texts)
         self._looked_up += len(rows)
@@ -219,10 +218,16 @@ class MapCheckpoint(MapKeys, ResultWriter):
             text = "no stored result matches the arguments of this map, so all calls run"
             self._warn(text, f"it has {count:,}{self._key_advice}")
 
-    def _check_former_inputs(self) -> None:
-        """At the end of the items. An edited file or a grown block has a new key, and leaves its old result unused."""
-        has_unused = self._matched < self._store.counts.get(self.version.number, 0)
-        if self._has_new_input and has_unused:
+    def _may_have_had_other_key(self, digest: RowDigest) -> bool:
+        """A key changes with the code, with the contents of input files, and with the other members of a group."""
+        is_grouped = self._hooks is not None and self._hooks.is_grouped
+        return not self._expects_matches or bool(digest.files) or is_grouped
+
+    def _check_unused_results(self) -> None:
+        """Call this at the end of the input. An item whose key has changed leaves its former result unused."""
+        counts = self._store.counts
+        stored = counts.get(self.version.number, sum(counts.values()))
+        if self._may_repeat and self._matched < stored:
             self._warn_of_former_lines(self._former_logs)
 
     def _warn_of_former_lines(self, logs: set[str]) -> None:

@@ -42,8 +42,8 @@ class CommandHooks(NamedTuple):
     """What any call may return. See `own_outputs.py`."""
     sites: Sequence[str] = ()
     """The directories of the packages that follow."""
-    is_piped: bool = False
-    """Whether the items are the blocks of one input."""
+    is_grouped: bool = False
+    """Whether each item is a part of one input: a block of `--pipe`, or a group of `-n`."""
 
 
 def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:
