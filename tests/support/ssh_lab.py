@@ -75,6 +75,8 @@ def explain_unavailable() -> str:
         return "needs root, and the packages openssh-server and python3"
     if Path(PYTHON).resolve().name != f"python{sysconfig.get_python_version()}":
         return f"the packages of this environment do not fit {PYTHON}"
+    if any(Path(path).resolve().is_relative_to("/srv") for path in (__file__, sys.prefix)):
+        return "needs a checkout and an environment outside /srv, which the lab's machines mount over"
     return internet.explain_unavailable()
 
 
