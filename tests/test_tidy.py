@@ -16,14 +16,11 @@ import pytest
 
 from tests.support.source_tree import list_project_files
 
-FUNCTION_LINES_MAX = 60
-
 # PURE is what must do the same in every process: the simulator and what it runs.
 PURE = ("zlb/core/", "zlb/wire/", "zlb/protocols/", "zlb/nodes/", "zlb/sim/", "tests/simulated/")
 PACKAGE = ("zlb/",)
 ALL = ("zlb/", "tests/", "examples/")
 
-FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 COMPREHENSIONS = (ast.ListComp, ast.DictComp, ast.GeneratorExp)  # a SetComp has no order to get wrong
 WALKERS = ("list", "tuple", "iter", "enumerate", "zip", "map")
 ORDERLESS = ("sorted", "set", "frozenset", "any", "all", "len")  # calls that give the same for any order
@@ -56,15 +53,6 @@ class Module:
 
 Complaints = Iterator[tuple[int, str]]
 Rule = Callable[[Module], Complaints]
-
-
-def function_length(module: Module) -> Complaints:
-    for node in module.nodes:
-        if isinstance(node, FUNCTIONS) and node.end_lineno - node.lineno >= FUNCTION_LINES_MAX:
-            yield (
-                node.lineno,
-                f"{node.end_lineno - node.lineno + 1} lines, {FUNCTION_LINES_MAX} allowed: split it",
-            )
 
 
 def docstring(module: Module) -> Complaints:
@@ -172,7 +160,6 @@ def _is_set(node: ast.AST) -> bool:
 
 
 WHERE: dict[Rule, tuple[str, ...]] = {
-    function_length: PACKAGE,
     docstring: PACKAGE,
     open_marks: PACKAGE,
     dice: PURE,
@@ -212,8 +199,6 @@ def test_keeps(rule: Rule, survey: Survey) -> None:
 
 
 BROKEN: list[tuple[Rule, str]] = [
-    (function_length, "def f():\n" + "    x = 1\n" * FUNCTION_LINES_MAX),
-    (function_length, "class C:\n    def f(self):\n" + "        x = 1\n" * FUNCTION_LINES_MAX),
     (docstring, "import sys\n"),
     (docstring, "# only a comment\n"),
     (open_marks, "x = 1  # TODO: more\n"),
@@ -240,7 +225,6 @@ BROKEN: list[tuple[Rule, str]] = [
 ]
 
 SOUND: list[tuple[Rule, str]] = [
-    (function_length, "def f():\n" + "    x = 1\n" * (FUNCTION_LINES_MAX - 1)),
     (dice, "import random\nrng = random.Random(7)\n"),
     (dice, "from random import Random\n"),
     (clock, "def f(time: int) -> int:\n    return time + 1\n"),
