@@ -61,7 +61,7 @@ def test_an_old_submitter_keeps_its_meaning_on_a_new_peer(old_and_new):
     assert answer.out == "sh\nsh\n" and "exit code 3" in answer.err
 
 
-@pytest.mark.parametrize("release", [RELEASE_0_3, PREVIOUS])
+@pytest.mark.parametrize("release", [RELEASE_0_3, RELEASE_0_6])
 def test_slot_numbers_go_only_to_new_peers(release, tmp_path_factory, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with open_releases(tmp_path_factory) as releases:
@@ -129,7 +129,7 @@ def test_recent_releases_share_files_directories_and_checkpoints(
         assert releases.install(CURRENT, "desk").run(*run, *words).out == first.out
 
 
-@pytest.mark.parametrize(("ours", "theirs"), pair_releases((CURRENT, PREVIOUS), (PREVIOUS, CURRENT)))
+@pytest.mark.parametrize(("ours", "theirs"), pair_releases((CURRENT, RELEASE_0_6), (RELEASE_0_6, CURRENT)))
 def test_files_stay_in_the_store_under_the_name_that_both_releases_know(
     tmp_path_factory, tmp_path, monkeypatch, ours, theirs
 ):

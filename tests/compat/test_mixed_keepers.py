@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import CURRENT, PREVIOUS, RELEASE_0_4, RELEASE_0_5, pair_releases
+from tests.compat.releases import CURRENT, PREVIOUS, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, pair_releases
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -45,6 +45,8 @@ def finish(submitter, job, words):
         (CURRENT, RELEASE_0_4),
         (RELEASE_0_5, CURRENT),
         (CURRENT, RELEASE_0_5),
+        (RELEASE_0_6, CURRENT),
+        (CURRENT, RELEASE_0_6),
         (PREVIOUS, CURRENT),
         (CURRENT, PREVIOUS),
     ),
@@ -60,7 +62,11 @@ def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
 @pytest.mark.parametrize(
     ("of_keeper", "of_submitter"),
     pair_releases(
-        (RELEASE_0_4, RELEASE_0_4), (RELEASE_0_4, CURRENT), (RELEASE_0_5, RELEASE_0_5), (PREVIOUS, PREVIOUS)
+        (RELEASE_0_4, RELEASE_0_4),
+        (RELEASE_0_4, CURRENT),
+        (RELEASE_0_5, RELEASE_0_5),
+        (RELEASE_0_6, RELEASE_0_6),
+        (PREVIOUS, PREVIOUS),
     ),
 )
 def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_keeper, of_submitter):
@@ -111,7 +117,7 @@ def test_a_collected_value_does_not_stay_in_the_keepers_store(lab, tmp_path):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("release", [PREVIOUS, CURRENT])
+@pytest.mark.parametrize("release", [RELEASE_0_6, CURRENT])
 def test_a_keeper_gives_slot_numbers_or_fails_the_items(lab, release):
     lab.start_keeper(release)
     submitter = lab.install_submitter(CURRENT)
@@ -131,7 +137,7 @@ def test_a_job_keeps_its_name_on_an_old_keeper(lab):
 
 
 def test_a_forgotten_job_is_gone_although_its_peer_still_has_a_progress_report(lab):
-    lab.start_keeper(PREVIOUS)
+    lab.start_keeper(RELEASE_0_6)
     submitter = lab.install_submitter(CURRENT)
     job = submitter.run("run", "--detach", "--keeper", "lab", "echo", ":::", "a").out.strip()
     submitter.run("wait", job)

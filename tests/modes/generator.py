@@ -128,7 +128,7 @@ def _apply(scenario: Scenario, changes: list[Change], for_release: bool) -> Scen
         refused = []
         for part, change in changes:
             changed = scenario.change(part, **change)
-            if changed.is_valid() and (not for_release or changed.work.suits_release_0_6()):
+            if changed.is_valid() and (not for_release or changed.work.suits_release_0_7()):
                 scenario = changed
             else:
                 refused.append((part, change))

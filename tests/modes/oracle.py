@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from tests.modes.commands import Commands
 from tests.modes.maps import Map
-from tests.modes.messages import ANYTHING, PORTABLE_COPY, split_stderr
+from tests.modes.messages import ANYTHING, split_stderr
 from tests.modes.outcomes import JOB_LOG, Outcome, in_any_order
 from tests.modes.player import RIVAL_ITEMS, Player
 
@@ -89,8 +89,6 @@ class Oracle(Player):
             reasons += (r"the project has changed in (project/)?(\w+\.rival|neighbour\.out)",)
         if self.work.has_project and self.work.has_duplicates:
             reasons += ("several items have written the same lines",)
-        if self.scenario.mode.first_release:
-            reasons += (PORTABLE_COPY,)  # release 0.6.0 says that without a failure
         if self.scenario.may_miss_path:
             reasons += ("--include |include=",)
         if self.scenario.may_miss_program:

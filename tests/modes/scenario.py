@@ -182,7 +182,9 @@ class Scenario:
 
     def _fits_surroundings(self) -> bool:
         work = self.work
-        if self.mode.first_release and (work.forgets_include or not work.suits_release_0_6()):
+        if self.mode.first_release and (work.forgets_include or not work.suits_release_0_7()):
+            return False
+        if self.mode.is_from_0_4 and not work.suits_release_0_6():
             return False
         if work.lacking and (not self.has_desks or work.forgets_include):
             return False

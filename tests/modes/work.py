@@ -63,8 +63,11 @@ class Work:
     package = ""
     forgets_include = False
 
-    def suits_release_0_6(self) -> bool:
+    def suits_release_0_7(self) -> bool:
         """Whether that release has all of its options."""
+        return True
+
+    def suits_release_0_6(self) -> bool:
         return True
 
     @property
