@@ -12,6 +12,7 @@ from tests.support import bitcoind
 from tests.support.mining import ALICE, BOB, EASY, MAINNET, OPERATOR, find_share, line
 from tests.support.ports import free_ports
 from tests.support.processes import ENOUGH_S, Tracker, free_endpoints
+from zlb.drivers.running_nodes import NodeEntry
 from zlb.mining.store import read_reports
 
 pytestmark = pytest.mark.slow
@@ -80,6 +81,17 @@ def test_150_blocks_pay_three_unequal_peers(node, peer, start_miner, mine, zlb, 
         assert abs(last[address] - sum(last.values()) * work[address] / sum(work.values())) < 1
     shown = zlb("credit", "--mining", "--json", "--state-dir", str(state_dir)).events
     assert {row["address"]: row["paid"] for row in shown} == paid and not any(row["owed"] for row in shown)
+
+
+def test_a_running_peer_is_found_unless_local_is_given(node, peer, start_miner, mine, state_dir) -> None:
+    options = *node.options, "--address", OPERATOR
+    with NodeEntry(state_dir, "peer") as entry:  # a peer lists itself only at the default port
+        entry.publish(peer("--pay-to", ALICE, "--nice", "0").endpoint, grid="")
+        alone = mine(*options, "--blocks", "1", "--local", "1")
+        assert alone.code == 0 and "found 1 peer" not in alone.err
+        miner = start_miner(*options, "--every", "300ms")
+        assert miner.wait_for_event("notice")["text"] == "found 1 peer on this machine"
+        wait_for_payout(miner, ALICE)
 
 
 def test_kills_and_a_reorganisation_lose_and_repeat_nothing(node, peer, start_miner, state_dir) -> None:

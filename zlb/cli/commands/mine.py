@@ -21,7 +21,7 @@ from zlb.cli.options.reachable_peers import select_target
 from zlb.core.limits import SECOND
 from zlb.drivers.system.this_process import hide_argument
 from zlb.kernels.hashes.bitcoin import HEADER_BYTES
-from zlb.membership.grid_target import GridTarget, find_grid_peers
+from zlb.membership.grid_target import GridTarget
 from zlb.mining.options import (
     COINBASE_BYTES_MAX,
     COINBASE_BYTES_MIN,
@@ -69,7 +69,7 @@ def _target_options(function: shared.Function) -> shared.Function:
         flag_value="cores",
         envvar="ZLB_LOCAL",
         metavar="[N]",
-        help="Hash on N local threads (default: one per core). Implied without --peer, --tracker or a grid.",
+        help="Hash on N local threads (default: one per core). Implied if no peer is named or found.",
     )
     peer = shared.peer_option(WHERE, "A peer to mine on; the others are discovered. Repeatable.")
     tracker = shared.tracker_option(WHERE, "A tracker whose peers to mine on; repeatable.")
@@ -160,13 +160,15 @@ def mine(ctx: click.Context, /, **given: Any) -> None:
             raise click.UsageError("options must come after grind")
         return
     options = _choose_source(given, typed)
-    target = None if given["serve_only"] and given["serve"] else _choose_target(ctx)
+    target, found = None, ""
+    if not (given["serve_only"] and given["serve"]):
+        target, found = _choose_target(ctx)
 
     from zlb.cli.output.mining_display import MiningDisplay
     from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.state_dir import State
     from zlb.mining import run
-    from zlb.mining.events import MiningWarning
+    from zlb.mining.events import MiningNotice, MiningWarning
 
     output = shared.OutputOptions(given["json"], quiet=given["quiet"], verbose=given["verbose"])
     with (
@@ -176,6 +178,8 @@ def mine(ctx: click.Context, /, **given: Any) -> None:
         stop_on_signals() as stop,
     ):
         prepare_process(state.kernel_dir())
+        if found:
+            display.on_event(MiningNotice(found))
         run.mine(options, target, state, display.on_event, stop)
         display.summarise()
 
@@ -195,7 +199,10 @@ def grind(ctx: click.Context, /, header: bytes, **_: Any) -> None:
 
     with stop_on_signals() as stop:
         try:
-            click.echo(grind_header(header, _choose_target(ctx), stop).hex())
+            target, found = _choose_target(ctx)
+            if found:
+                shared.complain(ctx, found)
+            click.echo(grind_header(header, target, stop).hex())
         except ValueError as error:
             raise click.UsageError(str(error)) from None
 
@@ -204,14 +211,18 @@ def _find_typed(ctx: click.Context) -> set[str]:
     return {name for name in ctx.params if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE}
 
 
-def _choose_target(ctx: click.Context) -> GridTarget:
+def _choose_target(ctx: click.Context) -> tuple[GridTarget, str]:
+    """Return where to hash, and a line that says what was found."""
+    from zlb.search.default_target import find_default_target
+
     given = ctx.params
     target = select_target(
         given["state_dir"], given["local"], given["peer"], given["tracker"], _find_typed(ctx)
     )
+    found = ""
     if not (target.is_named or hash_on.is_typed(ctx)):
-        target = target._replace(peers=find_grid_peers(target.state_dir))
-    return hash_on.add_devices(ctx, target)
+        target, found = find_default_target(target, bypass="this process coordinates the mining")
+    return hash_on.add_devices(ctx, target), found
 
 
 def _choose_source(given: dict[str, Any], typed: set[str]) -> SoloOptions | PoolOptions:
