@@ -175,6 +175,21 @@ def test_no_second_cluster_is_founded_beside_a_stopped_one(state, tmp_path, memb
         refuse_second_cluster(state)
 
 
+@pytest.mark.parametrize("members", [("ipc://t1", "ipc://t2", "ipc://t3"), (A, B, C)])
+def test_the_cluster_of_an_earlier_demo_does_not_count(state, tmp_path, members):
+    ClusterRecorder(state, "", tmp_path / "zlb-demo-3irxbzf_/t2.data").record("demo", members)
+    refuse_second_cluster(state)
+    ClusterRecorder(state, "", tmp_path / "zlb-demo/t2.data").record("real", ("ipc://a", "ipc://b"))
+    with pytest.raises(ZlbError, match="ipc://a"):
+        refuse_second_cluster(state)
+
+
+def test_a_cluster_with_other_machines_is_no_demo(state, tmp_path):
+    ClusterRecorder(state, "", tmp_path / "zlb-demo-3irxbzf_/t2.data").record("real", (A, *REMOTE[:2]))
+    with pytest.raises(ZlbError, match="second one"):
+        refuse_second_cluster(state)
+
+
 def test_a_lone_tracker_may_start_afresh_unless_the_grid_has_others(grid, state, tmp_path):
     ClusterRecorder(state, grid.owner.id, tmp_path / "lost").record("x", REMOTE[4:])
     remember(grid, "x", REMOTE[4:])
