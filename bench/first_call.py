@@ -89,6 +89,7 @@ def measure(contender: Contender, directory: Path) -> list[float]:
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith(("ZLB_", "PYTHON"))
     }
+    environment["ZLB_STORE_DIR"] = os.environ["ZLB_STORE_DIR"]
     environment["PYTHONPATH"] = str(contender.code.absolute())
     environment["ZLB_STATE_DIR"] = str(directory / f"state of {contender.name}")
     cpu_before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])

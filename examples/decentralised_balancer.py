@@ -14,6 +14,7 @@ import sys
 import time
 from collections import Counter
 
+from zlb.drivers.temporary_state import temporary_state
 from zlb.tasks import TaskEnded, make_task, run_tasks
 
 TASK_S = 0.02
@@ -97,4 +98,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with temporary_state():
+        main()

@@ -5,12 +5,12 @@
 Each node may have only one child here, so three followers are enough for three levels.
 """
 
-import os
 import re
 import subprocess
 import sys
-import tempfile
 from contextlib import ExitStack
+
+from zlb.drivers.temporary_state import temporary_state
 
 
 class Node:
@@ -42,9 +42,7 @@ def publish(value: str, publisher: Node, followers: dict[str, Node]) -> None:
         print(f"  {name} receives", follower.wait_for(r"^([\d.]+)$"))
 
 
-with ExitStack() as cleanup:
-    # An empty state directory keeps the example apart from any grid that this machine has joined.
-    os.environ["ZLB_STATE_DIR"] = cleanup.enter_context(tempfile.TemporaryDirectory())
+with temporary_state(), ExitStack() as cleanup:
     publisher = Node(cleanup, "publish")
     endpoint = publisher.wait_for(r"is published at (\S+)")
     print(f"The feed is published at {endpoint}. Each node serves one follower.")

@@ -11,6 +11,7 @@ import sys
 import tempfile
 from contextlib import ExitStack
 
+from zlb.drivers.temporary_state import temporary_state
 from zlb.files.posix import ProcessFiles
 
 
@@ -39,9 +40,7 @@ class Server:
         self.start(self.address.replace("zlb://", "tcp://").rstrip("/"))
 
 
-with ExitStack() as cleanup:
-    # An empty state directory keeps the example apart from any grid that this machine has joined.
-    os.environ["ZLB_STATE_DIR"] = cleanup.enter_context(tempfile.TemporaryDirectory())
+with temporary_state(), ExitStack() as cleanup:
     disk = cleanup.enter_context(tempfile.TemporaryDirectory())
     storage = Server(cleanup, "serve-blocks", disk)
     print(f"The storage server keeps numbered files at {storage.address}")

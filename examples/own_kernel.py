@@ -1,6 +1,7 @@
 """A search kernel of your own: integers that take many steps to reach 1, each step n/2 if n is even, else 3n + 1."""
 
 import zlb
+from zlb.drivers.temporary_state import temporary_state
 
 
 @zlb.kernel
@@ -12,6 +13,6 @@ def long_orbit(n: int, steps: int) -> int:
     return count if count >= steps else 0
 
 
-with zlb.Grid() as grid:
+with temporary_state(), zlb.Grid() as grid:  # without temporary_state(), it uses your grid
     for hit in grid.search(long_orbit, range(10**6), steps=500, until="all").result():
         print(hit.n, int.from_bytes(hit.digest), sep="\t")

@@ -4,11 +4,13 @@ import json
 import subprocess
 from pathlib import Path
 
+from zlb.drivers.temporary_state import temporary_state
+
 SUBMIT = Path(__file__).resolve().parent.parent / "bin" / "zlb-submit"
 JOB = ["--range", ":200k", "--difficulty", "14", "--all", "--json", "--quiet"]
 
 hits = []
-with subprocess.Popen([SUBMIT, *JOB], stdout=subprocess.PIPE, text=True) as job:
+with temporary_state(), subprocess.Popen([SUBMIT, *JOB], stdout=subprocess.PIPE, text=True) as job:
     assert job.stdout is not None
     for line in job.stdout:
         event = json.loads(line)

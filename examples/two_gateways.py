@@ -6,11 +6,9 @@ Gateways need aiohttp (the `gateway` extra). In the .venv of a clone, the first 
 """
 
 import json
-import os
 import re
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from contextlib import ExitStack, closing
@@ -18,6 +16,8 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.util import find_spec
 from pathlib import Path
+
+from zlb.drivers.temporary_state import temporary_state
 
 
 class Backend(BaseHTTPRequestHandler):
@@ -84,9 +84,7 @@ if find_spec("aiohttp") is None and Path(sys.prefix).resolve() == clone / ".venv
     if subprocess.run([*pip, "install", "aiohttp"], check=False).returncode != 0:
         sys.exit("pip could not install aiohttp. Fix the error above, and run this example again.")
 
-with ExitStack() as cleanup:
-    # An empty state directory keeps the example apart from any grid that this machine has joined.
-    os.environ["ZLB_STATE_DIR"] = cleanup.enter_context(tempfile.TemporaryDirectory())
+with temporary_state(), ExitStack() as cleanup:
     numbers = {start_backend(): number for number in (1, 2, 3)}
     # The default policy also weighs response times. This one only counts requests, which is easier to follow.
     options = ["--policy=least-loaded", *(f"--backend={address}" for address in numbers)]

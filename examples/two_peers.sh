@@ -2,26 +2,24 @@
 # Two peers on this machine share a search; whichever port is free will do.
 bin=$(dirname "$(readlink -f "$0")")/../bin
 "$bin/zlb" --version >/dev/null || exit  # In a new clone, this shows the progress of the installation.
-log=$(mktemp -d) || exit
-peers=
-trap 'kill $peers 2>/dev/null; wait; rm -r "$log"' EXIT
+. "$bin/../examples/temporary_state.sh"
 
 start_peer() { # NAME [OPTION...]; sets $endpoint to where it listens
     name=$1
     shift
     # Show its errors, but not its hint on how to submit a search: this script does that.
-    mkfifo "$log/$name.err" || exit
-    grep --line-buffered -v 'waiting for work' <"$log/$name.err" >&2 &
-    "$bin/zlb-peer" --listen 'tcp://127.0.0.1:*' --slots 1 "$@" >"$log/$name" 2>"$log/$name.err" &
-    peers="$peers $!"
-    until grep -qs 'listening on' "$log/$name"; do
+    mkfifo "$state/$name.err" || exit
+    grep --line-buffered -v 'waiting for work' <"$state/$name.err" >&2 &
+    "$bin/zlb-peer" --listen 'tcp://127.0.0.1:*' --slots 1 "$@" >"$state/$name" 2>"$state/$name.err" &
+    started="$started $!"
+    until grep -qs 'listening on' "$state/$name"; do
         if ! kill -0 $! 2>/dev/null; then
             echo "Peer $name did not start." >&2
             exit 1
         fi
         sleep 0.1
     done
-    endpoint=$(sed -n 's/.* listening on \([^,]*\),.*/\1/p' "$log/$name")
+    endpoint=$(sed -n 's/.* listening on \([^,]*\),.*/\1/p' "$state/$name")
     echo "Peer $name listens on $endpoint." >&2
 }
 

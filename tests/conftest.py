@@ -11,6 +11,8 @@ from tempfile import TemporaryDirectory
 import hypothesis
 import pytest
 
+from zlb.drivers.temporary_state import temporary_state
+
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
     "tests.support.processes",
@@ -35,7 +37,18 @@ def report_unread_failures() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def kernel_dir(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def account_state_dir() -> Iterator[None]:
+    """Keep the tests away from the user's state, and from any grid that the user's variables name."""
+    with temporary_state(keep=("ZLB_TEST_",)):
+        if sys.platform == "linux":
+            del os.environ["ZLB_STATE_DIR"]  # XDG_STATE_HOME leads to the same place, and tests change that
+        # Otherwise a host that lacks a Python would download one.
+        os.environ["ZLB_CONDA_FORGE"] = "file:///no/channel"
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def kernel_dir(tmp_path_factory: pytest.TempPathFactory, account_state_dir: None) -> Iterator[Path]:
     """Where the kernels of this run are compiled to, once: nothing of an earlier run or of the user's is used."""
     with pytest.MonkeyPatch.context() as patch:
         run = tmp_path_factory.getbasetemp()
@@ -46,23 +59,12 @@ def kernel_dir(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def store_dir() -> Iterator[None]:
+def store_dir(account_state_dir: None) -> Iterator[None]:
     """Keep the store of files out of the user's cache. A test may still give each machine a `TMPDIR` of its own."""
     with pytest.MonkeyPatch.context() as patch, TemporaryDirectory(ignore_cleanup_errors=True) as path:
         os.chmod(path, 0o1777)  # some tests use other accounts
         patch.delenv("ZLB_STORE_DIR", raising=False)
         patch.setenv("TMPDIR", path)
-        yield
-
-
-@pytest.fixture(scope="session", autouse=True)
-def account_state_dir(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Keep the tests' jobs out of the default state directory, where they would displace the records of real ones."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("account")))
-        patch.setenv(
-            "ZLB_CONDA_FORGE", "file:///no/channel"
-        )  # or a host that lacks a Python would get a real one
         yield
 
 

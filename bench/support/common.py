@@ -19,11 +19,11 @@ from typing import Any, TypeVar
 
 import click
 
+from support import RESULTS
 from zlb.drivers.extras import install_command
 from zlb.drivers.runtime import count_cores
 
 HERE = Path(__file__).resolve().parents[1]
-RESULTS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "bench"
 LIBRARIES = ("pyzmq", "msgpack", "msgspec", "numpy", "numba", "llvmlite")
 SAMPLES_MIN = 2
 """The least that `statistics.quantiles` accepts."""

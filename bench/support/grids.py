@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import itertools
-import os
 import random
 import secrets
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -16,10 +14,6 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
-
-from zlb.drivers.system.priorities import lower_thread_priority
-
-os.environ.setdefault("ZLB_KERNEL_DIR", f"{tempfile.gettempdir()}/zlb-bench-kernels-{os.getuid()}")
 
 import numpy as np
 import zmq
@@ -35,6 +29,7 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import NICE_DEFAULT
 from zlb.drivers.reactor import Reactor
+from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import Search, load_kernel
 from zlb.kernels.hashes.kernel import SHA256
 from zlb.nodes.local_search import LocalSearch

@@ -23,6 +23,7 @@ HOME_LINKS: dict[str, dict[str, Any]] = {
 
 def make_site(state_dir: Path, prefix: tuple[str, ...] = ()) -> Site:
     kept = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
+    kept["ZLB_STORE_DIR"] = os.environ.get("ZLB_STORE_DIR", "")
     return Site(
         kept | {"ZLB_STATE_DIR": str(state_dir), "PYTHONFAULTHANDLER": "1", "PYTHONUNBUFFERED": "1"}, prefix
     )

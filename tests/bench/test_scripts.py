@@ -81,7 +81,9 @@ def list_results() -> list[Path]:
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("name", [name for name in NAMES if name not in NO_BENCHMARKS])
-def test_benchmark_runs_and_leaves_the_results_alone(name: str, request: pytest.FixtureRequest) -> None:
+def test_benchmark_runs_and_leaves_the_results_alone(name, request, tmp_path, monkeypatch) -> None:
+    for variable in ("XDG_STATE_HOME", "ZLB_STATE_DIR"):
+        monkeypatch.setenv(variable, str(tmp_path / "user"))
     if name == "sandbox":
         request.getfixturevalue("working_sandbox")
     if name == "gateway_mix" and not (shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")):
@@ -100,6 +102,7 @@ def test_benchmark_runs_and_leaves_the_results_alone(name: str, request: pytest.
     assert done.returncode == 0, done.stderr
     assert re.search(r"\d", done.stdout)
     assert {path: path.stat().st_mtime_ns for path in list_results()} == kept
+    assert not (tmp_path / "user").exists()
 
 
 def test_a_suite_of_requests_is_tried(tmp_path: Path) -> None:
@@ -130,6 +133,12 @@ def test_the_knee_is_near_the_top_of_a_curve_that_still_rises() -> None:
 def test_the_readme_lists_every_script() -> None:
     listed = set(re.findall(r"\]\((\w+)\.py\)", (BENCH / "README.md").read_text()))
     assert listed == {path.stem for path in BENCH.glob("*.py")}
+
+
+def test_every_script_gets_the_temporary_state_of_the_support_package() -> None:
+    importing = re.compile(r"(?m)^(from|import) (support|gateway)\b")
+    others = [name for name in NAMES if not importing.search((BENCH / f"{name}.py").read_text())]
+    assert others == ["history"]  # a client of the cluster that the user names, so it needs the user's keys
 
 
 def test_no_test_imports_from_the_benchmarks() -> None:

@@ -25,7 +25,8 @@ def demo(spawn: Callable[..., Process], tmp_path: Path, tmp_path_factory: pytest
     """A running `zlb demo` that gives nobody time to read. Its temporary files and home are in `tmp_path`."""
     module = tmp_path_factory.mktemp("module") / "quick_demo.py"
     module.write_text(QUICKLY)
-    more = {"TMPDIR": str(tmp_path), "HOME": str(tmp_path), "PYTHONPATH": str(module.parent)}
+    more = dict.fromkeys(("TMPDIR", "HOME", "XDG_STATE_HOME", "ZLB_STATE_DIR"), str(tmp_path))
+    more["PYTHONPATH"] = str(module.parent)
     return spawn(Process, module.stem, prefix=("env",), more=more)  # no fork: those have our environment
 
 

@@ -13,8 +13,24 @@ import psutil
 import pytest
 
 from tests.support.skips import needs_file_modes
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def environment(environment: dict[str, str], tmp_path: Path) -> Iterator[dict[str, str]]:
+    """An environment in which an example must leave no file and no process."""
+    home = tmp_path / "home"
+    home.mkdir()
+    yield environment | dict.fromkeys(("HOME", "TMPDIR", "XDG_STATE_HOME", "ZLB_STATE_DIR"), str(home))
+    assert not [path for path in home.rglob("*") if not path.is_dir()]
+    wait_until(lambda: not list_processes(home))
+
+
+def list_processes(home: Path) -> list[psutil.Process]:
+    processes = psutil.process_iter(["environ"], ad_value={})
+    return [process for process in processes if process.info["environ"].get("HOME") == str(home)]
 
 
 def ends_in_14_zero_bits(n: int) -> bool:
@@ -59,16 +75,23 @@ def test_two_peers_narrates_and_asks_for_nothing(root: Path, environment: dict[s
 
 
 @needs_file_modes
-def test_two_peers_shows_why_a_peer_did_not_start(root: Path, environment: dict[str, str]) -> None:
-    said = read_stderr(environment | {"ZLB_TRACKERS": "bad://"}, root / "examples/two_peers.sh", code=1)
-    assert "Peer A did not start" in said and "bad://" in said
+def test_two_peers_shows_why_a_peer_did_not_start(
+    root: Path, environment: dict[str, str], tmp_path: Path
+) -> None:
+    examples = shutil.copytree(root / "examples", tmp_path / "examples")
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/zlb").symlink_to(root / "bin/zlb")
+    said = read_stderr(environment, examples / "two_peers.sh", code=1)
+    assert "Peer A did not start" in said and "bin/zlb-peer" in said
 
 
 @needs_file_modes
 def test_two_gateways_reports_that_pip_failed(root: Path, tmp_path: Path) -> None:
     venv.create(tmp_path / ".venv", symlinks=True, with_pip=False)
     examples = shutil.copytree(root / "examples", tmp_path / "examples")
-    said = read_stderr({}, tmp_path / ".venv/bin/python", examples / "two_gateways.py", code=1)
+    said = read_stderr(
+        {"PYTHONPATH": str(root)}, tmp_path / ".venv/bin/python", examples / "two_gateways.py", code=1
+    )
     assert "could not install aiohttp" in said and "Traceback" not in said
 
 
@@ -89,33 +112,22 @@ def test_peers_share_tasks_though_one_is_killed_and_one_stopped(
     assert last.startswith("80 tasks done by ") and last.endswith(" 0 lost") and " 1 peers" not in last
 
 
-@pytest.fixture
-def traceless(environment: dict[str, str], tmp_path: Path) -> Iterator[dict[str, str]]:
-    """An environment in which an example must leave no file and no process."""
-    home = tmp_path / "home"
-    home.mkdir()
-    yield environment | dict.fromkeys(("HOME", "TMPDIR", "XDG_STATE_HOME", "ZLB_STATE_DIR"), str(home))
-    assert not list(home.iterdir())
-    processes = psutil.process_iter(["environ"], ad_value={})
-    assert not [process for process in processes if process.info["environ"].get("HOME") == str(home)]
-
-
-def test_feed_reaches_three_levels_and_outlives_a_follower(root: Path, traceless: dict[str, str]) -> None:
-    steps = [line.strip() for line in run(root, traceless, "feed_tree.py") if line.startswith(" ")]
+def test_feed_reaches_three_levels_and_outlives_a_follower(root: Path, environment: dict[str, str]) -> None:
+    steps = [line.strip() for line in run(root, environment, "feed_tree.py") if line.startswith(" ")]
     assert steps[:3] == ["A joins on level 1", "B joins on level 2", "C joins on level 3"]
     assert steps[3:6] == ["A receives 21.5", "B receives 21.5", "C receives 21.5"]
     assert steps[6:] == ["B receives 21.6", "C receives 21.6"]
 
 
-def test_open_file_outlives_both_servers(root: Path, traceless: dict[str, str]) -> None:
-    results = [line.split(" = ")[1] for line in run(root, traceless, "file_servers.py") if " = " in line]
+def test_open_file_outlives_both_servers(root: Path, environment: dict[str, str]) -> None:
+    results = [line.split(" = ")[1] for line in run(root, environment, "file_servers.py") if " = " in line]
     assert results == ["0", "7", "5", "0", "b'hello, world'"]
 
 
 def test_gateway_avoids_the_backends_of_another_and_outlives_it(
-    root: Path, traceless: dict[str, str]
+    root: Path, environment: dict[str, str]
 ) -> None:
-    lines = run(root, traceless, "two_gateways.py")
+    lines = run(root, environment, "two_gateways.py")
     busy, before, after = (line.split(": ")[1].split() for line in lines if line.startswith("  B "))
     (idle,) = {"1", "2", "3"} - set(busy)
     assert before == [idle] * 20

@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable
 from contextlib import ExitStack, chdir, suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 import click
@@ -30,6 +29,7 @@ from zlb.core.work import StopRule
 from zlb.drivers.system.process_trees import ProcessTree
 from zlb.drivers.system.signals import list_stop_signals
 from zlb.drivers.system.sockets import HAS_IPC
+from zlb.drivers.temporary_state import temporary_state
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -87,7 +87,7 @@ def demo(web: bool) -> None:
     if web:
         require_web_extra()
     with ExitStack() as stack:
-        stack.enter_context(chdir(stack.enter_context(TemporaryDirectory(prefix="zlb-demo-"))))
+        stack.enter_context(chdir(stack.enter_context(temporary_state())))
         grid = DemoGrid()
         stack.callback(grid.close)
         for number in list_stop_signals():
@@ -149,12 +149,8 @@ class DemoGrid:
 
     def start(self) -> None:
         """Start all six, and a client of the trackers."""
-        from zlb.drivers.system.directories import default_state_dir
         from zlb.tracker.tracker_client import Trackers
 
-        for variable in [name for name in os.environ if name.startswith("ZLB_")]:
-            del os.environ[variable]  # meant for other commands
-        os.environ["ZLB_KERNEL_DIR"] = "kernels"
         at = self._endpoints
         cluster = ",".join(f"{name}={at[name]}" for name in TRACKERS)
         for name in TRACKERS:
@@ -163,7 +159,7 @@ class DemoGrid:
         os.environ["ZLB_TRACKERS"] = ",".join(at[name] for name in TRACKERS)
         for name in PEERS:
             self._start(name, "peer", "--state-dir", f"{name}.state", "--listen", at[name], "--slots", "1")
-        self._trackers = Trackers(tuple(at[name] for name in TRACKERS), state_dir=default_state_dir())
+        self._trackers = Trackers(self.tracker_endpoints)
         self._trackers.unwanted = lambda: not self._left.empty()
 
     @property
