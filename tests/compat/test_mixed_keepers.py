@@ -6,7 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.compat.releases import CURRENT, PREVIOUS, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, pair_releases
+from tests.compat.releases import (
+    CURRENT,
+    PREVIOUS,
+    RELEASE_0_4,
+    RELEASE_0_5,
+    RELEASE_0_6,
+    RELEASE_0_7,
+    pair_releases,
+)
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -126,6 +134,19 @@ def test_a_keeper_gives_slot_numbers_or_fails_the_items(lab, release):
         assert submitter.run("wait", job).out == "1\n1\n"
     else:
         assert "needs zlb 0.7.0" in submitter.run("wait", job, code=6).err
+
+
+@pytest.mark.parametrize("release", [RELEASE_0_7, CURRENT])
+def test_any_peer_takes_alternative_labels_but_only_a_new_keeper(lab, release):
+    lab.start_keeper(release)
+    submitter = lab.install_submitter(CURRENT)
+    work = "--label", "absent|lab", "echo", ":::", "a"
+    assert submitter.run("run", *work).out == "a\n"
+    detach = "run", "--detach", "--keeper", "lab", *work
+    if release == CURRENT:
+        assert submitter.run("wait", submitter.run(*detach).out.strip()).out == "a\n"
+    else:
+        assert "alternative labels need zlb 0.8.0" in submitter.run(*detach, code=6).err
 
 
 def test_a_job_keeps_its_name_on_an_old_keeper(lab):

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.modes.choices import choice, flag
 from tests.modes.outcomes import JOB_LOG
 from tests.modes.surroundings import SHOUT_CALLS, SHOUT_SCRIPT
-from tests.modes.work import TIMEOUT_S, Body, Work
+from tests.modes.work import ANY_MACHINE, TIMEOUT_S, Body, Work
 
 BODIES = {
     "print": Body("cat {}"),
@@ -309,6 +309,7 @@ class Commands(Work):
             (self.style in ("-n1", "-l1", "--verbose"), [self.style]),
             (self.job_log and self.edition != "draft", ["--joblog", JOB_LOG]),
             (self.harmless, [self.harmless]),
+            (self.has_labels, ["--label", ANY_MACHINE]),
             (self.mistake == "label", ["--label", "mistyped"]),
         ):
             if is_wanted:

@@ -6,7 +6,7 @@ from pathlib import Path
 from textwrap import indent
 
 from tests.modes.choices import choice, flag
-from tests.modes.work import TIMEOUT_S, Body, Work
+from tests.modes.work import ANY_MACHINE, TIMEOUT_S, Body, Work
 
 BODIES = {
     "pure": Body("value = len(path.name)", reads_item=False),
@@ -387,6 +387,8 @@ class Map(Work):
         view = "grid"
         if self.output_patterns:
             view = f"grid.options(outputs={self.body.outputs[0]!r})"
+        if self.has_labels:
+            view += f".options(labels={ANY_MACHINE!r})"
         if self.failure == "timeout":
             view += f".options(timeout={TIMEOUT_S})"
         arguments = ["functools.partial(work)" if self.is_partial else "work", "paths"]

@@ -27,6 +27,8 @@ SIZES = tuple(threshold + step for threshold in THRESHOLDS for step in (-1, 0, 1
 INPUT_BYTES_MAX = 130 * MIB
 """Of all items together. The machines' disks are in memory."""
 TIMEOUT_S = 6
+ANY_MACHINE = "absent|laptop|Desk1|desk2|desk3"
+"""Alternative labels, of which each machine has one."""
 
 
 @dataclass(frozen=True)
@@ -51,6 +53,8 @@ class Work:
     """Whether the first items that run at the same time end in reverse order."""
     remarks: bool = flag(0.5)
     """Whether each item prints a line on stderr."""
+    has_labels: bool = flag(0.12)
+    """Whether it asks for `ANY_MACHINE`."""
     edition: str = "first"
     """Not drawn: a morning may use a `draft` before it, or an `edited` or `rewritten` one afterwards."""
     if_changed: str = ""
@@ -65,7 +69,7 @@ class Work:
 
     def suits_release_0_7(self) -> bool:
         """Whether that release has all of its options."""
-        return True
+        return not self.has_labels
 
     def suits_release_0_6(self) -> bool:
         return True

@@ -12,6 +12,7 @@ from functools import partial
 from tests.simulated.fault_mixes import draw_faults
 from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import PeerConfig, WorkerConfig
+from zlb.core.labels import has_alternatives
 from zlb.core.limits import MS, NO_PEER_NS_MAX, SECOND
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.peer import Peer
@@ -282,6 +283,7 @@ class CallsScenario:
             return None
         call = self._queue[0]
         may_prefetch = call.retries and not (call.attempts or call.cores or call.memory or call.gpus)
+        may_prefetch = may_prefetch and not has_alternatives(call.labels)
         cost_ns = (call.expected_ns or call.duration_ns) if may_prefetch else 0
         if ahead_ns and not 0 < cost_ns <= ahead_ns:
             return None

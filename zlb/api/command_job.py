@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import pickle
+import shlex
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import CancelledError
 from contextlib import closing
@@ -30,6 +31,7 @@ from zlb.commands.placeholders import Item
 from zlb.commands.running import CommandRows, CommandRun, label_item
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import count
+from zlb.core.labels import SEPARATOR
 from zlb.jobs.attached import AttachedMap
 from zlb.maps.journal import ItemNote
 from zlb.maps.plan import MapPlan, MapRequest
@@ -158,7 +160,12 @@ class CommandJob:
 
         project = self._run.plan.project
         with Submission(
-            self._find_target(), keeper, COMMANDS.name, self._name, project=self._options.project
+            self._find_target(),
+            keeper,
+            COMMANDS.name,
+            self._name,
+            self._options.project,
+            self._options.labels,
         ) as submission:
             if self._needs_peers():
                 submission.require_peers()
@@ -229,9 +236,10 @@ class CommandJob:
             return
         if not self._calls.explain_misfit(self._options._replace(cores=0, memory=0, gpus=0)):
             return
-        flags = " ".join(f"--label {label}" for label in labels)
+        flags = " ".join(f"--label {shlex.quote(label)}" for label in labels)
         if target.endpoints:
-            remedy = f"Start zlb peer {flags} on one, or pass --wait to wait for it"
+            peer_flags = " ".join(f"--label {label.partition(SEPARATOR)[0]}" for label in labels)
+            remedy = f"Start zlb peer {peer_flags} on one, or pass --wait to wait for it"
             log.warning("no machine that answers matches %s. %s", flags, remedy)
         else:
             log.warning("%s needs a peer, but this run uses only this machine", flags)

@@ -307,7 +307,9 @@ class Grid(Executor):
         from zlb.jobs.submitter.submission import Submission
 
         target = self._machines.find_target()
-        with Submission(target, keeper, FUNCTIONS.name, project=self._options.project) as submission:
+        with Submission(
+            target, keeper, FUNCTIONS.name, project=self._options.project, labels=self._options.labels
+        ) as submission:
             submission.submit(request, self._calls.program, self._machines.describe_rules(request))
         submission.follow_start()
         if keeper is None and submission.keeper.node:
@@ -367,7 +369,8 @@ class Grid(Executor):
             cores: The slots that a call reserves.
             outputs: Glob patterns of the files to bring back from a call (docs/guides/overnight.md).
             gpus: The number of devices that a call gets, or its share of one (docs/guides/gpus.md).
-            labels: Run only on machines that have all of these labels.
+            labels: Run only on machines that have all of these labels. With `"a|b"`, the first free peer that has
+                either takes the call.
         """
         if outputs is not None:
             from zlb.workspace.inputs.input_files import read_patterns

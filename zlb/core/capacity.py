@@ -20,6 +20,7 @@ from collections.abc import Collection, Hashable, Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.core.devices import WHOLE_DEVICE, DeviceAccount
+from zlb.core.labels import describe_missing, match_label
 from zlb.core.limits import MS, SECOND
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ class Needs(NamedTuple):
     gpus: int = 0
     """An amount: see `devices.py`. All levels share the devices."""
     labels: tuple[str, ...] = ()
-    """The machine must have all of these. They are not used up."""
+    """The machine must match all of these: see `labels.py`. They are not used up."""
     devices: tuple[str, ...] = ()
     """Those that `gpus` stands for. Choose them with `DeviceAccount.choose` just before `acquire`."""
 
@@ -63,8 +64,8 @@ def explain_misfit(needs: Needs, slots: int, memory: int, gpus: int = 0, labels:
     if needs.gpus > gpus * WHOLE_DEVICE:
         return f"gpus={needs.gpus / WHOLE_DEVICE:g} exceeds the number of GPUs that it offers ({gpus})"
     for label in needs.labels:
-        if label not in labels:
-            return f"it lacks the label {label}"
+        if not match_label(label, labels):
+            return describe_missing(label)
     return ""
 
 

@@ -1,20 +1,18 @@
-"""How much of each of a machine's GPUs is taken, and the labels by which calls choose machines.
+"""How much of each of a machine's GPUs is taken.
 
 An *amount* of GPUs is an integer, so that shares add up exactly. It is either part of one device, or whole devices.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
-from zlb.core.limits import DEVICES_MAX, LABELS_MAX
+from zlb.core.limits import DEVICES_MAX
 
 WHOLE_DEVICE = 10_000
 SHARE_MIN = 0.01
 GPUS_TAKEN = "its GPUs are in use by another run or peer of the same account"
-LABEL = re.compile(r"[\w.:=+-]{1,64}", re.ASCII)
 
 
 def read_gpus(gpus: object) -> float:
@@ -27,22 +25,6 @@ def read_gpus(gpus: object) -> float:
         rule = f"a whole number up to {DEVICES_MAX}, or a share of one device from {SHARE_MIN} to 1"
         raise ValueError(f"gpus must be {rule}, not {gpus!r}")
     return float(gpus)  # type: ignore[arg-type]
-
-
-def read_labels(labels: Iterable[str] | str) -> tuple[str, ...]:
-    """Return labels in lower case, as host names are compared. Raise `ValueError`."""
-    given = list(labels) if isinstance(labels, Iterable) and not isinstance(labels, str) else [labels]
-    for label in given:
-        if not (isinstance(label, str) and LABEL.fullmatch(label)):
-            raise ValueError(f"a label must have 1 to 64 letters, digits or any of ._:=+-, not {label!r}")
-    if len(given) > LABELS_MAX:
-        raise ValueError(f"there can be at most {LABELS_MAX} labels, not {len(given)}")
-    return tuple(sorted({label.lower() for label in given}))
-
-
-def list_name_labels(host: str, member: str = "") -> tuple[str, ...]:
-    """Return the labels that a machine has without asking: its host name, also without the domain, and its name."""
-    return read_labels(filter(LABEL.fullmatch, (host, host.partition(".")[0], member)))
 
 
 def to_amount(gpus: float) -> int:

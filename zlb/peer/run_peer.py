@@ -15,11 +15,11 @@ import zmq
 
 from zlb.core import endpoints
 from zlb.core.config import DeviceConfig, NeighboursConfig, PeerConfig, WorkerConfig
-from zlb.core.devices import list_name_labels
 from zlb.core.effects import Effect, Emit
 from zlb.core.errors import ErrorCode, ExitCode, ZlbError
 from zlb.core.events import Event, NameTaken, Notice, RosterKnown
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.labels import list_name_labels
 from zlb.core.limits import DEVICES_MAX
 from zlb.core.work import TASK_FAMILY
 from zlb.drivers.bus import Bus

@@ -78,6 +78,8 @@ class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
     """The newest format of a job folder that it reads."""
     linked: Annotated[tuple[Name, ...], Meta(max_length=limits.ADDRESSES_KEPT_MAX)] | None = None
     """The machines with which it has direct links; None if it does not say, or if they are too many."""
+    knows_alternatives: bool = False
+    """Whether it matches a label such as `a|b`. An older keeper would wait for a peer of that name."""
 
 
 class JobRequest(Message, frozen=True):

@@ -53,6 +53,7 @@ from zlb.core import humanize
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.devices import to_amount
 from zlb.core.grid_errors import JobFailed, WorkerLost
+from zlb.core.labels import has_alternatives
 from zlb.drivers.system.errors import FULL_DISK_ERRORS
 from zlb.protocols.calls.attempts import (
     CRASHED,
@@ -162,7 +163,10 @@ def may_prefetch(options: Options) -> bool:
     """Return whether calls may share a batch, and wait behind others on a peer.
 
     If that peer is lost they may all have started, so they need a retry to spare. Limits apply to a whole batch.
+    A call with alternative labels is for the peer that is free first, which is not known in advance.
     """
+    if options.labels and has_alternatives(options.labels):
+        return False
     return (
         options.retries > 0
         and options.timeout is None

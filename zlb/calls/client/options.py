@@ -9,7 +9,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zlb.core.capacity import Needs
-from zlb.core.devices import read_gpus, read_labels, to_amount
+from zlb.core.devices import read_gpus, to_amount
+from zlb.core.labels import read_wanted_labels
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX, SECOND, SLOTS_MAX
 from zlb.workspace.parts import OtherParts, ProjectParts
 
@@ -73,7 +74,7 @@ class Options(NamedTuple):
         if "gpus" in changed:
             changed["gpus"] = read_gpus(changed["gpus"])
         if "labels" in changed:
-            changed["labels"] = read_labels(changed["labels"])
+            changed["labels"] = read_wanted_labels(changed["labels"])
         return self._replace(**changed)
 
     @property

@@ -19,7 +19,8 @@ from zlb.calls.packing.call_batch import Batch, NextBatch
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.calls.pool.worker_launch import EarlyWorker
 from zlb.core.capacity import ONE_SLOT, Capacity, Needs
-from zlb.core.devices import GPUS_TAKEN, DeviceAccount, list_name_labels
+from zlb.core.devices import GPUS_TAKEN, DeviceAccount
+from zlb.core.labels import list_name_labels
 from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER
 from zlb.drivers.account_locks import CoreLocks, DeviceLocks

@@ -28,7 +28,6 @@ from zlb.cli.options.store_option import store_dir_option
 from zlb.cli.output.event_log import EventLog
 from zlb.core import endpoints, humanize
 from zlb.core.config import BALANCING_POLICY
-from zlb.core.devices import read_labels
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import (
     DataFetched,
@@ -41,6 +40,7 @@ from zlb.core.events import (
     WorkerAccused,
 )
 from zlb.core.ids import Endpoint
+from zlb.core.labels import read_labels
 from zlb.drivers.free_ports import find_free_port
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
 from zlb.drivers.running_nodes import NodeEntry

@@ -256,7 +256,7 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     heading=WHERE,
     metavar="NAME",
     multiple=True,
-    help="Run only on machines with this label or host name. Repeatable.",
+    help="Run only on machines with this label or host name; with 'A|B', either. Repeatable.",
 )
 @shared.option(
     "--detach",

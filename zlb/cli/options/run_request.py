@@ -15,8 +15,9 @@ from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.run_project import complete_option, read_project
 from zlb.cli.options.run_spellings import complete_line_counts, read_escapes, resolve_alias
-from zlb.core.devices import read_gpus, read_labels
+from zlb.core.devices import read_gpus
 from zlb.core.errors import ZlbError
+from zlb.core.labels import read_wanted_labels
 from zlb.core.limits import SECOND, SLOTS_MAX
 from zlb.drivers.system.gpus import refuse_gpu_variables
 
@@ -351,7 +352,7 @@ def _read_options(flags: dict[str, Any]) -> RunOptions:
         is_live=flags["line_buffer"],
         tags_lines=flags["tag"] or bool(flags["tagstring"]),
         gpus=read_gpus(flags["gpus"] or 0),
-        labels=read_labels(flags["label"] or ()),
+        labels=read_wanted_labels(flags["label"] or ()),
         echo_stream=_choose_echo_stream(flags),
         job_log=job_log,
         appends_to_log=appends_to_log,

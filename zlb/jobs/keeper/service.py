@@ -282,6 +282,7 @@ class KeeperService:
             str(self._state_dir),
             FORMAT.version,
             self._list_linked(),
+            knows_alternatives=True,
         )
 
     def _list_linked(self) -> tuple[str, ...] | None:

@@ -53,14 +53,18 @@ class KeeperChoice(NamedTuple):
 class _Offers:
     """What the peers have answered."""
 
-    def __init__(self, peers: JobPeers, key: bytes, project: ProjectParts | None) -> None:
+    def __init__(
+        self, peers: JobPeers, key: bytes, project: ProjectParts | None, labels: tuple[str, ...]
+    ) -> None:
         replies = peers.ask_each(peers.discover(), AskToKeep(key, PYTHON, FORMAT.version))
         self.all = {
             node: reply.offer or KeeperOffer("", bytes(32), reply.refusal, False, 0, "")
             for node, reply in replies.items()
         }
         self.others = {node: offer for node, offer in self.all.items() if find_machine(node) != peers.machine}
-        self._refusals = explain_refusals(self.others, project is not None, bool(project and project.others))
+        self._refusals = explain_refusals(
+            self.others, project is not None, bool(project and project.others), labels
+        )
         self.ranks = {
             node: Rank(offer.stays_on, peers.is_owners_key(offer.key), True, offer.free_bytes)
             for node, offer in self.others.items()
@@ -77,7 +81,9 @@ class _Offers:
         return "; ".join(f"{self.name(node)}: {humanize.text(self._refusals[node])}" for node in refused)
 
 
-def choose_keeper(target: GridTarget, name: str | None, project: ProjectParts | None = None) -> KeeperChoice:
+def choose_keeper(
+    target: GridTarget, name: str | None, project: ProjectParts | None = None, labels: tuple[str, ...] = ()
+) -> KeeperChoice:
     """`name` is a host name, or the name of a machine in the grid. Raise `ZlbError`."""
     here = read_host_name()
     grid = find_grid(target.state_dir)
@@ -92,7 +98,7 @@ def choose_keeper(target: GridTarget, name: str | None, project: ProjectParts | 
     from zlb.jobs.job_peers import JobPeers
 
     with JobPeers(target.endpoints, target.state_dir) as peers:
-        offers = _Offers(peers, own_key(target.state_dir).public, project)
+        offers = _Offers(peers, own_key(target.state_dir).public, project, labels)
         may_lack_python = peers.list_pythons() not in (set(), {PYTHON})
     warn_of_down_hosts(target.state_dir, offers.all)
     has_peers = target.is_named or bool(offers.all)

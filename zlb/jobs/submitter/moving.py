@@ -47,6 +47,7 @@ from zlb.jobs.submitter.takeover import check_move
 from zlb.jobs.submitter.upload import JobUpload
 from zlb.membership.grid_target import find_target
 from zlb.membership.signing_key import own_key
+from zlb.protocols.jobs.choice import explain_unknown_labels
 from zlb.protocols.jobs.life import JobControl
 from zlb.protocols.jobs.moving import restart_summary
 from zlb.store.blobs import Blob
@@ -138,7 +139,12 @@ class JobMove:
         if note.token and self._machine:
             self._require_directory(link, note.token)
         with closing(SpareReader(self._folder, note.destination.project_root)) as spare:
-            rules = self._adapt_rules(spare.read_plan(), needs_directory=bool(note.token))
+            plan = spare.read_plan()
+            if self._keeper.offer and (
+                why := explain_unknown_labels(self._keeper.offer, plan.options.labels)
+            ):
+                raise Refused(f"{self._keeper.host} cannot keep {self._folder.job}: {why}")
+            rules = self._adapt_rules(plan, needs_directory=bool(note.token))
             try:
                 self._upload(spare, collected, link, rules)
             except OSError:

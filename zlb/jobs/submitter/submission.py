@@ -68,11 +68,12 @@ class Submission:
         kind: JobKind,
         name: str = "",
         project: ProjectParts | None = None,
+        labels: tuple[str, ...] = (),
     ) -> None:
         if target.engine is not None:
             raise ValueError("a job cannot be detached on an engine, which has no keeper")
         self._target = target
-        self.keeper = choose_keeper(target, keeper, project)
+        self.keeper = choose_keeper(target, keeper, project, labels)
         self._summary = describe_new_job(kind, "", keeper=self.keeper.host, given_name=name)
         self.folder = JobFolder.locate(target.state_dir, self._summary.job)
         self.is_local_only = not self.keeper.has_peers

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.limits import SECOND
+from zlb.core.timers import NEVER
 from zlb.wire.call_batches import RunSetup
 
 if TYPE_CHECKING:
@@ -44,6 +45,9 @@ class RunAdmission:
         """Whether it may be waiting in the capacity's line."""
         self._refused = Needs()
         """What the latest batch that had to wait has asked for."""
+        self.vacancy_ns = 0
+        """From a batch that has set it, until nothing waits or is stalled. Meanwhile `watch_vacancy` finds stalls."""
+        self._vacant_since = NEVER
 
     @property
     def running(self) -> int:
@@ -68,6 +72,8 @@ class RunAdmission:
         if not (self.ready or self.is_stalled):
             self._served_at = now
         self.ready[batch.number] = setup, batch
+        if batch.vacancy_ns:
+            self.vacancy_ns = min(batch.vacancy_ns, STALL_NS)
 
     def admit(self, now: int) -> list[tuple[RunSetup, CallBatch]]:
         """Acquire for as many batches as possible, and return them."""
@@ -128,9 +134,27 @@ class RunAdmission:
 
     def check_stall(self, now: int) -> None:
         """A stall outlasts the batches that were taken back, until one would fit. Other peers are preferred so long."""
+        if self.vacancy_ns:
+            return
         has_waited = self.is_suspended or (self.ready and now - self._served_at >= STALL_NS)
         would_wait = self.is_stalled and (self.ready or not self._capacity.has_free(self._refused))
         self.is_stalled = bool(has_waited or would_wait) and self._capacity.is_shared(self, self.level)
+
+    def watch_vacancy(self, now: int) -> int:
+        """Like `check_stall`, but without its delay. Call it after each `admit`, and at the time that it returns."""
+        has_no_room = self.is_stalled and not self._capacity.has_free(self._refused)
+        if self.ready or self.is_suspended or has_no_room:
+            self.is_stalled = self._capacity.is_shared(self, self.level)
+            self._vacant_since = NEVER
+            return NEVER
+        self._vacant_since = min(self._vacant_since, now)
+        report_at = self._vacant_since + self.vacancy_ns
+        if self.is_stalled and now < report_at:
+            return report_at
+        self.is_stalled = False
+        self.vacancy_ns = 0
+        self._vacant_since = NEVER
+        return NEVER
 
     def _sum_held(self) -> Needs:
         held = self._held.values()

@@ -810,6 +810,8 @@ class CallHost(Core):
         if must_unqueue and not run.is_unqueueing:
             self._emit(StopBatches(run.number, RecallBatches(tuple(run.started), running=False)))
         run.is_unqueueing = must_unqueue
+        if admission.vacancy_ns:
+            self._check_stalls_at = min(self._check_stalls_at, admission.watch_vacancy(now))
         if admission.ready or admission.is_stalled or admission.is_suspended:
             self._check_stalls_at = min(self._check_stalls_at, now + STALL_NS // 2)
 

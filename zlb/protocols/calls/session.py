@@ -15,6 +15,7 @@ from zlb.core.ids import NodeId, find_machine
 from zlb.core.limits import MS
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.admission import STALL_NS, find_needs
+from zlb.protocols.calls.alternatives import bind_batch
 from zlb.protocols.calls.attempts import History
 from zlb.protocols.calls.call_times import CallTimes
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
@@ -105,6 +106,9 @@ class CallAttempt:
     printed_bytes: int = 0
     reused: Collection[BlobData] = ()
     """Those of `blobs` that have an origin."""
+    has_alternatives: bool = False
+    visited: tuple[NodeId, ...] = ()
+    """The peers to which it was sent, if it has alternative labels. See `alternatives.py`."""
 
 
 class PeerSession:
@@ -238,6 +242,8 @@ class PeerSession:
         self, now: int, attempt: CallAttempt, adapt: Callable[[RunSetup], RunSetup] | None = None
     ) -> None:
         batch, setup = attempt.batch, attempt.setup
+        if attempt.has_alternatives:
+            batch = bind_batch(attempt, self)
         if setup is not self._setup:
             self._setup = setup
             self.blobs.send_sizes(attempt.setup_blobs, setup.files)

@@ -32,11 +32,13 @@ from zlb.core.disk_room import NO_ROOM
 from zlb.core.effects import Effect
 from zlb.core.events import FunctionsAnswered
 from zlb.core.ids import NodeId, find_machine
+from zlb.core.labels import has_alternatives
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.absences import SILENT_NS_MIN, Absences, list_movable
+from zlb.protocols.calls.alternatives import skip_busy
 from zlb.protocols.calls.attempts import list_failed_peers
 from zlb.protocols.calls.channel import BlobData
 from zlb.protocols.calls.events import (
@@ -178,6 +180,12 @@ class CallScheduler(Core):
         """When a batch was last lost with its machine."""
         self._held_since = NEVER
         """Since when there have always been unplaced batches."""
+        self._held_needs: set[Needs] = set()
+        """During `_fill`: the answers of `holds_back`."""
+        self._unplaced_max = limits.UNPLACED_BATCHES_MAX
+        """During `_fill`: how many batches may be unplaced."""
+        self._has_alternatives = False
+        """Whether any batch so far has had alternative labels."""
         self._absences = Absences(self)
         self._quarantine = Quarantine(self, self.sessions)
         self._stalled: list[PeerSession] = []
@@ -644,6 +652,8 @@ class CallScheduler(Core):
             self._discovered_at = now + DISCOVERY_NS
         # The repeats of moved batches are queued only after this returns, so their slots stay free until then.
         if not (self._stalled and self._move_stalled(now, overtakes=True)):
+            if self._has_alternatives:
+                self._steal(now, only_alternatives=True)
             if self.unplaced:
                 for number, attempt in list(self.unplaced.items()):
                     if self._place(now, attempt):
@@ -669,8 +679,12 @@ class CallScheduler(Core):
         is_limited = self.batches_max != NEVER
         if is_limited and now == self._lost_at:
             return  # its repeat is queued after this step, and with `-j1` the next item must not overtake it
+        self._held_needs.clear()
+        self._unplaced_max = limits.UNPLACED_BATCHES_MAX
+        for waiting in self.unplaced.values():
+            self._note_held(waiting)
         # With no slots at all, one batch is taken so that the wait can be explained, and ended.
-        while len(self.unplaced) < limits.UNPLACED_BATCHES_MAX and not (is_limited and self._is_capped()):
+        while len(self.unplaced) < self._unplaced_max and not (is_limited and self._is_capped()):
             usable = sessions
             if self.unplaced and self._quarantine.suspects:
                 # Their free slots would draw in ever more batches that they do not get.
@@ -681,8 +695,7 @@ class CallScheduler(Core):
             if (attempt := self._take(now, feed, 0)) is None:
                 self._steal(now)
                 return
-            if not self._place(now, attempt):
-                self.unplaced[attempt.batch.number] = attempt
+            self._place_or_hold(now, attempt)
         hungry = [] if self.unplaced or is_limited else list(sessions)
         while hungry:
             session = hungry.pop(0)
@@ -700,13 +713,30 @@ class CallScheduler(Core):
                 ):
                     self._send_attempt(now, session, attempt)
                     hungry.append(session)
-                elif not self._place(now, attempt):
-                    self.unplaced[attempt.batch.number] = attempt
+                else:
+                    self._place_or_hold(now, attempt)
+
+    def _place_or_hold(self, now: int, attempt: CallAttempt) -> None:
+        if not self._place(now, attempt):
+            self.unplaced[attempt.batch.number] = attempt
+            self._note_held(attempt)
+
+    def _note_held(self, attempt: CallAttempt) -> None:
+        if attempt.history or attempt.failures or attempt.eligibility:
+            return
+        needs = attempt.batch.needs
+        if attempt.has_alternatives and needs not in self._held_needs:
+            self._unplaced_max += (
+                1  # few peers make many combinations, which must not hide a call for a free one
+            )
+        self._held_needs.add(needs)
 
     def _take(self, now: int, feed: NextAttempt, ahead_ns: int) -> CallAttempt | None:
         attempt = feed(ahead_ns)
         if attempt is not None:
             attempt.taken_at = now
+            if attempt.batch.labels and has_alternatives(attempt.batch.labels):
+                attempt.has_alternatives = self._has_alternatives = True
             self._backlog = attempt.backlog
         elif not ahead_ns:
             self._backlog = 0
@@ -719,10 +749,7 @@ class CallScheduler(Core):
 
     def holds_back(self, needs: Needs) -> bool:
         """Return whether a batch with these needs waits here for a reason that would hold for the next one too."""
-        return any(
-            attempt.batch.needs == needs and not (attempt.history or attempt.failures or attempt.eligibility)
-            for attempt in self.unplaced.values()
-        )
+        return needs in self._held_needs
 
     def find_memory_max(self, needs: Needs) -> int:
         """Return the memory of the largest peer that suits the other needs, even an absent one. For any thread."""
@@ -755,6 +782,8 @@ class CallScheduler(Core):
         self, now: int, session: PeerSession, others: Collection[PeerSession], attempt: CallAttempt
     ) -> bool:
         times = session.times.get(attempt.batch.function_key)
+        if attempt.has_alternatives:
+            return False  # its peers may do different work, and it is for the first that is free
         if times is None or times.is_negligible(session.calls + attempt.calls):
             return False
         waiting = sum(other.calls for other in self.unplaced.values() if other is not attempt)
@@ -781,6 +810,8 @@ class CallScheduler(Core):
         else:
             suitable = list_suitable(now, self.sessions.values(), attempt)
         ready = list_with_devices(suitable, attempt, self.unplaced.values()) if batch.gpus else suitable
+        if attempt.visited:
+            ready = skip_busy(ready, suitable)
         if session := self._choose(now, list(filter(_get_has_room, ready)), suitable, attempt):
             if session.can_start(attempt):
                 self._emit(AttemptStarted(batch.number, session.node))
@@ -811,8 +842,8 @@ class CallScheduler(Core):
             self._quarantine.on_sent(now, session.node, attempt)
         return True
 
-    def _steal(self, now: int) -> None:
-        """Recall half of each queue for the peers that have run out of work."""
+    def _steal(self, now: int, only_alternatives: bool = False) -> None:
+        """Recall half of each queue, or its batches with alternative labels, for the peers that have a free slot."""
         thieves = None
         for session in self.sessions.values():
             if not session.attempts:
@@ -826,7 +857,9 @@ class CallScheduler(Core):
             if not thieves:
                 return
             queued = session.list_queued()
-            if not session.status.reason:
+            if only_alternatives:
+                queued = [attempt for attempt in queued if attempt.has_alternatives]
+            elif not session.status.reason:
                 queued = queued[len(queued) // 2 :]
             wanted = [
                 attempt

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from zlb.core.ids import NodeId, find_machine
+from zlb.core.labels import has_alternatives
 from zlb.wire.job_messages import KeeperOffer
 
 PROJECT_FORMAT = 3
@@ -28,7 +29,10 @@ class Rank(NamedTuple):
 
 
 def explain_refusals(
-    offers: Mapping[NodeId, KeeperOffer], has_project: bool = False, has_parts: bool = False
+    offers: Mapping[NodeId, KeeperOffer],
+    has_project: bool = False,
+    has_parts: bool = False,
+    labels: tuple[str, ...] = (),
 ) -> dict[NodeId, str]:
     """Return why each of the peers that cannot keep a job cannot.
 
@@ -45,6 +49,8 @@ def explain_refusals(
         machine = find_machine(node)
         if offer.refusal:
             refusals[node] = offer.refusal
+        elif why := explain_unknown_labels(offer, labels):
+            refusals[node] = why
         elif has_parts and offer.store_format < PARTS_FORMAT:
             refusals[node] = "a project with included paths needs zlb 0.7.0 or newer there"
         elif has_project and offer.store_format < PROJECT_FORMAT:
@@ -52,6 +58,13 @@ def explain_refusals(
         elif len(hosts[machine] - {""}) > 1 or len(folders[machine] - {""}) > 1:
             refusals[node] = SHARES_KEY
     return refusals
+
+
+def explain_unknown_labels(offer: KeeperOffer, labels: tuple[str, ...]) -> str:
+    """Return why a keeper cannot place calls with these labels; empty if it can."""
+    if has_alternatives(labels) and not offer.knows_alternatives:
+        return "alternative labels need zlb 0.8.0 or newer there"
+    return ""
 
 
 def choose_best(others: Mapping[NodeId, Rank], stays_on_here: bool) -> NodeId | None:
