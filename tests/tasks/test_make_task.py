@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from zlb.tasks import make_task
+from zlb.tasks import make_task, run_tasks
 
 
 @pytest.mark.parametrize(
@@ -32,3 +32,14 @@ def test_a_name_that_peers_would_refuse_is_invalid(name: str) -> None:
 def test_a_float_cost_becomes_the_integer_that_peers_accept() -> None:
     cost_ns = make_task("a", "sleep", {}, cost_ns=1e8).cost_ns
     assert type(cost_ns) is int and cost_ns == 10**8
+
+
+@pytest.mark.parametrize("tasks", [print, [print], [(print, 1)]])
+def test_a_function_in_place_of_a_task_gets_advice(tasks):
+    with pytest.raises(TypeError, match=r"use zlb\.Grid\(\)\.submit"):
+        run_tasks(tasks, (), print)
+
+
+def test_a_function_in_place_of_a_kernel_gets_advice():
+    with pytest.raises(TypeError, match=r"use zlb\.Grid\(\)\.submit"):
+        make_task("a", print, {})

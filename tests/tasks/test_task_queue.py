@@ -3,10 +3,13 @@
 import os
 import subprocess
 import sys
+import time
+from unittest.mock import Mock
 
 import pytest
 
 import zlb
+from tests.support.waiting import wait_until
 from zlb.calls.named_tasks import is_installed
 from zlb.tasks import task_queue
 
@@ -76,6 +79,22 @@ def test_calls_that_share_a_job_do_not_affect_each_other(site, state_dir, monkey
     )
     assert (crashing[0].result(0), crashing[3].result(0)) == ([1], [4])
     assert "SIGABRT" in str(crashing[1].exception(0)) and "KeyError" in str(crashing[2].exception(0))
+
+
+def test_lone_calls_do_not_wait_for_others_but_a_burst_does(site, state_dir, start_peer, monkeypatch):
+    clock = Mock(return_value=0.0)
+    monkeypatch.setattr(task_queue, "time", Mock(monotonic=clock))
+    gate = site / "gate"
+    with zlb.Grid(start_peer("--slots", "1").endpoint, state_dir=state_dir) as grid:
+        for number in range(5):
+            clock.return_value += 0.1
+            wait_until(grid.submit("echo", number, gate=str(gate)).running)
+        burst = [grid.submit("echo", number) for number in range(20)]
+        clock.return_value += 0.1
+        time.sleep(0.1)
+        assert not any(future.running() for future in burst)
+        gate.touch()
+    assert [future.result(0) for future in burst] == [[number] for number in range(20)]
 
 
 def test_an_exception_cancels_running_and_waiting_calls(site, state_dir):

@@ -30,6 +30,10 @@ from zlb.wire import values
 CONNECT_NS = 3 * SECOND
 COST_NS = 100 * MS
 """The default estimate of a task's run time. Peers correct it from measured times."""
+FUNCTION_ADVICE = (
+    "To run a Python function, use zlb.Grid().submit(function, ...). "
+    'If it is a named task that is installed on the peers, use zlb.Grid().submit("NAME", ...)'
+)
 
 
 def make_task(
@@ -45,6 +49,10 @@ def make_task(
 
     `name` must be unique. `cost_ns` estimates the run time on one slot.
     """
+    if not isinstance(kernel, str):
+        raise TypeError(f"kernel must be a name such as 'sha256', not {kernel!r:.80}. {FUNCTION_ADVICE}")
+    if callable(name):
+        raise ValueError(f"name must be a string, not {name!r:.80}. {FUNCTION_ADVICE}")
     if type(hits) is not int or not 1 <= hits <= HITS_PER_REPORT_MAX:
         raise ValueError(f"hits must be an integer from 1 to {HITS_PER_REPORT_MAX}, not {hits!r:.40}")
     try:
@@ -77,7 +85,11 @@ def run_tasks(
     only these peers are given tasks, which they share with others.
     Raise `ZlbError` (UNREACHABLE) when no peer answers.
     """
+    if callable(tasks):
+        raise TypeError(f"tasks must be a list of tasks from make_task, not {tasks!r:.80}. {FUNCTION_ADVICE}")
     for task in tasks:
+        if not isinstance(task, Task):
+            raise TypeError(f"a task must come from make_task, not be {task!r:.80}. {FUNCTION_ADVICE}")
         if max(task.search.stop - task.search.start, task.cost_ns) > COUNT_MAX:
             why = "the size of its range and its cost in ns must be below 2**64"
             raise ZlbError(f"task {task.id.rpartition('/')[2]}: {why}", ExitCode.USAGE)

@@ -1,8 +1,9 @@
 """Queues the calls that `Grid.submit` makes of named tasks, and runs many of them as one job.
 
 A job has a thread, a bus and several file descriptors, and takes some round trips to start, so a job for each call
-would exhaust the process after a hundred calls. Here a call starts at once only if no job is running. Otherwise it
-waits a moment for more calls, the longer the more jobs there are, and at the limit until one of them ends.
+would exhaust the process after a hundred calls. Calls that come one by one still get a job each, at once, while jobs
+are plentiful. Those of a burst wait a moment for more calls, the longer the more jobs there are, and at the limit until
+one of them ends.
 
 `submit` runs in the program's threads, a dispatcher thread starts jobs while calls are waiting, and each job has a
 thread that passes its results to the futures. `_changed` guards all state; futures are finished outside it.
@@ -25,6 +26,7 @@ from zlb.calls.submitting import Options
 from zlb.calls.this_process import was_interrupted
 from zlb.core.grid_errors import JobFailed
 from zlb.core.limits import PARAMS_BYTES_MAX
+from zlb.drivers.system.cores import count_cores
 from zlb.drivers.system.file_descriptors import read_limit
 from zlb.drivers.system.signals import wait_interruptibly
 from zlb.membership.grid_target import GridTarget
@@ -37,7 +39,9 @@ DESCRIPTORS_PER_JOB = 64
 """A job takes about 7 and one or two for each peer. The rest is left to the program."""
 JOBS_MAX = 64
 LINGER_S, LINGER_MAX_S = 0.02, 1.0
-"""How long calls wait for others while one job runs. Each further job makes it four times as long."""
+"""The time between the starts of two jobs. In a burst, each further running job makes it four times as long."""
+BURST_CALLS = 8
+"""So many waiting calls are a burst."""
 KEYWORD_JOBS_MAX = 100
 """Peers before release 0.3.0 need the same keywords for all calls of a job. Beyond this backlog, speed counts more."""
 SPLIT_FAILURES = ("ended its process", "MB of results")
@@ -141,8 +145,7 @@ class NamedCallQueue:
                 kinds = [
                     kind for kind in self._waiting if count < self._jobs_max or not self._running[kind.name]
                 ]
-                linger_s = min(LINGER_MAX_S, LINGER_S * 4.0 ** (count - 1)) if count else 0
-                left_s = self._last_start + linger_s - time.monotonic()
+                left_s = self._last_start + self._choose_linger_s(count) - time.monotonic()
                 if not kinds or left_s > 0:
                     self._changed.wait(left_s if kinds else None)
                     continue
@@ -151,6 +154,19 @@ class NamedCallQueue:
                     self._count_start(kind)
                     self._run_in_background(kind, calls, None)
             self._has_dispatcher = False
+
+    def _choose_linger_s(self, jobs: int) -> float:
+        """Return how long after the start of the latest of the running `jobs` the next may start."""
+        if not jobs:
+            return 0
+        prompt_jobs_max = self._jobs_max // 2  # the others must last until one ends
+        target = next(iter(self._waiting)).target
+        if not target.endpoints:  # each job starts processes of its own
+            prompt_jobs_max = min(prompt_jobs_max, target.slots or count_cores())
+        is_burst = sum(map(len, self._waiting.values())) >= BURST_CALLS
+        if jobs < prompt_jobs_max and not is_burst:
+            return LINGER_S
+        return min(LINGER_MAX_S, LINGER_S * 4.0 ** (jobs - 1))
 
     def _take(self, kind: _Kind) -> list[_Call]:
         """Remove the calls for one job from the queue."""
