@@ -137,8 +137,8 @@ class Capacity:
 
     @property
     def unreserved_memory(self) -> int:
-        """The bytes that caches may use. They must shrink when work reserves these."""
-        return max(0, self.memory - sum(level.memory for level in self._levels.values()))
+        """The bytes that caches may use. They must shrink when work reserves these. For any thread."""
+        return max(0, self.memory - sum(level.memory for level in list(self._levels.values())))
 
     def explain_misfit(self, needs: Needs) -> str:
         why = explain_misfit(needs, self.slots, self.memory, len(self.devices.used), self.labels)
@@ -170,6 +170,7 @@ class Capacity:
         level.add(owner, needs, 1)
         if needs.gpus:
             self.devices.add(needs.devices, needs.gpus)
+            self.devices.note_user(needs.devices, owner)
             self.has_changed = True  # searches have to leave the device
         if level.waiting:
             self.withdraw(owner, needs.level)
@@ -195,6 +196,7 @@ class Capacity:
 
     def forget(self, owner: Hashable) -> None:
         """Drop an owner that has released everything, and will not return."""
+        self.devices.forget_user(owner)
         for number, level in self._levels.items():
             self.withdraw(owner, number)
             level.debts_ns.pop(owner, None)

@@ -5,7 +5,7 @@ An *amount* of GPUs is an integer, so that shares add up exactly. It is either p
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import islice
 
 from zlb.core.limits import DEVICES_MAX
@@ -48,6 +48,8 @@ class DeviceAccount:
         self.used = dict.fromkeys(names, 0)
         self.is_available: Callable[[str], bool] = lambda name: True
         """Set by the driver. False while another process of the user has the device."""
+        self._last_users: dict[str, Hashable] = {}
+        """By device: the run whose idle worker may still have a model on it."""
 
     def copy(self) -> DeviceAccount:
         account = DeviceAccount()
@@ -55,11 +57,29 @@ class DeviceAccount:
         account.is_available = self.is_available
         return account
 
-    def choose(self, amount: int) -> tuple[str, ...]:
-        """Return the devices for an amount; none if it does not fit now. Shares are packed, to keep devices whole."""
+    def choose(self, amount: int, user: Hashable = None) -> tuple[str, ...]:
+        """Return the devices for an amount; none if it does not fit now. Shares are packed, to keep devices whole.
+
+        Among equals, `user` gets those that it had last, or else those that nobody had.
+        """
+
+        def rank(name: str) -> tuple[int, bool, bool]:
+            return -self.used[name], self._last_users.get(name) != user, name in self._last_users
+
+        fitting = self._list_fitting(amount)
+        if user is not None:
+            fitting.sort(key=rank)
         count = _count_devices(amount)
-        chosen = tuple(islice(filter(self.is_available, self._list_fitting(amount)), count))
-        return chosen if len(chosen) == count else ()
+        chosen = set(islice(filter(self.is_available, fitting), count))
+        if len(chosen) < count:
+            return ()
+        return tuple(name for name in self.used if name in chosen)
+
+    def note_user(self, devices: Sequence[str], user: Hashable) -> None:
+        self._last_users |= dict.fromkeys(devices, user)
+
+    def forget_user(self, user: Hashable) -> None:
+        self._last_users = {name: other for name, other in self._last_users.items() if other != user}
 
     def is_taken_elsewhere(self, amount: int) -> bool:
         """Return whether only other processes keep an amount from fitting."""

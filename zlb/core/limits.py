@@ -246,13 +246,15 @@ DEVICES_MAX = 256
 LABELS_MAX = 32
 """Labels that a user gives to a peer or a call. They travel with each batch."""
 GPU_WORKER_IDLE_NS = 2 * SECOND
-"""An idle worker with a GPU ends after this time, because only that frees the device's memory for other programs."""
+"""After this time an idle worker gives its GPU to other programs. It ends, because only that frees the memory."""
 UNPLACED_BATCHES_MAX = 16
 """Batches that may wait for a suitable peer while later ones overtake them."""
 WORKER_QUEUE_MAX = 64
 """Batches in one worker process. Their tickets must fit one atomic write to a pipe."""
-WORKERS_PER_SLOT_MAX = 2
-"""Worker processes that are kept per slot, so that two programs can take turns without restarts."""
+WORKERS_PER_SLOT = 2
+"""Worker processes that are kept per slot even if little memory is free, so that two programs can take turns."""
+EXTRA_WORKERS_MAX = 64
+"""Further idle workers that are kept while memory is free. Each costs descriptors, and time at every dispatch."""
 WORKER_IDLE_NS = 600 * SECOND
 """A peer's idle worker ends after this time, to free the memory of the lent machine."""
 SANDBOX_MEMORY_SHARE = 0.5

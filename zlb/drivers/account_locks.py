@@ -1,7 +1,7 @@
 """How the processes of one account share a machine: each GPU and each core is a file, and belongs to who has locked it.
 
 There is no daemon and no queue. A process keeps what it has work for, those that wait try again every `RETRY_NS`, and
-the system releases the locks of one that was killed.
+the system releases the locks of one that was killed. Each try opens the file, which tells its holder that it is wanted.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from zlb.core.limits import MS
 from zlb.drivers.system.directories import state_directory
 from zlb.drivers.system.gpus import Gpus
 from zlb.drivers.system.host_name import read_host_name
+from zlb.drivers.system.inotify import DirectoryWatch
 from zlb.drivers.system.locks import claim_file, release_claimed
 
 RETRY_NS = 250 * MS
@@ -94,13 +95,33 @@ class DeviceLocks:
     def __init__(self, gpus: Gpus) -> None:
         self._names = {device: f"gpu-{identity}" for device, identity in gpus.identities.items()}
         self._locks = AccountLocks("GPUs")
+        self._watch: DirectoryWatch | None = None
+        self._wanted: set[str] = set()
+        """The devices whose locks were tried since their last `claim`. A pool's lock guards these two."""
 
     def is_available(self, device: str) -> bool:
         return device not in self._names or self._locks.is_available(self._names[device])
 
     def claim(self, devices: Collection[str]) -> bool:
         """After a failure, `keep_only` returns those that it has got."""
-        return all(self._locks.claim(self._names[device]) for device in devices if device in self._names)
+        has_all = all(self._locks.claim(self._names[device]) for device in devices if device in self._names)
+        self._read_tries()
+        self._wanted.difference_update(devices)
+        return has_all
+
+    def is_wanted(self, devices: Collection[str]) -> bool:
+        """Return whether another owner has asked for one of these since its last `claim`, or that is unknown."""
+        self._read_tries()
+        return not self._wanted.isdisjoint(devices)
+
+    def _read_tries(self) -> None:
+        opened = self._watch.take_names() if self._watch else None
+        if opened is None:
+            self._watch = DirectoryWatch()
+            self._watch.add(os.fspath(find_lock_directory()), "", sees_reads=True)
+        for device, name in self._names.items():
+            if opened is None or quote(name, safe="") in opened:
+                self._wanted.add(device)
 
     def keep_only(self, devices: Collection[str]) -> None:
         self._locks.release(name for device, name in self._names.items() if device not in devices)

@@ -139,7 +139,11 @@ def make_peer_reactor(
     )
     slots = config.worker.slots
     workers = FunctionRuns(
-        Workers(slots, lending, uses_numba=True, devices=devices), slots, owners.confinement, lending
+        Workers(slots, lending, uses_numba=True, devices=devices),
+        slots,
+        owners.confinement,
+        lending,
+        node.capacity,
     )
     node.worker.knows_kernel = partial(_knows_kernel, not config.searches_only)
     yield_to_locked_gpus(node.worker)

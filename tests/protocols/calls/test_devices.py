@@ -118,3 +118,19 @@ def test_a_call_for_two_gpus_gets_no_mig_instances():
         "GPU-b",
         "GPU-c",
     )
+
+
+def test_programs_that_take_turns_keep_their_devices():
+    capacity = Capacity(1, gpus=("0", "1"))
+    first, second, third = (RunAdmission(capacity) for _ in range(3))
+
+    def call(run):
+        run.add(0, RunSetup(), CallBatch(1, 1, (1,), (), b"", gpus=WHOLE_DEVICE))
+        run.admit(0)
+        (device,) = run.devices[1]
+        run.end(1, 0)
+        return device
+
+    assert [call(run) for run in (first, second, second, first)] == ["0", "1", "1", "0"]
+    second.close()
+    assert call(third) == "1"

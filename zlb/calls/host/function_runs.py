@@ -13,6 +13,7 @@ from zlb.calls.packing.pickled_calls import PackedArguments, pack_function
 from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
+from zlb.core.capacity import Capacity
 from zlb.core.ids import RunId
 from zlb.core.limits import WORKER_IDLE_NS
 from zlb.core.work import TASK_FAMILY, Outcome, Searched, SearchRange, Work, WorkFailed
@@ -31,12 +32,14 @@ class FunctionRuns(RunExecutor):
         slots: int,
         confinement: Confinement | None = None,
         lending: LendingPolicy = DEFAULT_LENDING,
+        capacity: Capacity | None = None,
     ) -> None:
         super().__init__()
         self.kernels = kernels
         kernels.wake = lambda: self.wake()  # noqa: PLW0108 - `wake` is set later
         self._slots = slots
         self._lending = lending
+        self._capacity = capacity
         self._batches: dict[RunId, Batch] = {}
         self._named_tasks = WorkerGroup(confinement=confinement)
         """Tasks are not signed, so a peer with a sandbox confines all of them."""
@@ -45,7 +48,7 @@ class FunctionRuns(RunExecutor):
     def get_pool(self) -> WorkerPool:
         """Return the pool, which is started on first use."""
         if self._pool is None:
-            self._pool = WorkerPool(self._slots, self._lending, WORKER_IDLE_NS)
+            self._pool = WorkerPool(self._slots, self._lending, WORKER_IDLE_NS, self._capacity)
         return self._pool
 
     def run(self, run_id: RunId, work: Work) -> None:

@@ -181,7 +181,7 @@ class WorkerGroup:
     def assign_devices(self) -> None:
         """Move the first deferred batch to the empty `queue` if its GPUs are free. None can take them before it."""
         assert self.capacity is not None
-        self._release_idle(self.capacity)
+        self.release_idle(self.capacity)
         batch = self.deferred[0]
         batch.devices = self.capacity.devices.choose(batch.gpus)
         if batch.devices:
@@ -215,7 +215,7 @@ class WorkerGroup:
     def _count_busy_cores(self) -> int:
         return sum(worker.batches[0].cores or 1 for worker in self.workers if worker.batches)
 
-    def _release_idle(self, capacity: Capacity) -> None:
+    def release_idle(self, capacity: Capacity) -> None:
         for idle in [other for other in self._held if not other.batches]:
             capacity.release(self, self._held.pop(idle))
 
@@ -231,7 +231,7 @@ class WorkerGroup:
                 needs = needs._replace(gpus=batch.gpus, devices=batch.devices)
         elif self._held.get(worker) is ONE_SLOT:  # from its last batch
             return True
-        self._release_idle(capacity)
+        self.release_idle(capacity)
         if is_granted := capacity.acquire(self, needs):
             self._held[worker] = needs
         return is_granted

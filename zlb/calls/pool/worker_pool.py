@@ -42,12 +42,14 @@ from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.pool.device_holders import DeviceHolders
 from zlb.calls.pool.freezer import Freezer
 from zlb.calls.pool.helper_processes import find_helpers
+from zlb.calls.pool.idle_workers import IdleWorkers
 from zlb.calls.pool.replaced_files import explain_replacement
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.calls.pool.worker_launch import draw_run_name
+from zlb.core.capacity import Capacity
 from zlb.core.grid_errors import InstallFailed
-from zlb.core.limits import GPU_WORKER_IDLE_NS, MS, PREFETCHED_CALL_NS_MAX, SECOND, WORKERS_PER_SLOT_MAX
+from zlb.core.limits import GPU_WORKER_IDLE_NS, MS, PREFETCHED_CALL_NS_MAX, SECOND
 from zlb.core.timers import NEVER
 from zlb.drivers.account_locks import RETRY_NS
 from zlb.drivers.lending import LendingPolicy
@@ -81,10 +83,17 @@ _get_queue = attrgetter("queue")
 class WorkerPool:
     """A pool of worker processes.
 
-    They keep to the nice value and CPU share of `lending`, and end after `idle_ns` without work.
+    They keep to the nice value and CPU share of `lending`, and end after `idle_ns` without work. They end sooner
+    if their memory is needed, according to `capacity`, which the pool only reads.
     """
 
-    def __init__(self, slots: int, lending: LendingPolicy = UNRESTRICTED, idle_ns: int = NEVER) -> None:
+    def __init__(
+        self,
+        slots: int,
+        lending: LendingPolicy = UNRESTRICTED,
+        idle_ns: int = NEVER,
+        capacity: Capacity | None = None,
+    ) -> None:
         self.slots = slots
         self._nice = lending.nice
         self._share = lending.share
@@ -96,6 +105,9 @@ class WorkerPool:
         """Functions with their arguments, to be called in order and without the lock."""
         self._freezer = Freezer(lending.share)
         self._device_holders = DeviceHolders()
+        self._idle_workers = IdleWorkers(capacity or Capacity(slots))
+        self._has_idle_gpus = False
+        """Whether the last check has let a worker keep its GPUs beyond `GPU_WORKER_IDLE_NS`."""
         self._check_at = NEVER
         self._checked_at = 0
         self._closing = False
@@ -285,7 +297,7 @@ class WorkerPool:
             self._check_by(time.monotonic_ns() + SECOND)
             return False
         self._give(worker, batch)
-        if batch.memory:
+        if batch.memory or self._has_idle_gpus:
             self._check_by(0)
         self._check_by(worker.since + min(batch.timeout_ns or SECOND, SECOND) if self._share == 1 else 0)
         return True
@@ -330,10 +342,6 @@ class WorkerPool:
         if group.is_preparing:
             return None
         python, variables = group.environment.plan_worker() if group.environment else ("", {})
-        alive = [worker for worker in self._workers if not worker.is_retired]
-        idle = [worker for worker in alive if not worker.batches]
-        if idle and len(alive) >= WORKERS_PER_SLOT_MAX * self.slots:
-            self._retire(min(idle, key=lambda worker: worker.since))
         arguments = python, setup, group.scratch, self.slots, batch.cores, self._nice
         if group.confinement is None:
             worker = WorkerHandle(
@@ -346,8 +354,7 @@ class WorkerPool:
                 group.environment.paths if group.environment else (), *arguments, variables
             )
         self._workers[worker] = group
-        if worker.is_confined:
-            self._check_by(0)  # its limits are polled from now on
+        self._check_by(0)  # an idle one may have to make room, and a sandbox's limits are polled from now on
         group.workers.append(worker)
         if group.is_direct:
             self._events.divert(worker)
@@ -531,6 +538,7 @@ class WorkerPool:
         self._check_at = NEVER
         checked_at = self._checked_at
         self._checked_at = now
+        self._has_idle_gpus = False
         for worker, group in self._workers.items():
             unseen_ns = now - max(checked_at, worker.since)
             # Not in a program's own pool, whose thread the program may hold up while the workers go on.
@@ -543,6 +551,7 @@ class WorkerPool:
         self._check_by(self._freezer.update(now, self._workers))
         if victim := self._freezer.choose_victim(now):
             self._retire(victim)
+        self._free_memory(now)
         for confinement in {group.confinement for group in self._workers.values() if group.confinement}:
             self._check_by(confinement.enforce(now))
         for group in list(self._groups):
@@ -561,16 +570,40 @@ class WorkerPool:
                 group.wait_reason = reason
                 self._callbacks.append((group.on_wait, reason))
 
+    def _free_memory(self, now: int) -> None:
+        for group in self._groups:
+            if group.capacity:
+                group.release_idle(group.capacity)
+        if victim := self._idle_workers.choose_victim(now, self._workers):
+            self._retire(victim)
+        self._check_by(self._idle_workers.poll_at)
+
+    def _check_idle(self, now: int, worker: WorkerHandle, group: WorkerGroup) -> None:
+        idle_ns = now - worker.since
+        # Not at once: a map from before a module's reload may still alternate with newer calls.
+        is_outdated = any(other.generation > worker.generation for other in group.workers)
+        if idle_ns >= (OUTDATED_IDLE_NS if is_outdated else self._idle_ns):
+            self._retire(worker)
+        elif worker.gpus and idle_ns >= GPU_WORKER_IDLE_NS:
+            if self._may_keep_gpus(worker, group):
+                self._has_idle_gpus = True
+            else:
+                self._retire(worker)
+
+    def _may_keep_gpus(self, worker: WorkerHandle, group: WorkerGroup) -> bool:
+        """Return whether nobody else may need an idle worker's GPUs. `_vacate_devices` serves this pool's GPU calls."""
+        if group.capacity or self._freezer.is_paused:  # a local grid's program, or the machine's owner
+            return False
+        if any(not other.gpus for other in self._list_busy()):  # such a call sees all devices
+            return False
+        return group.device_locks is not None and not group.device_locks.is_wanted(worker.devices)
+
     def _check_worker(self, now: int, worker: WorkerHandle, group: WorkerGroup) -> int:
         """Enforce time limits. Return when to check again."""
         if len(worker.batches) > 1 and (now >= worker.overdue_at or worker.batches[0].stopped):
             group.queue.extendleft(worker.take_back())
         if not worker.batches:
-            # Not at once: a map from before a module's reload may still alternate with newer calls.
-            is_outdated = any(other.generation > worker.generation for other in group.workers)
-            idle_ns = GPU_WORKER_IDLE_NS if worker.gpus else self._idle_ns
-            if now - worker.since >= (OUTDATED_IDLE_NS if is_outdated else idle_ns):
-                self._retire(worker)
+            self._check_idle(now, worker, group)
             return NEVER
         if len(worker.batches) > 1:  # a signal might hit the wrong one
             return now + CHECK_NS if now >= worker.overdue_at else worker.overdue_at

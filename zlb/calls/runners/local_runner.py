@@ -58,7 +58,7 @@ class LocalRunner(Runner):
         else:
             self._group.on_wait = _report_wait
         self._group.capacity = Capacity(slots, memory_here())
-        self._pool = WorkerPool(slots)
+        self._pool = WorkerPool(slots, capacity=self._group.capacity)
         self._pool.submit(self._group, ())
         self._group.feed = feed
 

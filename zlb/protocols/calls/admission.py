@@ -89,7 +89,7 @@ class RunAdmission:
             if batch.memory or batch.cores or batch.slots_percent:
                 needs = find_needs(capacity.slots, batch.cores, batch.slots_percent, batch.memory, self.level)
             if batch.gpus:
-                needs = needs._replace(gpus=batch.gpus, devices=capacity.devices.choose(batch.gpus))
+                needs = needs._replace(gpus=batch.gpus, devices=capacity.devices.choose(batch.gpus, self))
             is_special = needs is not self._plain
             if not capacity.acquire(self, needs, may_queue=not (is_special or self._special)):
                 self._was_refused = True

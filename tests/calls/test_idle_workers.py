@@ -1,0 +1,98 @@
+"""Idle workers stay loaded until their memory or their GPU is needed."""
+
+import os
+import sys
+import time
+from contextlib import closing
+from unittest.mock import Mock
+
+import psutil
+import pytest
+
+from tests.calls.test_worker_pool import Call, run
+from tests.support.waiting import wait_until
+from zlb.calls.pool import idle_workers
+from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_pool import WorkerPool
+from zlb.core.capacity import Capacity, Needs
+from zlb.core.devices import WHOLE_DEVICE
+from zlb.core.limits import SECOND
+from zlb.drivers.account_locks import DeviceLocks
+from zlb.drivers.system.gpus import CUDA, find_gpus
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    """It has 1,000 bytes, and each worker takes 100."""
+    machine = Mock(used=400, capacity=Capacity(1, 1000))
+    monkeypatch.setattr(idle_workers, "measure_processes", lambda *_, is_exact: 100)
+    monkeypatch.setattr(idle_workers, "measure_machine_memory", lambda: (machine.used, 1000))
+    monkeypatch.setattr(idle_workers, "is_memory_short", lambda: False)
+    return machine
+
+
+def count_kept(machine, idle_ns=SECOND, is_confined=False):
+    fields = {"pid": os.getpid(), "batches": (), "is_retired": False, "is_confined": is_confined}
+    workers = [Mock(since=since, **fields) for since in (3, 2, 1, 0)]
+    cache = idle_workers.IdleWorkers(machine.capacity)
+    while victim := cache.choose_victim(idle_ns, workers):
+        assert victim is workers.pop()
+    return len(workers)
+
+
+@pytest.mark.parametrize(
+    ("reserved", "used", "kept"),
+    [(0, 400, 4), (0, 850, 3), (0, 1000, 2), (500, 400, 3), (850, 400, 1), (1000, 400, 0)],
+)
+def test_the_least_recently_used_give_way(machine, reserved, used, kept):
+    machine.used = used
+    machine.capacity.acquire("call", Needs(memory=reserved))
+    assert count_kept(machine) == kept
+
+
+def test_a_worker_does_not_give_way_to_its_own_next_call(machine):
+    machine.capacity.acquire("call", Needs(memory=1000))
+    assert count_kept(machine, idle_ns=10) == 4
+
+
+def test_extra_workers_are_bounded_and_never_confined(machine, monkeypatch):
+    monkeypatch.setattr(idle_workers, "EXTRA_WORKERS_MAX", 1)
+    assert count_kept(machine) == 3
+    assert count_kept(machine, is_confined=True) == 2
+
+
+@pytest.mark.slow
+def test_four_programs_keep_their_workers_until_the_memory_is_reserved(machine):
+    with closing(WorkerPool(1, capacity=machine.capacity)) as pool:
+        groups = [WorkerGroup() for _ in range(4)]
+        pids = [run(pool, group, os.getpid) for group in groups]
+        assert [run(pool, group, os.getpid) for group in groups] == pids
+        machine.capacity.acquire("call", Needs(memory=850))
+        wait_until(lambda: pool.pids() == pids[-1:])
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="not applicable: needs inotify")
+@pytest.mark.parametrize("rival", ["process", "plain call", "owner"])
+def test_a_peers_worker_keeps_its_gpu_until_it_is_wanted(monkeypatch, tmp_path, rival):
+    monkeypatch.setenv(CUDA, "4,5")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr("zlb.calls.pool.worker_pool.GPU_WORKER_IDLE_NS", 0)
+    others = DeviceLocks(find_gpus())
+    call = Call(os.getpid)
+    call.gpus = WHOLE_DEVICE
+    call.devices = ("4",)
+    with closing(WorkerPool(1)) as pool:
+        pool.submit(WorkerGroup(device_locks=DeviceLocks(find_gpus())), [call])
+        pid = call.result()
+        assert others.is_available("5")
+        time.sleep(1.2)  # for a check
+        assert pool.pids() == [pid]
+        if rival == "process":
+            assert not others.is_available("4")
+        elif rival == "plain call":
+            pool.submit(WorkerGroup(), [Call(time.sleep, 600)])
+        else:
+            pool.pause(True)
+        wait_until(lambda: not psutil.pid_exists(pid))
+        wait_until(lambda: others.is_available("4"))
