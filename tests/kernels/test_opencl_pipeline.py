@@ -9,7 +9,7 @@ import pytest
 from zlb.kernels import KernelError, load_kernel
 from zlb.kernels.interface import Pattern
 from zlb.kernels.opencl import pipeline, search
-from zlb.kernels.opencl.description import DeviceError
+from zlb.kernels.opencl.description import WrongResult
 from zlb.kernels.opencl.pipeline import Pipeline, RangeRun
 from zlb.kernels.opencl.search import DeviceSearch
 
@@ -26,7 +26,8 @@ def word(n):
 
 
 class FakeLaunch:
-    def __init__(self, device, offsets, ends_at):
+    def __init__(self, device, offsets, ends_at, duration_s):
+        self.duration_s = duration_s if device.has_timer else None
         self.device = device
         self.offsets = offsets
         self.ends_at = ends_at
@@ -44,6 +45,9 @@ class FakeDevice:
     """Searches MD5 of decimal numbers at `rate`. It is also the pipeline's clock."""
 
     items_wanted = 64
+    has_timer = True
+    wait_s = 0.0
+    """How long other programs have the device before each launch."""
 
     def __init__(self):
         self.rate = 1e6
@@ -70,10 +74,10 @@ class FakeDevice:
         offsets = self.falsify(self.search(start, count, tests, loop.shape.rejects_early))
         self.counts.append(count)
         self.idle_s += max(0.0, self.now - self.busy_until)
-        self.busy_until = max(self.now, self.busy_until) + count / self.rate
+        self.busy_until = max(self.now, self.busy_until) + self.wait_s + count / self.rate
         self.in_flight += 1
         self.most_in_flight = max(self.most_in_flight, self.in_flight)
-        return FakeLaunch(self, offsets, self.busy_until)
+        return FakeLaunch(self, offsets, self.busy_until, count / self.rate)
 
     def search(self, start, count, tests, rejects_early):
         patterns = (
@@ -160,7 +164,17 @@ def test_two_short_launches_keep_the_device_busy_across_runs_without_spinning(de
 
 
 @pytest.mark.slow
-def test_launches_shrink_when_the_device_slows_down(device):
+def test_launches_keep_their_size_while_they_wait_for_other_programs(device):
+    device.rate = 100_000
+    device.wait_s = 0.1
+    Pipeline(device).finish(RangeRun(make_search(), START, START + 30_000, 4096))
+    assert min(device.counts[-5:]) / device.rate > 0.02
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_timer", [True, False])
+def test_launches_shrink_when_the_device_slows_down(device, has_timer):
+    device.has_timer = has_timer
     device.rate = 400_000
     feeder = Pipeline(device)
     prepared = make_search()
@@ -189,7 +203,7 @@ def test_a_faulty_device_is_found_out_before_a_result_counts(device, fault, para
         feeder.finish(RangeRun(prepared, START, START + 100, 4096))
     device.falsify = FAULTS[fault]
     run = RangeRun(prepared, START, START + 100, 4096)
-    with pytest.raises(DeviceError, match=fault):
+    with pytest.raises(WrongResult, match=fault):
         feeder.finish(run)
     assert run.done == START
 
@@ -202,7 +216,7 @@ def test_the_proof_needs_each_test_of_a_loop(device, blind):
         return search_truly(start, count, tests[: 2 * blind] + tests[2 * blind + 2 :], rejects_early)
 
     device.search = search_without_one
-    with pytest.raises(DeviceError, match="missed a planted digest"):
+    with pytest.raises(WrongResult, match="missed a planted digest"):
         Pipeline(device).finish(RangeRun(make_search(), START, START + 100, 1))
 
 

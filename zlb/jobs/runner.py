@@ -24,6 +24,7 @@ from pathlib import Path
 
 from zlb.core.humanize import clip
 from zlb.core.job_phase import Waiting
+from zlb.drivers.system.streams import take_stdin
 from zlb.jobs.control import ENVIRONMENT, follow_order, start_runner
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.keeper_room import measure_room
@@ -135,9 +136,9 @@ def _await_commit() -> None:
             break
 
 
-def _exit_with_parent() -> None:
+def _exit_with_parent(pipe: int) -> None:
     """Store the results that have arrived first: a peer that was drained exits right after its last ones."""
-    os.read(0, 1)
+    os.read(pipe, 1)
     _await_commit()
     os._exit(0)
 
@@ -157,10 +158,10 @@ def _exit_after_upgrade(folder: JobFolder) -> None:
 
 if __name__ == "__main__":
     gc.freeze()  # the modules stay, so no collection needs to look through them
-    if "--with-parent" in sys.argv:
-        threading.Thread(target=_exit_with_parent, daemon=True).start()
     if "--held" in sys.argv:
         os.read(0, 1)
+    if "--with-parent" in sys.argv:
+        threading.Thread(target=_exit_with_parent, args=[take_stdin()], daemon=True).start()
     job_folder = JobFolder(Path(sys.argv[1]))
     threading.Thread(target=_exit_after_upgrade, args=[job_folder], daemon=True).start()
     run_job(job_folder)

@@ -23,9 +23,10 @@ from zlb.drivers.benchmark import FIRST, measure_in_rounds
 from zlb.drivers.devices import messages
 from zlb.drivers.process_setup import BLAS_VARIABLE
 from zlb.drivers.system.priorities import lower_process_priority
+from zlb.drivers.system.streams import take_stdin
 from zlb.kernels import KernelError, load_kernel
 from zlb.kernels.hashes.kernel import HashKernel
-from zlb.kernels.opencl.description import DeviceError, DeviceInfo
+from zlb.kernels.opencl.description import DeviceError, DeviceInfo, WrongResult
 from zlb.wire import values
 
 if TYPE_CHECKING:
@@ -132,10 +133,10 @@ class DeviceServer:
         return last._replace(per_s=per_s)
 
 
-def _read_orders(orders: SimpleQueue[messages.Order]) -> None:
+def _read_orders(descriptor: int, orders: SimpleQueue[messages.Order]) -> None:
     decoder = msgspec.json.Decoder(messages.Order)
     try:
-        for line in sys.stdin.buffer:
+        for line in os.fdopen(descriptor, "rb"):
             orders.put(decoder.decode(line))
     finally:
         os._exit(0)
@@ -157,14 +158,15 @@ def main(arguments: list[str]) -> None:
         if arguments:
             lower_process_priority(int(arguments[1]))
             orders: SimpleQueue[messages.Order] = SimpleQueue()
-            threading.Thread(target=_read_orders, args=(orders,), daemon=True).start()
+            threading.Thread(target=_read_orders, args=(take_stdin(), orders), daemon=True).start()
             DeviceServer(msgspec.json.decode(arguments[0], type=DeviceInfo), replies).serve(orders)
         else:
             from zlb.kernels.opencl.device import list_devices
 
-            replies.send(messages.DeviceListing(tuple(info for info, _ in list_devices())))
+            devices = list_devices(lambda why: replies.send(messages.DriverSkipped(why)))
+            replies.send(messages.DeviceListing(tuple(info for info, _ in devices)))
     except Exception as error:  # noqa: BLE001 - whatever a driver raises costs the device, and is reported
-        replies.send(messages.Fault(_describe(error)))
+        replies.send(messages.Fault(_describe(error), isinstance(error, WrongResult)))
     os._exit(0)  # pyopencl would wait for the launches in flight
 
 

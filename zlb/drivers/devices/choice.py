@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import subprocess
 from collections.abc import Collection
+from contextlib import suppress
 from importlib.util import find_spec
 from typing import NamedTuple
 
@@ -12,12 +14,14 @@ import msgspec
 from zlb.core.config import DeviceConfig
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import DEVICES_MAX, TEXT_BYTES_MAX
-from zlb.drivers.devices.messages import CHILD_COMMAND, DeviceListing, Fault
+from zlb.drivers.devices.messages import CHILD_COMMAND, DeviceListing, DriverSkipped, Fault
 from zlb.drivers.devices.process import describe_exit
 from zlb.drivers.extras import describe_missing
 from zlb.drivers.system.process_trees import start_foreground
 from zlb.kernels.hashes.registry import HASHES
 from zlb.kernels.opencl.description import DeviceInfo
+
+log = logging.getLogger("zlb.kernels")
 
 LISTING_S = 60
 """A driver takes seconds for each GPU that it has to wake up."""
@@ -65,10 +69,14 @@ def list_devices() -> tuple[DeviceInfo, ...]:
             raise ZlbError(f"an OpenCL driver did not answer in {LISTING_S} s", ExitCode.FAILED) from None
         finally:
             child.kill()
-    try:
-        reply = msgspec.json.decode(answer, type=DeviceListing | Fault)
-    except msgspec.DecodeError:
-        reply = Fault(f"listing the OpenCL devices failed: {describe_exit(child.returncode, printed)}")
-    if isinstance(reply, Fault):
-        raise ZlbError(reply.why, ExitCode.FAILED)
-    return tuple(reply.devices)
+    with suppress(msgspec.DecodeError):  # a crash may cut a line
+        for line in answer.splitlines():
+            match msgspec.json.decode(line, type=DriverSkipped | DeviceListing | Fault):
+                case DriverSkipped(why):
+                    log.warning("%s", why)
+                case DeviceListing(devices):
+                    return devices
+                case Fault(why):
+                    raise ZlbError(why, ExitCode.FAILED)
+    how = describe_exit(child.returncode, printed)
+    raise ZlbError(f"listing the OpenCL devices failed: {how}", ExitCode.FAILED)

@@ -31,6 +31,12 @@ class DeviceListing(Struct, tag=True):
     devices: tuple[DeviceInfo, ...]
 
 
+class DriverSkipped(Struct, tag=True):
+    """Precedes the listing, once for each driver that answers with an error."""
+
+    why: str
+
+
 class Alive(Struct, tag=True):
     """The child has made progress, or it begins to compile."""
 
@@ -58,7 +64,8 @@ class Fault(Struct, tag=True):
     """The last message of a child that cannot go on."""
 
     why: str
+    has_miscomputed: bool = False
 
 
 Order = SearchOrder | MeasureOrder | StopOrder
-Reply = DeviceListing | Alive | SearchEnded | MeasureEnded | OrderRefused | Fault
+Reply = DriverSkipped | DeviceListing | Alive | SearchEnded | MeasureEnded | OrderRefused | Fault

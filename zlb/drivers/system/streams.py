@@ -35,6 +35,18 @@ def prepare_output(stream: io.TextIOWrapper) -> io.TextIOWrapper:
     return stream
 
 
+def take_stdin() -> int:
+    """Move stdin to a private descriptor, which a thread may then block on, and leave the null device in its place.
+
+    On Windows, loading a library such as NumPy inspects stdin, and hangs while another thread reads that pipe:
+    https://github.com/numpy/numpy/issues/24290.
+    """
+    private = os.dup(0)
+    with open(os.devnull, "rb") as null:
+        os.dup2(null.fileno(), 0)
+    return private
+
+
 def write_unbuffered(descriptor: int, data: bytes) -> int:
     """Like `os.write`, which a Windows console would decode in its legacy code page instead of UTF-8."""
     if sys.platform == "win32" and os.isatty(descriptor):

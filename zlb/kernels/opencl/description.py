@@ -7,6 +7,10 @@ class DeviceError(Exception):
     """Raised if a device cannot be used, or not any more. The text is one line for the user."""
 
 
+class WrongResult(DeviceError):
+    """Raised if a device has miscomputed."""
+
+
 class DeviceInfo(Struct, frozen=True):
     """An OpenCL device."""
 

@@ -32,10 +32,15 @@ NVIDIA = 0x10DE
 """Its PCI vendor id."""
 PROGRAMS_MAX = 128
 RECORD_BYTES = 4 * (1 + RECORDS_MAX)
+PROFILED_NS_MIN = 1000
+"""No launch is shorter. Drivers without a timer report constants."""
 
 
-def list_devices() -> list[tuple[DeviceInfo, Any]]:
-    """Return all devices, each with pyopencl's handle. Raise `DeviceError` if there is no driver."""
+def list_devices(on_broken: Callable[[str], None] = lambda line: None) -> list[tuple[DeviceInfo, Any]]:
+    """Return all devices, each with pyopencl's handle. Raise `DeviceError` if there is none.
+
+    A driver that answers with an error is skipped, and `on_broken` gets a line about it.
+    """
     try:
         platforms = cl.get_platforms()
     except cl.Error as error:
@@ -44,22 +49,36 @@ def list_devices() -> list[tuple[DeviceInfo, Any]]:
         platforms = []
     if not platforms:
         raise DeviceError("no OpenCL driver is installed; it comes with the driver of your GPU")
-    handles = [handle for platform in platforms for handle in platform.get_devices()]
-    if not handles:
-        names = ", ".join(platform.name for platform in platforms)
+    devices: list[tuple[DeviceInfo, Any]] = []
+    for platform in platforms:
+        try:
+            handles = enumerate(platform.get_devices(), len(devices))
+            devices += [(_describe(number, handle), handle) for number, handle in handles]
+        except cl.Error as error:
+            on_broken(f"skipped the OpenCL driver {_name_driver(platform)}: {_clean(str(error))}")
+    if not devices:
+        names = ", ".join(map(_name_driver, platforms))
         raise DeviceError(f"the installed OpenCL drivers ({names}) have found no device")
-    return [(_describe(number, handle), handle) for number, handle in enumerate(handles)]
+    return devices
+
+
+def _name_driver(platform: Any) -> str:
+    try:
+        return _clean(platform.name)
+    except cl.Error:
+        return "without a name"
+
+
+def _clean(text: str) -> str:
+    return " ".join("".join(filter(str.isprintable, text)).split())
 
 
 def _describe(number: int, handle: Any) -> DeviceInfo:
-    def clean(text: str) -> str:
-        return " ".join("".join(filter(str.isprintable, text)).split())
-
-    driver = clean(f"{handle.platform.name} {handle.driver_version}")
+    driver = _clean(f"{handle.platform.name} {handle.driver_version}")
     is_gpu = bool(handle.type & cl.device_type.GPU)
     is_nvidia = handle.vendor_id == NVIDIA
     return DeviceInfo(
-        f"opencl:{number}", clean(handle.name), is_gpu, is_nvidia, handle.max_compute_units, driver
+        f"opencl:{number}", _clean(handle.name), is_gpu, is_nvidia, handle.max_compute_units, driver
     )
 
 
@@ -89,8 +108,22 @@ class KernelLaunch:
                 return False
         return True
 
+    @property
+    def duration_s(self) -> float | None:
+        """How long the kernel has run, once it `is_done`. None if the driver cannot tell."""
+        profile = self._events[0].profile
+        try:
+            duration_ns: int = profile.end - profile.start
+        except cl.Error as error:
+            if error.code != cl.status_code.PROFILING_INFO_NOT_AVAILABLE:
+                raise
+            return None
+        return duration_ns / 1e9 if duration_ns >= PROFILED_NS_MIN else None
+
     def take_offsets(self) -> list[int] | None:
         """Return what the launch has found, ascending, or None if that did not fit. Call it once, when `is_done`."""
+        # This returns at once. Unlike polling, it guarantees that the host sees what was read.
+        cl.wait_for_events(self._events)
         found = self._records.on_host
         self._free.append(self._records)
         count = int(found[0])
@@ -110,7 +143,7 @@ class Device:
         """Called before the driver compiles, which may take seconds."""
         self._handle = handle
         self._context = cl.Context([handle])
-        self._queue = cl.CommandQueue(self._context)
+        self._queue = cl.CommandQueue(self._context, properties=cl.command_queue_properties.PROFILING_ENABLE)
         self._kernels: dict[Shape, tuple[Any, int]] = {}
         """Each with the size of its work groups."""
         self._tables: WeakKeyDictionary[DeviceLoop, list[Any]] = WeakKeyDictionary()

@@ -20,7 +20,7 @@ from weakref import WeakSet
 
 from zlb.kernels.hashes.search import Findings
 from zlb.kernels.interface import Found, Pattern
-from zlb.kernels.opencl.description import DeviceError
+from zlb.kernels.opencl.description import WrongResult
 from zlb.kernels.opencl.loop import DeviceLoop
 from zlb.kernels.opencl.search import DeviceSearch, Order
 from zlb.kernels.validation import check_request
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 IN_FLIGHT = 2
 LAUNCH_S = 0.03
-"""The aimed length of a launch. The estimate can be too high by a factor of two, see `Pipeline._resize`."""
+"""The aimed length of a launch."""
 BLOCKS_MIN = 1 << 14
 """The first and the least size of launches, in hashed blocks. If those are slow, the delay is not their length."""
 PROOF_ITEMS = 1 << 9
@@ -84,8 +84,6 @@ class _Flight(NamedTuple):
     canary: tuple[Order, KernelLaunch] | None
     """A short launch behind it, if it has no canary itself."""
     started_at: float
-    queued_count: int
-    """Its integers, and those of the same cost that were in flight before it."""
 
     @property
     def is_done(self) -> bool:
@@ -162,9 +160,7 @@ class Pipeline:
         if not order.planted:
             canary_order = run.search.make_canary(order)
             canary = canary_order, self._launch(canary_order, self._device.items_wanted)
-        alike = [other.order for other in self._flights if other.order.loop.cost_key == order.loop.cost_key]
-        queued_count = sum(len(each.integers) for each in (order, *alike))
-        self._flights.append(_Flight(run, order, launch, canary, time.perf_counter(), queued_count))
+        self._flights.append(_Flight(run, order, launch, canary, time.perf_counter()))
         run.launched = order.integers.stop
 
     def _launch(self, order: Order, items: int) -> KernelLaunch:
@@ -183,7 +179,7 @@ class Pipeline:
     def _check_planted(self, search: DeviceSearch, order: Order, launch: KernelLaunch) -> None:
         offsets = launch.take_offsets()
         if offsets is None:
-            raise DeviceError("it reported far too many integers")
+            raise WrongResult("it reported far too many integers")
         search.check(order, offsets)
 
     def _collect(self, flight: _Flight) -> None:
@@ -196,8 +192,8 @@ class Pipeline:
         run.host_s += time.process_time() - self._host_s
         self._collected_at = now
         self._host_s = time.process_time()
-        self._resize(flight, now - flight.started_at)
         offsets = flight.launch.take_offsets()
+        self._resize(order, flight.launch.duration_s or now - flight.started_at)
         if flight.canary is not None:
             self._check_planted(run.search, *flight.canary)
         if run.is_over or order.integers.start != run.done:  # it was behind a launch that did not fit
@@ -208,20 +204,18 @@ class Pipeline:
             run.count_max = len(order.integers) // 2
             run.launched = run.done
         else:
-            raise DeviceError("it reported far too many integers")
+            raise WrongResult("it reported far too many integers")
 
     def _find_size(self, loop: DeviceLoop) -> int:
         return max(self._sizes.get(loop.cost_key, 1), BLOCKS_MIN // loop.blocks)
 
-    def _resize(self, flight: _Flight, latency_s: float) -> None:
-        """Size the next launches by the time from enqueueing this one to its end.
+    def _resize(self, order: Order, duration_s: float) -> None:
+        """Size the next launches by how long this one has run.
 
-        That includes the rest of the launch before it. Counting all of that launch's integers overestimates the rate
-        by at most a factor of two, which a steady rate corrects with the next launch.
+        Its wait for a device that other programs use does not count, because shorter launches would wait as long.
         """
-        loop = flight.order.loop
-        size = self._find_size(loop)
-        fitting = int(flight.queued_count * LAUNCH_S / latency_s)
-        is_mostly_overhead = fitting < size and latency_s < LAUNCH_S
+        loop = order.loop
+        fitting = int(len(order.integers) * LAUNCH_S / duration_s)
+        is_mostly_overhead = fitting < self._find_size(loop) and duration_s < LAUNCH_S
         if not is_mostly_overhead:
             self._sizes[loop.cost_key] = min(max(fitting, 1), COUNT_MAX)

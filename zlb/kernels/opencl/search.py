@@ -7,7 +7,7 @@ Three checks keep a faulty device from losing hits, and its peer from being bann
 * Each launch must find a *canary*: the digest of one of its integers, drawn at random. A loop that rejects early can
   look for only one digest, so an additional short launch plants the canary.
 
-Any fault raises `DeviceError`.
+Any fault raises `WrongResult`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from zlb.kernels.hashes.early_reject import can_gain
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.hashes.search import FEW, Findings, HashSearch, Segment
 from zlb.kernels.interface import Hit, Pattern
-from zlb.kernels.opencl.description import DeviceError
+from zlb.kernels.opencl.description import WrongResult
 from zlb.kernels.opencl.loop import DeviceLoop, choose_loop, list_loops
 from zlb.kernels.opencl.source import RECORDS_MAX, TESTS
 
@@ -136,13 +136,13 @@ class DeviceSearch(HashSearch):
         return order.integers.stop
 
     def check(self, order: Order, offsets: list[int]) -> list[tuple[int, bytes]]:
-        """Return the reported integers with their digests. Raise `DeviceError` unless they can be right."""
+        """Return the reported integers with their digests. Raise `WrongResult` unless they can be right."""
         name = self._function.name
         numbers = [order.integers.start + offset for offset in offsets]
         if len(set(numbers)) < len(numbers) or not all(n in order.integers for n in numbers):
-            raise DeviceError(f"its {name} loop reported an integer twice, or outside its range")
+            raise WrongResult(f"its {name} loop reported an integer twice, or outside its range")
         if not set(order.planted) <= set(numbers):
-            raise DeviceError(f"its {name} loop missed a planted digest")
+            raise WrongResult(f"its {name} loop missed a planted digest")
         tests = order.tests
         if isinstance(tests, bytes):
             tests = [Pattern(ALL_BITS, self.sampled_word(tests))]
@@ -150,7 +150,7 @@ class DeviceSearch(HashSearch):
         for n, digest in checked:
             word = self.sampled_word(digest)
             if not any(word & pattern.mask == pattern.value for pattern in tests):
-                raise DeviceError(f"its {name} loop reported {n}, which hashlib does not confirm")
+                raise WrongResult(f"its {name} loop reported {n}, which hashlib does not confirm")
         return checked
 
     def _plant(self, order: Order, integers: range, planted: Sequence[int]) -> Order:
