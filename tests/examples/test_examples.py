@@ -2,6 +2,7 @@
 
 import hashlib
 import math
+import os
 import shutil
 import subprocess
 import sys
@@ -12,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support import bitcoind
 from tests.support.skips import needs_file_modes
 from tests.support.waiting import wait_until
 
@@ -133,6 +135,20 @@ def test_gateway_avoids_the_backends_of_another_and_outlives_it(
     assert before == [idle] * 20
     assert len(after) == 20
     assert set(after) & set(busy)
+
+
+@pytest.mark.skipif(bitcoind.PROGRAM is None, reason=bitcoind.MISSING)
+def test_two_peers_split_the_reward_of_a_block(root: Path, environment: dict[str, str]) -> None:
+    lines = run(root, environment | {"PATH": f"{bitcoind.CACHE}:{os.environ['PATH']}"}, "mine_regtest.py")
+    last_block = "\n".join(lines).rpartition("It pays:\n")[2]
+    paid = {name: float(amount) for name, amount, *_ in map(str.split, last_block.splitlines())}
+    assert paid["Ada"] > 0 and paid["Ben"] > 0
+    assert sum(paid.values()) == pytest.approx(50)
+
+
+def test_mining_says_how_to_get_bitcoind(root: Path, environment: dict[str, str]) -> None:
+    command = Path(sys.executable), root / "examples/mine_regtest.py"
+    assert "bitcoincore.org" in read_stderr(environment | {"PATH": "/missing"}, *command, code=1)
 
 
 def test_python_programs(root: Path, environment: dict[str, str]) -> None:
