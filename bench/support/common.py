@@ -169,10 +169,16 @@ def draw(name: str, save: bool, fill: Callable[[Any], Any]) -> None:
         print(f"no figure: matplotlib is missing; run: {install_command('matplotlib')}")
         return
     mpl.use("Agg")
+    path = locate_figure(f"{name}.png", save)
+    fill(plt).savefig(path, dpi=130)
+    print(f"figure: {path}")
+
+
+def locate_figure(file_name: str, save: bool) -> Path:
+    """Return where to write a figure: among the results, or without `save` among temporary files."""
     folder = RESULTS if save else Path(tempfile.gettempdir())
     folder.mkdir(parents=True, exist_ok=True)
-    fill(plt).savefig(folder / f"{name}.png", dpi=130)
-    print(f"figure: {folder / name}.png")
+    return folder / file_name
 
 
 def _git(*words: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import random
 import secrets
 import subprocess
@@ -14,12 +15,13 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import patch
 
 import numpy as np
 import zmq
 
 from zlb.core.config import CoordinatorConfig, SubmitterConfig, WorkerConfig
-from zlb.core.effects import Effect
+from zlb.core.effects import Effect, Send
 from zlb.core.events import Event, JobEnded
 from zlb.core.ids import Address, Endpoint, JobId, NodeId
 from zlb.core.limits import SECOND
@@ -38,7 +40,7 @@ from zlb.protocols.scheduling.coordinator import Coordinator
 from zlb.protocols.worker.worker import Worker
 from zlb.search.result_checker import make_oracle
 from zlb.wire import values
-from zlb.wire.messages import TaskRequest
+from zlb.wire.messages import TaskReport, TaskRequest, TaskTransfer
 
 KERNEL = "sha256"
 PARAMS = {"difficulty": 64}
@@ -104,6 +106,7 @@ def running_peers(
                 "-u",
                 "-m",
                 "zlb.cli.commands.peer",
+                "--json",
                 "--slots",
                 str(slots),
                 *where,
@@ -161,6 +164,25 @@ def run_here(slots: int, slot_per_s: float, size: int, config: CoordinatorConfig
     return (run_to_end(Reactor(node, None, lambda event: None, workers), coordinator) - began_ns) / SECOND
 
 
+@contextmanager
+def record_subjobs() -> Iterator[list[int]]:
+    """Collect the sizes of the subjobs with which the coordinators of this process answer requests."""
+    counts: list[int] = []
+    answer = Coordinator.on_message
+
+    def on_message(
+        coordinator: Coordinator, now: int, src: NodeId, message: TaskRequest | TaskReport
+    ) -> list[Effect]:
+        effects = answer(coordinator, now, src, message)
+        for effect in effects:
+            if isinstance(effect, Send) and isinstance(effect.message, TaskTransfer):
+                counts.extend(lease.count for lease in effect.message.leases)
+        return effects
+
+    with patch.object(Coordinator, "on_message", on_message):
+        yield counts
+
+
 def describe_job(size: int) -> SearchJob:
     """Return a search of `size` integers. It has an id of its own: peers remember ended jobs."""
     job_id = JobId(f"bench-{secrets.token_hex(4)}")
@@ -214,4 +236,4 @@ def _endpoint_of(process: subprocess.Popen[str]) -> Endpoint:
     line = process.stdout.readline()
     if not line:
         raise RuntimeError(f"peer {process.pid} did not start: exit code {process.wait(10)}")
-    return Endpoint(line.partition(" listening on ")[2].partition(",")[0])
+    return Endpoint(json.loads(line)["endpoint"])

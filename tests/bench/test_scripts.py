@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
@@ -65,7 +66,7 @@ PARTS = {
     ),
     "security": ("--subjobs", "2", "--mode", "ping-pong", *NO_TIME),
     "store": ("small", "common", "--files=2", "--common-megabytes=1", "--peers=1", "--no-rivals"),
-    "subjob_size": ("--powers", "18:19:1", "--times", "10", "--peers", "1", "--seconds", "0.1"),
+    "subjob_size": ("--powers", "18:19:1", "--times", "10", "--peers", "1", "--seconds", "0.1", "--full"),
     "tracker": ("--only", "zlb", "--match", "failover"),
     "unequal_peers": ("--slots", "1", "--seconds", "0.01", "--megabytes", "150"),
     "web": ("kernel", "drawing"),
@@ -129,6 +130,24 @@ def test_the_knee_is_near_the_top_of_a_curve_that_still_rises() -> None:
         "print(knee(dict(zip([size.name for size in sizes], (0.05, 0.4, 0.88, 0.99))), sizes))"
     )
     assert subprocess.check_output([sys.executable, "-c", program], cwd=BENCH, text=True).strip() == "2^24"
+
+
+@pytest.mark.slow
+def test_subjob_sizes_are_drawn_without_matplotlib(tmp_path: Path) -> None:
+    (tmp_path / "matplotlib.py").write_text("raise ImportError")
+    environment = os.environ | {"PYTHONPATH": str(tmp_path), "TMPDIR": str(tmp_path)}
+    command = [sys.executable, BENCH / "subjob_size.py", *QUICK, "--peers", "0"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+    assert "Round 1 of 1" in done.stderr and "zlb's choice" in done.stdout
+    figure = ElementTree.parse(done.stdout.rpartition("figure: ")[2].strip())
+    assert len(figure.findall(".//{*}circle")) == 9
+    assert [text.text for text in figure.findall(".//{*}text")].count("★") == 1
+
+
+@pytest.mark.slow
+def test_subjob_sizes_reach_the_whole_job_and_the_star_is_weighted_by_work() -> None:
+    program = "from subjob_size import *; print(choose_powers(2**25 + 1)[-1], find_weighted_median([5, 1, 1, 4, 1]))"
+    assert subprocess.check_output([sys.executable, "-c", program], cwd=BENCH, text=True) == "26 4\n"
 
 
 def test_the_readme_lists_every_script() -> None:
