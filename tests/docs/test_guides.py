@@ -20,7 +20,17 @@ PATH = f"{os.environ['PATH']}:{bitcoind.CACHE}"
 ROOT = Path(__file__).resolve().parents[2]
 RULE_NAMES = "calls", "checkpoints", "outputs", "run", "sent-files"
 RULES = [ROOT / f"docs/reference/{name}.md" for name in RULE_NAMES]
-PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/guides/**/*.md")), *RULES]
+README = ROOT / "README.md"
+FIRST_GUIDES = [ROOT / f"docs/guides/{name}.md" for name in ("tutorial", "search", "trackers", "mining")]
+OTHER_PAGES = [*sorted(set(ROOT.glob("docs/guides/**/*.md")) - set(FIRST_GUIDES)), *RULES]
+SYSTEM_ROW = re.compile(r"^\| \*\*(\w+)\*\* \|.*\| `(.*)` \|.*$", re.MULTILINE)
+SHOWN_BY_SYSTEM = {
+    "Grid": "828028…",
+    "Balancer": "…two-choices+stealing…",
+    "Feeds": "…level 3…",
+    "Files": "…hello, world…",
+    "Gateways": "…B serves on…",
+}
 BLOCK = re.compile(r"^(?:<!-- ([^\n]*) -->\n)?```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 DATA_LANGUAGES = {"text", "json", "ini", "toml", "yaml", "html", "nginx"}
 TERMINAL = re.compile(r" +# terminal (\d)$", re.MULTILINE)
@@ -28,14 +38,15 @@ BACKGROUND = re.compile(r" &( +#.*)?$")
 ISOLATED = ["unshare", "--net", "--map-root-user", "--pid", "--mount-proc", "--kill-child"]
 """All ports are free in there, and every process ends with the shell."""
 TIMEOUT_S = 240
+README_TIMEOUT_S = 900
 
 PRELUDE = """
 set -e -o pipefail
 ip link set lo up
 await_output() { until [ -s "$1" ]; do kill -0 $!; sleep 0.05; done; }
 """
-CHECK_SERVERS = "for pid in $servers; do kill -0 $pid 2>/dev/null || wait $pid; done"
-CLOSE_TERMINALS = "kill $terminals; wait $terminals; terminals="
+CHECK_SERVERS = "for pid in $servers $terminals; do kill -0 $pid 2>/dev/null || wait $pid; done"
+CLOSE_TERMINALS = 'if [ "$terminals" ]; then kill $terminals; wait $terminals; terminals=; fi'
 
 
 class Step(NamedTuple):
@@ -87,7 +98,7 @@ def parse_shell(code: str, prompt: str) -> list[Step]:
             steps.append(Step(TERMINAL.sub("", command), [], "terminals"))
         else:
             steps.append(Step(command, []))
-    return [*steps, Step(CLOSE_TERMINALS, [])] if last_terminal else steps
+    return [Step(CLOSE_TERMINALS, []), *steps] if last_terminal else steps
 
 
 def make_clone(home: Path) -> dict[str, str]:
@@ -108,7 +119,11 @@ def make_clone(home: Path) -> dict[str, str]:
 
 
 def run_page(text: str, home: Path) -> None:
-    steps = list(parse_page(text))
+    run_steps(list(parse_page(text)), home)
+
+
+def run_steps(steps: list[Step], home: Path, timeout_s: int = TIMEOUT_S) -> None:
+    """Type them into one shell, and check their exit codes and their output."""
     require_command(*ISOLATED, "ip", "link", "set", "lo", "up")
     logs = [home / f".step{number}" for number in range(len(steps))]
     script = PRELUDE
@@ -119,7 +134,7 @@ def run_page(text: str, home: Path) -> None:
         else:  # set -e alone ignores a failure on the left of &&
             script += f"{{ :; {step.command}\n}} &>{path}; [ $? = 0 ]\n"
     done = subprocess.run(
-        ["timeout", "--signal=KILL", str(TIMEOUT_S), *ISOLATED, "bash", "-c", script + CHECK_SERVERS],
+        ["timeout", "--signal=KILL", str(timeout_s), *ISOLATED, "bash", "-c", script + CHECK_SERVERS],
         env=make_clone(home),
         cwd=home,
         stdin=subprocess.DEVNULL,
@@ -136,37 +151,64 @@ def run_page(text: str, home: Path) -> None:
             assert re.search(f"^{pattern}$", output, re.MULTILINE), f"missing {line!r}:\n{transcript}"
 
 
-STORIES = pytest.mark.end_to_end("README: the first search, the three executables, and a Python map")
+def read_readme(peers: int) -> list[Step]:
+    """Return README's commands, including those of its table. Its tracker must find so many `peers`."""
+
+    def as_block(row: re.Match[str]) -> str:
+        return f"```console\n$ {row[2]}\n{SHOWN_BY_SYSTEM[row[1]]}\n```"
+
+    text, rows = SYSTEM_ROW.subn(as_block, README.read_text())
+    assert rows == len(SHOWN_BY_SYSTEM)
+    steps = list(parse_page(text))
+    (tracked,) = (step for step in steps if "through the tracker" in step.command)
+    tracked.expected.extend([f"…found {peers} peers and a tracker on this machine", "828028\t…"])
+    return steps
+
+
+def test_only_cloning_checking_and_ssh_are_skipped_in_the_readme() -> None:
+    blocks = BLOCK.findall(README.read_text())
+    cloning, checking, ssh = (code for marker, _, code in blocks if marker)
+    assert all(line.startswith(("git clone", "bin/check")) for line in (cloning + checking).splitlines())
+    assert "zlb grid add" in ssh
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(README_TIMEOUT_S + 60)
+def test_the_readme_works_twice_in_one_home(tmp_path: Path) -> None:
+    """The nodes of the first pass still run in the second, so its tracker says that and its peers join the others."""
+    again = read_readme(peers=4)
+    position = again.index(Step("bin/zlb-tracker", [], "servers"))
+    again[position] = Step("bin/zlb-tracker || echo $?", ["…your tracker is running already…", "7"])
+    (kill,) = re.findall("`(kill .*?)`", README.read_text())
+    stop = Step(f"{kill}; set -- $servers; wait $1 $2 $3; shift 3; servers=$*", [])
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    run_steps([*read_readme(peers=2), *again, stop], tmp_path, README_TIMEOUT_S)
+
+
+@pytest.mark.slow
+@pytest.mark.end_to_end("README: the first search, the three executables, and a Python map")
+def test_the_quick_steps_of_the_readme(tmp_path: Path) -> None:
+    """For `bin/check fast`, which has no time for the whole page."""
+    steps = read_readme(peers=2)
+    run_steps([step for step in steps if re.search(r"bin/zlb-|import zlb", step.command)], tmp_path)
+
+
+@pytest.mark.slow
+def test_the_first_guides_work_in_order_in_one_home(tmp_path: Path) -> None:
+    """Without bitcoind, the pages before mining are still checked."""
+    has_node = bitcoind.PROGRAM is not None
+    pages = [page for page in FIRST_GUIDES if has_node or page.stem != "mining"]
+    run_page("".join(page.read_text() for page in pages), tmp_path)
+    if not has_node:
+        pytest.skip(bitcoind.MISSING)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "page",
-    [
-        pytest.param(page, id=page.stem, marks=[STORIES] if page == ROOT / "README.md" else [])
-        for page in PAGES
-        if "```" in page.read_text()
-    ],
+    "page", [page for page in OTHER_PAGES if "```" in page.read_text()], ids=lambda page: page.stem
 )
 def test_page_works_as_printed(page: Path, tmp_path: Path) -> None:
     run_page(page.read_text(), tmp_path)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("system", "shown"),
-    [
-        ("Grid", "828028…"),
-        ("Balancer", "…two-choices+stealing…"),
-        ("Feeds", "…level 3…"),
-        ("Files", "…hello, world…"),
-        ("Gateways", "…B serves on…"),
-    ],
-)
-def test_the_readme_demonstrates_each_system(system: str, shown: str, tmp_path: Path) -> None:
-    (command,) = re.findall(rf"\| \*\*{system}\*\* \|.*\| `(.*)` \|", (ROOT / "README.md").read_text())
-    (tmp_path / ".venv").symlink_to(sys.prefix)
-    run_page(f"```console\n$ {command}\n{shown}\n```", tmp_path)
 
 
 @pytest.mark.parametrize(
