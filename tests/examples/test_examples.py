@@ -107,6 +107,12 @@ def test_hashcash(root: Path, environment: dict[str, str]) -> None:
     assert len(random) == 16 and counter.isdecimal()
 
 
+def test_experts_answer_all_requests_and_are_loaded_once(root: Path, environment: dict[str, str]) -> None:
+    *_, joined, last = run(root, environment, "experts.py", "--requests", "150")
+    assert " e: " in joined and " d: " not in joined
+    assert last.startswith("150 of 150 answers are correct") and last.endswith(" 0 repeated")
+
+
 def test_peers_share_tasks_though_one_is_killed_and_one_stopped(
     root: Path, environment: dict[str, str]
 ) -> None:

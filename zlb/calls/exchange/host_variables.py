@@ -7,6 +7,8 @@ import os
 from zlb.drivers.system.gpus import GPU_VARIABLES, ORDER_VARIABLE
 
 AT_HOME_VARIABLE = "ZLB_CALL_AT_HOME"
+LABELS_VARIABLE = "ZLB_PEER_LABELS"
+"""Tells a call which of its alternative labels it has reached."""
 PACKAGES_VARIABLE = "ZLB_COMMAND_PYTHON"
 """Tells a worker which interpreter has the packages of its commands, unless its own has."""
 THREAD_VARIABLES = (

@@ -196,6 +196,7 @@ class HostedRuns:
             partial(self._on_output, number),
             partial(self._report, number),
             is_direct=True,
+            peer_labels=self._peer.capacity.labels,
             gpus=self._gpus,
             device_locks=self._device_locks,
             confinement=self._owners.find_confinement(key),

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from zlb.calls.exchange import messages
-from zlb.calls.exchange.host_variables import PACKAGES_VARIABLE
+from zlb.calls.exchange.host_variables import LABELS_VARIABLE, PACKAGES_VARIABLE
 from zlb.calls.exchange.messages import END, REPLY, ReplyKind
 from zlb.calls.packing.call_batch import Batch, Returned
 from zlb.calls.packing.resources import SEED_VARIABLE, WORKER_VARIABLES
@@ -127,7 +127,7 @@ class ConfinedWorker(WorkerHandle):
                 )
             )
             variables = {name: environment[name] for name in WORKER_VARIABLES}
-            for name in environment.keys() & {SEED_VARIABLE, PACKAGES_VARIABLE}:
+            for name in environment.keys() & {SEED_VARIABLE, PACKAGES_VARIABLE, LABELS_VARIABLE}:
                 variables[name] = environment[name]
             process = subprocess.Popen(
                 line,

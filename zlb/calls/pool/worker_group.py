@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from zlb.calls.exchange.host_variables import AT_HOME_VARIABLE
+from zlb.calls.exchange.host_variables import AT_HOME_VARIABLE, LABELS_VARIABLE
 from zlb.calls.packing.call_batch import Batch, NextBatch
 from zlb.calls.pool.worker_handle import WorkerHandle
 from zlb.calls.pool.worker_launch import EarlyWorker
@@ -67,6 +67,7 @@ class WorkerGroup:
     """Set on the submitter's own peer."""
     is_at_home: bool = False
     """Whether it runs on its submitter's machine: locally, or on that peer."""
+    peer_labels: tuple[str, ...] = ()
     suspended_at: int = 0
     """Since when its workers are frozen; 0 if they are not."""
     is_muted: bool = False
@@ -150,12 +151,14 @@ class WorkerGroup:
                 os.symlink(Space(self.key).open_trees(), os.path.join(self.scratch, TREES))
 
     def assign_variables(self, batch: Batch) -> dict[str, str]:
-        """Return what an unconfined worker for this batch is told through its environment."""
+        """Return what a worker for this batch is told through its environment. A sandbox passes on only the labels."""
         variables = {}
         if batch.gpus and self.gpus:
             variables = self.gpus.make_environment(batch.devices)
         if self.is_at_home:
             variables[AT_HOME_VARIABLE] = "1"
+        if self.peer_labels:
+            variables[LABELS_VARIABLE] = ",".join(self.peer_labels)
         return variables
 
     def count_busy(self) -> int:

@@ -342,11 +342,10 @@ class WorkerPool:
         if group.is_preparing:
             return None
         python, variables = group.environment.plan_worker() if group.environment else ("", {})
+        variables = variables | group.assign_variables(batch)
         arguments = python, setup, group.scratch, self.slots, batch.cores, self._nice
         if group.confinement is None:
-            worker = WorkerHandle(
-                *arguments, variables | group.assign_variables(batch), group.submitter, group.early_worker
-            )
+            worker = WorkerHandle(*arguments, variables, group.submitter, group.early_worker)
             worker.gpus = batch.gpus
             worker.devices = batch.devices
         else:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any
 
+from zlb.calls.exchange.host_variables import LABELS_VARIABLE
 from zlb.calls.exchange.installed import is_installed
 from zlb.calls.exchange.results import REPORT_MARK
 from zlb.calls.program.common.module_variables import Variable, read_variable
@@ -51,7 +52,7 @@ class ValueReporter:
         if self._address or not address:
             return
         self._address, self._environment = address, dict(os.environ)
-        self._read.update(list_assigned_variables())
+        self._read.update(list_assigned_variables(), [LABELS_VARIABLE])
         SourceReporter(self.send).install()
         kind: Any = type(os.environ)
         get_item = kind.__getitem__
