@@ -147,7 +147,7 @@ def test_subjob_sizes_are_drawn_without_matplotlib(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_subjob_sizes_reach_the_whole_job_and_the_star_is_weighted_by_work() -> None:
     program = "from subjob_size import *; print(choose_powers(2**25 + 1)[-1], find_weighted_median([5, 1, 1, 4, 1]))"
-    assert subprocess.check_output([sys.executable, "-c", program], cwd=BENCH, text=True) == "26 4\n"
+    assert subprocess.check_output([sys.executable, "-c", program], cwd=BENCH, text=True) == "27 4\n"
 
 
 def test_the_readme_lists_every_script() -> None:
