@@ -14,10 +14,10 @@ TOO_MANY = "but trackers keep at most 100,000"
 @pytest.mark.parametrize(
     "words", ["-r :2**40 --all", "-r :2**40 --all --dry-run", "-r :2**40 --count 100001"]
 )
-def test_a_detached_search_that_cannot_finish_is_refused(submit, tracked, words):
+def test_a_detached_search_that_cannot_finish_gets_a_warning(submit, tracked, caplog, words):
     answer = submit(*DETACHED, "-d", "20", *words.split())
-    assert (answer.exit_code, answer.stdout) == (2, "") and not tracked.registry.jobs
-    assert TOO_MANY in answer.stderr and "without --detach" in answer.stderr
+    assert answer.exit_code == 0 and caplog.text.count(TOO_MANY) == 1
+    assert bool(tracked.registry.jobs) == ("--dry-run" not in words)
 
 
 @pytest.mark.parametrize(

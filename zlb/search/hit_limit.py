@@ -21,16 +21,14 @@ def estimate_hits(request: SearchRequest) -> float:
 
 
 def check_hit_limit(request: SearchRequest) -> None:
-    """Raise `ValueError` for a detached search that would fail at the limit.
-
-    Other searches at trackers only get a warning, because their reader or their deadline may end them in time.
-    """
+    """Warn of a search that would fail at the limit. It is not refused, because its user may cancel it in time."""
     hits = estimate_hits(request)
     if hits <= HITS_PER_JOB_MAX:
         return
-    keeper = "trackers keep" if request.target.trackers else "the dashboard keeps"
-    problem = f"this search expects {math.ceil(hits):,} hits, but {keeper} at most {HITS_PER_JOB_MAX:,}"
-    if request.is_detached and not request.options.within_ns:
-        raise ValueError(f"{problem}: split the range, or use zlb submit without --detach and --tracker")
+    expected = f"this search expects {math.ceil(hits):,} hits"
+    limit = f"at most {HITS_PER_JOB_MAX:,}"
     if request.target.trackers:
-        log.warning("%s, and then fail the job: split the range, or search without trackers", problem)
+        remedy = "split the range, or search without trackers"
+        log.warning("%s, but trackers keep %s, and then fail the job: %s", expected, limit, remedy)
+    elif request.is_detached:
+        log.warning("%s, but the dashboard keeps %s: split the range, or use zlb submit", expected, limit)
