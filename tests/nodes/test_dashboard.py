@@ -21,22 +21,25 @@ from zlb.sim.engine.known_hits import KnownHits
 from zlb.sim.engine.world import World
 from zlb.sim.scenarios.cheaters import CheatingCpu
 from zlb.sim.studies.cheats import LIES
-from zlb.wire import codec
+from zlb.wire import codec, values
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Hello
 from zlb.wire.status_messages import Forwarded, StatusRequest
 
 SIZE, RATE = 600_000, 1e4
 HITS = KnownHits(list(range(7, SIZE, 9_973)))
+PARAMS = values.pack({})
 PEERS = {"p0": "tcp://127.0.0.1:1", "p1": "tcp://127.0.0.1:2"}
 BROWSERS = "browser-a", "browser-b"
 
 
 class Scenario:
-    def __init__(self, seed=0, faults=None, browsers=BROWSERS, verify=Method.SHARES, offered=True):
+    def __init__(
+        self, seed=0, faults=None, browsers=BROWSERS, verify=Method.SHARES, offered=True, kernel="sha256"
+    ):
         self.events = []
         self.world = world = World(seed, faults, lambda _, event: self.events.append(event))
-        job, endpoints = SearchJob("j", "sha256", b"", ((0, SIZE),), StopRule.ALL, 0), list(PEERS.values())
+        job, endpoints = SearchJob("j", kernel, PARAMS, ((0, SIZE),), StopRule.ALL, 0), list(PEERS.values())
         config = SubmitterConfig(coordinator=CoordinatorConfig(verify=verify), connect_ns=NEVER)
 
         def boot(name, incarnation, _disk, rng):
@@ -44,14 +47,14 @@ class Scenario:
                 return Peer(name, incarnation, PEERS[name], "", endpoints, PeerConfig(), rng, {})
             if name == "submitter":
                 return Submitter(name, incarnation, "", endpoints, job, HITS.oracle, config, rng)
-            node = DashboardNode(name, incarnation, endpoints, rng, lambda _: True, {"sha256": RATE})
+            node = DashboardNode(name, incarnation, endpoints, rng, lambda _: True, {kernel: RATE})
             node.offers_by_default = offered
             for browser in browsers:
                 node.on_join(0, browser, 1)
             return node
 
         for name in (*PEERS, "web", "submitter"):
-            cpu = partial(Cpu, len(browsers) if name == "web" else 1, RATE, {b"": HITS})
+            cpu = partial(Cpu, len(browsers) if name == "web" else 1, RATE, {PARAMS: HITS})
             world.add(name, partial(boot, name), cpu, PEERS.get(name), crashes=False, returns=False)
 
     def finish(self, accused=()):
@@ -77,7 +80,9 @@ def test_browsers_outlast_message_faults_and_their_forwarding_peer(seed):
 @pytest.mark.parametrize(("verify", "lie"), [(Method.SHARES, "skips half"), (Method.SPOT, "invents hits")])
 def test_a_cheating_browser_is_banned_and_not_the_peer_that_forwards_for_it(verify, lie):
     scenario = Scenario(browsers=BROWSERS[:1], verify=verify)
-    scenario.world.machines["web"].make_cpu = partial(CheatingCpu, 1, RATE, {b"": HITS}, LIES[lie], 0, "web")
+    scenario.world.machines["web"].make_cpu = partial(
+        CheatingCpu, 1, RATE, {PARAMS: HITS}, LIES[lie], 0, "web"
+    )
     assert scenario.finish(accused=BROWSERS[:1])["browser-a"] == 0
 
 
@@ -108,3 +113,11 @@ def test_a_peer_answers_through_another_only_if_its_role_allows_that(role, answe
     peer.on_message(0, "from 1", Hello("p1", 1, PEERS["p0"], PEERS["p1"], "", software=CURRENT))
     effects = peer.on_message(0, "p1", Forwarded("web", "p0", bytes(codec.encode(StatusRequest(False)))))
     assert sum(isinstance(one, Send) and isinstance(one.message, Forwarded) for one in effects) == answers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_old", [False, True])
+def test_only_the_browsers_of_a_current_dashboard_get_a_new_puzzle(monkeypatch, is_old):
+    if is_old:
+        monkeypatch.setattr("zlb.nodes.dashboard.StatusRequest", lambda *fields, **_: StatusRequest(*fields))
+    assert Scenario(kernel="blake2b-64").finish().keys() - PEERS.keys() == set(() if is_old else BROWSERS)

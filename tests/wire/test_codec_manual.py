@@ -79,7 +79,7 @@ def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
         (TaskResult, "[task, hits, busy_ns, error, worker, value]"),
         (Ask, "[number, kind, payload]"),
         (Reply, "[number, outcome, payload]"),
-        (Beat, "[node, incarnation, listen, slots, may_coordinate]"),
+        (Beat, "[node, incarnation, listen, slots, may_coordinate, runs_puzzles]"),
         (RosterJob, "[job, status, epoch, priority, node, incarnation, listen, cancelling]"),
         (TreePlace, "[number, path, room, odds]"),
         (Hop, "[node, listen]"),

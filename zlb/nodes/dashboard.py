@@ -220,7 +220,7 @@ class DashboardNode(Observer):
                     best = self._nodes[routes.setdefault(submitter, peer)]
                     if report.at - best.at > POLL_NS * 3 // 4:
                         routes[submitter] = peer
-        frame = bytes(codec.encode(StatusRequest(bool(self.browsers.rates))))
+        frame = bytes(codec.encode(StatusRequest(bool(self.browsers.rates), runs_puzzles=True)))
         for submitter, via in routes.items():
             if submitter not in self._polled:
                 self._send(via, Forwarded(self.neighbours.me, submitter, frame))
@@ -252,7 +252,7 @@ class DashboardNode(Observer):
             return False
 
     def _poll(self, peer: NodeId) -> None:
-        self._send(peer, StatusRequest(bool(self.browsers.rates), introduce=self._polled[peer]))
+        self._send(peer, StatusRequest(bool(self.browsers.rates), self._polled[peer], runs_puzzles=True))
 
     def _on_event(self, now: int, event: Event) -> None:
         if isinstance(event, NeighbourLost) and event.node in self._loads:

@@ -70,6 +70,13 @@ class MonitoredNode(LinkedNode):
         is_trusted = self.neighbours.permits(node, Operation.RETURN_PICKLES)
         return is_trusted and self.neighbours.supports(node, Capability.SUBWORKER_BANS)
 
+    def _runs_puzzles(self, worker: NodeId) -> bool:
+        """Return whether a worker has `Capability.PUZZLES`. A browser runs the code of its dashboard."""
+        if worker in self._browsers:
+            dashboard = self._dashboards.get(self._browsers[worker][0])
+            return dashboard is not None and dashboard.request.runs_puzzles
+        return worker == self.neighbours.me or self.neighbours.supports(worker, Capability.PUZZLES)
+
     def _on_browser_up(self, now: int, browser: NodeId) -> None:
         """For nodes that keep their own list of workers."""
 
@@ -213,7 +220,7 @@ class MonitoredNode(LinkedNode):
                 case Emit(NeighbourUp(node)) if self._may_be_submitter(node):
                     for dashboard, state in self._dashboards.items():
                         if state.request.introduce and dashboard != node:
-                            frame = codec.encode(StatusRequest(state.request.wants_adverts))
+                            frame = codec.encode(replace(state.request, introduce=False))
                             yield Send(node, Forwarded(dashboard, node, bytes(frame)))
 
     def _may_be_submitter(self, node: NodeId) -> bool:

@@ -182,6 +182,7 @@ class Peer(MonitoredNode):
             me, incarnation, checker, self.tracker_client, rng, adverts, self._trust
         )
         self.coordinators.is_trusted_hub = self._is_trusted_hub
+        self.coordinators.runs_puzzles = self._runs_puzzles
         self.keeper = Keeper()
         self.parts = self._list_parts()
         self.read_usage: Callable[[], MachineUsage | None] = lambda: None
@@ -200,6 +201,7 @@ class Peer(MonitoredNode):
         self.neighbours.is_working = self.gossip.is_working
         self.worker.subleasing.is_permitted = self._may_sublease
         self.worker.subleasing.is_trusted_hub = self._is_trusted_hub
+        self.worker.subleasing.runs_puzzles = self._runs_puzzles
         self.worker.subleasing.is_crowded = lambda: self.neighbours.is_crowded
 
     def _list_parts(self) -> tuple[TimedCore, ...]:

@@ -57,6 +57,7 @@ class Submitter(MonitoredNode):
             me, incarnation, job, oracle, config.coordinator, rng, resumed=resumed, trust=trust
         )
         self.coordinator.supervisor.is_trusted_hub = self._is_trusted_hub
+        self.coordinator.supervisor.runs_puzzles = self._runs_puzzles
         self.parts = (self.coordinator,)
         self._denied: set[str] = set()
         """Neighbours that take no jobs from this machine."""

@@ -32,6 +32,7 @@ class Capability(StrEnum):
     KEEP_ALIVE = "keep-alive"
     MEMBER_LIST = "member-list"
     PROGRESS = "progress"
+    PUZZLES = "puzzles"
     ROSTER_CHANGES = "roster-changes"
     SUBWORKER_BANS = "subworker-bans"
 

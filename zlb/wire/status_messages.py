@@ -37,6 +37,8 @@ class StatusRequest(Message, frozen=True):
     wants_adverts: bool = False
     introduce: bool = False
     """Whether to forward this request to submitters as they connect, so that short jobs are seen too."""
+    runs_puzzles: bool = False
+    """Whether its browsers have `Capability.PUZZLES`. The receiver may have no link with the dashboard."""
 
 
 class CallsStatus(Struct, array_like=True, frozen=True, gc=False):

@@ -105,6 +105,8 @@ class Beat(Struct, array_like=True, frozen=True, gc=False):
     slots: Slots
     may_coordinate: bool = True
     """Whether its role allows that. The leader may have no link with it."""
+    runs_puzzles: bool = False
+    """Whether it has announced `Capability.PUZZLES`."""
 
 
 class Heartbeats(Message, frozen=True):

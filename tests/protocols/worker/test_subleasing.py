@@ -27,6 +27,7 @@ from zlb.core.errors import ErrorCode
 from zlb.core.ids import NodeId
 from zlb.core.limits import ANCESTORS_MAX, CHILDREN_MAX, MS, SECOND
 from zlb.core.timers import NEVER
+from zlb.wire import values
 from zlb.wire.messages import (
     ErrorReply,
     JobAdvert,
@@ -42,6 +43,7 @@ from zlb.wire.messages import (
     WireHit,
     WireInterval,
 )
+from zlb.wire.puzzle_support import NEEDS_UPGRADE
 
 M = TypeVar("M")
 
@@ -123,6 +125,15 @@ def test_whoever_rests_offers_nothing() -> None:
 
 
 # -- sublets
+
+
+def test_an_older_peer_gets_no_part_of_a_puzzle_that_it_cannot_run() -> None:
+    it = bench()
+    it.core._jobs[J].spec = replace(SPEC, kernel="md5", params=values.pack({"then": "md5"}))
+    it.core.subleasing.runs_puzzles = lambda node: node != K
+    sent = it.do(it.core.on_subworker(it.now, K, TaskRequest("j", 1, 1, 1, 1.0, False)))
+    assert sent == [(K, JobClosed("j", NEEDS_UPGRADE))]
+    assert it.ask(L).leases
 
 
 def test_sublets_are_slices_of_the_newest_lease() -> None:

@@ -89,6 +89,8 @@ class AssignedJobs(Core):
         self.tracker_client = tracker_client
         self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
         """See `LeaseServer.is_trusted_hub`."""
+        self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
+        """See `LeaseServer.runs_puzzles`."""
         self._checker = checker
         self._rng = rng
         self._trust = {} if trust is None else trust
@@ -304,6 +306,7 @@ class AssignedJobs(Core):
             self._trust,
         )
         coordinator.supervisor.is_trusted_hub = self.is_trusted_hub
+        coordinator.supervisor.runs_puzzles = self.runs_puzzles
         for accusation in resumed.accused:
             coordinator.supervisor.bans.add(NodeId(accusation.node), accusation.is_browser)
         assigned.coordinator = coordinator

@@ -60,6 +60,7 @@ from zlb.wire.messages import (
     TaskRequest,
     TaskShrink,
 )
+from zlb.wire.puzzle_support import NEEDS_UPGRADE
 
 NOTHING_DONE = ResumedState()
 CROWD_ADVERT_PERIODS = 3
@@ -393,9 +394,17 @@ class Coordinator(Core):
         self._banned_since = min(self._banned_since, now)
         if self.checkpoints is not None or now - self._banned_since < BANNED_NS:
             return
+        if outdated := self._explain_outdated():
+            self._end(now, "failed", outdated)
+            return
         earlier = sorted(record.node for record in supervisor.workers if record.accused and not record.tested)
         why = f"failed a check in an earlier job (see zlb grid bans): {', '.join(earlier[:BANNED_NAMED_MAX])}"
         self._end(now, "failed", f"all peers are banned: {supervisor.last_ban or why}")
+
+    def _explain_outdated(self) -> str:
+        """Name the peers that are too old for the job; empty if there are none."""
+        nodes = sorted(filter(self.supervisor.is_too_old, self.supervisor.neighbours))
+        return f"{NEEDS_UPGRADE}: upgrade {', '.join(nodes[:BANNED_NAMED_MAX])}" if nodes else ""
 
     def _finish_step(self, now: int) -> None:
         """End the job if it is over; else tell workers that wait for leases of new ones."""
@@ -503,7 +512,7 @@ class Coordinator(Core):
         if now - self._busy_at < IDLE_NS:
             return ""
         if not eligible and self.supervisor.neighbours:
-            return "all peers are banned from this job: waiting for another one"
+            return self._explain_outdated() or "all peers are banned from this job: waiting for another one"
         if not eligible:
             return "no peer is connected: waiting for one"
         family, _, task = self.job.kernel.partition(":")

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from zlb.core.config import CoordinatorConfig
 from zlb.core.errors import ErrorCode
+from zlb.core.events import Notice
 from zlb.core.ids import JobId, LeaseId, NodeId
 from zlb.core.limits import TEAM_NAMED_MAX, TEXT_BYTES_MAX
 from zlb.core.node import Core
@@ -27,6 +28,7 @@ from zlb.wire.messages import (
     TaskRequest,
     TaskTransfer,
 )
+from zlb.wire.puzzle_support import NEEDS_UPGRADE
 from zlb.wire.transport_messages import TransferProgress
 
 
@@ -45,13 +47,23 @@ class LeaseServer(Core):
         self.workers = WorkerRecords(trust)
         self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
         """Whether a worker is believed about its subworkers. The node that owns the links replaces this."""
+        self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
+        """Whether a worker has `Capability.PUZZLES`. That node replaces this too."""
         self._workers_max = workers_max
+
+    def is_too_old(self, node: NodeId) -> bool:
+        """Return whether a worker's release cannot run the job. This is no ban: it may come back upgraded."""
+        return not self.runs_puzzles(node) and self._is_extended()
 
     def find_worker(self, now: int, src: NodeId, incarnation: int) -> WorkerRecord | None:
         """Find the record of the worker `src`, or add one; None if it is banned, or the message is of a former process.
 
         A new incarnation ends the leases of the old one.
         """
+        if self.is_too_old(src):
+            self._emit(Notice(f"{src} gets no work of job {self.job_id}: {NEEDS_UPGRADE}"))
+            self._send(src, JobClosed(self.job_id, NEEDS_UPGRADE))  # a dashboard takes a ban for cheating
+            return None
         record = self.workers.get(src) or self._add_worker(src, incarnation)
         if record is None:
             return None
@@ -95,6 +107,10 @@ class LeaseServer(Core):
 
     def lose_worker(self, now: int, node: NodeId, is_silent: bool = False) -> None:
         """End the leases of a worker that is gone. If it only `is_silent`, they last until their own timeout."""
+        raise NotImplementedError
+
+    def _is_extended(self) -> bool:
+        """Return whether the job needs `Capability.PUZZLES`."""
         raise NotImplementedError
 
     def _grant(self, now: int, record: WorkerRecord, want: int) -> Iterable[LeaseId]:

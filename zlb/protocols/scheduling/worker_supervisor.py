@@ -40,6 +40,7 @@ from zlb.protocols.verification.coverage_rows import CoverageRows, make_thinner
 from zlb.protocols.verification.samples import SampleChecker, share_word, verify_hits
 from zlb.protocols.verification.trust import PROBATION, STRANGER, Trust
 from zlb.wire.messages import LeaseGrant, LeaseReport, SubworkerBan, TaskCancel, TaskReport, patterns_to_wire
+from zlb.wire.puzzle_support import is_extended_job
 
 FAILURES_MAX = 3
 """The job fails after this many workers have failed on the same integers. A worker is banned after this many successive
@@ -155,7 +156,10 @@ class WorkerSupervisor(LeaseServer):
 
     def find_eligible(self) -> list[NodeId]:
         """List the neighbours that may work for the job."""
-        return [node for node in self.neighbours if not self.is_banned(node)]
+        return [node for node in self.neighbours if not self.is_banned(node) and not self.is_too_old(node)]
+
+    def _is_extended(self) -> bool:
+        return is_extended_job(self.job.kernel, self.job.params)
 
     def is_banned(self, node: NodeId) -> bool:
         """Return whether it gets no more leases of the job."""

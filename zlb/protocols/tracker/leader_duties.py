@@ -13,6 +13,7 @@ from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import Operation, find_kernel_operation
 from zlb.protocols.tracker.commands import Assign, Command, Join, Leave, Listen, Status, Tick
 from zlb.protocols.tracker.registry import PeerEntry, Registry
+from zlb.wire.puzzle_support import is_extended_job
 from zlb.wire.tracker_messages import Beat
 
 LEASE_NS = 4 * SECOND
@@ -51,6 +52,8 @@ class LeaderDuties:
     ) -> None:
         self.me, self.registry = me, registry
         self._view_loads, self._may_coordinate = view_loads, may_coordinate
+        self._run_puzzles: set[NodeId] = set()
+        """The peers whose heartbeats have shown `Capability.PUZZLES`."""
         self._unfit: set[NodeId] = set()
         """Peers whose role did not allow coordinating at their last heartbeat."""
         self.heartbeats: FailureDetector[NodeId] = FailureDetector(LEASE_NS)
@@ -79,6 +82,9 @@ class LeaderDuties:
         is_unfit = not (beat.may_coordinate and self._may_coordinate(node, ""))
         if is_unfit != (node in self._unfit):
             self._unfit ^= {node}
+            self._seen = -1, -1
+        if beat.runs_puzzles != (node in self._run_puzzles):
+            self._run_puzzles ^= {node}
             self._seen = -1, -1
         known = self.registry.peers.get(node)
         if known is not None and _same(known, beat):
@@ -116,6 +122,7 @@ class LeaderDuties:
                 self.heartbeats.forget(node)
                 self._joining.pop(node, None)
                 self._unfit.discard(node)
+                self._run_puzzles.discard(node)
             self._proposals.append(Leave(tuple(gone)))
         self._advance_log_time(now)
         if now >= self._stall_at:
@@ -181,7 +188,10 @@ class LeaderDuties:
             if is_queued and (is_full := is_full or self._count_ahead(job) >= started_max):
                 self._stall_at = min(self._stall_at, now + STALL_NS)
                 continue
-            node = min((node for node in coordinated if self._is_fit(node, job)), key=order, default=None)
+            fit = [node for node in coordinated if self._is_fit(node, job)]
+            if is_extended_job(jobs[job].spec.kernel, jobs[job].spec.params):
+                fit = [node for node in fit if node in self._run_puzzles]
+            node = min(fit, key=order, default=None)
             if node is None:
                 continue
             if is_queued:

@@ -98,7 +98,10 @@ class RosterService(Subcore):
 
     def on_heartbeat(self, now: int, src: NodeId, heartbeat: Heartbeat, duties: LeaderDuties | None) -> None:
         listen = self._locate(src, heartbeat.listen)
-        beat = Beat(src, heartbeat.incarnation, listen, heartbeat.slots, self._may_coordinate(src, ""))
+        runs_puzzles = self.neighbours.supports(src, Capability.PUZZLES)
+        beat = Beat(
+            src, heartbeat.incarnation, listen, heartbeat.slots, self._may_coordinate(src, ""), runs_puzzles
+        )
         takes_changes = self.neighbours.supports(src, Capability.ROSTER_CHANGES)
         self._peers[src] = heartbeat.version if takes_changes else 0
         if duties is not None:

@@ -56,6 +56,7 @@ from zlb.wire.messages import (
     TaskShrink,
     patterns_to_wire,
 )
+from zlb.wire.puzzle_support import is_extended_job
 
 HUB_SLOTS = 32
 """A peer with this many slots below it is a hub: it trades a little latency for fewer messages."""
@@ -484,6 +485,10 @@ class SubleaseServer(LeaseServer):
         record = self.workers.get(sublease.worker)
         if part.error and record is not None and record.failures >= FAILURES_MAX:
             self.ban(SubworkerBan(record.node, f"failed {record.failures} times in a row"))
+
+    def _is_extended(self) -> bool:
+        spec = self.job.spec
+        return spec is not None and is_extended_job(spec.kernel, spec.params)
 
     def _note_failure(self, sublease: Sublease, why: str) -> None:
         """Leave the lease to others, who will show whose fault it was. It fails once several have failed on it."""

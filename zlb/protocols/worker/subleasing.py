@@ -65,6 +65,8 @@ class Subleasing(Core):
         """Whether we have so many neighbours that most have no other link. They need not wait for the coordinator."""
         self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
         """Whether a subworker is believed about its own subworkers."""
+        self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
+        """See `LeaseServer.runs_puzzles`."""
         self._servers: dict[JobId, SubleaseServer] = {}
         self._lease_ids = itertools.count(incarnation * SUBLEASES_PER_PROCESS % INTEGERS_MAX + 1)
         self._advert_at = NEVER
@@ -176,6 +178,7 @@ class Subleasing(Core):
                 job, self.config, self._queue, self._checker, self._rng, self._lease_ids
             )
             server.is_trusted_hub = self.is_trusted_hub
+            server.runs_puzzles = self.runs_puzzles
         if isinstance(message, TaskRequest):
             server.on_task_request(now, src, message)
         else:
