@@ -19,6 +19,7 @@ from support.common import print_table
 from support.vector_bound import trace_group
 
 from zlb.kernels.hashes import search_loop
+from zlb.kernels.hashes.chain import Stage
 from zlb.kernels.hashes.cpu_variants import VARIANTS, CpuVariant
 from zlb.kernels.hashes.fips180 import SHA256
 
@@ -27,7 +28,9 @@ ITERATIONS = 20
 
 
 def model_cycles(mca: str, core: str, variant: CpuVariant) -> float:
-    spec = search_loop.LoopSpec(SHA256, 2, ((3,),), tail=False, word=7, versions=1, variant=variant)
+    spec = search_loop.LoopSpec(
+        SHA256, (Stage("sha256"),), ((3,),), tail=False, word=7, versions=1, variant=variant
+    )
     machine = binding.Target.from_triple(TRIPLE).create_target_machine(
         cpu=variant.cpu or core, features=variant.features, opt=3, reloc="pic"
     )

@@ -20,7 +20,8 @@ from support.common import print_table
 from support.gpu_compilers import AMD, NVIDIA, Compiled, compile_for
 
 from zlb.kernels.hashes import kernel as hash_kernels
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.chain import read_chain
+from zlb.kernels.hashes.registry import HASHES, SHORT_BLAKE2B, name_constant
 from zlb.kernels.interface import Pattern
 from zlb.kernels.opencl.search import DeviceSearch
 
@@ -51,7 +52,7 @@ class Case(NamedTuple):
 
 def list_cases() -> Iterator[Case]:
     for kernel in HASHCAT_DIGESTS:
-        digest = bytes(HASHES[kernel].digest_bits // 8)
+        digest = bytes(read_chain(kernel).digest_bits // 8)
         params: dict[str, object] = {"encoding": hashcat.ENCODING, "digest": digest}
         yield Case(f"{kernel}, one digest, {hashcat.ENCODING}", kernel, params, (), has_rival=True)
         yield Case(f"{kernel}, one digest, decimal", kernel, {"digest": digest}, ())
@@ -59,19 +60,23 @@ def list_cases() -> Iterator[Case]:
     yield Case("block header, samples", "sha256d", HEADER)
     yield Case("block header, 4 versions, samples", "sha256d", HEADER | {"versions": 4})
     for kernel in HASHES:
+        if kernel in SHORT_BLAKE2B:  # the same loop as blake2b
+            continue
         yield Case(f"{kernel}, difficulty, decimal, samples", kernel, {"difficulty": 40})
 
 
 def model_zlb(case: Case, target: str) -> Compiled:
     """Compile the loop that a search would choose."""
-    search = DeviceSearch(getattr(hash_kernels, case.kernel.upper()).puzzle(case.params), target == NVIDIA)
+    search = DeviceSearch(
+        getattr(hash_kernels, name_constant(case.kernel)).puzzle(case.params), target == NVIDIA
+    )
     first = FIRST if search.puzzle.capacity > FIRST + LAUNCH else 0
     source = search.make_order(range(first, first + LAUNCH), case.patterns, lambda loop: LAUNCH).loop.source
     return compile_for(target, source.text, "search", source.group)
 
 
 def model_hashcat(kernel: str, target: str) -> Compiled:
-    mode = hashcat.MODES[kernel]
+    mode = hashcat.ATTACKS[kernel].mode
     order, words = HASHCAT_DIGESTS[kernel]
     width = HASHCAT_WIDTHS.get((kernel, target), 1)
     macros = {

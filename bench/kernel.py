@@ -3,7 +3,7 @@
     .venv/bin/python bench/kernel.py                       all figures: 5 rounds, a minute
     .venv/bin/python bench/kernel.py --rounds 9 --only sha256d
     .venv/bin/python bench/kernel.py --native PATH         a cpuminer, run with --benchmark
-    .venv/bin/python bench/kernel.py --hashcat --rounds 3  five hashes against hashcat: two minutes
+    .venv/bin/python bench/kernel.py --hashcat --rounds 3  eight puzzles against hashcat: three minutes
     .venv/bin/python bench/kernel.py --all-cores --seconds 1.5 --native PATH --old TREE
                                                            both rivals and an older zlb, by the clock: three minutes
 
@@ -57,6 +57,7 @@ from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.hashes.search import HashSearch
 from zlb.kernels.hashes.search_loop import LoopSpec
 from zlb.kernels.interface import Pattern
+from zlb.wire.puzzle_support import is_extended_puzzle
 
 HEADER = bytes(range(76))
 FIRST = 2**31
@@ -337,21 +338,15 @@ def figures(names: Iterable[str]) -> list[Figure]:
     return [figure for figure in wanted if {figure.of, figure.over} <= known and figure.of != figure.over]
 
 
-def make_absent_digest(kernel: str) -> bytes:
-    found: Any = load_kernel(kernel)
-    return bytes(found.algorithm.digests(b"", [b"not in the mask"])[0])
-
-
-def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
-    """Return the figures of each round for a search for one digest: millions per CPU-second, and ratios.
+def compare_with_hashcat(attack: hashcat.Attack, rounds: int) -> dict[str, list[float]]:
+    """Return the figures of each round for an attack: millions per CPU-second, and ratios.
 
     Both programs use all cores. Only the share of the instruction bound is measured on one. The main figure is without
     samples, as `zlb submit --digest` searches on its own threads; peers of a grid report samples by default.
     """
-    found: Any = load_kernel(kernel)
-    digest = make_absent_digest(kernel)
-    params: dict[str, object] = {"encoding": hashcat.ENCODING, "digest": digest}
-    search = partial(Searching, kernel, params, first=0, clock=time.process_time)
+    found: Any = load_kernel(attack.kernel)
+    params = attack.params
+    search = partial(Searching, attack.kernel, params, first=0, clock=time.process_time)
     plain, sampling = search(threads=count_cores()), search(threads=count_cores(), patterns=PATTERNS)
     for each in (plain, sampling):
         each.compile()
@@ -359,7 +354,7 @@ def compare_with_hashcat(kernel: str, rounds: int) -> dict[str, list[float]]:
     counted = count_instructions(spec)
     figures: dict[str, list[float]] = defaultdict(list)
     for _ in range(rounds):
-        before, rival, after = (plain(), sampling()), hashcat.measure(kernel, digest), (plain(), sampling())
+        before, rival, after = (plain(), sampling()), hashcat.measure(attack), (plain(), sampling())
         ours, sampled = map(statistics.mean, zip(before, after, strict=True))
         pairs = [
             (measure_loop(), bound_a_second(spec.variant, counted) * spec.step) for _ in range(BOUND_PAIRS)
@@ -383,9 +378,9 @@ def prepare_loop(puzzle: Puzzle) -> tuple[LoopSpec, Measure]:
 
     The puzzle's messages are only digits, of a fixed width.
     """
-    function = getattr(puzzle.algorithm.load_module(), puzzle.algorithm.function.upper())
+    function = puzzle.chain.stages[0].function
     layout = Layout(function, [b""], puzzle.encoding, puzzle.encoding.width or 0, b"", may_look_up=True)
-    finder = CompiledFinder(layout, 1, variant_trials.find_fastest(function), puzzle.rule.digest)
+    finder = CompiledFinder(layout, puzzle.chain, variant_trials.find_fastest(function), puzzle.rule.digest)
     rows, test = layout.rows(0, LOOP_COUNT), puzzle.rule.word_test()
 
     def measure() -> float:
@@ -397,34 +392,37 @@ def prepare_loop(puzzle: Puzzle) -> tuple[LoopSpec, Measure]:
 
 
 def print_hashcat_table(rounds: int, only: str, keep: Callable[[dict[str, Any]], None]) -> None:
-    kernels = [kernel for kernel in hashcat.MODES if only in kernel]
+    kernels = [kernel for kernel in hashcat.ATTACKS if only in kernel]
     if not kernels:
-        raise click.UsageError(f"--only {only} matches none of {', '.join(hashcat.MODES)}")
+        raise click.UsageError(f"--only {only} matches none of {', '.join(hashcat.ATTACKS)}")
     if not shutil.which("hashcat") or platform.machine() != "x86_64":
         raise click.UsageError("--hashcat needs x86-64, hashcat, and an OpenCL runtime for CPUs such as PoCL")
     rows = []
     for kernel in kernels:
         print(f"measuring {kernel}", file=sys.stderr)
-        figures = compare_with_hashcat(kernel, rounds)
+        figures = compare_with_hashcat(hashcat.ATTACKS[kernel], rounds)
         keep({"hashcat": kernel, "rounds": figures})
         rows.append((f"`{kernel}`", *(f"{statistics.median(values):.3g}" for values in figures.values())))
     print_table(("million per CPU-second", *figures), rows)
 
 
-def list_contenders(kernel: str, native_path: str | None, old: Path | None) -> dict[str, all_cores.Program]:
+def list_contenders(
+    name: str, native_path: str | None, old: Path | None, scratch: Path
+) -> dict[str, all_cores.Program]:
     """Return zlb as a peer runs it, and where they exist its direct loop, the rival and the older zlb."""
     programs, cores = {}, count_cores()
-    if kernel in hashcat.MODES:
-        digest = make_absent_digest(kernel)
-        params: dict[str, object] = {"encoding": hashcat.ENCODING, "digest": digest}
+    if attack := hashcat.ATTACKS.get(name):
+        kernel = attack.kernel
+        params = attack.params
         if shutil.which("hashcat"):
-            programs["rival"] = all_cores.describe_hashcat(kernel, digest)
+            programs["rival"] = all_cores.describe_hashcat(attack, scratch)
     else:
+        kernel = name
         params = HEADER_PUZZLE
         programs["direct"] = all_cores.describe_zlb(HERE.parent, kernel, params, cores, as_peer=False)
         if native_path:
             programs["rival"] = all_cores.describe_cpuminer(native_path, cores)
-    if old:
+    if old and not is_extended_puzzle(kernel, params):
         programs["old"] = all_cores.describe_zlb(old, kernel, params, cores)
     programs["zlb"] = all_cores.describe_zlb(HERE.parent, kernel, params, cores)
     return programs
@@ -433,7 +431,7 @@ def list_contenders(kernel: str, native_path: str | None, old: Path | None) -> d
 def print_all_cores_table(
     rounds: int, only: str, native_path: str | None, old: Path | None, keep: Callable[[dict[str, Any]], None]
 ) -> None:
-    known = (*hashcat.MODES, "sha256d")
+    known = (*hashcat.ATTACKS, "sha256d")
     kernels = [kernel for kernel in known if only in kernel]
     if not kernels:
         raise click.UsageError(f"--only {only} matches none of {', '.join(known)}")
@@ -446,7 +444,9 @@ def print_all_cores_table(
     rows = []
     for kernel in kernels:
         print(f"measuring {kernel}", file=sys.stderr)
-        rates = all_cores.race(list_contenders(kernel, native_path, old), rounds, Searching.seconds)
+        with tempfile.TemporaryDirectory() as scratch:
+            contenders = list_contenders(kernel, native_path, old, Path(scratch))
+            rates = all_cores.race(contenders, rounds, Searching.seconds)
         keep({"all cores": kernel, "rounds": rates})
         cells = {name: f"{statistics.median(values) / 1e6:.1f}" for name, values in rates.items()}
         for of, over in permutations(rates, 2):

@@ -58,12 +58,12 @@ def describe_zlb(
     return Program([sys.executable, "-c", code], parse, threads, tree)
 
 
-def describe_hashcat(kernel: str, digest: bytes) -> Program:
+def describe_hashcat(attack: hashcat.Attack, scratch: Path) -> Program:
     def parse(line: str) -> Progress | None:
         count = hashcat.read_progress(line)
         return (0, count) if count else None
 
-    return Program(hashcat.make_command(kernel, digest), parse, 1)
+    return Program(attack.make_command(scratch), parse, 1)
 
 
 def describe_cpuminer(path: str, threads: int) -> Program:

@@ -1,4 +1,4 @@
-"""Runs hashcat on the CPU as a rival for `kernel.py`: a mask attack on a digest that no candidate has.
+"""Runs hashcat on the CPU as a rival for `kernel.py`: a mask attack on digests that no candidate has.
 
 It needs an OpenCL runtime for CPUs (Debian: `hashcat` and `pocl-opencl-icd`). The first run of each mode compiles for
 about half a minute; hashcat caches the result.
@@ -9,12 +9,15 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
 
 import click
 
 from support.common import read_cpu_s
+from zlb.kernels.hashes.chain import read_chain
 
-MODES = {"md5": 0, "sha1": 100, "sha256": 1400, "sha512": 1700, "keccak256": 17800}
 ENCODING, MASK = "[a-z]:7", "?l" * 7
 """The same candidates, as zlb and as hashcat write them."""
 OPTIONS = (
@@ -26,9 +29,48 @@ CPU_S = 3
 """The CPU time of a measurement. hashcat counts its progress in steps of up to 0.1 s."""
 
 
-def make_command(kernel: str, digest: bytes) -> list[str]:
-    mode, session = f"--hash-type={MODES[kernel]}", f"--session=zlb{os.getpid()}"
-    return ["hashcat", mode, session, *OPTIONS, digest.hex(), MASK]
+class Attack(NamedTuple):
+    """A puzzle for both programs. `mode` is hashcat's number for `kernel` followed by `then`."""
+
+    kernel: str
+    mode: int
+    then: str | None = None
+    mask: str | None = None
+    """By default the candidates are those of `ENCODING`, which older releases of zlb can search too."""
+    digest_count: int = 1
+
+    @property
+    def digests(self) -> list[bytes]:
+        rests = (b"%d" % number for number in range(self.digest_count))
+        return read_chain(self.kernel, then=self.then).digests(b"not in the mask", rests)
+
+    @property
+    def params(self) -> dict[str, object]:
+        params: dict[str, object] = {"encoding": f"mask:{self.mask}" if self.mask else ENCODING}
+        if self.then:
+            params["then"] = self.then
+        if self.digest_count > 1:
+            return params | {"digests": self.digests}
+        return params | {"digest": self.digests[0]}
+
+    def make_command(self, scratch: Path) -> list[str]:
+        """Write the digests into the directory `scratch`, and return hashcat's command."""
+        file = scratch / "digests.txt"
+        file.write_text("".join(f"{digest.hex()}\n" for digest in self.digests))
+        session = f"--session=zlb{os.getpid()}"
+        return ["hashcat", f"--hash-type={self.mode}", session, *OPTIONS, str(file), self.mask or MASK]
+
+
+ATTACKS = {
+    "md5": Attack("md5", 0),
+    "md5, mask": Attack("md5", 0, mask="?u?l?l?l?l?l-?d?d"),
+    "md5, 1,000 digests": Attack("md5", 0, digest_count=1000),
+    "md5(hex(md5))": Attack("md5", 2600, then="hex,md5"),
+    "sha1": Attack("sha1", 100),
+    "sha256": Attack("sha256", 1400),
+    "sha512": Attack("sha512", 1700),
+    "keccak256": Attack("keccak256", 17800),
+}
 
 
 def read_progress(line: str) -> int | None:
@@ -38,16 +80,19 @@ def read_progress(line: str) -> int | None:
     return int(json.loads(line)["progress"][0])
 
 
-def measure(kernel: str, digest: bytes) -> float:
+def measure(attack: Attack) -> float:
     """Return hashes per CPU-second, counted from the first status line with progress, so without start-up."""
     printed, first_count, first_cpu_s = "", 0, 0.0
-    with subprocess.Popen(
-        make_command(kernel, digest),
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    ) as hashcat:
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        subprocess.Popen(
+            attack.make_command(Path(scratch)),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        ) as hashcat,
+    ):
         assert hashcat.stdout is not None
         try:
             for line in hashcat.stdout:
@@ -62,4 +107,6 @@ def measure(kernel: str, digest: bytes) -> float:
                     return (count - first_count) / (cpu_s - first_cpu_s)
         finally:
             hashcat.terminate()
-    raise click.ClickException(f"hashcat ended before {kernel} was measured: {printed[-300:].strip()!a}")
+    raise click.ClickException(
+        f"hashcat ended before {attack.kernel} was measured: {printed[-300:].strip()!a}"
+    )

@@ -20,6 +20,9 @@ SAMPLES = Pattern(15, 5), Pattern(0xF0, 0x70), Pattern(0x8000_0003, 2), Pattern(
 HEADER = {"prefix": bytes(range(76)), "encoding": "u32le", "match": "bitcoin", "difficulty": 5}
 ONE_DIGEST = {"digest": None}
 """That of an integer in the range."""
+LIST = {"digests": None}
+"""Those of every seventh integer in the range."""
+MASK = {"encoding": "mask:x?u?l?l?l-literal-?d?h?s?d!"}
 
 
 class Case(NamedTuple):
@@ -36,7 +39,14 @@ def draw_case(rng):
     encoding = rng.choice(["dec", "hex", "u32le", "u32be", "u64le", "u64be", "dec:30", "[01]:40", "[!-~]:6"])
     params = {"encoding": encoding, "prefix": rng.randbytes(rng.randrange(300))}
     params["suffix"] = rng.randbytes(rng.choice([0, 0, 3, 50, 200]))
-    goals = [ONE_DIGEST, {"digest": "?a...7"}, {"difficulty": 6, "match": rng.choice(["leading", "bitcoin"])}]
+    if rng.random() < 0.4:
+        params["then"] = rng.choice(["", "hex,"]) + rng.choice(["md5", "sha256", "sha512", "sha3_256"])
+    goals = [
+        ONE_DIGEST,
+        LIST,
+        {"digest": "?a...7"},
+        {"difficulty": 6, "match": rng.choice(["leading", "bitcoin"])},
+    ]
     params |= rng.choice(goals)
     if kernel != "hash160":
         params["times"] = rng.choice([1, 1, 1, 2, 4])
@@ -62,6 +72,12 @@ GROUPS = {
         Case("sha3_256", {"difficulty": 5}),
         Case("blake2b", {"difficulty": 5}),
         Case("hash160", {"difficulty": 5}),
+    ],
+    "puzzles": [
+        Case("md5", LIST | MASK | {"then": "hex,md5"}, is_wide=True),
+        Case("sha1", ONE_DIGEST | MASK | {"then": "sha512"}),
+        Case("blake2b-160", LIST | {"times": 3, "then": "hex,sha1"}),
+        Case("md5", ONE_DIGEST | {"then": "hex,sha256"}, is_nvidia=True),
     ],
     "small": [
         Case("md5", {"difficulty": 3, "times": 3, "suffix": b"s" * 70}, count=300),
@@ -95,6 +111,10 @@ def compare(pipeline, case, oracles):
         (digest,) = kernel.puzzle(others | {"difficulty": 0}).digests([case.start + case.count - 2])
         params = others | {"digest": digest}
         patterns = ()
+    if "digests" in params:
+        others = {name: value for name, value in params.items() if name != "digests"}
+        planted = range(case.start, case.start + case.count, 7)
+        params = others | {"digests": kernel.puzzle(others | {"difficulty": 0}).digests(planted)}
     expected = [search_on_cpu(kernel, params, case, patterns, simd) for simd in oracles]
     assert expected[0].hits, case
     for number in range(1 + case.is_wide):

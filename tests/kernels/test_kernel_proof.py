@@ -9,6 +9,7 @@ from llvmlite import ir
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes import compile_cache, cpu_variants, loop_proof, search, search_loop
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
+from zlb.kernels.hashes.chain import read_chain
 from zlb.kernels.hashes.encoding import read_encoding
 from zlb.kernels.hashes.fips180 import SHA256
 from zlb.kernels.hashes.llvm import I32
@@ -89,7 +90,7 @@ def test_hashlib_searches_if_the_early_test_of_every_variant_is_faulty(monkeypat
 
 
 def make_finder(encoding, digits):
-    return CompiledFinder(Layout(MD5, [b""], read_encoding(encoding), digits, b""), 1, WIDEST)
+    return CompiledFinder(Layout(MD5, [b""], read_encoding(encoding), digits, b""), read_chain("md5"), WIDEST)
 
 
 def test_a_loop_that_misses_samples_fails(monkeypatch):
@@ -110,7 +111,9 @@ def test_a_proof_with_short_rows_does_not_vouch_for_the_other_lanes(monkeypatch)
 @pytest.mark.parametrize("versions", [1, 4])
 def test_a_digest_is_planted_in_every_lane_and_stream(monkeypatch, versions):
     prefixes = [bytes([version]) + bytes(75) for version in range(versions)]
-    finder = CompiledFinder(Layout(SHA256, prefixes, read_encoding("u32le"), 4, b""), 1, WIDEST)
+    finder = CompiledFinder(
+        Layout(SHA256, prefixes, read_encoding("u32le"), 4, b""), read_chain("sha256"), WIDEST
+    )
     spec, places, real_find = finder.choose_spec(TEST), [], CompiledFinder.find
 
     def record(self, rows, *arguments):

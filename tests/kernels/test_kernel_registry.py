@@ -85,4 +85,4 @@ def test_compiled_code_of_every_registered_hash_agrees_with_its_reference(name, 
     check = kernel.checker(params)
     hits = kernel.prepare(params).search(100, 160, np.zeros(1, np.uint8), 100).hits
     assert list(hits) == [(n, digest) for n in range(100, 160) if (digest := check(n))]
-    assert 8 * len(hits[0].digest) == HASHES[name].digest_bits
+    assert 8 * len(hits[0].digest) == load_kernel(name).algorithm.digest_bits

@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tests.support.stop_flags import stop_midway
-from zlb.kernels.hashes import fips180, hash_function
+from zlb.kernels.hashes import fips180, fips202
 from zlb.kernels.hashes import search as hash_search
 from zlb.kernels.hashes.bitcoin import header_params
 from zlb.kernels.hashes.blake2b import BLAKE2B as BLAKE2B_TEXT
+from zlb.kernels.hashes.chain import read_chain
 from zlb.kernels.hashes.cpu_variants import HASHLIB, NUMBA, VARIABLE, VARIANTS, list_supported
 from zlb.kernels.hashes.encoding import ENCODINGS
-from zlb.kernels.hashes.fips202 import keccak256
 from zlb.kernels.hashes.kernel import (
     BLAKE2B,
     HASH160,
@@ -35,7 +35,7 @@ from zlb.kernels.hashes.kernel import (
 )
 from zlb.kernels.hashes.matching import Rule
 from zlb.kernels.hashes.puzzle import AFFIX_BYTES_MAX, Puzzle
-from zlb.kernels.hashes.ripemd160 import hash160, ripemd160
+from zlb.kernels.hashes.ripemd160 import RIPEMD160
 from zlb.kernels.hashes.search import HashSearch
 from zlb.kernels.interface import Found, KernelError, Pattern
 
@@ -147,24 +147,23 @@ def test_fips_180_4_section_4_2_2_and_5_3_3_constants_come_from_primes() -> None
 
 
 def test_keccak_256_is_that_of_ethereum() -> None:
-    assert keccak256(b"").hex().startswith("c5d2460186f7233c927e7db2dcc703c0")
-    assert keccak256(b"transfer(address,uint256)")[:4].hex() == "a9059cbb"  # every token's
+    assert fips202.KECCAK256.digest(b"").hex().startswith("c5d2460186f7233c927e7db2dcc703c0")
+    assert fips202.KECCAK256.digest(b"transfer(address,uint256)")[:4].hex() == "a9059cbb"  # every token's
     assert_same(KECCAK256, {"prefix": b"f", "suffix": b"()", "digest": "0..."}, 100, 150)
 
 
 def test_hash160_is_that_of_bitcoin() -> None:
     # The generator point's public key, as every address book of test vectors has it.
     key = bytes.fromhex("0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798")
-    assert hash160(key).hex() == "751e76e8199196d454941c45d1b3a323f1433bd6"
-    assert ripemd160(sha256(key).digest()) == hash160(key)  # also where OpenSSL has it
+    (digest,) = read_chain("hash160").digests(b"", [key])
+    assert digest.hex() == "751e76e8199196d454941c45d1b3a323f1433bd6"
+    assert RIPEMD160.digest(sha256(key).digest()) == digest  # also where OpenSSL has it
 
 
 def test_blake2b_is_hashlibs() -> None:
-    assert (
-        hash_function.digest(BLAKE2B_TEXT, b"abc").hex().startswith("ba80a53f981c4d0d")
-    )  # RFC 7693, appendix A
+    assert BLAKE2B_TEXT.digest(b"abc").hex().startswith("ba80a53f981c4d0d")  # RFC 7693, appendix A
     for length in (0, 1, 8, 120, 121, 127, 128, 129, 256, 300):
-        assert hash_function.digest(BLAKE2B_TEXT, bytes(length)) == blake2b(bytes(length)).digest()
+        assert BLAKE2B_TEXT.digest(bytes(length)) == blake2b(bytes(length)).digest()
 
 
 # --- against hashlib -----------------------------------------------------------------------------------------------
@@ -266,7 +265,7 @@ def test_targets_are_compared_to_the_last_bit(match: str, kernel: HashKernel) ->
 def test_every_masked_word_must_be_zero(word: int) -> None:
     # No trailing zeros beyond the last word can be met by chance, so a rule with holes stands in for them.
     rule = Rule("big", mask=(0x1F << 32 * (7 - word)) | 0x7, limit=0)
-    puzzle = Puzzle(SHA256.algorithm, b"", b"", ENCODINGS["dec"], rule)
+    puzzle = Puzzle(read_chain("sha256"), b"", b"", ENCODINGS["dec"], rule)
     found = HashSearch(puzzle).search(0, 2000, np.zeros(1, np.uint8), 2000)
     assert [hit.n for hit in found.hits] == [n for n in range(2000) if puzzle.check(n)]
     assert found.hits

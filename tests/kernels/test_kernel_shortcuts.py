@@ -24,6 +24,7 @@ from zlb.calls.client.options import Options
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, partial_evaluation, search_loop
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
+from zlb.kernels.hashes.chain import read_chain
 from zlb.kernels.hashes.cpu_variants import NUMBA, SHANI_SHA1, VARIABLE, VARIANTS, list_supported
 from zlb.kernels.hashes.encoding import read_encoding
 from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
@@ -147,7 +148,7 @@ def test_bit_slices_compute_all_bits_of_any_tested_word(word, prefix_bytes):
     variant = VARIANTS["avx2"] if VARIANTS["avx2"] in list_supported() else VARIANTS["generic"]
     prefix = Random(word).randbytes(prefix_bytes)
     layout = Layout(SHA3_256, [prefix], read_encoding("dec:8"), 8, b"")
-    finder = CompiledFinder(layout, 1, replace(variant, slices=True))
+    finder = CompiledFinder(layout, read_chain(layout.function.name), replace(variant, slices=True))
     digests = [hashlib.sha3_256(prefix + b"%08d" % n).digest() for n in range(WINDOW)]
     for half, (n, digest) in itertools.product((2 * word, 2 * word + 1), enumerate(digests)):
         value = int.from_bytes(digest[4 * half : 4 * half + 4], "little")
@@ -207,7 +208,7 @@ def test_early_rejection_needs_only_the_first_rounds(function, varying, rounds, 
     monkeypatch.setattr(search_loop, "find_earliest_test", find)
     unrolled = replace(function, round=noting_round, repeats=False)
     search_loop.build(
-        search_loop.LoopSpec(unrolled, 1, ((varying,),), False, 0, 1, VARIANTS["sse2"], rejects_early=True)
+        search_loop.LoopSpec(unrolled, (), ((varying,),), False, 0, 1, VARIANTS["sse2"], rejects_early=True)
     )
     assert max(t for t, words in enumerate(ends) if words & set(needed)) + 1 == rounds
 

@@ -24,14 +24,16 @@ def sweep(driver, group, prefix=(), variables=None):
     return ended.stderr
 
 
-@pytest.mark.parametrize("group", ["layouts", "hashes", pytest.param("more", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "group", ["layouts", "hashes", "puzzles", pytest.param("more", marks=pytest.mark.nightly)]
+)
 def test_pocl_finds_the_same_hits_and_samples(group):
     sweep(POCL, group)
 
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not os.path.exists("/etc/OpenCL/vendors/rusticl.icd"), reason="needs Mesa's rusticl")
-@pytest.mark.parametrize("group", ["layouts", "hashes", "more"])
+@pytest.mark.parametrize("group", ["layouts", "hashes", "puzzles", "more"])
 def test_rusticl_finds_the_same_hits_and_samples(group, tmp_path):
     sweep("rusticl", group, variables=RUSTICL | {"MESA_SHADER_CACHE_DIR": str(tmp_path)})
 

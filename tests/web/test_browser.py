@@ -13,6 +13,7 @@ import msgspec
 import pytest
 from playwright.sync_api import expect
 
+from tests.modes.puzzles import DrawnPuzzle
 from tests.support import bitcoind
 from tests.support.browsers import CHROMIUM, LAN_NAME, open_chromium
 from tests.support.ports import free_ports
@@ -20,7 +21,7 @@ from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
 from tests.support.web import HOSTILE, WebServer, detach_failing_run
 from zlb import Grid
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.registry import HASHES, SHORT_BLAKE2B
 from zlb.kernels.hashes.webassembly import WasmSearch
 from zlb.kernels.interface import Pattern
 from zlb.web.snapshot import GridSnapshot
@@ -373,17 +374,21 @@ def test_no_serious_accessibility_findings_and_no_overflow(server, visit, scheme
 
 def test_webassembly_agrees_with_hashlib(server, visit):
     header = {"prefix": bytes(range(76)), "encoding": "u32le", "match": "bitcoin"}
-    cases = [(name, {}, START + 9_950, 150) for name in HASHES] + [
+    cases = [(name, {}, START + 9_950, 150) for name in HASHES if name not in SHORT_BLAKE2B] + [
         ("sha256", {"difficulty": 1}, START, 25_000),  # more hits than one answer holds
         ("sha256", {"match": "leading"}, 900, 200),
         ("sha256", {"prefix": b"p" * 50, "suffix": b"s" * 150, "times": 4}, 2**64 - 2_000, 2_000),
         ("sha256d", header | {"versions": 8}, 4 * 2**32 - 501, 1_002),
     ]
+    cases = [(name, {"difficulty": 3} | params, *numbers) for name, params, *numbers in cases]
+    for first, *then in ("md5", "hex", "sha512"), ("blake2b-160", "sha1"):
+        drawn = DrawnPuzzle(first, tuple(then), ("?u", "?l", "-", "?d", "!")).plant(range(100, 900, 9), 1000)
+        cases.append((first, drawn.params, 100, 800))
     page, pattern = visit(server.lend_url), Pattern(0x80000003, 0x80000001)
     script = """async ([program, slice]) =>
         new (await import("/static/search.js")).SearchLoop(JSON.parse(program)).search(slice)"""
     for name, params, start, count in cases:
-        puzzle = load_kernel(name).puzzle({"difficulty": 3} | params)
+        puzzle = load_kernel(name).puzzle(params)
         search, integers, hits, samples = WasmSearch(puzzle), range(start, start + count), [], []
         while start < integers.stop:
             work = search.prepare_slice(start, integers.stop, 4096, [pattern])

@@ -12,7 +12,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, cast
 
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.registry import HASHES, name_constant
 from zlb.kernels.interface import Found, Hit, Kernel, KernelError, Search
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def load_kernel(name: str) -> Kernel:
     package cannot be imported.
     """
     if name in OWN:  # first, as looking for entry points takes longer than loading a kernel
-        return cast(Kernel, getattr(import_module(OWN[name]), name.upper()))
+        return cast(Kernel, getattr(import_module(OWN[name]), name_constant(name)))
     if name in _registered:
         return _registered[name]
     family, colon, member = name.partition(":")

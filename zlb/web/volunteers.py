@@ -58,6 +58,8 @@ class VolunteerStart(Struct):
     """Determines the browser's name, so that nobody else can use it."""
     cores: Annotated[int, Meta(ge=1, le=limits.BROWSER_SLOTS_MAX)]
     address: Annotated[str, Meta(max_length=100)] = ""
+    lists: bool = False
+    """Whether its script can search a list of digests. A tab may have stayed open across an upgrade."""
 
 
 class VolunteerResult(Struct):
@@ -75,6 +77,7 @@ class VolunteerSession:
     def __init__(self) -> None:
         self.slices: dict[RunId, tuple[WasmSearch, WasmSlice, float]] = {}
         """Unanswered runs, with the time at which each was sent."""
+        self.searches_lists = False
         self.outbox: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.ended: asyncio.Future[dict[str, Any]] = asyncio.Future()
 
@@ -203,6 +206,7 @@ class VolunteerRuns(RunExecutor):
             self._loop.call_soon_threadsafe(self._loop.call_later, delay_s, self._dispatch_all)
 
     def _join(self, session: VolunteerSession, start: VolunteerStart) -> NodeId:
+        session.searches_lists = start.lists
         payee = None
         if start.address:
             key = own_key(self._grid.target.state_dir)
@@ -226,6 +230,9 @@ class VolunteerRuns(RunExecutor):
         except (ValueError, RemoteProtocolError) as error:  # the job is invalid
             self._end(run_id, WorkFailed(str(error)))
             return
+        if prepared.program.has_list and not session.searches_lists:
+            session.end("This page is too old to search a list of digests. Reload it.")
+            return  # `on_leave` answers its runs
         self.programs[prepared.program.name] = self.programs.pop(prepared.program.name, prepared.program)
         if len(self.programs) > PROGRAMS_MAX:
             del self.programs[next(iter(self.programs))]

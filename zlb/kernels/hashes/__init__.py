@@ -1,5 +1,7 @@
 """Searches for integers whose message has a given kind of digest.
 
+A puzzle is candidates (`encoding`), a chain of hashes (`chain`) and a test (`matching`).
+
 Each hash is written once, in Python, against abstract word operations (`words`). Run on integers, that code computes a
 digest; run on `partial_evaluation`, it emits LLVM vector code for one message layout, with everything that does not
 depend on the integer hoisted out of the loop. So zlb needs no C compiler and no hand-written code per hash and CPU.

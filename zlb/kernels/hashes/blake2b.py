@@ -29,8 +29,8 @@ PARTS = (
 )  # fmt: skip
 """The words of the state that G mixes: columns, then diagonals."""
 ROUNDS = 12
-PARAMETERS = 0x01010040
-"""The first parameter word (section 2.5): no key, a digest of 64 bytes."""
+PARAMETERS = 0x01010000
+"""The first parameter word (section 2.5): no key. Its lowest byte is the length of the digest."""
 BLOCK_BYTES = 128
 ALL_ONES = 2**64 - 1
 NOT_SOON = 2**62
@@ -63,15 +63,27 @@ def compress_block(ops: Any, state: State, block: Sequence[Any]) -> State:
     return (*(ops.parity(h, v[at], v[at + 8]) for at, h in enumerate(hashes)), so_far, length)
 
 
-BLAKE2B = HashFunction(
-    "blake2b",
-    initial=(SHA512_H[0] ^ PARAMETERS, *SHA512_H[1:], 0, NOT_SOON),
-    constants=(),
-    schedule=None,
-    round=blake2b_round,
-    repeats=False,
-    byteorder="little",
-    word_bits=64,
-    output_words=8,
-    compress_block=compress_block,
-)
+def _with_length(name: str, digest_bytes: int) -> HashFunction:
+    """The length enters the initial state, so a shorter digest is no prefix of a longer one."""
+    return HashFunction(
+        name,
+        initial=(SHA512_H[0] ^ PARAMETERS ^ digest_bytes, *SHA512_H[1:], 0, NOT_SOON),
+        constants=(),
+        schedule=None,
+        round=blake2b_round,
+        repeats=False,
+        byteorder="little",
+        word_bits=64,
+        output_bytes=digest_bytes,
+        compress_block=compress_block,
+        counts_bytes=True,
+    )
+
+
+BLAKE2B = _with_length("blake2b", 64)
+BLAKE2B_64 = _with_length("blake2b-64", 8)
+BLAKE2B_128 = _with_length("blake2b-128", 16)
+BLAKE2B_160 = _with_length("blake2b-160", 20)
+BLAKE2B_224 = _with_length("blake2b-224", 28)
+BLAKE2B_256 = _with_length("blake2b-256", 32)
+BLAKE2B_384 = _with_length("blake2b-384", 48)

@@ -9,9 +9,12 @@ from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
+from msgspec.structs import replace
 
 from zlb.kernels.hashes import compile_cache, search_loop
+from zlb.kernels.hashes.chain import Chain
 from zlb.kernels.hashes.cpu_variants import SHANI_SHA1, CpuVariant
+from zlb.kernels.hashes.digest_filter import get_filter
 from zlb.kernels.hashes.early_reject import can_gain
 from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.matching import WordTest
@@ -41,22 +44,27 @@ class CompiledFinder:
     If only one `digest` is a hit, searches without patterns skip the last steps of the hash.
     """
 
-    def __init__(self, layout: Layout, times: int, variant: CpuVariant, digest: bytes | None = None) -> None:
+    def __init__(
+        self, layout: Layout, chain: Chain, variant: CpuVariant, digest: bytes | None = None
+    ) -> None:
         self.layout = layout
-        self.times = times
+        self.chain = chain
+        last = chain.stages[-1].function
+        self.tested_as = replace(layout.function, byteorder=last.byteorder)
+        """The format of tested and recorded words: the first function's size, and the last one's byte order."""
         self._variant = variant
         self._arguments = {
             "columns": layout.columns.ctypes.data,
             "column_words": layout.columns.shape[1],
             "tail": layout.prepared_tail.ctypes.data,
             "tail_blocks": len(layout.tail),
-            "more_hashes": max(0, times - 2),
+            "more_hashes": chain.repeats,
         }
         if variant == SHANI_SHA1:
             self._arguments["quads"] = layout.schedule_quads.ctypes.data
         self._digest: Words | None = None
-        if digest is not None and can_gain(layout.function, variant):
-            self._digest = layout.function.read_words(digest)
+        if digest is not None and can_gain(last, variant):
+            self._digest = last.read_words(digest)
             self._arguments["digest"] = self._digest.ctypes.data
 
     def find(
@@ -71,7 +79,7 @@ class CompiledFinder:
         layout = self.layout
         spec = self.choose_spec(test, patterns)
         loop = compile_cache.load(spec)
-        tests = pack_tests(layout.function, test, patterns)
+        tests = pack_tests(self.tested_as, test, patterns)
         records = np.empty((RECORDS_MAX + spec.batch_groups, spec.record_words), layout.function.dtype)
         frame = self._make_frame(
             rows,
@@ -81,6 +89,9 @@ class CompiledFinder:
             enough=enough,
             stop_flag=stop_flag.ctypes.data,
         )
+        if test.listed:
+            table = get_filter(test, self.tested_as.byteorder).table
+            frame[search_loop.FRAME.index("filter")] = table.ctypes.data
         count = loop.call(frame.ctypes.data)
         row, index = (int(frame[search_loop.FRAME.index(name)]) for name in ("stopped_row", "stopped_index"))
         stopped_at = min(rows.stop, rows.base + layout.span * row + index)
@@ -88,7 +99,7 @@ class CompiledFinder:
             return Candidates(stopped_at, [[] for _ in (test, *patterns)])
         records = records[:count]
         words = records[:, 3 : 3 + spec.streams * spec.lanes]
-        matches = _match_words(words, layout.function, test, patterns)
+        matches = _match_words(words, self.tested_as, test, patterns)
         record, place = np.nonzero(np.any(matches, axis=0))
         numbers = self._read_numbers(spec, records[record, :3], place)
         # The last group of a row also hashes numbers beyond its end.
@@ -101,13 +112,14 @@ class CompiledFinder:
         layout = self.layout
         return search_loop.LoopSpec(
             layout.function,
-            min(self.times, 3),
+            self.chain.stages[1:],
             layout.varying,
             len(layout.tail) > 0,
             test.word * 32 // layout.function.word_bits,
             layout.prefix_count,
             self._variant,
             rejects_early=self._digest is not None and not patterns,
+            filtered_bit=find_shift(self.tested_as, test) if test.listed else None,
         )
 
     def _make_frame(self, rows: Rows, **arguments: int) -> npt.NDArray[np.uint64]:
@@ -131,10 +143,13 @@ def _match_words(
 ) -> npt.NDArray[np.bool_]:
     """Return which of the recorded words pass the rule's test, and which match each pattern."""
     tested = (words >> words.dtype.type(find_shift(function, test))).astype(np.uint32)
-    if test.byteorder != function.tested_byteorder:
+    if test.byteorder != function.byteorder:
         tested = tested.byteswap()
     masks, values = np.array([test.pattern, *patterns], np.uint32).T[..., None, None]
-    return tested & masks == values
+    matches = tested & masks == values
+    if test.listed:
+        matches[0] = [[word in test.listed for word in record] for record in tested.tolist()]
+    return matches
 
 
 def pack_tests(function: HashFunction, test: WordTest, patterns: Sequence[Pattern]) -> Words:
@@ -148,7 +163,7 @@ def pack_tests(function: HashFunction, test: WordTest, patterns: Sequence[Patter
     values = [pattern.value & ~(pattern.mask ^ shared) for pattern in samples]
     values += values[:1] * (PATTERNS_MAX - len(values))
     words = np.array([*test.pattern, shared, *values], np.uint32)
-    if test.byteorder != function.tested_byteorder:
+    if test.byteorder != function.byteorder:
         words = words.byteswap()
     tests: Words = words.astype(function.dtype)
     return tests << tests.dtype.type(find_shift(function, test))
@@ -158,4 +173,4 @@ def find_shift(function: HashFunction, test: WordTest) -> int:
     """Return at which bit of the hash function's word the tested 32 bits begin."""
     if function.word_bits == 32:
         return 0
-    return 32 * (test.word % 2 ^ (function.tested_byteorder == "big"))
+    return 32 * (test.word % 2 ^ (function.byteorder == "big"))

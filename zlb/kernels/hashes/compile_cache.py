@@ -26,6 +26,7 @@ from zlb.kernels.hashes import (
     search_loop,
 )
 from zlb.kernels.hashes.cpu_variants import CpuVariant, detect_features
+from zlb.kernels.hashes.registry import name_chain
 from zlb.kernels.hashes.words import Words
 
 log = logging.getLogger(__name__)
@@ -81,7 +82,7 @@ def make_frame(table: Words, row_count: int, **arguments: int) -> np.ndarray[tup
 
 
 def _make_name(spec: search_loop.LoopSpec) -> str:
-    return spec.function.name + ("", "d", "-times")[spec.times - 1]
+    return name_chain(tuple(function.name for function in spec.functions))
 
 
 def _locate_file(spec: search_loop.LoopSpec) -> Path:

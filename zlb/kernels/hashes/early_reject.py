@@ -22,12 +22,12 @@ from zlb.kernels.hashes.partial_evaluation import Lanes, PartialEvaluator, Step,
 
 
 def can_gain(function: HashFunction, variant: CpuVariant | None = None) -> bool:
-    """Return whether a loop that rejects early is worth compiling.
+    """Return whether a loop that rejects early is worth compiling, if `function` is the last of its chain.
 
-    The digests of Keccak, BLAKE2b and HASH160 reveal too little of the state, and SHA instructions hide their steps.
+    Digests of Keccak, BLAKE2b and RIPEMD-160 reveal too little of the state, and SHA instructions hide their steps.
     """
     uses_sha_instructions = variant is not None and bool(variant.sha)
-    return function.schedule is not None and function.finish is None and not uses_sha_instructions
+    return function.schedule is not None and not uses_sha_instructions
 
 
 def find_earliest_test(

@@ -1,9 +1,11 @@
 """Encodes integers for messages: as a decimal or hexadecimal number, as bytes, or as a word over some alphabet.
 
 All encodings write digits in some base. They differ in the digits (0-9, 0-9a-f, any other characters, or all 256
-bytes), in whether every integer has the same number of them, and in which comes first.
+bytes), in whether every integer has the same number of them, and in which comes first. In a mask, each place has its
+own digits and so its own base; a literal character is a place of base 1.
 """
 
+import math
 import re
 from collections.abc import Iterator
 from types import MappingProxyType
@@ -11,6 +13,7 @@ from types import MappingProxyType
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zlb.kernels.hashes.masks import MASK_MARK, describe_foreign_mask, read_mask
 from zlb.kernels.interface import KernelError
 
 INTEGERS = 2**64
@@ -33,6 +36,10 @@ class Encoding(Struct, frozen=True):
     """Whether the least significant digit comes first."""
     width_min: int | None = None
     """If set, words have from this many digits up to `width`. They are numbered by length, the shortest first."""
+    places: tuple[bytes, ...] = ()
+    """For a mask, the digits of each place, the least significant first. They replace `digits` and `base`."""
+    ending: bytes = b""
+    """The literal characters after the last set of a mask. They are no places, so they cost no more than a suffix."""
 
     @property
     def base(self) -> int:
@@ -44,6 +51,19 @@ class Encoding(Struct, frozen=True):
         """Whether integers are encoded as text of a given length, or range of lengths."""
         return self.width is not None and self.digits != _ALL_BYTES
 
+    def get_digits(self, place: int) -> bytes:
+        """Return the digits of a place. Place 0 is the least significant."""
+        return self.places[place] if self.places else self.digits
+
+    def count_values(self, places: int) -> int:
+        """Count the values of so many of the least significant places."""
+        if self.places:
+            return math.prod(map(len, self.places[:places]))
+        return int(self.base**places)
+
+    def count_digits(self, n: int) -> int:
+        return len(self.encode(n)) - len(self.ending)
+
     def count_shorter(self, width: int) -> int:
         """Count the words of a length range that come before the first with `width` digits; 0 for other encodings."""
         if self.width_min is None:
@@ -53,7 +73,7 @@ class Encoding(Struct, frozen=True):
     def count_words(self) -> int:
         """Count the words of a padded encoding, including those beyond `capacity`."""
         assert self.width is not None
-        return self.count_shorter(self.width) + int(self.base**self.width)
+        return self.count_shorter(self.width) + self.count_values(self.width)
 
     def select_width(self, width: int) -> "Encoding":
         """Return the words of a length range that have `width` digits, numbered from 0. Other encodings stay."""
@@ -73,9 +93,20 @@ class Encoding(Struct, frozen=True):
             width += 1
         text = bytearray(width)
         for at in reversed(range(width)):
-            n, digit = divmod(n, self.base)
-            text[at] = self.digits[digit]
-        return bytes(text)
+            digits = self.get_digits(width - 1 - at)
+            n, digit = divmod(n, len(digits))
+            text[at] = digits[digit]
+        return bytes(text) + self.ending
+
+    def spell(self, n: int) -> str | None:
+        """Return a candidate as users see it, or None if it is just the number. A mask's `?b` may need hex digits."""
+        if not self.is_padded_text:
+            return None
+        candidate = self.encode(n)
+        text = candidate.decode(errors="surrogateescape")
+        if self.places and not text.isprintable():
+            return f"$HEX[{candidate.hex()}]"
+        return text
 
     def segments(self, start: int, stop: int) -> Iterator[tuple[int, int]]:
         """Split [start, stop) where the number of digits changes. Yield the first integer and the end of each part."""
@@ -112,8 +143,11 @@ _HELP = "encoding must be one of dec, hex, u32le, u32be, u64le, u64be, dec:6, he
 _FOREIGN_SYNTAX = (
     (r"\\d|(?<![^[])\?d|\[:digit:\]", "for digits, write 0-9"),
     (r"\\w", "for word characters, write a-zA-Z0-9_"),
-    (r"(?<![^[])\?[luahHs]|\[:[a-z]+:\]|\\[sSDWxtnr]", "list the characters themselves, as in [a-zA-Z]:4"),
-    (r"\]\[", "all positions share one set of characters, as in [a-z0-9]:4"),
+    (
+        r"(?<![^[])\?[luahHs]|\[:[a-z]+:\]|\\[sSDWxtnr]",
+        "list the characters themselves, as in [a-zA-Z]:4, or use --mask",
+    ),
+    (r"\]\[", "all positions share one set of characters, as in [a-z0-9]:4, unless you use --mask"),
     (r"^\[\^", "a set cannot be negated"),
 )
 """Parts of regular expressions and of hashcat's masks, which mean nothing here, and what to do instead."""
@@ -121,6 +155,8 @@ _FOREIGN_SYNTAX = (
 
 def describe_foreign_syntax(text: str) -> str:
     """Return a hint if an encoding seems to be written as a regular expression or a mask; otherwise nothing."""
+    if text.startswith(MASK_MARK):
+        return describe_foreign_mask(text.removeprefix(MASK_MARK))
     for syntax, advice in _FOREIGN_SYNTAX:
         if found := re.search(syntax, text):
             return f"{found[0]} has no special meaning in an encoding: {advice}"
@@ -132,17 +168,32 @@ def read_encoding(text: object) -> Encoding:
 
     `dec:6` pads numbers with zeros to six digits. `[a-z0-9]:4` encodes them as words of four of these characters, in
     the order in the brackets: 0 is `aaaa`, 1 is `aaab`. `a-z` stands for all characters from `a` to `z`.
-    `[a-z]:1-4` has all words of one to four letters: 25 is `z`, and 26 is `aa`.
+    `[a-z]:1-4` has all words of one to four letters: 25 is `z`, and 26 is `aa`. For `mask:?u?d`, see `masks`.
     """
     if isinstance(text, str) and text in ENCODINGS:
         return ENCODINGS[text]
     if not isinstance(text, str):
         raise KernelError(_HELP)
+    if text.startswith(MASK_MARK):
+        return _read_masked(text)
     try:
         return _read_padded(text)
     except KernelError as error:
         hint = describe_foreign_syntax(text)
         raise KernelError(f"{error}; {hint}" if hint else str(error)) from None
+
+
+def _read_masked(text: str) -> Encoding:
+    sets = read_mask(text.removeprefix(MASK_MARK))
+    if len(sets) > WIDTH_MAX:
+        raise KernelError(
+            f"a mask has at most {WIDTH_MAX} positions, not {len(sets)}; use a prefix or suffix"
+        )
+    ending = b""
+    while len(sets[-1]) == 1:
+        ending = sets.pop() + ending
+    capacity = min(INTEGERS, math.prod(map(len, sets)))
+    return Encoding(text, b"", len(sets), capacity, places=tuple(reversed(sets)), ending=ending)
 
 
 def _read_padded(text: str) -> Encoding:

@@ -7,7 +7,7 @@ padding.
 
 from typing import Any
 
-from zlb.kernels.hashes.hash_function import HashFunction, State, digest, rotl
+from zlb.kernels.hashes.hash_function import HashFunction, State, rotl
 
 RATE_WORDS = 17
 """The number of words in a block: 1088 bits."""
@@ -76,14 +76,9 @@ def _sponge(name: str, padding: int) -> HashFunction:
         streams=1,  # its 25 words fill the registers, and have enough independent operations
         word_bits=64,
         block_words=RATE_WORDS,
-        output_words=4,
+        output_bytes=32,
         sponge=padding,
     )
 
 
 SHA3_256, KECCAK256 = _sponge("sha3_256", 0x06), _sponge("keccak256", 0x01)
-
-
-def keccak256(message: bytes) -> bytes:
-    """Return the digest of a message; hashlib has no Keccak-256."""
-    return digest(KECCAK256, message)

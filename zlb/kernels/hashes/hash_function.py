@@ -28,31 +28,29 @@ class HashFunction(Struct, frozen=True):
     """K_t of each round. There are as many rounds."""
     schedule: Callable[[Any, Any, int], Any] | None
     """`schedule(ops, w, t)` returns W_t for t >= 16, from the earlier words `w[t - 16]` to `w[t - 2]`. None for a
-    sponge and for BLAKE2b."""
+    sponge and with `compress_block`."""
     round: Callable[[Any, State, Any, int], State]
     """`round(ops, state, kw, t)` returns the working variables after round t, given K_t + W_t."""
     repeats: bool
     """Whether all rounds are the same, except for their constant."""
     byteorder: ByteOrder = "big"
-    """The byte order of words in a block."""
+    """The byte order of words in a block and in the digest."""
     streams: int | None = None
     """How many vectors to hash at the same time, if not `CpuVariant.streams`."""
     word_bits: int = 32
     block_words: int = BLOCK_WORDS
-    output_words: int | None = None
-    """The number of words in a digest, if that is only the beginning of the state."""
+    output_bytes: int | None = None
+    """The length of a digest, if that is only the beginning of the state."""
     sponge: int | None = None
     """For a sponge function, the first byte of its padding; None for others."""
     has_linear_schedule: bool = False
     """Whether the schedule of the xor of two blocks is the xor of their schedules. See `message_rows`."""
 
     compress_block: Callable[[Any, State, Sequence[Any]], State] | None = None
-    """`compress_block(ops, state, block)` returns the state after one more block. For BLAKE2b, whose state ends with
-    two counters: the bytes hashed so far, and those of the message. Others use `round`."""
-    finish: Callable[[Any, Sequence[Any]], State] | None = None
-    """`finish(ops, digest)` returns the final digest, if the function has such a last step."""
-    digest_byteorder: ByteOrder | None = None
-    """The byte order of words in the digest, if it is not that of blocks."""
+    """`compress_block(ops, state, block)` returns the state after one more block, if `round` alone does not."""
+    counts_bytes: bool = False
+    """Whether the state ends with two counters, as BLAKE2b's does: the bytes hashed so far, and those of the message.
+    The padding is then only zeros."""
 
     def __repr__(self) -> str:
         """Return all fields that are not functions. It is the same in every process: files are named by its hash."""
@@ -60,18 +58,17 @@ class HashFunction(Struct, frozen=True):
         return f"HashFunction{[value for value in values if not callable(value)]}"
 
     @property
-    def tested_byteorder(self) -> ByteOrder:
-        """The byte order of words in the digest."""
-        return self.digest_byteorder or self.byteorder
+    def digest_bytes(self) -> int:
+        return self.output_bytes or len(self.initial) * self.word_bytes
 
     @property
     def digest_words(self) -> int:
-        """The number of words in a digest."""
-        return self.output_words or len(self.initial)
+        """The number of words that hold the digest. It may end within the last."""
+        return -(-self.digest_bytes // self.word_bytes)
 
     def note_length(self, state: State, message_bytes: int) -> State:
         """Return the initial state for a message of that length, which only BLAKE2b's depends on."""
-        return state if self.compress_block is None else (*state[:-1], message_bytes)
+        return (*state[:-1], message_bytes) if self.counts_bytes else state
 
     @property
     def word_bytes(self) -> int:
@@ -101,7 +98,7 @@ class HashFunction(Struct, frozen=True):
 
     def padding(self, message_bytes: int) -> bytes:
         """Return what §5.1 appends to a message: a one bit, zeros, and the length in bits, in two words."""
-        if self.compress_block is not None:
+        if self.counts_bytes:
             return bytes(-message_bytes % self.block_bytes if message_bytes else self.block_bytes)
         if self.sponge is not None:  # FIPS 202, §B.2
             size = self.block_bytes - message_bytes % self.block_bytes
@@ -109,6 +106,14 @@ class HashFunction(Struct, frozen=True):
         length_bytes = 2 * self.word_bytes
         zeros = -(message_bytes + 1 + length_bytes) % self.block_bytes
         return b"\x80" + bytes(zeros) + (8 * message_bytes).to_bytes(length_bytes, self.byteorder)
+
+    def digest(self, message: bytes) -> bytes:
+        """Return the digest of a message. This is slow, and for functions that hashlib lacks."""
+        state = self.note_length(self.initial, len(message))
+        words = self.read_words(message + self.padding(len(message))).tolist()
+        for at in range(0, len(words), self.block_words):
+            state = compress(self.plain, self, state, words[at : at + self.block_words])
+        return b"".join(word.to_bytes(self.word_bytes, self.byteorder) for word in state)[: self.digest_bytes]
 
 
 def rotl(ops: Any, x: Any, n: int) -> Any:
@@ -146,13 +151,3 @@ def absorb_block(ops: Any, state: Sequence[Any], block: Sequence[Any]) -> State:
     """Add a block to a sponge's state, without permuting it."""
     mixed = [ops.parity(word, more, 0) for word, more in zip(state, block, strict=False)]
     return (*mixed, *state[len(block) :])
-
-
-def digest(function: HashFunction, message: bytes) -> bytes:
-    """Return the digest of a message. This is slow, and for functions that hashlib lacks."""
-    state = function.note_length(function.initial, len(message))
-    words = function.read_words(message + function.padding(len(message))).tolist()
-    for at in range(0, len(words), function.block_words):
-        state = compress(function.plain, function, state, words[at : at + function.block_words])
-    words = state[: function.digest_words]
-    return b"".join(word.to_bytes(function.word_bytes, function.byteorder) for word in words)

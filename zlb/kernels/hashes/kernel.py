@@ -4,8 +4,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec import Struct
 
+from zlb.kernels.hashes.chain import read_chain
 from zlb.kernels.hashes.puzzle import Algorithm, Puzzle, read_puzzle
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.registry import HASHES, name_constant
 from zlb.kernels.interface import KernelError, SamplingSearch
 
 
@@ -47,15 +48,15 @@ class HashKernel(Struct, frozen=True):
 
     def puzzle(self, params: Mapping[str, object]) -> Puzzle:
         """Return the puzzle that `params` describe; raise KernelError if they are wrong."""
-        return read_puzzle(self.algorithm, params)
+        return read_puzzle(self.name, params)
 
 
-_KERNELS = {
-    name.upper(): HashKernel(
-        name, Algorithm(entry.doubles or name, 2 if entry.doubles else 1, entry.digest_bits)
-    )
-    for name, entry in HASHES.items()
-}
+def _make_kernel(name: str) -> HashKernel:
+    function, times = ("sha256", 2) if name == "sha256d" else (name, 1)
+    return HashKernel(name, Algorithm(function, times, read_chain(name).digest_bits))
+
+
+_KERNELS = {name_constant(name): _make_kernel(name) for name in HASHES}
 
 
 def __getattr__(name: str) -> HashKernel:

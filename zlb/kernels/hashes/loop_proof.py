@@ -18,18 +18,18 @@ from collections.abc import Iterator, Sequence
 from weakref import WeakKeyDictionary
 
 import numpy as np
+from msgspec.structs import replace
 
 from zlb.kernels.hashes import compile_cache
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout, Rows
-from zlb.kernels.hashes.puzzle import Algorithm
 from zlb.kernels.hashes.search_loop import LoopSpec
 from zlb.kernels.interface import Pattern
 from zlb.kernels.validation import PATTERNS_MAX
 
-TIMES_MAX = 4
-"""Hashes of hashes in a proof. With this many, the loop that repeats them runs twice."""
+REPEATS_MAX = 2
+"""How often a proof runs a repeated stage."""
 MASK = 0x7FFF_FFFE
 """The bits of the tested word that a planted digest must match. Without a gap, a loop could ignore the mask."""
 NOWHERE = Pattern(MASK, 1)
@@ -58,12 +58,11 @@ def find_fault(finder: CompiledFinder, test: WordTest, patterns: Sequence[Patter
 def _list_misses(finder: CompiledFinder, spec: LoopSpec, test: WordTest) -> Iterator[str]:
     """Plant each digest as a hit, and as a sample if the loop reports samples."""
     layout = finder.layout.shorten()
-    times = min(finder.times, TIMES_MAX)
-    algorithm = Algorithm(spec.function.name, times, spec.function.digest_words * spec.function.word_bits)
+    chain = replace(finder.chain, repeats=min(finder.chain.repeats, REPEATS_MAX))
     rows, numbers = _choose_numbers(layout, spec)
     for place, number in enumerate(numbers):
-        for version, digest in enumerate(algorithm.digests(b"", layout.write_messages(number))):
-            tried = type(finder)(layout, times, spec.variant, digest if spec.rejects_early else None)
+        for version, digest in enumerate(chain.digests(b"", layout.write_messages(number))):
+            tried = type(finder)(layout, chain, spec.variant, digest if spec.rejects_early else None)
             assert tried.choose_spec(test) == spec, "the proof must run the search's own loop"
             wanted = (number - rows.base) * spec.versions + version
             planted = Pattern(MASK, test.word_of(digest) & MASK)
@@ -72,7 +71,10 @@ def _list_misses(finder: CompiledFinder, spec: LoopSpec, test: WordTest) -> Iter
                 # The other tests match nothing, or they would hide a fault in this one.
                 tests = [NOWHERE] * (1 if spec.rejects_early else 1 + PATTERNS_MAX)
                 tests[slot] = planted
-                found = tried.find(rows, test._replace(pattern=tests[0]), tests[1:], GO_ON, len(numbers))
+                rule = test._replace(pattern=tests[0])
+                if test.listed and slot == 0:
+                    rule = test._replace(listed=frozenset({test.word_of(digest)}))
+                found = tried.find(rows, rule, tests[1:], GO_ON, len(numbers))
                 if wanted not in found.passed[slot]:
                     yield f"a {'sample' if slot else 'hit'} in lane {lane} of stream {stream + version}"
 

@@ -9,9 +9,10 @@ Each rule is one inequality, `(digest ^ value) & mask <= limit`, with the digest
     d bits, Bitcoin order    little-endian   0          all        2^(bits-d) - 1
     Bitcoin, target T        little-endian   0          all        T
     at least A               big-endian      all ones   all        2^bits - 1 - A
+    at least A, Bitcoin      little-endian   all ones   all        2^bits - 1 - A
     digest D, or part of it  big-endian      D          given bits 0
 
-A search first tests only one word of 32 bits: `Rule.word_test`.
+A `DigestList` is the one test of another kind. A search first tests only one word of 32 bits: `Rule.word_test`.
 """
 
 import re
@@ -24,6 +25,10 @@ from zlb.kernels.interface import KernelError, Pattern
 ByteOrder = Literal["big", "little"]
 MATCHES = ("trailing", "leading", "bitcoin")
 WORD_BYTES = 4
+DIGESTS_MAX = 2000
+"""The longest list. So many SHA-512 digests fit one message to a peer."""
+NOWHERE = Pattern(0, 1)
+"""Matches no word, because its value lies outside the mask."""
 
 
 class WordTest(NamedTuple):
@@ -35,10 +40,13 @@ class WordTest(NamedTuple):
     word: int
     byteorder: ByteOrder
     pattern: Pattern
+    listed: frozenset[int] = frozenset()
+    """If not empty, the word must be one of these instead, and `pattern` is `NOWHERE`."""
 
     def passes(self, digest: bytes) -> bool:
         """Return whether a digest passes the test."""
-        return self.word_of(digest) & self.pattern.mask == self.pattern.value
+        word = self.word_of(digest)
+        return word in self.listed or word & self.pattern.mask == self.pattern.value
 
     def word_of(self, digest: bytes) -> int:
         """Return the word of the digest that is tested."""
@@ -88,6 +96,43 @@ class Rule(Struct, frozen=True):
         return WordTest(at // WORD_BYTES, order, pattern)
 
 
+class DigestList(Struct, frozen=True):
+    """Accepts each of some whole digests of `bits` bits. It has the methods of `Rule`."""
+
+    digests: frozenset[bytes]
+    bits: int
+
+    @property
+    def digest(self) -> None:
+        return None
+
+    def accepts(self, digest: bytes) -> bool:
+        return digest in self.digests
+
+    def tests_per_hit(self) -> float:
+        return 2.0**self.bits / len(self.digests)
+
+    def word_test(self) -> WordTest:
+        last = WordTest(self.bits // 32 - 1, "little", NOWHERE)
+        return last._replace(listed=frozenset(map(last.word_of, self.digests)))
+
+
+def rule_for_list(digests: object, bits: int) -> DigestList:
+    """Raise KernelError unless `digests` is a list of whole digests."""
+    if not isinstance(digests, list | tuple):
+        raise KernelError(f"digests must be a list, not {type(digests).__name__}")
+    if not 1 <= len(digests) <= DIGESTS_MAX:
+        raise KernelError(f"a search takes 1 to {DIGESTS_MAX:,} digests, not {len(digests):,}")
+    for digest in digests:
+        if not isinstance(digest, bytes):
+            raise KernelError(f"each of digests must be bytes, not {type(digest).__name__}")
+        if len(digest) != bits // 8:
+            raise KernelError(
+                f"each of digests must have {bits // 8} bytes, but {digest[:8].hex()}... has {len(digest)}"
+            )
+    return DigestList(frozenset(digests), bits)
+
+
 def rule_for_difficulty(match: str, difficulty: int, bits: int = 256) -> Rule:
     """Return the rule for digests with `difficulty` (0 to `bits`) zero bits, where `match` says, one of MATCHES."""
     if match == "trailing":
@@ -114,11 +159,11 @@ def rule_for_digest(digest: bytes) -> Rule:
     return Rule("big", 2**bits - 1, limit=0, value=int.from_bytes(digest, "big"), bits=bits)
 
 
-def rule_for_bound(bound: bytes) -> Rule:
+def rule_for_bound(bound: bytes, match: str = "leading") -> Rule:
     """Return the rule for digests of at least `bound`, which has as many bytes as a digest, big-endian."""
     bits = 8 * len(bound)
     every = 2**bits - 1
-    return Rule("big", every, limit=every - int.from_bytes(bound, "big"), value=every, bits=bits)
+    return Rule(_byteorder(match), every, limit=every - int.from_bytes(bound, "big"), value=every, bits=bits)
 
 
 _PART = re.compile(r"(bits:)?([0-9a-fA-F?]*)(\*|…|\.\.\.)?([0-9a-fA-F?]*)")

@@ -75,6 +75,7 @@ class Layout:
         self.encoding = encoding
         self.digits = digits
         self._prefixes, self._suffix = prefixes, suffix
+        suffix = encoding.ending + suffix
         prefix_bytes = len(prefixes[0])
         message_bytes, block_bytes = prefix_bytes + digits + len(suffix), function.block_bytes
         self._low = count_low_digits(encoding, digits, prefix_bytes, block_bytes)
@@ -85,11 +86,11 @@ class Layout:
             may_look_up
             and function.has_linear_schedule
             and is_in_one_block
-            and encoding.base**short in SHORT_ROWS
+            and encoding.count_values(short) in SHORT_ROWS
         )
         if self.looks_up_schedule:
             self._low = short
-        self.span = encoding.base**self._low
+        self.span = encoding.count_values(self._low)
         """The number of integers in a whole row."""
         low_at = prefix_bytes if encoding.little else prefix_bytes + digits - self._low
         first = low_at // block_bytes
@@ -116,7 +117,7 @@ class Layout:
             tuple(at % function.block_words for at in self.columns_at if at // function.block_words == block)
             for block in range(beyond - first)
         )
-        self.columns = columns(encoding, self._low, low_at % function.word_bytes, function)
+        self.columns = columns(encoding, range(self._low), low_at % function.word_bytes, function)
         if self.looks_up_schedule:
             words, self.columns = make_schedule_columns(function, self.columns_at, self.columns)
             self.varying = (words,)
@@ -124,7 +125,7 @@ class Layout:
     @property
     def capacity(self) -> int:
         """One more than the largest number that has a message."""
-        return min(self.encoding.capacity, int(self.encoding.base**self.digits))
+        return min(self.encoding.capacity, self.encoding.count_values(self.digits))
 
     def write_messages(self, number: int) -> list[bytes]:
         """Return a number's message for each prefix, with leading zeros. This uses neither rows nor columns."""
@@ -181,15 +182,16 @@ class Layout:
 
     def _write_rows(self, highs: range) -> npt.NDArray[np.uint8]:
         """Return the bytes of rows, with their high digits, and zeros for the low ones."""
-        encoding, count = self.encoding, self.digits - self._low
+        encoding = self.encoding
         text = np.empty((len(highs), len(self.row_bytes)), np.uint8)
         text[:] = self.row_bytes
-        numbers = np.arange(highs.start, highs.stop, dtype=np.uint64)[:, None]
-        # A fixed width may have more digits than a 64-bit number. Those are 0, and so is a quotient by 2^64 - 1.
-        weights = np.array([min(encoding.base**place, 2**64 - 1) for place in range(count)], np.uint64)
-        digits = np.frombuffer(encoding.digits, np.uint8)[numbers // weights % np.uint64(encoding.base)]
-        at = self.digits_at + (self._low if encoding.little else 0)
-        text[:, at : at + count] = digits if encoding.little else digits[:, ::-1]
+        numbers = np.arange(highs.start, highs.stop, dtype=np.uint64)
+        for place in range(self._low, self.digits):
+            digits = np.frombuffer(encoding.get_digits(place), np.uint8)
+            higher = numbers // np.uint64(len(digits))
+            at = place if encoding.little else self.digits - 1 - place
+            text[:, self.digits_at + at] = digits[numbers - higher * np.uint64(len(digits))]
+            numbers = higher
         return text
 
     def _hash_leading(self, leading: Words) -> Words:
@@ -213,13 +215,12 @@ def count_low_digits(
     encoding: Encoding, digits: int, prefix_bytes: int, block_bytes: int, row_max: int = ROW_MAX
 ) -> int:
     """Return how many of the last digits differ within a row."""
-    low = min(digits, LOW_DIGITS_MAX)
-    while encoding.base**low > row_max:
-        low -= 1
+    varying = [place for place in range(digits) if len(encoding.get_digits(place)) > 1]
+    low = max(place + 1 for place in varying[:LOW_DIGITS_MAX] if encoding.count_values(place + 1) <= row_max)
     in_last_block = (prefix_bytes + digits) % block_bytes or block_bytes
     in_first_block = block_bytes - prefix_bytes % block_bytes
     within = min(low, in_first_block if encoding.little else in_last_block)
-    return within if encoding.base**within >= min(ROW_MIN, encoding.base**low) else low
+    return within if encoding.count_values(within) >= min(ROW_MIN, encoding.count_values(low)) else low
 
 
 def column_words(at: int, low: int, word_bytes: int) -> tuple[int, ...]:
@@ -228,18 +229,18 @@ def column_words(at: int, low: int, word_bytes: int) -> tuple[int, ...]:
 
 
 @lru_cache(maxsize=32)
-def columns(encoding: Encoding, low: int, at: int, function: HashFunction) -> Words:
-    """Return what the low digits of 0, 1, 2 … add to each word that contains some. The first is byte `at` of a word."""
-    words, size = column_words(at, low, function.word_bytes), function.word_bytes
-    span = encoding.base**low
+def columns(encoding: Encoding, places: range, at: int, function: HashFunction) -> Words:
+    """Return what the values 0, 1, 2 … of some places add to each word with any. They begin at byte `at` of a word."""
+    size = function.word_bytes
+    span = encoding.count_values(places.stop) // encoding.count_values(places.start)
     numbers = np.arange(span)
-    values = np.frombuffer(encoding.digits, np.uint8).astype(function.dtype)
-    table = np.zeros((len(words), span + COLUMN_SLACK), function.dtype)
-    for digit in range(low):
-        weight = digit if encoding.little else low - 1 - digit
-        place = at + digit
-        shift = 8 * (size - 1 - place % size if function.byteorder == "big" else place % size)
-        table[place // size, :span] |= values[numbers // encoding.base**weight % encoding.base] << shift
+    table = np.zeros((len(column_words(at, len(places), size)), span + COLUMN_SLACK), function.dtype)
+    for offset, place in enumerate(places):
+        values = np.frombuffer(encoding.get_digits(place), np.uint8).astype(function.dtype)
+        numbers, digits = np.divmod(numbers, len(values))
+        word, byte = divmod(at + (offset if encoding.little else len(places) - 1 - offset), size)
+        shift = 8 * (size - 1 - byte if function.byteorder == "big" else byte)
+        table[word, :span] |= values[digits] << shift
     table.flags.writeable = False
     return table
 

@@ -110,7 +110,7 @@ class NumbaFinder(CompiledFinder):
         layout, spec = self.layout, self.choose_spec(test, patterns)
         frame = self._make_frame(rows)
         code = compile_cache.load(spec).address, frame.ctypes.data
-        groups = max(1, BATCH_BLOCKS // (spec.step * (self.times + len(layout.tail))))
+        groups = max(1, BATCH_BLOCKS // (spec.step * (self.chain.hash_count + len(layout.tail))))
         # Words come by group, then by version, then by number; messages count by number, then by version.
         order = (
             np.arange(groups * spec.step * spec.versions, dtype=np.int64)

@@ -61,6 +61,15 @@ class PartialEvaluator:
         self.steps: dict[Word, Step] = {}
         """The vector operations so far, by their result. Subclasses that support `early_reject` record them."""
 
+    def use_words(self, plain: Plain) -> None:
+        """Compute with words of this size from now on. Words of the other size must pass through `resize`."""
+        self.plain = plain
+        self.bits = plain.bits
+
+    def resize(self, word: Word) -> Lanes:
+        """Truncate or zero-extend a word of a digest to the current size."""
+        raise NotImplementedError
+
     def add(self, *terms: Word) -> Word:
         """Integers and uniform words are added first, then lanes in the given order."""
         known = self._combine_known("add", [term for term in terms if not isinstance(term, Lanes)])
@@ -147,16 +156,25 @@ class Emitter(PartialEvaluator):
         word_bits: int = 32,
     ) -> None:
         super().__init__(PLAIN if word_bits == 32 else PLAIN64)
-        self.word = ir.IntType(word_bits)
-        self.word_bytes = word_bits // 8
         self.early = early
         self.late = late
         self.streams = streams
-        self.type: ir.Type = ir.VectorType(self.word, lanes) if lanes > 1 else self.word
         self.lanes = lanes
         self._ternary = ternary
         self._splats: dict[ir.Value, ir.Value] = {}
+        self.use_words(self.plain)
+
+    def use_words(self, plain: Plain) -> None:
+        super().use_words(plain)
+        self.word = ir.IntType(plain.bits)
+        self.word_bytes = plain.bits // 8
+        self.type: ir.Type = ir.VectorType(self.word, self.lanes) if self.lanes > 1 else self.word
         self._constants: dict[int, ir.Constant] = {}
+
+    def resize(self, word: Word) -> Lanes:
+        assert isinstance(word, Lanes)
+        convert = self.late.trunc if self.bits == 32 else self.late.zext
+        return Lanes(tuple(convert(part, self.type) for part in word.parts))
 
     def scalar(self, operation: str, *operands: Word) -> Uniform:
         return Uniform(self._each(self.early, operation, operands, self.get_scalar))
@@ -262,6 +280,8 @@ class Emitter(PartialEvaluator):
                 return b.sub(x, y)
             case "xor":
                 return b.xor(x, y)
+            case "and":
+                return b.and_(x, y)
             case "and_not":
                 return b.and_(x, b.xor(y, self._all_ones(y)))
             case "or_not":

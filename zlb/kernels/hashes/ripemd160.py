@@ -1,17 +1,13 @@
-"""HASH160, the hash in Bitcoin's addresses: RIPEMD-160 of a SHA-256 digest.
+"""RIPEMD-160, the second stage of HASH160, the hash in Bitcoin's addresses.
 
 RIPEMD-160 is written as in appendix A of Dobbertin, Bosselaers and Preneel, "RIPEMD-160: A Strengthened Version of
-RIPEMD" (1996), for the operations that `fips180` uses, and only for messages of 32 bytes, which are one block.
+RIPEMD" (1996), for the operations that `fips180` uses.
 """
 
-import hashlib
 from collections.abc import Sequence
 from typing import Any
 
-from msgspec.structs import replace
-
-from zlb.kernels.hashes.fips180 import SHA256
-from zlb.kernels.hashes.hash_function import State, rotl
+from zlb.kernels.hashes.hash_function import HashFunction, State, rotl
 
 H = (0x67452301, 0xEFCDAB89, 0x98BADCFE, 0x10325476, 0xC3D2E1F0)
 LINES = (
@@ -54,20 +50,26 @@ LINES = (
 ONES = 0xFFFFFFFF
 
 
-def ripemd160_digest(ops: Any, digest: Sequence[Any]) -> State:
-    """Return the five hash values for a message of eight big-endian words."""
-    block = [_swap_bytes(ops, word) for word in digest] + [0x80, 0, 0, 0, 0, 0, 256, 0]
-    ends = []
-    for line, (constants, orders, shifts) in enumerate(LINES):
-        a, b, c, d, e = H
-        for number in range(5):
-            function = 4 - number if line else number
-            for at, shift in zip(orders[number], shifts[number], strict=True):
-                mixed = ops.add(a, block[at], constants[number], _mix(ops, function, b, c, d))
-                a, b, c, d, e = e, ops.add(rotl(ops, mixed, shift), e), b, rotl(ops, c, 10), d
-        ends.append((a, b, c, d, e))
-    left, right = ends
-    return tuple(ops.add(H[(at + 1) % 5], left[(at + 2) % 5], right[(at + 3) % 5]) for at in range(5))
+def ripemd160_round(ops: Any, state: State, block: Sequence[Any], t: int) -> State:
+    """Return the working variables after 16 steps. Rounds 0 to 4 are the left line, and 5 to 9 the right one."""
+    line, number = divmod(t, 5)
+    constants, orders, shifts = LINES[line]
+    function = 4 - number if line else number
+    a, b, c, d, e = state
+    for at, shift in zip(orders[number], shifts[number], strict=True):
+        mixed = ops.add(a, block[at], constants[number], _mix(ops, function, b, c, d))
+        a, b, c, d, e = e, ops.add(rotl(ops, mixed, shift), e), b, rotl(ops, c, 10), d
+    return a, b, c, d, e
+
+
+def compress_block(ops: Any, state: State, block: Sequence[Any]) -> State:
+    """Return the five hash values after one more block."""
+    left = right = state
+    for t in range(5):
+        left = ripemd160_round(ops, left, block, t)
+    for t in range(5, 10):
+        right = ripemd160_round(ops, right, block, t)
+    return tuple(ops.add(state[(at + 1) % 5], left[(at + 2) % 5], right[(at + 3) % 5]) for at in range(5))
 
 
 def _mix(ops: Any, function: int, x: Any, y: Any, z: Any) -> Any:
@@ -84,23 +86,13 @@ def _mix(ops: Any, function: int, x: Any, y: Any, z: Any) -> Any:
             return ops.parity(x, ops.ch(z, y, ONES), 0)  # x xor (y or not z)
 
 
-def _swap_bytes(ops: Any, word: Any) -> Any:
-    return ops.ch(0x00FF00FF, rotl(ops, word, 8), ops.rotr(word, 8))
-
-
-HASH160 = replace(SHA256, name="hash160", finish=ripemd160_digest, digest_byteorder="little")
-
-
-def hash160(message: bytes) -> bytes:
-    """Return the HASH160 of a message. Not every hashlib has RIPEMD-160; then ours is used."""
-    inner = hashlib.sha256(message).digest()
-    try:
-        return hashlib.new("ripemd160", inner).digest()
-    except ValueError:
-        return ripemd160(inner)
-
-
-def ripemd160(digest: bytes) -> bytes:
-    """Return the RIPEMD-160 of 32 bytes, computed in Python."""
-    words = ripemd160_digest(SHA256.plain, SHA256.read_words(digest).tolist())
-    return b"".join(word.to_bytes(4, "little") for word in words)
+RIPEMD160 = HashFunction(
+    "ripemd160",
+    initial=H,
+    constants=(),
+    schedule=None,
+    round=ripemd160_round,
+    repeats=False,
+    byteorder="little",
+    compress_block=compress_block,
+)

@@ -23,7 +23,6 @@ from zlb.kernels.hashes import cpu_variants
 from zlb.kernels.hashes.bitcoin import NONCES
 from zlb.kernels.hashes.cpu_variants import SHANI_SHA1, VARIANTS, CpuVariant
 from zlb.kernels.hashes.fips180 import SHA256
-from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.message_rows import Layout, compute_midstate
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.host import cpu_clock
@@ -75,9 +74,11 @@ class Findings(Struct):
 
 
 @cache
-def warn_of_fallback(implementation: str, function: str) -> None:
+def warn_of_fallback(implementation: str, supported: str, wanted: str) -> None:
     """Warn once per process: a peer prepares a search for each job."""
-    log.warning("%s supports only SHA-256; using %s for %s", implementation, cpu_variants.LLVMLITE, function)
+    log.warning(
+        "%s supports only %s; using %s for %s", implementation, supported, cpu_variants.LLVMLITE, wanted
+    )
 
 
 @cache
@@ -99,9 +100,8 @@ class HashSearch:
 
     def __init__(self, puzzle: Puzzle) -> None:
         self._puzzle = puzzle
-        self._function: HashFunction = getattr(
-            puzzle.algorithm.load_module(), puzzle.algorithm.function.upper()
-        )
+        self._chain = chain = puzzle.chain
+        self._function = chain.stages[0].function
         self._test = puzzle.rule.word_test()
         block_bytes = self._function.block_bytes
         whole_blocks = len(puzzle.prefix) // block_bytes * block_bytes
@@ -112,15 +112,18 @@ class HashSearch:
         only_sha256 = self._implementation == cpu_variants.NUMBA or (
             self._implementation in VARIANTS and VARIANTS[self._implementation].sha
         )
-        if only_sha256 and self._function is not SHA256:
-            warn_of_fallback(self._implementation, self._function.name)
+        if only_sha256 and not chain.is_only_sha256:
+            warn_of_fallback(self._implementation, "SHA-256", chain.name)
+            self._implementation = None
+        elif self._implementation == cpu_variants.NUMBA and self._test.listed:
+            warn_of_fallback(self._implementation, "one digest at a time", "a list")
             self._implementation = None
         self._prefix_count = puzzle.versions.shared if puzzle.versions else 1
         message_bytes = len(puzzle.suffix) + len(puzzle.prefix) % block_bytes + block_bytes
-        hashed_bytes = message_bytes + block_bytes * (puzzle.algorithm.times - 1)
+        hashed_bytes = message_bytes + block_bytes * (chain.hash_count - 1)
         self._slice = max(1, SLICE_BYTES // hashed_bytes)
         """Integers that hashlib tests between two reads of the stop flag."""
-        self._few = min(FEW, FEW_BYTES // hashed_bytes) if puzzle.algorithm.is_in_hashlib else 0
+        self._few = min(FEW, FEW_BYTES // hashed_bytes) if chain.is_in_hashlib else 0
         self._hashed: Counter[int] = Counter()
         """Integers that hashlib has tested, by `Segment.key`."""
         self._finders: dict[int, LoopTiers] = {}
@@ -130,7 +133,8 @@ class HashSearch:
         self._is_long = False
         self.hashed_s = 0.0
         """The CPU time that compiled loops have taken. It is not exact if several threads search."""
-        self.can_move_to_numba = self._function is SHA256 and not cpu_variants.is_chosen()
+        suits_numba = chain.is_only_sha256 and not self._test.listed
+        self.can_move_to_numba = suits_numba and not cpu_variants.is_chosen()
         self._has_moved_to_numba = False
 
     def move_to_numba(self) -> None:
@@ -257,17 +261,17 @@ class HashSearch:
             self._finders.clear()
             if spec.only_hashes and self._implementation is None:  # the variant's direct loop may be sound
                 self._has_moved_to_numba = False
-                warn_of_fault(cpu_variants.NUMBA, self._function.name, fault, cpu_variants.LLVMLITE)
+                warn_of_fault(cpu_variants.NUMBA, self._chain.name, fault, cpu_variants.LLVMLITE)
                 return True
             self._rejected.add(variant.name)
-            usable = cpu_variants.list_by_preference(self._function is SHA256)
+            usable = cpu_variants.list_by_preference(self._chain.is_only_sha256)
             successor = next((one for one in usable if one.name not in self._rejected), None)
             if successor is None:
                 self._implementation = cpu_variants.HASHLIB
             else:
                 self._variant = successor
             name = cpu_variants.HASHLIB if successor is None else successor.name
-            warn_of_fault(variant.name, self._function.name, fault, name)
+            warn_of_fault(variant.name, self._chain.name, fault, name)
         return successor is not None
 
     def _to_integer(self, segment: Segment, number: int) -> int:
@@ -278,7 +282,7 @@ class HashSearch:
         puzzle = self._puzzle
         if puzzle.versions is None:
             for first, end in puzzle.encoding.segments(start, stop):
-                digits = len(puzzle.encoding.encode(first))
+                digits = puzzle.encoding.count_digits(first)
                 base = puzzle.encoding.count_shorter(digits)
                 yield Segment(digits, first - base, end - base, base)
             return
@@ -317,31 +321,31 @@ class HashSearch:
         from zlb.kernels.hashes.loop_tiers import LoopTiers
 
         layout = self._make_layout(segment, may_look_up=True)
-        times = self._puzzle.algorithm.times
+        chain = self._chain
         variant = self._variant
         digest = self._puzzle.rule.digest
-        fast = CompiledFinder(layout, times, variant, digest)
+        fast = CompiledFinder(layout, chain, variant, digest)
         if self._implementation == cpu_variants.NUMBA or self._has_moved_to_numba:
             from zlb.kernels.hashes.numba_search import NumbaFinder  # imports numba
 
-            in_numba = NumbaFinder(layout, times, variant, digest)
+            in_numba = NumbaFinder(layout, chain, variant, digest)
             if self._is_long or not self._has_moved_to_numba:
                 return LoopTiers(in_numba)
             return LoopTiers(in_numba, quick=fast)  # of the two, only the direct loop may be cached
         alternative = None
         if self._may_use_sha1_instructions(layout):
-            alternative = CompiledFinder(layout, times, SHANI_SHA1, digest)
-        is_slow_to_compile = layout.looks_up_schedule or (self._function.sponge and variant.slices)
+            alternative = CompiledFinder(layout, chain, SHANI_SHA1, digest)
+        is_slow_to_compile = layout.looks_up_schedule or fast.choose_spec(self._test).uses_slices
         if self._is_long or not is_slow_to_compile:
             return LoopTiers(fast, alternative=alternative)
-        quick = CompiledFinder(self._make_layout(segment), times, replace(variant, slices=False), digest)
+        quick = CompiledFinder(self._make_layout(segment), chain, replace(variant, slices=False), digest)
         return LoopTiers(fast, quick, alternative)
 
     def _may_use_sha1_instructions(self, layout: Layout) -> bool:
         """Whether they are allowed and can beat the vectors: those of AVX2, and only for a single block."""
         if self._implementation is not None or SHANI_SHA1.name in self._rejected:
             return False
-        if not layout.looks_up_schedule or len(layout.tail) > 0 or self._puzzle.algorithm.times > 1:
+        if not layout.looks_up_schedule or len(layout.tail) > 0 or self._chain.hash_count > 1:
             return False
         return self._variant.name == "avx2" and VARIANTS["shani"] in cpu_variants.list_supported()
 
@@ -351,7 +355,9 @@ class HashSearch:
             return VARIANTS[self._implementation]
         from zlb.kernels.hashes.variant_trials import find_fastest  # imports llvmlite
 
-        return find_fastest(self._function)
+        # Any other function rules out the SHA-256 instructions.
+        others = (stage.function for stage in self._chain.stages if stage.function is not SHA256)
+        return find_fastest(next(others, SHA256))
 
     def _confirm(self, candidates: list[int]) -> list[Hit]:
         """Return those candidates that are hits. Raise RuntimeError for one that does not even pass the word test."""

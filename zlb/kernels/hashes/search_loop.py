@@ -3,7 +3,7 @@
     for each row                          integers with the same leading digits: most words of their messages are equal
         for each batch of groups          a group is the integers that are hashed at once, in all lanes of all streams
             pass 1 over the batch         hash the block that contains the last digits
-            pass 2 ...                    further rounds or blocks, or the digest again; each is a loop of its own
+            pass 2 ...                    further rounds or blocks, or a stage of the chain; each is a loop of its own
             in the last pass              test one word of each digest, and record the group if any passes
 
 Between passes the digests of a batch stay in the first-level cache. `FRAME` lists the arguments of the loop.
@@ -12,16 +12,20 @@ Between passes the digests of a batch stay in the first-level cache. `FRAME` lis
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack
 from functools import cached_property, partial, reduce
 
 from llvmlite import ir
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zlb.kernels.hashes import sha1_instructions
 from zlb.kernels.hashes.bit_slices import SLICES, SlicedCompressor
 from zlb.kernels.hashes.blocks import LaneCompressor, SpongeCompressor, UnrolledCompressor
+from zlb.kernels.hashes.chain import Stage
+from zlb.kernels.hashes.chain_code import begin_stage, resize_digest
 from zlb.kernels.hashes.cpu_variants import SHANI_SHA1, CpuVariant
+from zlb.kernels.hashes.digest_filter import emit_lookup
 from zlb.kernels.hashes.early_reject import find_earliest_test
 from zlb.kernels.hashes.hash_function import HashFunction, State, expand_block
 from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, resize, store
@@ -61,6 +65,7 @@ FRAME = (
     "more_hashes",
     "digest",
     "quads",
+    "filter",
 )
 """The arguments of the compiled function `search`, which gets a pointer to them. Each has 64 bits.
 
@@ -72,13 +77,14 @@ FRAME = (
     enough                 return once this many words have passed the rule's test
     stop_flag              pointer to a byte; return soon if it is not zero
     stopped_row, _index    output: the first integer that was not tested; row_count and 0 at the end
-    more_hashes            if `LoopSpec.times` is 3: how often digests are hashed again, not counting the last time
+    more_hashes            `Chain.repeats`
     digest                 if `LoopSpec.rejects_early`: the words of the only digest that is a hit
     quads                  with `SHANI_SHA1`: `Layout.schedule_quads`
+    filter                 with `LoopSpec.filtered_bit`: `DigestFilter.table`
     found                  output: words that passed the rule's test, also of integers beyond the end of a row
 
-A word has as many bits as those of the hash function. `search` returns the number of records, which are in ascending
-order of row and index.
+A word has as many bits as those of the first hash function, and in `digest` as those of the last. `search` returns the
+number of records, which are in ascending order of row and index.
 """
 TEST_WORDS = 3 + PATTERNS_MAX
 
@@ -87,8 +93,8 @@ class LoopSpec(Struct, frozen=True):
     """Everything that a compiled search loop depends on."""
 
     function: HashFunction
-    times: int
-    """How often the function is applied: 1, 2, or 3 for `more_hashes` + 2 times, see `FRAME`."""
+    later_stages: tuple[Stage, ...]
+    """The stages of the chain after `function`."""
     varying: tuple[tuple[int, ...], ...]
     """For each block of a row, the numbers of the words that contain last digits. The first block has at least one.
     Numbers beyond the block are words of a linear schedule, which are looked up; see `message_rows`."""
@@ -104,6 +110,18 @@ class LoopSpec(Struct, frozen=True):
     of a row, rounded up to whole groups, stores the tested word of each digest, and returns how many it stored."""
     rejects_early: bool = False
     """Whether groups are tested only if they may contain `digest`; see `early_reject`. Samples are then incomplete."""
+    filtered_bit: int | None = None
+    """If `digest_filter` replaces the rule's test: the bit of the tested word at which its 32 bits begin."""
+
+    @property
+    def functions(self) -> tuple[HashFunction, ...]:
+        """The function of each stage."""
+        return self.function, *(stage.function for stage in self.later_stages)
+
+    @property
+    def uses_slices(self) -> bool:
+        """Whether Keccak runs on `bit_slices`. Their four streams are too many for other functions."""
+        return self.variant.slices and all(function.sponge for function in self.functions)
 
     @property
     def looks_up_schedule(self) -> bool:
@@ -120,7 +138,7 @@ class LoopSpec(Struct, frozen=True):
     @property
     def streams(self) -> int:
         """The number of vectors that are hashed at the same time."""
-        if self.function.sponge and self.variant.slices:
+        if self.uses_slices:
             return SLICES
         if self.variant == SHANI_SHA1:
             return 1
@@ -131,7 +149,7 @@ class LoopSpec(Struct, frozen=True):
             # Every block needs registers for each stream's schedule; see `X86Compressor`.
             return 3
         if self.versions == 1:
-            return self.function.streams or self.variant.streams
+            return min(function.streams or self.variant.streams for function in self.functions)
         return min(self.versions, 4 if self.variant.sha else 2)
 
     @property
@@ -141,8 +159,8 @@ class LoopSpec(Struct, frozen=True):
 
     @property
     def lanes(self) -> int:
-        """The number of words in a vector."""
-        return max(1, self.variant.lanes * 32 // self.function.word_bits)
+        """The number of words in a vector. Next to a stage with 64-bit words, the others use half of each register."""
+        return max(1, self.variant.lanes * 32 // max(function.word_bits for function in self.functions))
 
     @property
     def step(self) -> int:
@@ -152,7 +170,7 @@ class LoopSpec(Struct, frozen=True):
     @property
     def batch_groups(self) -> int:
         """The most groups in a batch. The passes over a single block are so short that they take a whole row."""
-        if len(self.first_block_passes) > 1 and self.times == 1 and not self.tail:
+        if len(self.first_block_passes) > 1 and not self.later_stages and not self.tail:
             return SHORT_ROWS[-1] // self.step
         return BATCH_GROUPS
 
@@ -192,7 +210,7 @@ def make_compressor(
     return LaneCompressor(e, function)
 
 
-Stage = Callable[[State, ir.Value], State]
+Pass = Callable[[State, ir.Value], State]
 """Emits one step of hashing: takes a digest and the index of its group, returns the next digest."""
 
 
@@ -209,15 +227,22 @@ class _LoopEmitter:
         self.early = ir.IRBuilder(search.append_basic_block("row"))
         self.frame = search.args[0]
         self.arguments = {name: b.load(b.gep(self.frame, [I64(at)]), name) for at, name in enumerate(FRAME)}
-        variant = spec.variant
+        variant = replace(spec.variant, slices=spec.uses_slices)
         bits = spec.function.word_bits
         self.e = Emitter(self.early, b, spec.lanes, spec.streams, variant.ternary, bits)
-        self.blocks = make_compressor(self.e, spec.function, variant)
-        state_words = self.hashes * spec.streams * spec.lanes
-        slots = min(spec.batch_groups, BATCH_BYTES // (state_words * self.e.word_bytes))
+        self.compressors = {}
+        for function in dict.fromkeys(spec.functions):
+            self.e.use_words(function.plain)
+            self.compressors[function] = make_compressor(self.e, function, variant)
+        self.e.use_words(spec.function.plain)
+        self.blocks = self.compressors[spec.function]
+        state_bytes = max(len(function.initial) * function.word_bytes for function in spec.functions)
+        self.slot_bytes = state_bytes * spec.streams * spec.lanes
+        """The room for the state of one group between passes."""
+        slots = min(spec.batch_groups, BATCH_BYTES // self.slot_bytes)
         self.groups = slots // spec.sets
-        self.digests = b.alloca(self.e.word, state_words * slots)
-        self.digests.align = spec.lanes * self.e.word_bytes
+        self.digests = b.alloca(I8, self.slot_bytes * slots)
+        self.digests.align = spec.lanes * max(function.word_bytes for function in spec.functions)
         self.given: list[Word] = []
         """K_t + W_t of the rounds that `early_reject` may undo for each integer."""
         self.records = b.alloca(I64)
@@ -279,11 +304,11 @@ class _LoopEmitter:
             left = b.sub(self.end, batch.index)
             some = b.select(b.icmp_unsigned("<", left, I64(most)), left, I64(most))
             groups = b.udiv(b.add(some, I64(step - 1)), I64(step))
-            stages = self._list_stages()
-            if stages and not self.spec.variant.sha:
-                self._emit_passes(batch.index, groups, stages)
+            passes = self._list_passes()
+            if passes and not self.spec.variant.sha:
+                self._emit_passes(batch.index, groups, passes)
             else:
-                self._emit_one_pass(batch.index, groups, stages)
+                self._emit_one_pass(batch.index, groups, passes)
 
     def _emit_early_return(self, index: ir.Value) -> None:
         """Emit a return for when the stop flag is set, enough was found, or one more batch's records might not fit."""
@@ -299,27 +324,27 @@ class _LoopEmitter:
         with b.if_then(reduce(b.or_, reasons), likely=False):
             self._emit_return(self.row, index)
 
-    def _emit_one_pass(self, first: ir.Value, groups: ir.Value, stages: list[Stage]) -> None:
+    def _emit_one_pass(self, first: ir.Value, groups: ir.Value, passes: list[Pass]) -> None:
         """Emit one loop over the groups, which hashes each completely and tests it."""
         with loop(self.b, I64(0), groups, 1) as group:
             index = self._find_index(first, group.index)
             for set_, digest in enumerate(self._hash_first_block(index)):
-                for stage in stages:
-                    digest = stage(digest, index)
+                for emit_pass in passes:
+                    digest = emit_pass(digest, index)
                 self._check(digest, index, I64(set_))
 
-    def _emit_passes(self, first: ir.Value, groups: ir.Value, stages: list[Stage]) -> None:
-        """Emit a loop over the groups for each stage. Between stages digests are in memory."""
+    def _emit_passes(self, first: ir.Value, groups: ir.Value, passes: list[Pass]) -> None:
+        """Emit a loop over the groups for each pass. Between passes digests are in memory."""
         b = self.b
         sets = self.spec.sets
         with loop(b, I64(0), groups, 1) as group:
             for set_, digest in enumerate(self._hash_first_block(self._find_index(first, group.index))):
                 self._store_digest(b.add(b.mul(group.index, I64(sets)), I64(set_)), digest)
-        for stage in stages:
+        for emit_pass in passes:
             with loop(b, I64(0), b.mul(groups, I64(sets)), 1) as slot:
                 index = self._find_index(first, b.udiv(slot.index, I64(sets)))
-                digest = stage(self._load_digest(slot.index), index)
-                if stage is stages[-1]:
+                digest = emit_pass(self._load_digest(slot.index, len(digest)), index)
+                if emit_pass is passes[-1]:
                     self._check(digest, index, b.urem(slot.index, I64(sets)))
                 else:
                     self._store_digest(slot.index, digest)
@@ -328,19 +353,20 @@ class _LoopEmitter:
         return self.b.add(first, self.b.mul(group, I64(self.spec.step)))
 
     def _store_digest(self, slot: ir.Value, digest: State) -> None:
-        for part, place in zip(self.e.flatten(digest), self._locate_digest(slot), strict=True):
+        for part, place in zip(self.e.flatten(digest), self._locate_digest(slot, len(digest)), strict=True):
             store(self.b, part, place, self.e.lanes * self.e.word_bytes)
 
-    def _load_digest(self, slot: ir.Value) -> State:
+    def _load_digest(self, slot: ir.Value, size: int) -> State:
         e = self.e
         return e.unflatten(
-            [load(self.b, e.type, place, e.lanes * e.word_bytes) for place in self._locate_digest(slot)]
+            [load(self.b, e.type, place, e.lanes * e.word_bytes) for place in self._locate_digest(slot, size)]
         )
 
-    def _locate_digest(self, slot: ir.Value) -> list[ir.Value]:
+    def _locate_digest(self, slot: ir.Value, size: int) -> list[ir.Value]:
         b = self.b
-        words = self.hashes * self.e.streams * self.e.lanes
-        base = locate_word(b, self.digests, b.mul(slot, I64(words)))
+        words = size * self.e.streams * self.e.lanes
+        start = b.gep(self.digests, [b.mul(slot, I64(self.slot_bytes))])
+        base = b.bitcast(start, self.e.word.as_pointer())
         return [locate_word(b, base, at) for at in range(0, words, self.e.lanes)]
 
     def _hash_first_block(self, index: ir.Value) -> list[State]:
@@ -352,7 +378,7 @@ class _LoopEmitter:
         block = self._make_block(0, index)
         if self.spec.sets > 1:
             return self.blocks.compress_each(self.states, block)
-        return [self.blocks.compress(self.states[0], block, whole=bool(self._list_stages()))]
+        return [self.blocks.compress(self.states[0], block, whole=bool(self._list_passes()))]
 
     def _hash_with_sha1_instructions(self, index: ir.Value) -> State:
         """Return the hash values after the first block. Rounds that `early_reject` may skip are done in lanes."""
@@ -389,51 +415,42 @@ class _LoopEmitter:
         """The schedule of a row's block without the last digits."""
         return expand_block(self.e, self.spec.function, self.words)
 
-    def _list_stages(self) -> list[Stage]:
-        """Return the stages that follow `_hash_first_block`."""
+    def _list_passes(self) -> list[Pass]:
+        """Return the passes that follow `_hash_first_block`."""
         spec = self.spec
         later_rounds = spec.first_block_passes[1:]
-        stages: list[Stage] = [partial(self._hash_with_schedule_columns, rounds) for rounds in later_rounds]
-        stages += [self._make_block_stage(number) for number in range(1, len(spec.varying))]
+        passes: list[Pass] = [partial(self._hash_with_schedule_columns, rounds) for rounds in later_rounds]
+        passes += [self._make_block_pass(number) for number in range(1, len(spec.varying))]
         if spec.tail:
-            stages.append(self._hash_tail)
-        if spec.times > 2:
-            stages.append(self._hash_repeatedly)
-        if spec.times > 1:
-            stages.append(self._hash_again)
-        if spec.function.finish is not None:
-            stages.append(self._finish)
-        return stages
+            passes.append(self._hash_tail)
+        for number, stage in enumerate(spec.later_stages):
+            passes.append(partial(self._repeat_stage if stage.is_repeated else self._hash_stage, number))
+        return passes
 
-    def _make_block_stage(self, number: int) -> Stage:
-        def stage(state: State, index: ir.Value) -> State:
+    def _make_block_pass(self, number: int) -> Pass:
+        def emit_pass(state: State, index: ir.Value) -> State:
             return self.blocks.compress(state, self._make_block(number, index), whole=True)
 
-        return stage
+        return emit_pass
 
     def _hash_tail(self, state: State, _index: ir.Value) -> State:
         return self.blocks.compress_prepared(state, self._get_pointer("tail"), self.arguments["tail_blocks"])
 
-    def _hash_repeatedly(self, digest: State, _index: ir.Value) -> State:
-        with loop(self.b, I64(0), self.arguments["more_hashes"], 1, self.e.flatten(digest)) as iteration:
-            iteration.carried = self.e.flatten(
-                self._hash_digest(self.e.unflatten(iteration.carried), whole=True)
-            )
-        return self.e.unflatten(iteration.carried)
+    def _repeat_stage(self, number: int, digest: State, index: ir.Value) -> State:
+        e = self.e
+        with loop(self.b, I64(0), self.arguments["more_hashes"], 1, e.flatten(digest)) as iteration:
+            iteration.carried = e.flatten(self._hash_stage(number, e.unflatten(iteration.carried), index))
+        return e.unflatten(iteration.carried)
 
-    def _hash_again(self, digest: State, _index: ir.Value) -> State:
-        return self._hash_digest(digest, whole=False)
-
-    def _hash_digest(self, digest: State, whole: bool) -> State:
-        function = self.spec.function
-        words = digest[: function.digest_words]
-        size = function.word_bytes * function.digest_words
-        end = function.read_words(function.padding(size)).tolist()
-        return self.blocks.compress(function.note_length(function.initial, size), [*words, *end], whole=whole)
-
-    def _finish(self, digest: State, _index: ir.Value) -> State:
-        assert self.spec.function.finish is not None
-        return self.spec.function.finish(self.e, digest)
+    def _hash_stage(self, number: int, digest: State, _index: ir.Value) -> State:
+        """Return the final state of `later_stages[number]`. The emitter then has the word size of that stage."""
+        spec = self.spec
+        stage = spec.later_stages[number]
+        compressor = self.compressors[stage.function]
+        state, blocks = begin_stage(self.e, spec.functions[number], digest, stage)
+        for block in blocks[:-1]:
+            state = compressor.compress(state, block, whole=True)
+        return compressor.compress(state, blocks[-1], whole=number + 1 < len(spec.later_stages))
 
     def _make_block(self, number: int, index: ir.Value) -> list[Word]:
         """Return the words of a row's block, with the last digits of a group's integers."""
@@ -465,7 +482,7 @@ class _LoopEmitter:
         pointer = self._get_pointer("digest", early)
         wanted = {
             word: Uniform((early.load(locate_word(early, pointer, at)),))
-            for at, word in enumerate(digest[: self.spec.function.digest_words])
+            for at, word in enumerate(digest[: self.spec.functions[-1].digest_words])
         }
         word, value = find_earliest_test(e, wanted, self.given)
         differ = [
@@ -490,19 +507,41 @@ class _LoopEmitter:
         Every loop tests for samples, too: that costs less than to compile a second loop. They share one mask.
         """
         b = self.b
+        spec = self.spec
         mask, value, sample_mask, *samples = self.tests
-        vectors = self._as_vectors(digest[self.spec.word])
-        rule = [b.icmp_unsigned("!=", b.and_(vector, mask), value) for vector in vectors]
+        words = resize_digest(self.e, spec.functions[-1], digest, spec.function.plain)
+        vectors = self._as_vectors(words[spec.word])
+        if spec.filtered_bit is None:
+            rule = [b.icmp_unsigned("!=", b.and_(vector, mask), value) for vector in vectors]
+        else:
+            rule = self._look_up(vectors, level=0)
         masked = [b.and_(vector, sample_mask) for vector in vectors]
-        fails = rule + [b.icmp_unsigned("!=", vector, sample) for sample in samples for vector in masked]
-        bits = ir.IntType(vectors[0].type.count)
-        with self._unless_all(fails):
+        unsampled = [b.icmp_unsigned("!=", vector, sample) for sample in samples for vector in masked]
+        with ExitStack() as branches:
+            branches.enter_context(self._unless_all(rule + unsampled))
+            if spec.filtered_bit is not None:
+                rule = list(map(b.or_, rule, self._look_up(vectors, level=1)))
+                branches.enter_context(self._unless_all(rule + unsampled))
             numbers = [resize(b, number, self.e.word) for number in (self.row, index, set_)]
             self._record([*numbers, *vectors])
-            count = declare(b, "llvm.ctpop.i32", I32, I32)
-            passed = [b.call(count, [b.zext(b.not_(b.bitcast(each, bits)), I32)]) for each in rule]
-            found = self._locate_argument("found")
-            b.store(b.add(b.load(found), b.zext(reduce(b.add, passed), I64)), found)
+            self._count_found(rule)
+
+    def _look_up(self, vectors: list[ir.Value], level: int) -> list[ir.Value]:
+        """Return which lanes of the tested word fail a level of the filter."""
+        b = self.b
+        table = b.inttoptr(self.arguments["filter"], I32.as_pointer())
+        if self.e.bits > 32:
+            shift = self.e.type(self.spec.filtered_bit)
+            vectors = [b.trunc(b.lshr(vector, shift), ir.VectorType(I32, self.e.lanes)) for vector in vectors]
+        return [emit_lookup(b, table, vector, level) for vector in vectors]
+
+    def _count_found(self, fails: list[ir.Value]) -> None:
+        b = self.b
+        bits = ir.IntType(fails[0].type.count)
+        count = declare(b, "llvm.ctpop.i32", I32, I32)
+        passed = [b.call(count, [b.zext(b.not_(b.bitcast(each, bits)), I32)]) for each in fails]
+        found = self._locate_argument("found")
+        b.store(b.add(b.load(found), b.zext(reduce(b.add, passed), I64)), found)
 
     def _as_vectors(self, word: Word) -> list[ir.Value]:
         """Return a word of all streams as vectors. Streams of a single lane are put into one vector, and repeated until

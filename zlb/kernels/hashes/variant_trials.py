@@ -14,6 +14,7 @@ import numpy as np
 
 from zlb.kernels.hashes import compile_cache, cpu_variants
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
+from zlb.kernels.hashes.chain import read_chain
 from zlb.kernels.hashes.cpu_variants import VARIANTS, CpuVariant
 from zlb.kernels.hashes.encoding import ENCODINGS
 from zlb.kernels.hashes.hash_function import HashFunction
@@ -73,7 +74,10 @@ def try_by_turns(trials: Sequence[Callable[[], float]]) -> list[float]:
 def _make_trial(function: HashFunction, variant: CpuVariant) -> Callable[[], float]:
     """Return a function that searches `COUNT` numbers and returns the CPU time that it took, in seconds."""
     layout = Layout(function, [b""], ENCODINGS["dec"], len(str(FIRST)), b"")
-    finder, rows = CompiledFinder(layout, 1, variant), layout.rows(FIRST, FIRST + COUNT)
+    finder, rows = (
+        CompiledFinder(layout, read_chain(function.name), variant),
+        layout.rows(FIRST, FIRST + COUNT),
+    )
     no_hits, go_on = WordTest(function.digest_words - 1, "little", Pattern(0, 1)), np.zeros(1, np.uint8)
 
     def trial() -> float:

@@ -17,7 +17,9 @@ from llvmlite import binding
 
 from zlb.kernels.hashes import search_loop
 from zlb.kernels.hashes.candidates_compiled import RECORDS_MAX, CompiledFinder, find_shift, pack_tests
+from zlb.kernels.hashes.chain import Chain
 from zlb.kernels.hashes.cpu_variants import CpuVariant
+from zlb.kernels.hashes.digest_filter import get_filter
 from zlb.kernels.hashes.loop_tiers import LoopTiers
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout
@@ -68,9 +70,9 @@ def _split_sections(code: bytes) -> Iterator[bytes]:
 class WasmProgram(CompiledFinder):
     """What all slices of one layout share. `name` is a hash of it, so jobs with the same layout share a download."""
 
-    def __init__(self, layout: Layout, times: int, test: WordTest) -> None:
-        super().__init__(layout, times, WASM)
-        function = layout.function
+    def __init__(self, layout: Layout, chain: Chain, test: WordTest) -> None:
+        super().__init__(layout, chain, WASM)
+        function = self.tested_as
         self._spec = spec = self.choose_spec(test)
         self._fields = {
             "frame": search_loop.FRAME,
@@ -88,6 +90,10 @@ class WasmProgram(CompiledFinder):
             "word_size": function.word_bits // 32,
             "tested_half": find_shift(function, test) // 32,
         }
+        self.has_list = bool(test.listed)
+        if self.has_list:
+            digest_filter = get_filter(test, function.byteorder)
+            self._fields |= {"filter": digest_filter.table.tobytes(), "listed": digest_filter.words}
         self.name = hashlib.sha256(msgspec.msgpack.encode((repr(spec), self._fields))).hexdigest()[:32]
 
     @cached_property
@@ -119,7 +125,7 @@ class WasmSearch(HashSearch):
         table = np.ascontiguousarray(rows.table[:, :-2]).view(np.uint32)
         varying = np.flatnonzero((table != table[0]).any(axis=0))
         wanted = np.array([self._test.pattern, *patterns], np.uint32)
-        if self._test.byteorder != layout.function.tested_byteorder:
+        if self._test.byteorder != program.tested_as.byteorder:
             wanted = wanted.byteswap()
         fields = {
             "program": program.name,
@@ -128,7 +134,7 @@ class WasmSearch(HashSearch):
             "row": table[0].tobytes(),
             "varying": varying.tolist(),
             "values": table[:, varying].tobytes(),
-            "tests": pack_tests(layout.function, self._test, patterns).tobytes(),
+            "tests": pack_tests(program.tested_as, self._test, patterns).tobytes(),
             "patterns": wanted.tolist(),
             "enough": hits_max,
         }
@@ -158,4 +164,4 @@ class WasmSearch(HashSearch):
         return Found(stop, tuple(hits), tuple(tuple(n for n in found if n < stop) for found in samples))
 
     def _make_finder(self, segment: Segment) -> LoopTiers:
-        return LoopTiers(WasmProgram(self._make_layout(segment), self._puzzle.algorithm.times, self._test))
+        return LoopTiers(WasmProgram(self._make_layout(segment), self._chain, self._test))

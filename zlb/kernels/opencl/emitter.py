@@ -16,12 +16,14 @@ EXPRESSIONS = {
     "add": "{0} + {1}",
     "subtract": "{0} - {1}",
     "xor": "{0} ^ {1}",
+    "and": "{0} & {1}",
     "parity": "{0} ^ {1} ^ {2}",
     "ch": "{2} ^ ({0} & ({1} ^ {2}))",
     "maj": "({0} & {1}) | ({2} & ({0} | {1}))",
     "shr": "{0} >> {1}",
-    "rotr": "ROTR({0}, {1})",
+    "rotr": "ROTR{bits}({0}, {1})",
 }
+TYPES = {32: "uint", 64: "ulong"}
 
 
 class SourceEmitter(PartialEvaluator):
@@ -36,6 +38,8 @@ class SourceEmitter(PartialEvaluator):
         self._uniforms: dict[str, Uniform] = {}
         self._lanes: dict[str, Lanes] = {}
         """Both by expression, so that equal expressions are one word."""
+        self._types: dict[Word, str] = {}
+        """The C type of each word of the loop."""
         self._inputs: dict[Word, int] = {}
         """For each word of the loop, a bit mask of itself and the words that it needs, in the order of `_lanes`."""
         self._written = 0
@@ -52,12 +56,15 @@ class SourceEmitter(PartialEvaluator):
             self._subtractions |= 1 << self._inputs[result].bit_length() - 1
         return result
 
+    def resize(self, word: Word) -> Lanes:
+        return self.define_lanes(f"({TYPES[self.bits]}){self.name(word)}", [word])
+
     def define_uniform(self, expression: str) -> Uniform:
         """Return the word that a C expression has before the loop."""
         if expression not in self._uniforms:
             name = f"u{len(self._uniforms)}"
             self._uniforms[expression] = Uniform((name,))
-            self.prologue.append(f"word {name} = {expression};")
+            self.prologue.append(f"{TYPES[self.bits]} {name} = {expression};")
         return self._uniforms[expression]
 
     def define_lanes(self, expression: str, operands: Iterable[Word] = ()) -> Lanes:
@@ -65,6 +72,7 @@ class SourceEmitter(PartialEvaluator):
         if expression not in self._lanes:
             number = len(self._lanes)
             word = self._lanes[expression] = Lanes((f"v{number}",))
+            self._types[word] = TYPES[self.bits]
             self._inputs[word] = 1 << number | self._find_inputs(operands)
         return self._lanes[expression]
 
@@ -88,13 +96,15 @@ class SourceEmitter(PartialEvaluator):
         self._written |= missing
         for number, (expression, word) in enumerate(self._lanes.items()):
             if missing >> number & 1:
-                self.body.append(f"word {self.name(word)} = {expression};")
+                self.body.append(f"{self._types[word]} {self.name(word)} = {expression};")
 
     def repeat(self, count: str, state: Sequence[Word], step: Callable[[State], State]) -> State:
         """Write an inner loop that applies `step` to the state `count` times. Its index is called `turn`."""
         names = [f"carried{len(self.body)}_{at}" for at in range(len(state))]
         self.write(state)
-        self.body += [f"word {name} = {self.name(word)};" for name, word in zip(names, state, strict=True)]
+        self.body += [
+            f"{TYPES[self.bits]} {name} = {self.name(word)};" for name, word in zip(names, state, strict=True)
+        ]
         self.body += ["#pragma unroll 1", f"for (uint turn = 0; turn < {count}; turn++) {{"]
         after = step(tuple(self.define_lanes(name) for name in names))
         self.write(after)
@@ -110,7 +120,7 @@ class SourceEmitter(PartialEvaluator):
         return mask
 
     def _format(self, operation: str, operands: Sequence[Word]) -> str:
-        return EXPRESSIONS[operation].format(*map(self.name, operands))
+        return EXPRESSIONS[operation].format(*map(self.name, operands), bits=self.bits)
 
 
 class FusingEmitter(SourceEmitter):

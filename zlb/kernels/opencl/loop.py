@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import groupby
@@ -12,7 +13,9 @@ import numpy.typing as npt
 from msgspec.structs import replace
 
 from zlb.kernels.hashes.candidates_compiled import find_shift
-from zlb.kernels.hashes.matching import WordTest
+from zlb.kernels.hashes.chain import Chain
+from zlb.kernels.hashes.digest_filter import DigestFilter, get_filter
+from zlb.kernels.hashes.matching import NOWHERE, WordTest
 from zlb.kernels.hashes.message_rows import SHORT_ROWS, Layout, columns, make_schedule_columns
 from zlb.kernels.interface import Pattern
 from zlb.kernels.opencl.source import GROUP, TESTS, Shape, Source, write_source
@@ -21,8 +24,6 @@ SPAN_MAX = SHORT_ROWS[-1]
 """The most columns. Longer loops save little, and SHA-1's table of 256 bytes a column would leave the cache."""
 LINES_MIN = 16
 """A launch must have this many lines, because even the shortest one starts a work item for each place."""
-NOWHERE = Pattern(0, 1)
-"""Matches no word, because its value lies outside the mask."""
 
 
 class LaunchArguments(NamedTuple):
@@ -37,9 +38,9 @@ class LaunchArguments(NamedTuple):
 class DeviceLoop:
     """A kernel with the tables for one layout. It counts integers from the layout's number 0."""
 
-    def __init__(self, layout: Layout, times: int, test: WordTest, shape: Shape) -> None:
+    def __init__(self, layout: Layout, chain: Chain, test: WordTest, shape: Shape) -> None:
         self.layout = layout
-        self.times = times
+        self.chain = chain
         self.test = test
         self.shape = shape
 
@@ -47,16 +48,16 @@ class DeviceLoop:
     def blocks(self) -> int:
         """How many blocks are hashed for an integer."""
         with_digits = len(self.shape.padding) // self.shape.function.block_words
-        return with_digits + len(self.layout.tail) + self.times - 1
+        return with_digits + len(self.layout.tail) + self.chain.hash_count - 1
 
     @property
     def cost_key(self) -> tuple[object, ...]:
         """Loops with the same key take about equally long for an integer."""
-        return self.shape.function.name, self.shape.rejects_early, self.blocks
+        return self.chain.stages, self.shape.rejects_early, self.shape.has_filter, self.blocks
 
     @property
     def scalar_types(self) -> list[npt.DTypeLike]:
-        function = self.shape.function
+        function = self.chain.stages[-1].function
         common: list[npt.DTypeLike] = [np.uint64, *[np.int32, np.uint32] * 2, np.int32, np.uint32, np.uint32]
         words = len(self.source.constants)
         if self.shape.rejects_early:
@@ -68,15 +69,26 @@ class DeviceLoop:
         return write_source(self.shape)
 
     @cached_property
+    def digest_filter(self) -> DigestFilter:
+        """Without a list, nothing passes it."""
+        return get_filter(self.test, self.chain.stages[-1].function.byteorder)
+
+    @cached_property
     def tables(self) -> list[npt.NDArray[Any]]:
-        """The arguments `words`, `alphabet`, `columns` and `tail`."""
+        """The arguments `words`, `alphabet`, `columns`, `tail` and `filter`."""
         layout = self.layout
         words: npt.NDArray[Any] = layout.function.read_words(layout.row_bytes)
         if layout.has_midstate:
             words = np.concatenate([layout.midstates, words])
         tail = layout.prepared_tail if self.shape.has_tail else words  # a buffer cannot be empty
-        alphabet = np.frombuffer(layout.encoding.digits, np.uint8)
-        return [words, alphabet, _make_columns(layout, self.shape)[1], np.ascontiguousarray(tail)]
+        alphabet = np.frombuffer(b"".join(map(layout.encoding.get_digits, range(layout.digits))), np.uint8)
+        return [
+            words,
+            alphabet,
+            _make_columns(layout, self.shape)[1],
+            np.ascontiguousarray(tail),
+            self.digest_filter.table,
+        ]
 
     def make_arguments(
         self, offsets: range, tests: Sequence[Pattern] | bytes, items_wanted: int
@@ -91,29 +103,29 @@ class DeviceLoop:
         scalars = [first_row, *first, *end, run]
         scalars += [
             len(self.layout.tail),
-            max(0, self.times - 2),
+            self.chain.repeats,
             *self._pack_tests(tests),
             *self.source.constants,
         ]
         return LaunchArguments(items, -(-shape.span // run), scalars)
 
     def _pack_tests(self, tests: Sequence[Pattern] | bytes) -> list[int]:
-        function = self.shape.function
+        function = self.chain.stages[-1].function
         if isinstance(tests, bytes):
             return list(function.read_words(tests).tolist())
         words = np.array([*tests, *[NOWHERE] * (TESTS - len(tests))], np.uint32)
-        if self.test.byteorder != function.tested_byteorder:
+        if self.test.byteorder != function.byteorder:
             words = words.byteswap()
         return list(words.ravel().tolist())
 
 
 def list_loops(
-    layout: Layout, times: int, test: WordTest, rejects_early: bool, is_nvidia: bool
+    layout: Layout, chain: Chain, test: WordTest, rejects_early: bool, is_nvidia: bool
 ) -> list[DeviceLoop]:
     """Return a loop for each word with digits, that of the least significant ones first."""
     return [
-        DeviceLoop(layout, times, test, shape)
-        for shape in _list_shapes(layout, times, test, rejects_early, is_nvidia)
+        DeviceLoop(layout, chain, test, shape)
+        for shape in _list_shapes(layout, chain, test, rejects_early, is_nvidia)
     ]
 
 
@@ -132,40 +144,43 @@ def choose_loop(loops: Sequence[DeviceLoop], launch_count: int) -> DeviceLoop:
 
 
 def _list_shapes(
-    layout: Layout, times: int, test: WordTest, rejects_early: bool, is_nvidia: bool
+    layout: Layout, chain: Chain, test: WordTest, rejects_early: bool, is_nvidia: bool
 ) -> Iterator[Shape]:
     function = layout.function
-    base = layout.encoding.base
+    last = chain.stages[-1].function
+    bases = tuple(len(layout.encoding.get_digits(place)) for place in range(layout.digits))
     digit_bytes = tuple(range(layout.digits_at, layout.digits_at + layout.digits))
     if not layout.encoding.little:
         digit_bytes = digit_bytes[::-1]
     words = function.read_words(layout.row_bytes).tolist()
     data_words = -(-layout.padding_at // function.word_bytes)
-    needs_length = function.compress_block is not None and not layout.has_midstate
+    needs_length = function.counts_bytes and not layout.has_midstate
     for _, group in groupby(range(layout.digits), lambda digit: digit_bytes[digit] // function.word_bytes):
         digits = list(group)
-        while base ** len(digits) > SPAN_MAX:
+        while math.prod(bases[digit] for digit in digits) > SPAN_MAX:
             digits.pop()
         shape = Shape(
             function=function,
-            times=min(times, 3),
+            later_stages=chain.stages[1:],
             versions=layout.prefix_count,
             has_midstate=layout.has_midstate,
             message_bytes=layout.padding_at if needs_length else 0,
             padding=tuple(None if at < data_words else word for at, word in enumerate(words)),
             has_tail=len(layout.tail) > 0,
-            base=base,
+            bases=bases,
             digit_bytes=digit_bytes,
             column_digits=range(digits[0], digits[-1] + 1),
             looked_up=(),
-            word=test.word * 32 // function.word_bits,
-            shift=find_shift(function, test),
+            word=test.word * 32 // last.word_bits,
+            shift=find_shift(last, test),
             rejects_early=rejects_early,
-            fuses_rotations=is_nvidia and function.word_bits == 32,
+            has_filter=bool(test.listed),
+            fuses_rotations=is_nvidia and all(stage.function.word_bits == 32 for stage in chain.stages),
         )
         if shape.width >= 2**32:
             return
-        yield replace(shape, looked_up=_make_columns(layout, shape)[0])
+        if shape.span > 1:  # otherwise the word has only literal characters of a mask
+            yield replace(shape, looked_up=_make_columns(layout, shape)[0])
 
 
 def _make_columns(layout: Layout, shape: Shape) -> tuple[tuple[int, ...], npt.NDArray[Any]]:
@@ -173,7 +188,7 @@ def _make_columns(layout: Layout, shape: Shape) -> tuple[tuple[int, ...], npt.ND
     function = layout.function
     first_byte = min(shape.digit_bytes[digit] for digit in shape.column_digits)
     word, byte = divmod(first_byte, function.word_bytes)
-    added = columns(layout.encoding, len(shape.column_digits), byte, function)
+    added = columns(layout.encoding, shape.column_digits, byte, function)
     if not function.has_linear_schedule:
         return (), added[0]
     looked_up, schedule = make_schedule_columns(function, [word % function.block_words], added)

@@ -19,6 +19,7 @@ from typing import NamedTuple
 import numpy as np
 
 from zlb.kernels.hashes.early_reject import can_gain
+from zlb.kernels.hashes.matching import NOWHERE
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.hashes.search import FEW, Findings, HashSearch, Segment
 from zlb.kernels.interface import Hit, Pattern
@@ -32,6 +33,8 @@ PROOF_MASK = 0x7FFF_FFFE
 PROOF_COUNT = 1 << 12
 """Integers in a launch that only looks for planted digests: several rows of an ordinary loop."""
 PROOF_LAUNCHES = 4
+LISTED_SHARE = 2.0**-31
+"""The share of all integers that pass `digest_filter`, for each listed digest."""
 LAYOUTS_MAX = 64
 GO_ON = np.zeros(1, np.uint8)
 """A stop flag that is never set."""
@@ -71,7 +74,7 @@ class DeviceSearch(HashSearch):
         """Let hashlib test the first integers, as far as they are too few to compile for. Return the next one."""
         start = integers.start
         for segment in self._split_range(start, integers.stop):
-            if self.puzzle.versions or self.puzzle.encoding.base**segment.key > min(FEW, self._few):
+            if self.puzzle.versions or self.puzzle.encoding.count_values(segment.key) > min(FEW, self._few):
                 break
             end = self._to_integer(segment, segment.end)
             start = self._search_by_hashlib(range(start, end), GO_ON, patterns, found)
@@ -85,10 +88,11 @@ class DeviceSearch(HashSearch):
         """Describe a launch for the beginning of `integers`. `find_size` says how many a loop may get."""
         segment = next(self._split_range(integers.start, integers.stop))
         digest = self.puzzle.rule.digest
-        rejects_early = digest is not None and not patterns and can_gain(self._function)
+        rejects_early = digest is not None and not patterns and can_gain(self._chain.stages[-1].function)
         loops = self._get_loops(segment, rejects_early)
         tests = [self._test.pattern, *patterns]
-        recorded = sum(2.0 ** -pattern.mask.bit_count() for pattern in tests)
+        recorded = sum(2.0 ** -pattern.mask.bit_count() for pattern in tests if pattern != NOWHERE)
+        recorded += len(self._test.listed) * LISTED_SHARE
         size = min(find_size(loops[0]), int(RECORDS_MAX / 2 / recorded))
         left = min(integers.stop, self._to_integer(segment, segment.end)) - integers.start
         launches = -(-left // size)  # of equal size: a very short last one would leave the device idle
@@ -113,12 +117,14 @@ class DeviceSearch(HashSearch):
         capacity = min(capacity, self.puzzle.capacity - order.base)
         lowest = order.base
         if self.puzzle.encoding.width is None and len(shape.digit_bytes) > 1:  # no leading zeros
-            lowest = shape.base ** (len(shape.digit_bytes) - 1)
+            lowest = self.puzzle.encoding.count_values(len(shape.digit_bytes) - 1)
         for number in range(PROOF_LAUNCHES):
             start = self._rng.randrange(lowest, order.base + capacity)
             some = range(start, min(order.base + capacity, start + max(PROOF_COUNT, 2 * shape.width)))
             planted = [some[0], some[-1], *self._rng.choices(some, k=TESTS - 2)]
             yield self._plant(order, some, planted[number:] + planted[:number])
+            if shape.has_filter:
+                yield self._plant_in_filter(order, some, planted)
 
     def read_result(
         self, order: Order, offsets: list[int], patterns: Sequence[Pattern], found: Findings
@@ -137,7 +143,7 @@ class DeviceSearch(HashSearch):
 
     def check(self, order: Order, offsets: list[int]) -> list[tuple[int, bytes]]:
         """Return the reported integers with their digests. Raise `WrongResult` unless they can be right."""
-        name = self._function.name
+        name = self._chain.name
         numbers = [order.integers.start + offset for offset in offsets]
         if len(set(numbers)) < len(numbers) or not all(n in order.integers for n in numbers):
             raise WrongResult(f"its {name} loop reported an integer twice, or outside its range")
@@ -149,7 +155,8 @@ class DeviceSearch(HashSearch):
         checked = [(n, self._hash(n)) for n in numbers]
         for n, digest in checked:
             word = self.sampled_word(digest)
-            if not any(word & pattern.mask == pattern.value for pattern in tests):
+            matches = any(word & pattern.mask == pattern.value for pattern in tests)
+            if not matches and not order.loop.digest_filter.passes(digest):
                 raise WrongResult(f"its {name} loop reported {n}, which hashlib does not confirm")
         return checked
 
@@ -159,6 +166,12 @@ class DeviceSearch(HashSearch):
             return order._replace(integers=integers, tests=self._hash(planted[0]), planted=(planted[0],))
         tests = [Pattern(PROOF_MASK, self.sampled_word(self._hash(n)) & PROOF_MASK) for n in planted]
         return order._replace(integers=integers, tests=tests, planted=tuple(planted))
+
+    def _plant_in_filter(self, order: Order, integers: range, planted: Sequence[int]) -> Order:
+        """Give the same kernel a filter that lists `planted`, and no patterns."""
+        test = self._test._replace(listed=frozenset(self.sampled_word(self._hash(n)) for n in planted))
+        loop = DeviceLoop(order.loop.layout, self._chain, test, order.loop.shape)
+        return Order(loop, order.base, integers, (), tuple(planted))
 
     def _hash(self, n: int) -> bytes:
         (digest,) = self.puzzle.digests((n,))
@@ -170,8 +183,7 @@ class DeviceSearch(HashSearch):
         if key not in self._loops:
             if len(self._loops) >= LAYOUTS_MAX:
                 self._loops.clear()
-            times = self.puzzle.algorithm.times
             self._loops[key] = list_loops(
-                self._make_layout(segment), times, self._test, rejects_early, self._is_nvidia
+                self._make_layout(segment), self._chain, self._test, rejects_early, self._is_nvidia
             )
         return self._loops[key]

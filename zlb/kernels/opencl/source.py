@@ -19,16 +19,20 @@ Puzzles come from strangers. Their bytes reach the device as data, and only size
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 from msgspec import Struct
 
+from zlb.kernels.hashes.chain import Stage
+from zlb.kernels.hashes.chain_code import begin_stage
+from zlb.kernels.hashes.digest_filter import OPENCL_MACROS
 from zlb.kernels.hashes.early_reject import solve_backwards
 from zlb.kernels.hashes.hash_function import HashFunction, State, compress, expand_block
 from zlb.kernels.hashes.partial_evaluation import Lanes, Word
-from zlb.kernels.opencl.emitter import FusingEmitter, SourceEmitter
+from zlb.kernels.opencl.emitter import TYPES, FusingEmitter, SourceEmitter
 from zlb.kernels.validation import PATTERNS_MAX
 
 RECORDS_MAX = 4095
@@ -43,7 +47,9 @@ DIGIT_STEPS = 15
 
 KERNEL = """\
 typedef {word} word;
-#define ROTR(x, n) rotate((word)(x), (word)({bits} - (n)))
+#define ROTR32(x, n) rotate((uint)(x), (uint)(32 - (n)))
+#define ROTR64(x, n) rotate((ulong)(x), (ulong)(64 - (n)))
+{macros}
 
 __kernel void search(
     __global uint *restrict found,
@@ -51,6 +57,7 @@ __kernel void search(
     __global const uchar *restrict alphabet,
     __global const {column_type} *restrict columns,
     __global const word *restrict tail,
+    __global const uint *restrict filter,
     ulong first_row, int first_line, uint first_place, int end_line, uint end_place, int run,
     uint tail_blocks, uint more_hashes,
     {tests})
@@ -99,8 +106,8 @@ class Shape(Struct, frozen=True):
     """Everything that the source of a loop depends on."""
 
     function: HashFunction
-    times: int
-    """How often the function is applied: 1, 2, or 3 for `more_hashes` + 2 times."""
+    later_stages: tuple[Stage, ...]
+    """The stages of the chain after `function`. The argument `more_hashes` is `Chain.repeats`."""
     versions: int
     """The prefixes of each number: 1, or up to 4 versions of a block header."""
     has_midstate: bool
@@ -110,7 +117,8 @@ class Shape(Struct, frozen=True):
     padding: tuple[int | None, ...]
     """For each word of the blocks with digits: its value if it has only padding, otherwise None."""
     has_tail: bool
-    base: int
+    bases: tuple[int, ...]
+    """The base of each digit, the least significant first. `alphabet` has their characters in that order."""
     digit_bytes: tuple[int, ...]
     """The offset of each digit in those blocks, the least significant first."""
     column_digits: range
@@ -122,18 +130,20 @@ class Shape(Struct, frozen=True):
     """The word of the digest that is tested, and the bit at which the tested 32 bits begin."""
     rejects_early: bool
     """Whether the arguments are the words of the only digest that is a hit, instead of `TESTS` patterns."""
+    has_filter: bool
+    """Whether the loop also reports the words that pass `filter`; see `digest_filter`."""
     fuses_rotations: bool
     """See `FusingEmitter`."""
 
     @property
     def span(self) -> int:
         """The number of columns."""
-        return self.base ** len(self.column_digits)
+        return math.prod(self.bases[digit] for digit in self.column_digits)
 
     @property
     def width(self) -> int:
         """The number of integers in a line."""
-        return self.base**self.column_digits.start * self.versions
+        return math.prod(self.bases[: self.column_digits.start]) * self.versions
 
     @property
     def column_quads(self) -> int:
@@ -166,6 +176,7 @@ class _KernelWriter:
     def __init__(self, shape: Shape) -> None:
         self.shape = shape
         self.function = shape.function
+        """The function of the stage that is being written."""
         self.e = (FusingEmitter if shape.fuses_rotations else SourceEmitter)(shape.function)
         self.inputs: list[Word] = []
         """K_t + W_t of the last block, which `early_reject` may use."""
@@ -173,9 +184,9 @@ class _KernelWriter:
     def write(self) -> Source:
         shape = self.shape
         e = self.e
-        digest = self._hash_again(self._hash_message())
+        digest = self._hash_later_stages(self._hash_message())
         if shape.rejects_early:
-            tests = [f"word wanted{at}" for at in range(self.function.digest_words)]
+            tests = [f"{TYPES[e.bits]} wanted{at}" for at in range(self.function.digest_words)]
             test = self._write_early_test(digest)
         else:
             tests = [f"uint mask{at}, uint value{at}" for at in range(TESTS)]
@@ -184,10 +195,10 @@ class _KernelWriter:
         group = GROUP if loop_steps < SHORT_LOOP_STEPS else 1
         loop = self._write_loop(digest, test, group)
         tests += [f"word constant{at}" for at in range(len(e.constants))]
-        word = "uint" if e.bits == 32 else "ulong"
+        word = TYPES[shape.function.word_bits]
         text = KERNEL.format(
             word=word,
-            bits=e.bits,
+            macros=OPENCL_MACROS,
             column_type=f"{word}4" if shape.looked_up else word,
             tests=", ".join(tests),
             width=shape.width,
@@ -216,11 +227,14 @@ class _KernelWriter:
         start = len(self.function.initial) * shape.versions if shape.has_midstate else 0
         terms = [[f"words[{start + at}]"] for at in range(len(shape.padding))]
         for digit, byte in enumerate(shape.digit_bytes):
+            base = shape.bases[digit]
             if digit not in shape.column_digits:
-                e.prologue.append(f"word digit{digit} = alphabet[rest % {shape.base}u];")
+                e.prologue.append(
+                    f"word digit{digit} = alphabet[{sum(shape.bases[:digit])} + rest % {base}u];"
+                )
                 from_low_end = size - 1 - byte % size if self.function.byteorder == "big" else byte % size
                 terms[byte // size].append(f"digit{digit} << {8 * from_low_end}")
-            e.prologue.append(f"rest /= {shape.base}u;")
+            e.prologue.append(f"rest /= {base}u;")
         return [
             e.define_uniform(" | ".join(parts)) if known is None else known
             for known, parts in zip(shape.padding, terms, strict=True)
@@ -279,28 +293,31 @@ class _KernelWriter:
             return compress(self.e, function, state, words)
         return self._do_rounds(state, words)
 
-    def _hash_again(self, digest: State) -> State:
-        if self.shape.times > 2:
-            digest = self.e.repeat("more_hashes", digest, self._hash_digest)
-        if self.shape.times > 1:
-            digest = self._hash_digest(digest)
-        if self.function.finish is not None:
-            digest = self.function.finish(self.e, digest)
+    def _hash_later_stages(self, digest: State) -> State:
+        for stage in self.shape.later_stages:
+            if stage.is_repeated:
+                digest = self.e.repeat("more_hashes", digest, partial(self._hash_stage, stage))
+            else:
+                digest = self._hash_stage(stage, digest)
         return digest
 
-    def _hash_digest(self, digest: State) -> State:
-        function = self.function
-        size = function.word_bytes * function.digest_words
-        block = [*digest[: function.digest_words], *function.read_words(function.padding(size)).tolist()]
-        return self._hash_block(function.note_length(function.initial, size), block)
+    def _hash_stage(self, stage: Stage, digest: State) -> State:
+        state, blocks = begin_stage(self.e, self.function, digest, stage)
+        self.function = stage.function
+        for block in blocks:
+            state = self._hash_block(state, block)
+        return state
 
     def _write_pattern_test(self, digest: State) -> str:
-        """Return the condition that the tested word matches any pattern."""
+        """Return the condition that the tested word matches any pattern, or passes the filter."""
         e = self.e
         tested = digest[self.shape.word]
         e.write([tested])
         e.body.append(f"uint tested = (uint)({e.name(tested)} >> {self.shape.shift});")
-        return " | ".join(f"((tested & mask{at}) == value{at})" for at in range(TESTS))
+        conditions = [f"((tested & mask{at}) == value{at})" for at in range(TESTS)]
+        if self.shape.has_filter:
+            conditions.append("MAY_BE_LISTED(tested)")
+        return " | ".join(conditions)
 
     def _write_early_test(self, digest: State) -> str:
         """Return the cheapest condition that the wanted digest implies."""

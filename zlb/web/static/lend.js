@@ -58,8 +58,10 @@ function start() {
   const cores = Number(findInput("#cores").value);
   const { socket, close } = connect("lend/socket", onMessage, (reason) => onEnd(reason, true));
   const pool = new Pool(cores, onResult, onEnd);
-  socket.onopen = () =>
-    socket.send(JSON.stringify({ secret: ownSecret(), cores, address: findInput("#address").value.trim() }));
+  socket.onopen = () => {
+    const address = findInput("#address").value.trim();
+    socket.send(JSON.stringify({ secret: ownSecret(), cores, address, lists: true }));
+  };
   release = () => {
     close();
     pool.close();

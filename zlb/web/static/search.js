@@ -3,7 +3,7 @@
 /**
  * @typedef {{module: string, frame: string[], columns: string, tail: string, constants: Record<string, number>,
  *   span: number, lanes: number, streams: number, versions: number, record_words: number, records_max: number,
- *   word_size: number, tested_half: number}} Program
+ *   word_size: number, tested_half: number, filter?: string, listed?: number[]}} Program
  * @typedef {{run: number, program: string, first: number, end: number, row: string, varying: number[],
  *   values: string, tests: string, patterns: [number, number][], enough: number}} Slice
  */
@@ -53,12 +53,14 @@ export class SearchLoop {
     this.row = place();
     this.tests = place();
     this.records = place(new Uint32Array(program.records_max * program.record_words * program.word_size));
+    this.listed = new Set(program.listed);
     const fields = {
       ...program.constants,
       rows: this.row.byteOffset,
       row_count: 1,
       columns: place(decodeWords(program.columns)).byteOffset,
       tail: place(decodeWords(program.tail)).byteOffset,
+      filter: program.filter ? place(decodeWords(program.filter)).byteOffset : 0,
       tests: this.tests.byteOffset,
       records: this.records.byteOffset,
       records_max: program.records_max,
@@ -104,7 +106,8 @@ export class SearchLoop {
       at = row * span + end;
       for (const [offset, word] of this.readRecords(records, row * span, at)) {
         slice.patterns.forEach(([mask, value], index) => {
-          if ((word & mask) >>> 0 !== value) return;
+          const isListed = index === 0 && this.listed.has(word);
+          if (!isListed && (word & mask) >>> 0 !== value) return;
           passed[index].push(offset);
           results++;
         });

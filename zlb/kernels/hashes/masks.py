@@ -1,0 +1,78 @@
+"""Reads masks in hashcat's notation, such as `?u?l?l-?d?d`, which give each position its own set of bytes."""
+
+import re
+import string
+from collections.abc import Mapping
+
+from zlb.kernels.interface import KernelError
+
+MASK_MARK = "mask:"
+"""Begins an encoding that is a mask."""
+TEXT_MAX = 1024
+"""Characters of a mask, with its custom sets."""
+
+_SYMBOLS = " " + string.punctuation
+_SETS = {
+    "?l": string.ascii_lowercase.encode(),
+    "?u": string.ascii_uppercase.encode(),
+    "?d": string.digits.encode(),
+    "?h": b"0123456789abcdef",
+    "?H": b"0123456789ABCDEF",
+    "?s": _SYMBOLS.encode(),
+    "?a": (string.ascii_lowercase + string.ascii_uppercase + string.digits + _SYMBOLS).encode(),
+    "?b": bytes(range(256)),
+    "??": b"?",
+}
+_CUSTOM = ("?1", "?2", "?3", "?4")
+_TOKEN = re.compile(r"\??.", re.DOTALL)
+
+
+def read_mask(text: str) -> list[bytes]:
+    """Return the set of each byte of a candidate, from left to right. Raise KernelError for an invalid mask.
+
+    A mask with `?1` to `?4` begins with their definitions, like a line of an .hcmask file: `?l?d,?1?1?1`. In any other
+    mask a comma is an ordinary character.
+    """
+    if len(text) > TEXT_MAX:
+        raise KernelError(f"a mask has at most {TEXT_MAX} characters, not {len(text)}")
+    known = dict(_SETS)
+    used = set(_TOKEN.findall(text))
+    if not used.isdisjoint(_CUSTOM):
+        *definitions, text = (part.replace("\\,", ",") for part in re.split(r"(?<!\\),", text))
+        for number, definition in enumerate(definitions, 1):
+            name = f"?{number}"
+            if name not in used or name not in _CUSTOM:
+                raise KernelError(
+                    f"the mask defines a set {number} that it does not use; write \\, for a comma"
+                )
+            if not definition or not definition.isascii():
+                raise KernelError(f"the set {name} must consist of one or more ASCII characters")
+            known[name] = bytes(dict.fromkeys(b"".join(_read_sets(definition, known))))
+    sets = _read_sets(text, known)
+    if all(len(choices) == 1 for choices in sets):
+        raise KernelError("a mask needs at least one set, such as ?l or ?d")
+    return sets
+
+
+def describe_foreign_mask(text: str) -> str:
+    """Return a hint if a valid mask seems to contain a regular expression or a range; otherwise nothing."""
+    literals = re.sub(r"\?.", " ", text)
+    if found := re.search(r"\[\S+\]|\{\d+(,\d+)?\}|\\[dw]|(a-[b-z]|A-[B-Z]|[01]-[2-9])(?=.*,)", literals):
+        return f"{found[0]} has no special meaning in a mask: write a set for each position, as in abc,?1?1?d"
+    return ""
+
+
+def _read_sets(text: str, known: Mapping[str, bytes]) -> list[bytes]:
+    sets = []
+    for token in _TOKEN.findall(text):
+        if token in known:
+            sets.append(known[token])
+        elif token in _CUSTOM:
+            raise KernelError(f"the mask does not define {token}; put custom sets first, as in ?l?d,?1?1?1")
+        elif token.startswith("?"):
+            raise KernelError(f"unknown set {token!a} in the mask; choose from {' '.join(_SETS)}")
+        elif not token.isprintable():
+            raise KernelError(f"a mask cannot contain the character {token!a}")
+        else:
+            sets += [bytes([byte]) for byte in token.encode()]
+    return sets
