@@ -444,7 +444,8 @@ class Grid(Executor):
         Instead of `numbers` it can search `words`, the lines of a file: `grid.search("md5", words="list.txt",
         digest=…)`. Hits then have a `word`. This runs where functions of yours do, and ends with this program.
 
-        The search ends after the `"first"` hit, the `"lowest"` one, a number of hits, or `"all"`.
+        The search ends after the `"first"` hit, the `"lowest"` one, a number of hits, or `"all"`. With
+        `digests=[…]`, `"first"` waits for a hit of each. With `mask="?u?l?d"`, `numbers` defaults to all its strings.
         `verify` says how results of others are checked (docs/guides/checking.md).
         `params` are the kernel's parameters (docs/reference/kernels.md).
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
@@ -464,15 +465,17 @@ class Grid(Executor):
         if words is not None:
             if numbers is not None or verify is not None or name:
                 raise ValueError("words cannot be combined with numbers, verify or name")
+            from zlb.kernels import load_kernel
+            from zlb.search.puzzle_params import count_listed, normalize_params
             from zlb.search.word_search import WordJob, start_word_search
 
-            hits = choose_rule(until)[1]
+            kernel = load_kernel(kernel) if isinstance(kernel, str) else kernel
+            params = normalize_params(kernel, params)
+            hits = choose_rule(until, count_listed(kernel, params))[1]
             on_engine = self._machines.find_target().engine is not None
             return WordJob(
                 start_word_search(self, kernel, words, hits, rules.timeout, params, checkpoint, on_engine)
             )
-        if numbers is None:
-            raise ValueError("search() needs a range of integers or words=FILE")
         request = make_request(self._machines.find_target(), kernel, numbers, until, rules, params)
         request = request._replace(name=name, checkpoint=None if checkpoint is None else Path(checkpoint))
         return start_job(request, Job)

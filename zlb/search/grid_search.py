@@ -13,9 +13,12 @@ from zlb.core.ids import JobId
 from zlb.core.limits import HITS_PER_JOB_MAX, INTEGERS_MAX
 from zlb.core.work import StopRule, is_named_task
 from zlb.drivers.stop_token import StopToken
-from zlb.kernels import Kernel, register_kernel
+from zlb.kernels import Kernel, load_kernel, register_kernel
+from zlb.kernels.hashes.encoding import read_encoding
+from zlb.kernels.hashes.registry import HASHES
 from zlb.membership.grid_target import GridTarget
 from zlb.search.job import Job, TaskJob, explain
+from zlb.search.puzzle_params import count_listed, normalize_params
 from zlb.search.request import SearchRequest, parse_verification
 from zlb.search.run import Listener, SearchRun
 from zlb.search.start import open_search
@@ -26,7 +29,7 @@ J = TypeVar("J", bound=Job)
 def make_request(
     target: GridTarget,
     kernel: str | Kernel,
-    numbers: range,
+    numbers: range | None,
     until: str | int,
     options: Options,
     params: Mapping[str, object],
@@ -35,14 +38,17 @@ def make_request(
     if not isinstance(kernel, str):
         register_kernel(kernel)
         kernel = kernel.name
+    loaded = load_kernel(kernel)
+    params = normalize_params(loaded, params)
+    if numbers is None:
+        numbers = _list_candidates(kernel, params)
     is_range = isinstance(numbers, range) and numbers.step == 1
     if not is_range or not 0 <= numbers.start < numbers.stop <= INTEGERS_MAX:
         raise ValueError(
             f"numbers must be a non-empty range with step 1 within 0 .. 2**64, not {numbers!r:.40}"
         )
-    request = SearchRequest.create(
-        target.relocate(), kernel, params, ((numbers.start, numbers.stop),), *choose_rule(until)
-    )
+    rule = choose_rule(until, count_listed(loaded, params))
+    request = SearchRequest.create(target.relocate(), kernel, params, ((numbers.start, numbers.stop),), *rule)
     if options.verify is None:
         request = request.drop_needless_samples()
     else:
@@ -62,8 +68,22 @@ def make_request(
     return request._replace(timeout_ns=options.timeout_ns or None)
 
 
-def choose_rule(until: str | int) -> tuple[StopRule, int]:
-    """Return when a search ends: after the `first` or `lowest` hit, `all` hits, or a number of them."""
+def _list_candidates(kernel: str, params: Mapping[str, object]) -> range:
+    """Return all candidates of a mask or a padded encoding. Other searches have no natural end."""
+    if kernel in HASHES and "encoding" in params:
+        encoding = read_encoding(params["encoding"])
+        if encoding.is_padded_text:
+            return range(encoding.capacity)
+    raise ValueError("search() needs a range of integers or words=FILE, or a mask")
+
+
+def choose_rule(until: str | int, listed: int) -> tuple[StopRule, int]:
+    """Return when a search ends: after the `first` or `lowest` hit, `all` hits, or a number of them.
+
+    With so many `listed` digests, `first` means the first hit of each.
+    """
+    if until == "first" and listed:
+        return StopRule.COUNT, listed
     if isinstance(until, int) and not isinstance(until, bool) and 1 <= until <= HITS_PER_JOB_MAX:
         return StopRule.COUNT, until
     if until in ("first", "lowest", "all"):

@@ -133,7 +133,7 @@ class SearchRequest(NamedTuple):
 
     @property
     def tests_per_hit(self) -> float | None:
-        """The mean number of integers per hit. None for a whole digest, or if the kernel has no estimate."""
+        """The mean number of integers per hit. None for whole digests, or if the kernel has no estimate."""
         return None if self.kernel is None else _estimate_tests(self.kernel, self.params)
 
     @property
@@ -160,13 +160,12 @@ class SearchRequest(NamedTuple):
         """The characters that were hashed for an integer, where it is padded, of another alphabet, or a line."""
         if self.words is not None:
             return self.words[n]
-        encoding = read_encoding(self.encoding) if self.hashes else None
-        return encoding.encode(n).decode() if encoding and encoding.is_padded_text else None
+        return read_encoding(self.encoding).spell(n) if self.hashes else None
 
     @property
     def match(self) -> str | None:
         """Where a hit has its zero bits; None for other goals and kernels."""
-        if not self.hashes or "digest" in self.params or "at_least" in self.params:
+        if not self.hashes or self.params.keys() & {"digest", "digests", "at_least"}:
             return None
         return str(self.params.get("match", DEFAULT_MATCH))
 
@@ -198,7 +197,8 @@ def parse_call_verification(text: str) -> tuple[int, float]:
 
 def _estimate_tests(kernel: Kernel, params: dict[str, object]) -> float | None:
     if isinstance(kernel, HashKernel):
-        return None if isinstance(params.get("digest"), bytes) else kernel.tests_per_hit(params)
+        is_whole = isinstance(params.get("digest"), bytes) or "digests" in params
+        return None if is_whole else kernel.tests_per_hit(params)
     tests = float(kernel.tests_per_hit(params))
     return max(tests, 1.0) if 0 < tests < math.inf else None
 
@@ -208,7 +208,7 @@ def _find_header(kernel: str, params: Mapping[str, object]) -> Versions | None:
     prefix, little = params.get("prefix"), params.get("encoding") == "u32le"
     if kernel != "sha256d" or not little or not isinstance(prefix, bytes) or len(prefix) != NONCE_AT:
         return None
-    return None if "suffix" in params else read_versions(prefix, params.get("versions", 1))
+    return None if params.keys() & {"suffix", "then"} else read_versions(prefix, params.get("versions", 1))
 
 
 def _find_nonces(versions: Versions, spans: tuple[Span, ...]) -> tuple[Span, ...]:

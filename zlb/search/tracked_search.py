@@ -57,6 +57,7 @@ from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.tracker import tracker_client
 from zlb.tracker.hit_reader import HitReader
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
+from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 
 PERIOD_NS_MIN, PERIOD_NS_MAX = 20 * MS, 500 * MS
 """The polling interval starts short, so that short jobs return quickly, and grows to spare the trackers."""
@@ -203,6 +204,13 @@ class TrackedSearch(SearchRun):
             raise ZlbError(f"{why}: see zlb result {self._job}", ExitCode.FAILED)
         credit = self.trackers.ask(ListCredit((self._job,)))
         warn_of_banned_work(self.request, [peer.node for peer in credit if peer.node not in self._accused])
+        if (
+            line.status is Status.FAILED
+            and not line.done
+            and is_extended_puzzle(line.kernel, self.request.params)
+        ):
+            # An older tracker may have chosen an older coordinator, which only names what it does not know.
+            line = replace(line, detail=f"{line.detail}; note that {NEEDS_UPGRADE} on trackers and peers")
         return _describe_end(line, credit)
 
     def fetch_checkpoint(self) -> SearchCheckpoint:

@@ -12,7 +12,7 @@ from concurrent.futures import CancelledError, Executor
 from functools import partial
 from itertools import accumulate
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from zlb.core.events import Event, HitFound, JobEnded, JobProgress, JobSnapshot
 from zlb.core.grid_errors import JobFailed
@@ -23,12 +23,14 @@ from zlb.core.work import Hit, Oracle, SearchJob, StopRule
 from zlb.drivers.input_files import UnreadableInput, read_chunks
 from zlb.drivers.random_names import draw_job_id
 from zlb.drivers.stop_token import StopToken
-from zlb.kernels import Kernel, KernelError, load_kernel
+from zlb.kernels import Kernel, KernelError
 from zlb.kernels.interface import WordKernel
 from zlb.kernels.word_lists import cut_list, search_part
 from zlb.maps.result_iterator import Results
 from zlb.search.checkpoint_file import SearchCheckpoint, identify_kernel
 from zlb.search.job import Job
+from zlb.search.puzzle_params import count_listed
+from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 
 log = logging.getLogger(__name__)
 
@@ -73,7 +75,13 @@ class WordSearch:
     """A search that has begun: call it to see it to its end, once. `words` has those found, by their line."""
 
     def __init__(
-        self, results: Results[Any], word_list: WordList, checkpoint: SearchCheckpoint, resumed: int
+        self,
+        results: Results[Any],
+        word_list: WordList,
+        checkpoint: SearchCheckpoint,
+        resumed: int,
+        kernel: Kernel,
+        params: Mapping[str, object],
     ) -> None:
         """`results` begin after the first `resumed` lines."""
         self.id, self.lines = checkpoint.job.id, word_list.lines_before[-1]
@@ -81,6 +89,10 @@ class WordSearch:
         self.words = {hit.n: _read_word(word_list.read(hit.n)) for hit in checkpoint.hits}
         self._results, self._hits_wanted = results, checkpoint.job.hits_wanted
         self._began_ns = time.monotonic_ns()
+        self._is_extended = is_extended_puzzle(kernel.name, params)
+        self._counts_digests = bool(self._hits_wanted and count_listed(kernel, params))
+        """Whether each digest counts once, so that a repeated word cannot end the search before all are found."""
+        self._digests = {hit.digest for hit in checkpoint.hits}
 
     def __call__(self, on_event: Callable[[Event], None], stop: StopToken) -> JobEnded:
         """Report hits in the order of their lines, and how far the search is."""
@@ -100,6 +112,10 @@ class WordSearch:
                     line = done + place + 1
                     if line in self.words:  # the checkpoint was saved in the middle of this part
                         continue
+                    if self._counts_digests:
+                        if digest in self._digests:
+                            continue
+                        self._digests.add(digest)
                     self.words[line] = _read_word(word)
                     on_event(HitFound(self.id, line, digest, NodeId("")))
                     if len(self.words) == self._hits_wanted:
@@ -115,6 +131,10 @@ class WordSearch:
             status, detail = "cancelled", "timeout"
         except JobFailed as error:  # a part could not be run
             status, detail = "failed", error.reason
+        except (KernelError, KeyError) as error:  # how older releases refuse a parameter, and a hash
+            if not self._is_extended:
+                raise
+            status, detail = "failed", f"{NEEDS_UPGRADE} on every peer: {error}"
         finally:
             self._results.close()
         return self._end(status, detail, done)
@@ -137,7 +157,7 @@ class WordJob(Job):
 
 def start_word_search(
     grid: Executor,
-    wanted: str | Kernel,
+    kernel: Kernel,
     words: str | Path,
     hits_wanted: int,
     timeout: float | None,
@@ -149,10 +169,9 @@ def start_word_search(
 
     Raise `ValueError` for invalid arguments.
     """
-    kernel: Any = load_kernel(wanted) if isinstance(wanted, str) else wanted
     if not hasattr(kernel, "find_words"):
         raise KernelError(f"kernel {kernel.name} searches integers, not words")
-    tester: WordKernel = kernel
+    tester = cast(WordKernel, kernel)
     tester.find_words(params, [])  # complains of wrong parameters
     word_list = WordList(content := _read_list(Path(words)))
 
@@ -179,7 +198,7 @@ def start_word_search(
     else:
         results = grid.map(partial(search, content), parts, timeout=timeout)
     assert isinstance(results, Results)
-    return WordSearch(results, word_list, checkpoint, word_list.lines_before[first])
+    return WordSearch(results, word_list, checkpoint, word_list.lines_before[first], kernel, params)
 
 
 def _read_list(path: Path) -> bytes:

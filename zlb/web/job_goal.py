@@ -21,7 +21,7 @@ class JobGoal(NamedTuple):
 
     def written(self, n: int) -> str | None:
         """Return the characters that were hashed for `n`, unless they are just the number."""
-        return self.encoding.encode(n).decode() if self.encoding and self.encoding.is_padded_text else None
+        return self.encoding.spell(n) if self.encoding else None
 
 
 def read_goal(kernel: str, packed: bytes) -> JobGoal:
@@ -38,6 +38,8 @@ def read_goal(kernel: str, packed: bytes) -> JobGoal:
             parts = [f"{bits} zero bits ({params.get('match', DEFAULT_MATCH)!s:.16})"]
         case {"digest": bytes(digest)}:
             parts = [f"digest {digest[:SHOWN_BYTES].hex()}"]
+        case {"digests": list(digests)}:
+            parts = [humanize.count(len(digests), "digest")]
         case {"digest": str(pattern)}:
             parts = [f"digest {pattern[: 2 * SHOWN_BYTES + 3]}"]
         case {"target": bytes(bound)}:
@@ -49,6 +51,8 @@ def read_goal(kernel: str, packed: bytes) -> JobGoal:
     for name in ("prefix", "suffix"):
         if isinstance(value := params.get(name), bytes) and value:
             parts.append(f"{name} {_show_bytes(value)}")
+    if isinstance(steps := params.get("then"), str):
+        parts.append(f"then {steps[: 2 * SHOWN_BYTES]}")
     if encoding.name != DEFAULT_ENCODING:
         parts.append(f"encoding {encoding.name}")
     return JobGoal(", ".join(parts), encoding)

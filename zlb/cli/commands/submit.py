@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections import Counter
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -13,6 +14,7 @@ from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import hash_on, search_request
 from zlb.cli.options.invocation import suggest
+from zlb.cli.options.puzzle_types import warn
 from zlb.cli.options.submit_options import SubmitFlags
 from zlb.cli.output.odds import warn_of_bad_odds
 from zlb.core import humanize
@@ -29,6 +31,7 @@ from zlb.search.default_target import (
     find_tracked_target,
 )
 from zlb.search.hit_limit import check_hit_limit
+from zlb.search.puzzle_params import count_listed
 from zlb.search.request import SearchRequest
 from zlb.search.start import find_fallback, open_search
 
@@ -38,7 +41,17 @@ if TYPE_CHECKING:
     from zlb.search.direct_search import DirectSearch
     from zlb.search.tracked_search import TrackedSearch
 
-RANGE_FLAGS = ("range", "encoding", "header", "roll_version", "chunk", "verify", "certificate", "scheme")
+RANGE_FLAGS = (
+    "range",
+    "encoding",
+    "mask",
+    "header",
+    "roll_version",
+    "chunk",
+    "verify",
+    "certificate",
+    "scheme",
+)
 JOB_FLAGS = ("name", "detach", "priority", "deadline", "dry_run", "simd")
 """Neither group applies to a word list."""
 ENGINE_CONFLICTS = {"simd": "set ZLB_SIMD on the cluster's workers instead"} | dict.fromkeys(
@@ -70,13 +83,21 @@ class SubmitCommand(shared.CliCommand):
     allow_extra_args = True
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        extra = super().parse_args(ctx, args)
+        extra = super().parse_args(ctx, args.copy())
         if extra and not ctx.resilient_parsing:
             ctx.fail(
                 f"unexpected extra argument {extra[0]!r}. This command searches for hashes; "
                 f"to run a command for each item: {suggest('run')} COMMAND ::: ITEM..."
             )
+        self._warn_of_repeats(ctx, args)
         return extra
+
+    def _warn_of_repeats(self, ctx: click.Context, args: list[str]) -> None:
+        """click keeps the last value of an option, which would silently change the puzzle."""
+        _, _, typed = self.make_parser(ctx).parse_args(args)
+        for param, count in Counter(typed).items():
+            if count > 1 and isinstance(param, click.Option) and not (param.multiple or param.is_flag):
+                warn(f"{param.opts[-1]} is given {count} times; only the last one counts")
 
 
 @click.command(
@@ -104,6 +125,8 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
         flags = SubmitFlags(ctx)
     ignored = search_request.drop_hash_options(flags)
     if flags.words is not None:
+        for line in ignored:
+            warn(line)
         ctx.exit(_search_words(flags.words, flags, target))
     request, doubt = search_request.make_request(flags, target)
     target, found = _resolve_target(request, flags)
@@ -192,14 +215,11 @@ def _connect_engine(target: GridTarget) -> GridTarget:
 
 
 def _print_plan(ctx: click.Context, request: SearchRequest, flags: SubmitFlags) -> None:
-    """Fail as the search would if it expects too many hits, or if its certificate cannot be written."""
+    """Warn as the search would if it expects too many hits, and fail if its certificate cannot be written."""
     from zlb.cli.output import dry_run
 
     if flags.dry_run:  # otherwise `open_search` follows, and would repeat the warning
-        try:
-            check_hit_limit(request)
-        except ValueError as error:
-            raise click.UsageError(str(error)) from None
+        check_hit_limit(request)
     if request.certificate is not None:
         from zlb.search.certificate_writer import require_writable
 
@@ -281,13 +301,15 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
     for name in (*RANGE_FLAGS, *JOB_FLAGS):
         if name in flags.typed:
             raise click.UsageError(f"--words and --{name.replace('_', '-')} cannot be combined")
+    if "range" in flags.from_environment:
+        warn("ignoring ZLB_RANGE: the whole word list is searched")
     _warn_of_cpu(click.get_current_context(), "a word list")
     if not (target.is_named or identify_grid(target.state_dir)):  # `Grid` finds a grid's peers itself
         target, found = find_default_target(target, bypass="it cannot search a word list")
         if found and not flags.quiet:
             shared.complain(click.get_current_context(), found)
     kernel, name, params = search_request.choose_kernel(flags)
-    rule, hits_wanted = search_request.choose_stop_rule(flags, is_short=False)
+    rule, hits_wanted = search_request.choose_stop_rule(flags, False, count_listed(kernel, params))
     timeout = None if flags.timeout is None else flags.timeout / SECOND
     target = _connect_engine(target)
     on_engine = target.engine is not None

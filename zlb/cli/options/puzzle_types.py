@@ -16,11 +16,14 @@ from zlb.core.range_syntax import parse_integer
 from zlb.core.text_input import InputError, list_suspect_bytes
 from zlb.drivers.input_files import read_chunks
 from zlb.kernels.hashes.bitcoin import VERSIONS_MAX
+from zlb.kernels.hashes.chain import read_steps
 from zlb.kernels.hashes.encoding import ENCODINGS, read_encoding
+from zlb.kernels.hashes.masks import MASK_MARK
 
 _HEX = re.compile(r"[0-9a-fA-F]*")
 _DEPRECATED_HEX = re.compile(r"0x([0-9a-fA-F]{2})*")
 _MISSPELLED_HEX = re.compile(r"(?!hex:)(0X|(?i:hex:))")
+_ESCAPE = re.compile(r"\\(x[0-9a-fA-F]{2}|[nrt0])")
 _PART = re.compile(r"[?*.…]|^bits:")
 _HEX_MARK = re.compile(r"^(0[xX]|hex:)")
 
@@ -74,14 +77,18 @@ class BytesType(TextType[bytes]):
         if text.startswith("@"):
             return _read_content(text[1:])
         if _DEPRECATED_HEX.fullmatch(text):
-            _warn(
+            warn(
                 "0x... is read as bytes, which is deprecated: write hex:... for bytes, or text:0x... for text"
             )
             return bytes.fromhex(text[2:])
         if found := _MISSPELLED_HEX.match(text):
-            _warn(f"{found[0]}... is read as text: write hex:... for bytes, or text:{found[0]}... for text")
+            warn(f"{found[0]}... is read as text: write hex:... for bytes, or text:{found[0]}... for text")
         elif text.endswith("\r") and not text.startswith(("text:", "hex:")):
-            _warn(f"the carriage return at the end of {text[-20:]!a} is part of the text")
+            warn(f"the carriage return at the end of {text[-20:]!a} is part of the text")
+        elif (found := _ESCAPE.search(text)) and not text.startswith(("text:", "hex:")):
+            warn(
+                f"{found[0]} is read as text, with its backslash: write hex:... for bytes, or text:... for text"
+            )
         return _parse_literal(text, os.fsencode)
 
 
@@ -115,13 +122,13 @@ def _read_content(name: str) -> bytes:
         why = error.cause if isinstance(error, InputError) else "not a valid file name"
         raise ValueError(f"file {name!r}: {why} (text:@... is text)") from None
     if not content:
-        _warn(f"file {name!r} is empty")
+        warn(f"file {name!r} is empty")
     if suspects := list_suspect_bytes(content):
-        _warn(f"file {name!r} is used byte for byte, including {' and '.join(suspects)}")
+        warn(f"file {name!r} is used byte for byte, including {' and '.join(suspects)}")
     return content
 
 
-def _warn(text: str) -> None:
+def warn(text: str) -> None:
     ctx = click.get_current_context(silent=True)
     if ctx is None or not ctx.resilient_parsing:  # shell completion parses options too
         click.echo(f"warning: {text}", err=True)
@@ -140,6 +147,26 @@ class EncodingType(TextType[str]):
     ) -> list[CompletionItem]:
         """Those that have a name."""
         return [CompletionItem(name) for name in ENCODINGS if name.startswith(incomplete)]
+
+
+class MaskType(TextType[str]):
+    """A set of characters for each position, see `zlb.kernels.hashes.masks`."""
+
+    name = "mask"
+
+    def parse(self, text: str) -> str:
+        read_encoding(MASK_MARK + text)
+        return text
+
+
+class StepsType(TextType[str]):
+    """What is applied to the first digest, see `zlb.kernels.hashes.chain`."""
+
+    name = "steps"
+
+    def parse(self, text: str) -> str:
+        read_steps(text)
+        return text
 
 
 class VersionsType(TextType[int]):

@@ -5,7 +5,9 @@ from __future__ import annotations
 import click
 
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
+from zlb.cli.options.digest_lists import read_digest_file, select_digests, suggest_hash
 from zlb.cli.options.kernel_params import merge_params
+from zlb.cli.options.puzzle_types import warn
 from zlb.cli.options.reachable_peers import select_target
 from zlb.cli.options.submit_options import SubmitFlags
 from zlb.core import humanize
@@ -15,9 +17,12 @@ from zlb.core.range_syntax import merge
 from zlb.core.work import StopRule
 from zlb.kernels import Kernel, KernelError, load_kernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, Versions, header_params, nbits_to_target
+from zlb.kernels.hashes.chain import read_chain
 from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels.hashes.registry import HASHES
 from zlb.membership.grid_target import GridTarget
 from zlb.search.key_space import choose_default_span
+from zlb.search.puzzle_params import count_listed, normalize_params
 from zlb.search.request import DEFAULT_KERNEL, SearchRequest
 
 EASY_TARGET_TESTS = 16
@@ -28,15 +33,9 @@ SHORT_TESTS = 2**24
 every machine gives the same answer."""
 
 _HEADER_IMPLIES = {"algo": "sha256d", "encoding": "u32le", "match": "bitcoin"}
-_GOALS = ("difficulty", "target", "nbits", "at_least", "digest")
+_GOALS = ("difficulty", "target", "nbits", "at_least", "digest", "digests")
 _NBITS_TARGET_BYTES = 32
-_FUNCTION_OF_LENGTH = {
-    16: ("MD5", "md5"),
-    20: ("SHA-1", "sha1"),
-    32: ("SHA-256", "sha256"),
-    64: ("SHA-512", "sha512"),
-}
-_HASH_FLAGS = ("difficulty", "target", "nbits", "at_least", "digest", "match", "encoding", "prefix", "suffix")
+_HASH_FLAGS = (*_GOALS, "match", "encoding", "mask", "then", "prefix", "suffix")
 _TRACKER_FLAGS = ("detach", "priority", "deadline")
 
 
@@ -123,7 +122,7 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     is_short = request.hashes and tries is not None and tries <= SHORT_TESTS
-    rule, hits_wanted = choose_stop_rule(flags, is_short)
+    rule, hits_wanted = choose_stop_rule(flags, is_short, count_listed(kernel, params))
     request = request._replace(
         job=request.job._replace(rule=rule, hits_wanted=hits_wanted),
         ranges=ranges,
@@ -141,6 +140,10 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
                 "a target means hashes that end in zeros, as in Bitcoin; if they begin with them: --match leading"
             ]
         warnings += doubts
+    if name == "blake2b-64" and flags.at_least is not None and flags.match is None:
+        warnings.append(
+            "--at-least reads the digest as big-endian; for Nano's proof of work add --match bitcoin"
+        )
     return request, "; ".join(warnings)
 
 
@@ -191,19 +194,31 @@ def _doubt_target(kernel: HashKernel, params: dict[str, object], target: bytes) 
 def choose_kernel(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     """Return the kernel, its name and its parameters. Raise `click.UsageError`."""
     kernel, name, params = _read_header(flags) if flags.header is not None else _read_parts(flags)
-    if isinstance(kernel, HashKernel) and flags.at_least is not None:
-        params["at_least"] = flags.at_least.ljust(kernel.algorithm.digest_bits // 8, b"\0")
-    _require_lengths(flags, kernel)
-    return kernel, name, params
+    if not isinstance(kernel, HashKernel):
+        return kernel, name, params
+    chain = read_chain(name, then=flags.then)
+    length = chain.digest_bits // 8
+    if flags.at_least is not None:
+        params["at_least"] = flags.at_least.ljust(length, b"\0")
+    _require_lengths(flags, chain.stages[-1].name if flags.then else name, length)
+    try:
+        return kernel, name, normalize_params(kernel, params)
+    except KernelError as error:
+        raise click.UsageError(str(error)) from None
 
 
-def choose_stop_rule(flags: SubmitFlags, is_short: bool) -> tuple[StopRule, int]:
-    """Return the rule, and how many hits end the job; 0 is no limit. Short searches find the lowest hit."""
+def choose_stop_rule(flags: SubmitFlags, is_short: bool, listed: int) -> tuple[StopRule, int]:
+    """Return the rule, and how many hits end the job; 0 is no limit. Short searches find the lowest hit.
+
+    A search for so many `listed` digests ends when each is found.
+    """
     names = [name for name in ("first", "lowest", "count", "all") if getattr(flags, name)]
     if len(names) > 1:
         raise click.UsageError(f"{_join_options(names)} cannot be combined")
     if flags.count:
         return StopRule.COUNT, flags.count
+    if listed and not names:
+        return StopRule.COUNT, listed
     if flags.all:
         return StopRule.ALL, 0
     return (StopRule.LOWEST if flags.lowest or (is_short and not flags.first) else StopRule.FIRST), 1
@@ -211,8 +226,8 @@ def choose_stop_rule(flags: SubmitFlags, is_short: bool) -> tuple[StopRule, int]
 
 def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     """Only what was given becomes a parameter: defaults are the kernel's own."""
-    goal = _read_goal(flags)
     name = flags.algo or DEFAULT_KERNEL
+    goal = _read_goal(flags, name)
     kernel = _load_kernel(name, flags)
     if not goal and isinstance(kernel, HashKernel):
         raise click.UsageError(
@@ -220,7 +235,9 @@ def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
         )
     if flags.roll_version is not None:
         raise click.UsageError("--roll-version needs --header")
-    affixes = {key: getattr(flags, key) for key in ("encoding", "match", "prefix", "suffix", "times")}
+    affixes = {
+        key: getattr(flags, key) for key in ("encoding", "match", "prefix", "suffix", "times", "then", "mask")
+    }
     params = merge_params(
         goal | {key: value for key, value in affixes.items() if value is not None}, flags.param
     )
@@ -235,17 +252,18 @@ def _read_header(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     for key, implied in _HEADER_IMPLIES.items():
         if getattr(flags, key) not in (None, implied):
             raise click.UsageError(f"--header means --{key} {implied}, not {getattr(flags, key)}")
-    for key in ("prefix", "suffix", "times"):
+    for key in ("prefix", "suffix", "times", "then", "mask"):
         if getattr(flags, key) is not None:
             raise click.UsageError(
                 f"--{key} and --header cannot be combined: the header is the whole message"
             )
     if mistake := find_wrong_order(flags.header):
         raise click.UsageError(f"--header: {mistake}")
-    goal = _read_goal(flags)
+    name = _HEADER_IMPLIES["algo"]
+    goal = _read_goal(flags, name)
     if goal:  # the target in the header is ignored, and need not make sense
         params: dict[str, object] = {"prefix": flags.header[:NONCE_AT], "encoding": "u32le", **goal}
-        if "digest" not in goal and "at_least" not in goal:
+        if "difficulty" in goal or "target" in goal or flags.match is not None:
             params["match"] = "bitcoin"
     else:
         try:
@@ -254,7 +272,6 @@ def _read_header(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
             raise click.UsageError(f"--header: {error}") from None
     if flags.roll_version is not None:
         params["versions"] = flags.roll_version
-    name = _HEADER_IMPLIES["algo"]
     return _load_kernel(name, flags), name, params
 
 
@@ -271,14 +288,17 @@ def _load_kernel(name: str, flags: SubmitFlags) -> Kernel:
     return kernel
 
 
-def _read_goal(flags: SubmitFlags) -> dict[str, object]:
-    """Return `difficulty`, `target` or `digest` with its value; nothing if none was given."""
+def _read_goal(flags: SubmitFlags, kernel: str) -> dict[str, object]:
+    """Return the parameter that says which digests are hits; nothing if none was given."""
     names = [key for key in _GOALS if getattr(flags, key) is not None]
-    if len(names) > 1:
+    if len(names) > 1 and names != ["digest", "digests"]:
         raise click.UsageError(f"{_join_options(names)} cannot be combined")
-    for key in ("digest", "at_least"):
-        if getattr(flags, key) is not None and flags.match is not None:
-            raise click.UsageError(f"--match and --{key.replace('_', '-')} cannot be combined")
+    if flags.at_least is not None and flags.match not in (None, "bitcoin"):
+        raise click.UsageError("--match and --at-least cannot be combined, except --match bitcoin")
+    if flags.digest or flags.digests:
+        if flags.match is not None:
+            raise click.UsageError(f"--match and --{names[0]} cannot be combined")
+        return _read_digests(flags, kernel)
     if flags.nbits is not None:
         try:
             return {"target": nbits_to_target(int.from_bytes(flags.nbits, "big"))}
@@ -287,19 +307,30 @@ def _read_goal(flags: SubmitFlags) -> dict[str, object]:
     return {name: getattr(flags, name) for name in names}
 
 
-def _require_lengths(flags: SubmitFlags, kernel: Kernel) -> None:
+def _read_digests(flags: SubmitFlags, kernel: str) -> dict[str, object]:
+    """A single digest is no list: it is searched faster, and by peers of any release."""
+    typed = flags.digest or ()
+    if kernel not in HASHES:
+        if flags.digests is not None:
+            raise click.UsageError(f"--digests needs a built-in hash: {', '.join(HASHES)}")
+        if len(typed) > 1:
+            warn(f"only the last --digest counts for kernel {kernel}")
+        return {"digest": typed[-1]}
+    digests = set(select_digests(typed))
+    if flags.digests is not None:
+        digests |= read_digest_file(flags.digests, read_chain(kernel, then=flags.then).digest_bits // 8)
+    return {"digests": digests} if len(digests) > 1 else {"digest": digests.pop()}
+
+
+def _require_lengths(flags: SubmitFlags, last_hash: str, length: int) -> None:
     """Report a wrong length in hex digits, as it was typed, where the kernel would count bytes."""
-    if not isinstance(kernel, HashKernel):
-        return
-    length = kernel.algorithm.digest_bits // 8
-    for key in ("target", "digest"):
-        value = getattr(flags, key)
+    digest = flags.digest[-1] if flags.digest else None
+    for key, value in ("target", flags.target), ("digest", digest):
         if isinstance(value, bytes) and len(value) != length:
-            fitting = _FUNCTION_OF_LENGTH.get(len(value))
-            hint = f": for {fitting[0]} add --algo {fitting[1]}" if fitting else ""
-            if not fitting and key == "digest" and len(value) < length:
+            hint = "" if flags.then else suggest_hash(value)
+            if not hint and key == "digest" and len(value) < length:
                 hint = f"; to match a prefix, write {value.hex()[:16]}..."
-            wanted = f"{kernel.name} needs {2 * length} hex digits"
+            wanted = f"{last_hash} needs {2 * length} hex digits"
             raise click.UsageError(f"--{key}: {wanted}, not {2 * len(value)}{hint}")
     if flags.nbits is not None and length != _NBITS_TARGET_BYTES:
         raise click.UsageError(

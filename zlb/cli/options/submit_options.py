@@ -110,7 +110,7 @@ class SubmitFlags:
         "-r",
         type=types.RangeType(),
         multiple=True,
-        show_default="0:2**32, or all strings of a padded --encoding",
+        show_default="0:2**32, or all strings of a --mask or padded --encoding",
         help="A:B is A up to B - 1; also A:+N and :B, with 2**32, 2^32, 1e6, 4Gi, 0xff. Repeatable.",
     )
     difficulty: int | None = flag(
@@ -132,9 +132,15 @@ class SubmitFlags:
         type=puzzle_types.BoundType(),
         help="Smallest digest that is a hit, in hex, padded with zeros on the right.",
     )
-    digest: bytes | str | None = flag(
+    digest: tuple[bytes | str, ...] | None = flag(
         type=puzzle_types.DigestType(),
-        help="This digest, or part of it: e7b0..., ...ffff; ? is any digit, and bits:0001... are bits.",
+        multiple=True,
+        help="This digest, or part of it: e7b0..., ...ffff; ? is any digit, and bits:0001... are bits. "
+        "Repeat it for several whole digests.",
+    )
+    digests: Path | None = flag(
+        type=types.EXISTING_FILE,
+        help="Up to 2,000 digests, one per line. The search ends when each is found.",
     )
     match: str | None = flag(
         "-m",
@@ -148,7 +154,13 @@ class SubmitFlags:
         show_default="sha256",
         help=f"{', '.join(HASHES)} or another kernel.",
     )
-    times: int | None = flag(type=types.CountType(), help="Number of hash iterations.")
+    times: int | None = flag(
+        type=types.CountType(), help="Number of hash iterations, each on the raw digest."
+    )
+    then: str | None = flag(
+        type=puzzle_types.StepsType(),
+        help="Hash the digest again: sha1 hashes its bytes, and hex,sha1 its hex text.",
+    )
     words: Path | None = flag(
         type=types.EXISTING_FILE, help="Search a word list (one word per line) instead of integers."
     )
@@ -157,6 +169,10 @@ class SubmitFlags:
         type=puzzle_types.EncodingType(),
         show_default="dec",
         help="How integers become bytes: dec, hex, u32le, u64be, dec:6 (padded), [a-z]:1-4 and so on.",
+    )
+    mask: str | None = flag(
+        type=puzzle_types.MaskType(),
+        help="Search strings with a set for each position, as in hashcat: '?u?l?l-?d?d'.",
     )
     prefix: bytes | None = flag(
         type=puzzle_types.BytesType(), help="Bytes before the integer: text, hex:00ff or @FILE."
@@ -285,12 +301,19 @@ class SubmitFlags:
         source = ctx.get_parameter_source
         self.typed = {name for name in ctx.params if source(name) is ParameterSource.COMMANDLINE}
         self.from_environment = {name for name in ctx.params if source(name) is ParameterSource.ENVIRONMENT}
+        self.digest = self.digest or None
         for name, value in (self.like or {}).items():
-            if name == "encoding" and value == "dec" and (self.encoding or self.words) is not None:
+            if (
+                name == "encoding"
+                and value == "dec"
+                and (self.encoding or self.mask or self.words) is not None
+            ):
                 continue  # X is then encoded differently, or is a word
             if getattr(self, name) is not None:
                 raise click.UsageError(f"--like and --{name} cannot be combined: --like already sets it")
-            setattr(self, name, value)
+            setattr(self, name, (value,) if name == "digest" else value)
+        if self.like and "then" in self.like and "times" in self.typed | self.from_environment:
+            raise click.UsageError("--like and --times cannot be combined: --like already nests hashes")
 
     @property
     def output(self) -> OutputOptions:

@@ -7,21 +7,24 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from zlb.cli.options.puzzle_types import DigestType
+from zlb.cli.options.puzzle_types import DigestType, warn
 from zlb.cli.options.types import TextType
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.chain import HEX, read_steps
+from zlb.kernels.hashes.registry import CHAINS, HASHES
 
 LETTERS = "[a-zA-Z0-9]"
 """What each X of `XXXX` stands for: contests mean these."""
 EXAMPLE = 'sha256(X + "YNT7") = "9a1f..."'
 
-_NAMES = {name.replace("_", ""): name for name in HASHES}
+_NAMES = {re.sub("[-_]", "", name): name for name in (*CHAINS, HEX)} | {"blake2b512": "blake2b"}
 _TOKEN = re.compile(
     r"""\s*(?:b?(?P<quote>["'])(?P<text>.*?)(?P=quote) | \[(?P<slice>:\d+|-\d+:)\]
-    | (?P<word>\.[a-z]+ | (\.{3}|…)?[\w?-]+((\.{3}|…)[\w?]*)?) | (?P<sign>==?|\|\||[()+]))""",
+    | (?P<word>\.[a-z]+ | (\.{3}|…)?[\w?-]+((\.{3}|…)[\w?]*)?) | (?P<sign>==?|\|\||[()+,]))""",
     re.VERBOSE,
 )
-_CODING = re.compile(r"\.(encode|digest|hexdigest)")
+_CODING = re.compile(r"\.(encode|digest|hexdigest|hex)")
+_VARIABLE = re.compile(r"[a-z_]+|[A-Z_]+")
+"""Unquoted text that looks more like a name than like the random salt of a challenge."""
 _FORMATTED = re.compile(r"""\bf(["'])([^{}]*?)\{(x|X+)\}([^{}]*?)\1""")
 """Python's `f"salt{X}"`."""
 _CODECS = ("utf-8", "utf8", "ascii")
@@ -45,15 +48,21 @@ class TypedPuzzleType(TextType[Mapping[str, object]]):
     def parse(self, text: str) -> Mapping[str, object]:
         """The values of other options, by name."""
         try:
-            return _PuzzleReader(text).read()
+            reader = _PuzzleReader(text)
+            options = reader.read()
         except ValueError as error:
             raise ValueError(f"{error}; a puzzle looks like {EXAMPLE}") from None
+        for doubt in dict.fromkeys(reader.doubts):
+            warn(doubt)
+        return options
 
 
 class _PuzzleReader:
     """Reads one puzzle from left to right. Raises `ValueError` with a line that says what is not understood."""
 
     def __init__(self, text: str) -> None:
+        self.doubts: list[str] = []
+        """Readings that the user may not have meant."""
         text = _FORMATTED.sub(r"\1\2\1 + \3 + \1\4\1", text.replace("hashlib.", ""))
         self._text, self._tokens, at = text, list[PuzzleToken](), 0
         while text[at:].strip():
@@ -73,17 +82,12 @@ class _PuzzleReader:
         """The options."""
         names = []
         while self._tokens[0].value != "str" and [one.value for one in self._tokens[1:2]] == ["("]:
-            names.append(self._take().value)
+            names.append(_find_step(self._take().value))
             self._expect("(")
-        options = _choose_hash(names)
-        options |= self._read_message()
-        for functions_left in reversed(range(len(names))):
-            self._expect(")")
-            codings = self._skip_coding()
-            if functions_left and ".hexdigest" in codings:
-                raise ValueError("a hash of hexadecimal digits cannot be searched")
-            if codings == [".digest"] and not functions_left and self._tokens[0].value not in ("=", "=="):
-                raise ValueError("to match part of a digest, use .hexdigest() and hexadecimal digits")
+        if not names:
+            raise ValueError("it does not begin with a hash")
+        message = self._read_message()
+        options = _choose_hash(self._read_steps(names)) | message
         base = ""
         if self._tokens[0][:2] == ("word", ".binary"):
             self._take()
@@ -92,6 +96,37 @@ class _PuzzleReader:
         if self._tokens[0].kind != "end":
             self._refuse()
         return options | {"digest": digest}
+
+    def _read_steps(self, names: list[str]) -> list[str]:
+        """Read the ends of these nested calls. Return what is applied to the message, in order."""
+        steps = []
+        while names:
+            name = self._read_digest_size(names.pop())
+            steps.append(name)
+            self._expect(")")
+            codings = self._skip_coding()
+            if not names:
+                if codings == [".digest"] and self._tokens[0].value not in ("=", "=="):
+                    raise ValueError("to match part of a digest, use .hexdigest() and hexadecimal digits")
+            elif ".hexdigest" in codings or ".hex" in codings:
+                steps.append(HEX)
+            elif ".digest" not in codings and HEX not in (name, names[-1]) and names[-1] != "ripemd160":
+                self.doubts.append(
+                    f"{names[-1]}({name}(...)) hashes the raw bytes of the inner digest. For its hex text, as in PHP "
+                    f"and hashcat, write {name}(...).hexdigest(); to confirm the bytes, {name}(...).digest()"
+                )
+        return steps
+
+    def _read_digest_size(self, name: str) -> str:
+        """Return the hash that `blake2b(X, digest_size=8)` stands for, or else `name`."""
+        if name != "blake2b" or self._tokens[0][:2] != ("sign", ","):
+            return name
+        for expected in ",", "digest_size", "=":
+            self._expect(expected)
+        size = self._take()
+        if not size.value.isdecimal():
+            self._refuse(size)
+        return _find_step(f"blake2b-{8 * int(size.value)}")
 
     def _read_message(self) -> dict[str, object]:
         before, after, encoding = "", "", ""
@@ -116,20 +151,33 @@ class _PuzzleReader:
             ):
                 self._refuse(token)
             elif encoding:
-                after += token.value
+                after += self._read_literal(token)
             else:
-                before += token.value
-            self._skip_coding()
+                before += self._read_literal(token)
+            self._skip_encode()
             if self._tokens[0][:2] not in (("sign", "+"), ("sign", "||")):
                 break
             self._take()
         if is_grouped:
             self._expect(")")
-            self._skip_coding()
+            self._skip_encode()
         if not encoding:
             raise ValueError("there is no unknown: call it X, or XXXX if it is four letters and digits")
         message = {"prefix": os.fsencode(before), "suffix": os.fsencode(after)}
         return {"encoding": encoding} | {name: part for name, part in message.items() if part}
+
+    def _read_literal(self, token: PuzzleToken) -> str:
+        if token.kind == "word" and _VARIABLE.fullmatch(token.value):
+            self.doubts.append(f'{token.value} is read as the text "{token.value}", not as a variable')
+        return token.value
+
+    def _skip_encode(self) -> None:
+        """Skip what follows a part of the message, where only `.encode()` makes sense."""
+        for coding in self._skip_coding():
+            if coding == ".hex":
+                raise ValueError(".hex() can only follow a hash; for a hexadecimal X, add --encoding hex")
+            if coding != ".encode":
+                self.doubts.append(f"ignoring {coding}(), which follows no hash")
 
     def _read_goal(self) -> str:
         """What the digest is, as `--digest` has it."""
@@ -183,17 +231,24 @@ class _PuzzleReader:
         raise ValueError(f"cannot parse {rest[:20]!a}" if rest else "the puzzle is incomplete")
 
 
-def _choose_hash(names: list[str]) -> dict[str, object]:
-    """Return the kernel for functions that are applied to each other, the last one first."""
-    plain = [name.lower().replace("-", "").replace("_", "") for name in names]
-    if plain == ["ripemd160", "sha256"]:
+def _find_step(given: str) -> str:
+    plain = re.sub("[-_]", "", given.lower())
+    if plain not in _NAMES:
+        raise ValueError(f"unknown hash {given[:20]!a}; choose from {', '.join(HASHES)}")
+    return _NAMES[plain]
+
+
+def _choose_hash(steps: list[str]) -> dict[str, object]:
+    """Return the options for a chain. It has `then` only if it must, because older peers lack that."""
+    first, *others = steps
+    if first not in HASHES:
+        raise ValueError(f"{first}() can only be applied to another hash")
+    if not others:
+        return {"algo": first}
+    if steps == list(CHAINS["hash160"]):
         return {"algo": "hash160"}
-    if not plain:
-        raise ValueError("it does not begin with a hash")
-    for name, given in zip(plain, names, strict=True):
-        if name not in _NAMES:
-            raise ValueError(f"unknown hash {given[:20]!a}; choose from {', '.join(HASHES)}")
-    if len(set(plain)) > 1:
-        raise ValueError(f"{' of '.join(names)[:60]} cannot be searched")
-    times: dict[str, object] = {"times": len(plain)} if len(plain) > 1 else {}
-    return {"algo": _NAMES[plain[0]], **times}
+    if set(others) == {first}:
+        return {"algo": first, "times": len(steps)}
+    then = ",".join(others)
+    read_steps(then)
+    return {"algo": first, "then": then}

@@ -19,6 +19,7 @@ from zlb.core.limits import SECOND
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.search.key_space import find_left_out
+from zlb.search.puzzle_params import count_listed
 from zlb.search.request import DEFAULT_KERNEL, SearchRequest
 
 if TYPE_CHECKING:
@@ -221,7 +222,8 @@ def kernel_rows(request: SearchRequest) -> list[tuple[str, str]]:
     if request.hashes:
         match = "" if request.match is None else f", match {request.match}"
         times = f" {request.params['times']} times" if "times" in request.params else ""
-        how = f"{request.job.kernel}{times}, encoding {request.encoding}{match}"
+        then = f" then {request.params['then']}" if "then" in request.params else ""
+        how = f"{request.job.kernel}{times}{then}, encoding {request.encoding}{match}"
         return [("kernel", how), ("goal", _goal(request))]
     rows = [("kernel", request.job.kernel), *(("param", line) for line in show_params(request.params))]
     return [*rows, ("goal", _tries(request.tests_per_hit))] if request.tests_per_hit is not None else rows
@@ -236,6 +238,10 @@ def _goal(request: SearchRequest) -> str:
     match request.params:
         case {"digest": bytes(digest)}:
             return f"digest {digest.hex()}"
+        case {"digests": list(digests)}:
+            return humanize.count(len(digests), "digest")
+        case {"at_least": bytes(bound), "match": "bitcoin"}:
+            goal = f"little-endian digest at least {bound.hex()}"
         case {"digest": str(part)}:
             goal = f"digest {part}"
         case {"at_least": bytes(bound)}:
@@ -250,6 +256,8 @@ def _goal(request: SearchRequest) -> str:
 
 def _hits(request: SearchRequest) -> list[tuple[str, str]]:
     size, tries, mean = request.size, request.tests_per_hit, request.expected_hits
+    if count_listed(request.kernel, request.params):
+        return [("hits", "one for each digest whose integer the range holds")]
     if tries is None or mean is None:
         return [("hits", "one, if the range holds its integer" if request.hashes else "unknown")]
     spread = math.sqrt(mean * (1 - 1 / tries))

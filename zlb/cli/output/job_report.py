@@ -39,6 +39,7 @@ from zlb.search.key_space import find_left_out
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, SearchRun
 from zlb.wire import values
+from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 
 if TYPE_CHECKING:
     pass
@@ -286,6 +287,8 @@ class Report:
         """A log has no status line, so it would otherwise show nothing."""
         if why == UNCLAIMED and why != self._waits:
             needs = "a registered peer that accepts connections and is not a volunteer"
+            if is_extended_puzzle(self._request.job.kernel, self._request.params):
+                needs += f"; {NEEDS_UPGRADE}"
             self.inform(f"{self._request.title} waits for a coordinator: {needs}")
         self._waits = why
 

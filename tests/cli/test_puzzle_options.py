@@ -1,0 +1,134 @@
+"""zlb solves the puzzle that was typed, or says how it reads it."""
+
+import hashlib
+import subprocess
+import sys
+
+import pytest
+
+import zlb
+from zlb.cli.options.digest_lists import read_digest_file
+from zlb.cli.options.typed_puzzle import TypedPuzzleType
+from zlb.core.text_input import InputError
+from zlb.kernels import load_kernel
+from zlb.search.puzzle_params import normalize_params
+
+
+def md5(text):
+    return hashlib.md5(text.encode()).hexdigest()
+
+
+A, B = md5("A-15"), md5("C-47")
+
+
+def search_md5(*words):
+    command = [sys.executable, "-m", "zlb.cli.commands.submit", "--local", "1", "--algo", "md5", *words]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def list_found(answer):
+    return sorted(line.split("\t")[-1] for line in answer.stdout.splitlines())
+
+
+@pytest.mark.slow
+def test_a_list_ends_when_each_digest_is_found(tmp_path):
+    (tmp_path / "list").write_text(f"{A}\n{A.upper()}\n")
+    answer = search_md5("--mask", "?u-?d?d", "--digests", str(tmp_path / "list"), "--digest", B)
+    assert (answer.returncode, list_found(answer)) == (0, ["A-15", "C-47"])
+    assert "found 2 hits" in answer.stderr and "warning" not in answer.stderr
+
+
+@pytest.mark.slow
+def test_a_digest_that_is_not_found_shows_in_the_exit_code():
+    answer = search_md5("--mask", "A-?d?d", "--digest", A, "--digest", B)
+    assert (answer.returncode, list_found(answer)) == (3, ["A-15"])
+
+
+@pytest.mark.slow
+def test_python_takes_a_mask_and_counts_a_repeated_word_once(tmp_path):
+    words = tmp_path / "words"
+    words.write_text("A-15\nA-15\nother\nC-47\n")
+    with zlb.Grid(1) as grid:
+        hits = grid.search("md5", mask="?u-?d?d", digests={A, bytes.fromhex(A), B})
+        assert sorted(hit.n for hit in hits) == [15, 247]
+        assert [hit.n for hit in grid.search("md5", words=words, digests=[A, B])] == [1, 4]
+        assert [hit.n for hit in grid.search("md5", words=words, digests=[A, B], until="all")] == [1, 2, 4]
+
+
+def test_the_order_of_a_list_does_not_change_the_job():
+    digests = sorted(bytes.fromhex(md5(str(n))) for n in range(20))
+    assert normalize_params(load_kernel("md5"), {"digests": reversed(digests)}) == {"digests": digests}
+
+
+@pytest.mark.parametrize(
+    ("words", "warning"),
+    [
+        ("-d 8 --prefix a --prefix=b", "--prefix is given 2 times"),
+        ("-d8 --difficulty 9", "--difficulty is given 2 times"),
+        ("--digest ab... --digest cd...", "ignoring --digest 'ab...'"),
+        (f"--digest {A} --digest {A}{B}", f"ignoring --digest '{A}'"),
+        ("-d 8 --suffix a\\n", "\\n is read as text"),
+        ("--like md5(md5(X))==00...", "hashes the raw bytes"),
+        ("--like md5(salt+X)==00...", 'read as the text "salt"'),
+        ("--like md5(X.hexdigest())==00...", "ignoring .hexdigest()"),
+        ("-a blake2b-64 --at-least ff", "add --match bitcoin"),
+        ("-d 1 --mask ?d{4}", "{4} has no special meaning"),
+        ("-d 1 --mask a-f,?1?1", "a-f has no special meaning"),
+    ],
+)
+def test_an_ignored_or_doubtful_part_gets_a_warning(submit, caplog, words, warning):
+    answer = submit("--local", "1", "--dry-run", *words.split())
+    assert answer.exit_code == 0 and warning in answer.stderr + caplog.text
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "-d 8 --mask ?d -e hex",
+        "--like md5(XXXX)==00... --mask ?d",
+        "--like sha1(hex(md5(X)))==00... --times 2",
+        f"-d 8 --header {'00' * 80} --then md5",
+    ],
+)
+def test_contradictions_are_refused(submit, words):
+    answer = submit("--dry-run", *words.split())
+    assert answer.exit_code == 2 and "cannot be combined" in answer.stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "options"),
+    [
+        ("sha1(md5(X).hexdigest().encode())", {"algo": "md5", "then": "hex,sha1"}),
+        ("md5(hex(md5(X)))", {"algo": "md5", "then": "hex,md5"}),
+        ("md5(sha1(sha256(X).digest().hex()).digest())", {"algo": "sha256", "then": "hex,sha1,md5"}),
+        ("md5(md5(X).digest())", {"algo": "md5", "times": 2}),
+        ("hashlib.blake2b(X, digest_size=8)", {"algo": "blake2b-64"}),
+    ],
+)
+def test_an_explicit_chain_needs_no_warning(capsys, text, options):
+    assert TypedPuzzleType().parse(f"{text} == 00...") == options | {"encoding": "dec", "digest": "00..."}
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("content", "warning"),
+    [
+        (f"# PINs\r\n{A.upper()}\r\n\r\n 0x{B} # new".encode("utf-16"), ""),
+        (f'["{A}", "{B}"]'.encode("utf-8-sig"), ""),
+        (f"hash\n{A};\n{B};\n".encode(), "line 1: ignoring 'hash'"),
+        (f"{A}  a.txt\n{B}  b.txt\n".encode(), "line 1: ignoring the text beside"),
+    ],
+    ids=["windows", "json", "heading", "md5sum"],
+)
+def test_a_list_opens_however_it_was_saved(tmp_path, capsys, content, warning):
+    (tmp_path / "list").write_bytes(content)
+    assert read_digest_file(tmp_path / "list", 16) == {bytes.fromhex(A), bytes.fromhex(B)}
+    said = capsys.readouterr().err
+    assert warning in said and said.count("\n") == bool(warning)
+
+
+@pytest.mark.parametrize("line", [B[:-2], B[:-1] + "g", f"{B}:salt", "e7b0...", "1.2E+31"])
+def test_a_bad_line_is_named(tmp_path, line):
+    (tmp_path / "list").write_text(f"{A}\n\n{line}\n")
+    with pytest.raises(InputError, match="list: line 3: "):
+        read_digest_file(tmp_path / "list", 16)

@@ -1,0 +1,84 @@
+"""Reads the digests of `--digests FILE` and of a repeated `--digest`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from zlb.cli.options.puzzle_types import HexType, warn
+from zlb.core.text_input import InputError, decode_lines
+from zlb.drivers.input_files import read_chunks
+from zlb.kernels.hashes.matching import DIGESTS_MAX
+
+FILE_BYTES_MAX = 16 << 20
+"""Room for the longest list, with duplicates, comments and further columns."""
+
+_FIELD = re.compile(r"""[^\s,;|"'“”‘’`\[\]]+""")
+_COMMENT = re.compile(r"(^|\s)#.*")
+_MEANT_AS_DIGEST = re.compile(r"[0-9a-fA-F]{12}")
+_FUNCTION_OF_LENGTH = {
+    16: ("MD5", "md5"),
+    20: ("SHA-1", "sha1"),
+    32: ("SHA-256", "sha256"),
+    64: ("SHA-512", "sha512"),
+}
+
+
+def suggest_hash(digest: bytes) -> str:
+    """Return the end of an error message that names the usual hash of this length; nothing if there is none."""
+    fitting = _FUNCTION_OF_LENGTH.get(len(digest))
+    return f": for {fitting[0]} add --algo {fitting[1]}" if fitting else ""
+
+
+def select_digests(typed: Sequence[bytes | str]) -> list[bytes | str]:
+    """Return the values of `--digest` that can be searched together with the last one, and warn of the others."""
+    selected = []
+    for digest in dict.fromkeys(typed):
+        last = typed[-1]
+        are_whole = isinstance(digest, bytes) and isinstance(last, bytes)
+        if digest == last or (are_whole and len(digest) == len(last)):
+            selected.append(digest)
+        else:
+            text = digest.hex() if isinstance(digest, bytes) else digest
+            warn(f"ignoring --digest {text!a}: only whole digests of one length can be searched together")
+    return selected
+
+
+def read_digest_file(path: Path, length: int) -> set[bytes]:
+    """Return the digests, each of `length` bytes. Raise `InputError` for a line that has none, or a damaged one.
+
+    A heading and further columns are skipped, with a warning, because a column could be a salt.
+    """
+    digests: set[bytes] = set()
+    has_warned_of_columns = False
+    for number, line in enumerate(decode_lines(read_chunks(path, FILE_BYTES_MAX), str(path)), 1):
+        fields = _FIELD.findall(_COMMENT.sub("", line))
+        meant = list(filter(_MEANT_AS_DIGEST.search, fields))
+        if fields and not meant:
+            if digests:
+                raise InputError(str(path), f"{line[:40]!a} is not a digest", number)
+            warn(f"{path}: line {number}: ignoring {line[:40]!a}, which is not a digest")
+        elif len(meant) < len(fields) and not has_warned_of_columns:
+            warn(f"{path}: line {number}: ignoring the text beside the digest, here and in later lines")
+            has_warned_of_columns = True
+        try:
+            digests.update(_read_field(field, length) for field in meant)
+        except ValueError as error:
+            raise InputError(str(path), str(error), number) from None
+        if len(digests) > DIGESTS_MAX:
+            raise InputError(
+                str(path), f"more than the limit of {DIGESTS_MAX:,} digests: split the list", number
+            )
+    if not digests:
+        raise InputError(str(path), "it contains no digest")
+    return digests
+
+
+def _read_field(field: str, length: int) -> bytes:
+    if ":" in field.removeprefix("hex:"):
+        raise ValueError("give the digest without a name or salt; a common salt is a --prefix or --suffix")
+    digest = HexType().parse(field)
+    if len(digest) != length:
+        raise ValueError(f"expected {2 * length} hex digits, not {2 * len(digest)}{suggest_hash(digest)}")
+    return digest

@@ -1,0 +1,45 @@
+"""Turns what users may pass for a built-in hash into the one form that jobs, checkpoints and peers know."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from zlb.kernels import Kernel, KernelError
+from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels.hashes.masks import MASK_MARK
+
+
+def normalize_params(kernel: Kernel, given: Mapping[str, object]) -> dict[str, object]:
+    """A `mask` becomes an encoding, and `digests` a sorted list of different bytes. Raise `KernelError`."""
+    params = dict(given)
+    if not isinstance(kernel, HashKernel):
+        return params
+    if "mask" in params:
+        mask = params.pop("mask")
+        if not isinstance(mask, str):
+            raise KernelError(f"mask must be a string, not {type(mask).__name__}")
+        if "encoding" in params:
+            raise KernelError("a mask and an encoding cannot be combined")
+        params["encoding"] = MASK_MARK + mask
+    digests = params.get("digests")
+    if isinstance(digests, Iterable) and not isinstance(digests, str | bytes):
+        params["digests"] = sorted(set(map(_read_digest, digests)))
+    return params
+
+
+def count_listed(kernel: Kernel | None, params: Mapping[str, object]) -> int:
+    """Return the number of digests in the list of normalized parameters; 0 for any other search."""
+    digests = params.get("digests")
+    return len(digests) if isinstance(kernel, HashKernel) and isinstance(digests, list) else 0
+
+
+def _read_digest(digest: object) -> bytes:
+    if isinstance(digest, bytes):
+        return digest
+    problem = f"each of digests must be a whole digest, as bytes or hex digits, not {digest!a:.80}"
+    if not isinstance(digest, str):
+        raise KernelError(problem)
+    try:
+        return bytes.fromhex(digest)
+    except ValueError:
+        raise KernelError(problem) from None
