@@ -9,7 +9,12 @@ from zlb.calls.forwarding import forward
 
 if TYPE_CHECKING:
     from zlb.calls.exchange.command_errors import KILLED_BY_SIGNAL, CommandFailed, CommandNotFound
-    from zlb.calls.exchange.host_variables import THREAD_VARIABLES, belongs_to_host, is_at_home
+    from zlb.calls.exchange.host_variables import (
+        LABELS_VARIABLE,
+        THREAD_VARIABLES,
+        belongs_to_host,
+        is_at_home,
+    )
     from zlb.calls.exchange.messages import CLEAN_UP_S
     from zlb.calls.exchange.results import REPORT_MARK
     from zlb.calls.packing.resources import WORKER_VARIABLES
@@ -18,7 +23,12 @@ else:
     __getattr__ = forward(
         {
             "zlb.calls.exchange.command_errors": ["KILLED_BY_SIGNAL", "CommandFailed", "CommandNotFound"],
-            "zlb.calls.exchange.host_variables": ["THREAD_VARIABLES", "belongs_to_host", "is_at_home"],
+            "zlb.calls.exchange.host_variables": [
+                "LABELS_VARIABLE",
+                "THREAD_VARIABLES",
+                "belongs_to_host",
+                "is_at_home",
+            ],
             "zlb.calls.exchange.messages": ["CLEAN_UP_S"],
             "zlb.calls.exchange.results": ["REPORT_MARK"],
             "zlb.calls.packing.resources": ["WORKER_VARIABLES"],

@@ -12,6 +12,7 @@ import os
 import sys
 from collections.abc import Mapping
 
+from zlb.calls.in_worker import LABELS_VARIABLE
 from zlb.commands.settings import IMPLIED_VARIABLES, CommandSettings
 from zlb.drivers.system.gpus import list_assigned_variables
 from zlb.workspace.directory.git_ceilings import CEILINGS_VARIABLE, add_ceilings
@@ -58,7 +59,7 @@ def resolve_search_path(variables: Mapping[str, str], directory: str) -> str:
 
 def report_differences(settings: CommandSettings, used: Mapping[str, str]) -> None:
     """Warn of each variable that a command names, and that has another value than on the submitter."""
-    assigned = list_assigned_variables()
+    assigned = *list_assigned_variables(), LABELS_VARIABLE
     implied = [pair for pair in settings.machine_variables if pair[0] in IMPLIED_VARIABLES]
     for name, value in (*settings.named_variables, *implied):
         if used.get(name, value) != value and name not in assigned:

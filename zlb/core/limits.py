@@ -249,6 +249,9 @@ GPU_WORKER_IDLE_NS = 2 * SECOND
 """After this time an idle worker gives its GPU to other programs. It ends, because only that frees the memory."""
 UNPLACED_BATCHES_MAX = 16
 """Batches that may wait for a suitable peer while later ones overtake them."""
+UNPLACED_CHOICES_MAX = 512
+"""The same if they have different alternative labels, such as all pairs of 32, which must not hide a call for a free
+peer."""
 WORKER_QUEUE_MAX = 64
 """Batches in one worker process. Their tickets must fit one atomic write to a pipe."""
 WORKERS_PER_SLOT = 2

@@ -103,3 +103,13 @@ def test_calls_of_two_programs_reach_their_peers_despite_faults(seed):
     scenario.finish()
     for call in calls:
         assert isinstance(call.outcome, Finished) and call.where in call.labels[0]
+
+
+def test_a_waiting_call_fails_when_its_peers_are_gone_for_good():
+    scenario = start(2)
+    scenario.submit([make("p1", duration_ns=600 * SECOND), call := make("p1|absent")])
+    advance(scenario, SECOND)
+    scenario.isolate("p1")
+    scenario.world.call(scenario.world.now, "s", lambda node, now: node.calls.on_gone(now, "p1") or [])
+    advance(scenario, 45 * SECOND)
+    assert isinstance(call.outcome, NotRun)

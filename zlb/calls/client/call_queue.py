@@ -364,10 +364,12 @@ class CallQueue:
 
     def _choose_side_queue(self, priority_min: int) -> deque[BatchSource] | None:
         """Return the most urgent one that has calls which the runner can take."""
-        for (priority, needs), queue in sorted(self._side_queues.copy().items(), reverse=True):
-            if queue and priority >= priority_min and not self._is_held_back(needs):
-                return queue
-        return None
+        ready = [
+            (priority, needs)
+            for (priority, needs), queue in self._side_queues.copy().items()
+            if queue and priority >= priority_min and not self._is_held_back(needs)
+        ]
+        return self._side_queues[max(ready)] if ready else None
 
     def _is_held_back(self, needs: Needs) -> bool:
         assert self._runner is not None

@@ -106,6 +106,8 @@ class CallAttempt:
     printed_bytes: int = 0
     reused: Collection[BlobData] = ()
     """Those of `blobs` that have an origin."""
+    needs: Needs | None = None
+    """Caches `batch.needs` once it has been unplaced."""
     has_alternatives: bool = False
     visited: tuple[NodeId, ...] = ()
     """The peers to which it was sent, if it has alternative labels. See `alternatives.py`."""

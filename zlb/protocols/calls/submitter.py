@@ -186,6 +186,9 @@ class CallScheduler(Core):
         """During `_fill`: how many batches may be unplaced."""
         self._has_alternatives = False
         """Whether any batch so far has had alternative labels."""
+        self._awaited_peers: dict[int, list[PeerSession]] = {}
+        """By number: the peers that suit an unplaced batch with alternative labels. Hundreds of those may wait, so
+        they are matched again only at each tick, and when a peer joins."""
         self._absences = Absences(self)
         self._quarantine = Quarantine(self, self.sessions)
         self._stalled: list[PeerSession] = []
@@ -220,6 +223,7 @@ class CallScheduler(Core):
             return
         was_suspended = now - self._tick_at > limits.PAUSE_NS
         self._tick_at = now + TICK_NS
+        self._awaited_peers.clear()
         self._alone_ns = 0 if self.sessions else self._alone_ns + TICK_NS
         for node, (request, _) in self._opening.items():
             self._send(node, request)
@@ -403,6 +407,7 @@ class CallScheduler(Core):
             for other in self.sessions.values():
                 session.blobs.meet(other.blobs)
             self.sessions[src] = session
+            self._awaited_peers.clear()
             self._absences.on_opened(src)
             self._peer_tokens[src] = derive_token(token)
         self._emit(FunctionsAnswered(src, 0 if refusal else reply.status.slots, refusal))
@@ -655,9 +660,7 @@ class CallScheduler(Core):
             if self._has_alternatives:
                 self._steal(now, only_alternatives=True)
             if self.unplaced:
-                for number, attempt in list(self.unplaced.items()):
-                    if self._place(now, attempt):
-                        del self.unplaced[number]
+                self._place_waiting(now)
             self._fill(now, feed)
             if self._stalled:
                 self._move_stalled(now, overtakes=False)
@@ -673,6 +676,17 @@ class CallScheduler(Core):
                 for message in session.channel.poll(now):
                     self._send(session.node, message)
         return self.flush()
+
+    def _place_waiting(self, now: int) -> None:
+        with_room = set(filter(_get_has_room, self.sessions.values()))
+        for number, attempt in list(self.unplaced.items()):
+            awaited = self._awaited_peers.get(number)
+            if awaited and with_room.isdisjoint(awaited):
+                continue
+            if self._place(now, attempt):
+                del self.unplaced[number]
+                self._awaited_peers.pop(number, None)
+                with_room = set(filter(_get_has_room, with_room))
 
     def _fill(self, now: int, feed: NextAttempt) -> None:
         sessions: Collection[PeerSession] = self.sessions.values()
@@ -724,12 +738,12 @@ class CallScheduler(Core):
     def _note_held(self, attempt: CallAttempt) -> None:
         if attempt.history or attempt.failures or attempt.eligibility:
             return
-        needs = attempt.batch.needs
-        if attempt.has_alternatives and needs not in self._held_needs:
-            self._unplaced_max += (
-                1  # few peers make many combinations, which must not hide a call for a free one
-            )
-        self._held_needs.add(needs)
+        if attempt.needs is None:
+            attempt.needs = attempt.batch.needs
+        is_new_choice = attempt.has_alternatives and attempt.needs not in self._held_needs
+        if is_new_choice and self._unplaced_max < limits.UNPLACED_CHOICES_MAX:
+            self._unplaced_max += 1
+        self._held_needs.add(attempt.needs)
 
     def _take(self, now: int, feed: NextAttempt, ahead_ns: int) -> CallAttempt | None:
         attempt = feed(ahead_ns)
@@ -821,6 +835,8 @@ class CallScheduler(Core):
         ):
             self._send_attempt(now, session, attempt)
         elif suitable or self.expects_peers(now) or self._absences.list_awaited(now, attempt):
+            if attempt.has_alternatives:
+                self._awaited_peers[batch.number] = suitable
             return False
         elif self._quarantine.readmit(now, attempt):
             return self._place(now, attempt)
