@@ -5,6 +5,7 @@
 * push: a server pushes a value every 50 ms to 100 sinks. Milliseconds from publishing to each sink. With mosquitto, a
   client publishes to the broker, which hands it on, at quality of service 0. A value has 100 bytes. A bare ZeroMQ
   socket that does nothing but send the same messages shows what no server on it can beat.
+* latest: microseconds for `latest()` of a feed that another process publishes, with and without a new `Grid`.
 * jitter: 1,000 sinks get a value every second. How far from a second are the times between two of them?
 
 All sinks are plain TCP sockets in one process, so that neither side pays for a client library.
@@ -13,6 +14,7 @@ All sinks are plain TCP sockets in one process, so that neither side pays for a 
 from __future__ import annotations
 
 import multiprocessing
+import os
 import select
 import selectors
 import shutil
@@ -20,8 +22,10 @@ import socket
 import statistics
 import struct
 import subprocess
+import sys
 import tempfile
 import time
+import timeit
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -32,12 +36,14 @@ import click
 import zmq
 from support import common
 
+import zlb
 from zlb.core.config import FeedConfig
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.drivers.frames import DONTWAIT, MORE, send_part
 from zlb.drivers.system.file_descriptors import raise_limit
-from zlb.feeds.feed import FeedOptions, FeedPublisher, FeedReplica
+from zlb.feeds.options import FeedOptions
+from zlb.feeds.publishing import FeedPublisher, FeedReplica
 from zlb.wire import codec
 from zlb.wire.feed_messages import FeedPoll, FeedPush, FeedSubscribe, FeedValue
 from zlb.wire.messages import Hello, Welcome
@@ -232,6 +238,26 @@ def receive_pushes(sinks: int, every_ns: int, seconds: float, kind: str = "push"
         fleet.close()
 
 
+def measure_latest() -> dict[str, float]:
+    """Return the microseconds of each way to read a feed, in the default state directory of an empty home."""
+    program = "import sys, zlb; zlb.Grid().feed('best').publish(42.5); sys.stdin.read()"
+    with tempfile.TemporaryDirectory() as home:
+        os.environ["HOME"] = home
+        for name in ("ZLB_STATE_DIR", "XDG_STATE_HOME"):
+            os.environ.pop(name, None)
+        with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE):
+            feed = zlb.Grid().feed("best")
+            assert feed.latest(timeout=60) == 42.5
+            ways: dict[str, Callable[[], object]] = {
+                "latest()": feed.latest,
+                "Grid().feed(name).latest()": lambda: zlb.Grid().feed("best").latest(),
+            }
+            return {
+                name: 1e3 * statistics.median(timeit.repeat(read, number=1000, repeat=21))
+                for name, read in ways.items()
+            }
+
+
 # ---- mosquitto
 
 
@@ -330,6 +356,8 @@ def main(rounds: int, seconds: float, save: bool) -> None:
             note_delays("mosquitto", lambda: receive_mqtt(broker, PUSH_SINKS, PUSH_NS, seconds))
         off = find_jitter(receive_pushes(JITTER_SINKS, JITTER_NS, 3 + seconds), JITTER_NS)
         note("push: jitter p99 at 1,000 sinks, % of the period", statistics.quantiles(off, n=100)[98])
+    for name, took_us in measure_latest().items():  # last, because its follower stays in this process
+        note(f"{name}, us", took_us)
     if broker is None:
         print("mosquitto is not installed, and so not measured")
     summary = {name: common.median_spread(values) for name, values in results.items()}

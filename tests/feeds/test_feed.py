@@ -1,7 +1,6 @@
 """Feeds over real sockets: nodes in this process, and `zlb feed` in processes of its own."""
 
 import asyncio
-import itertools
 import json
 import os
 import re
@@ -10,7 +9,6 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -26,8 +24,11 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, FeedUpdated
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FEED_VALUE_BYTES_MAX, MS
-from zlb.feeds.feed import FeedFollower, FeedOptions, FeedPublisher, FeedReplica, read_value
-from zlb.nodes.push_feed import PushSinkNode
+from zlb.feeds.following import FeedFollower
+from zlb.feeds.options import FeedOptions
+from zlb.feeds.publishing import FeedPublisher, FeedReplica
+from zlb.feeds.values import read_value
+from zlb.nodes.push_feed import PushPart
 from zlb.protocols.feeds.pull_source import Update
 from zlb.protocols.tracker.queries import ListSinks
 from zlb.tracker.tracker_client import Trackers
@@ -119,26 +120,17 @@ def test_who_publishes_a_name_later_elsewhere_is_told_so(
 def test_a_follower_waits_for_a_publisher_that_starts_just_after_it(
     options: FeedOptions, monkeypatch
 ) -> None:
-    monkeypatch.setattr("zlb.feeds.feed.FIND_S", 30)
-    with ExitStack() as stack:
-
-        def start_publisher(*_: object) -> tuple[()]:
-            if next(looks) == 1:
-                stack.enter_context(FeedPublisher(options)).publish(b"late")
-            return ()
-
-        looks = itertools.count()
-        monkeypatch.setattr("zlb.feeds.feed.find_servers", start_publisher)
-        with FeedFollower(options) as follower:
-            assert next(iter(follower)).value == b"late"
+    monkeypatch.setattr("zlb.nodes.feed_follower.MISSING_NS", 60_000 * MS)
+    with FeedFollower(options) as follower, FeedPublisher(options) as publisher:
+        publisher.publish(b"late")
+        assert next(iter(follower)).value == b"late"
 
 
 def test_a_feed_that_is_not_there_is_missed_in_one_line(
-    options: FeedOptions, publisher: FeedPublisher, monkeypatch
+    options: FeedOptions, publisher: FeedPublisher
 ) -> None:
-    monkeypatch.setattr("zlb.feeds.feed.FIND_S", 0)
     with pytest.raises(ZlbError, match="this machine publishes no feed called x: give a node that has it"):
-        FeedFollower(replace(options, feed="x"))
+        FeedFollower(replace(options, feed="x")).run()
     assert publisher.endpoint is not None
     with pytest.raises(
         ZlbError,
@@ -176,14 +168,15 @@ def test_when_a_server_is_killed_another_one_goes_on(
         for server in servers:
             server.wait_for("clock is served at")
         with FeedFollower(options) as follower:
-            node, updates = follower.node, iter(follower)
-            assert isinstance(node, PushSinkNode)
+            updates = iter(follower)
             assert next(updates).value == b"0"
-            while len(node.neighbours.linked) < 2:
+            node = follower.part.member
+            assert isinstance(node, PushPart)
+            while len(node.links.linked) < 2:
                 publisher.publish("1")
                 next(updates)
             assert node.sink.server is not None
-            serves = node.neighbours.listen_of(node.sink.server)
+            serves = node.links.listen_of(node.sink.server)
             victim = next(server for server in servers if any(serves in line for line in server.said))
             victim.end(signal.SIGKILL)
             publisher.publish("2")
@@ -226,20 +219,22 @@ def test_who_serves_whom_is_in_the_trackers_log(
     for server in servers:
         server.wait_for("clock is served at")
     with FeedFollower(options) as follower, Trackers((Endpoint(where),)) as trackers:
-        node, updates = follower.node, iter(follower)
-        assert isinstance(node, PushSinkNode)
+        updates = iter(follower)
+        next(updates)
+        node = follower.part.member
+        assert isinstance(node, PushPart)
 
         def wait_until_logged() -> str:
             while True:
                 next(updates)
                 rows = trackers.ask(ListSinks("clock"))
-                if [(row.sink, row.server) for row in rows] == [(node.neighbours.me, node.sink.server)]:
+                if [(row.sink, row.server) for row in rows] == [(node.links.me, node.sink.server)]:
                     return rows[0].server
 
         first = wait_until_logged()
-        while len(node.neighbours.linked) < 2:
+        while len(node.links.linked) < 2:
             next(updates)
-        listens = node.neighbours.listen_of(NodeId(first))
+        listens = node.links.listen_of(NodeId(first))
         next(server for server in servers if any(listens in line for line in server.said)).end(signal.SIGKILL)
         while node.sink.server == first:  # updates that it has sent may still be unread
             next(updates)

@@ -13,8 +13,9 @@ from zlb.core.config import FeedConfig
 from zlb.core.events import Event, FeedUpdated
 from zlb.core.limits import SECOND
 from zlb.drivers.system.file_descriptors import raise_limit
-from zlb.feeds.feed import FeedFollower, FeedOptions
-from zlb.nodes.push_feed import PushSinkNode
+from zlb.feeds.following import FeedFollower
+from zlb.feeds.options import FeedOptions
+from zlb.nodes.push_feed import PushPart
 
 pytestmark = pytest.mark.nightly
 
@@ -44,7 +45,7 @@ def test_followers_are_shared_fairly_whoever_dies(
         return started
 
     versions: defaultdict[int, list[int]] = defaultdict(list)
-    nodes: list[PushSinkNode] = []
+    nodes: list[PushPart] = []
 
     def note(number: int, event: Event) -> None:
         if isinstance(event, FeedUpdated):
@@ -56,10 +57,10 @@ def test_followers_are_shared_fairly_whoever_dies(
     )
     for number in range(FOLLOWERS):
         follower = FeedFollower(options, lambda event, number=number: note(number, event))
-        follower.start()
+        next(iter(follower))
         followers.append(follower)
-        assert isinstance(follower.node, PushSinkNode)
-        nodes.append(follower.node)
+        assert isinstance(follower.part.member, PushPart)
+        nodes.append(follower.part.member)
     followers.append(FeedFollower(options))
     clock = iter(followers[-1])
 
@@ -73,7 +74,7 @@ def test_followers_are_shared_fairly_whoever_dies(
         raise AssertionError
 
     wait_until_shared_by(SERVERS)
-    while any(len(node.neighbours.linked) < SERVERS for node in nodes):
+    while any(len(node.links.linked) < SERVERS for node in nodes):
         next(clock)
     servers[0].popen.kill()
     before = wait_until_shared_by(SERVERS - 1)

@@ -7,8 +7,7 @@ import random
 import pytest
 
 from zlb.core.config import FeedConfig, Polling
-from zlb.core.effects import Emit
-from zlb.core.events import Event, FeedMissing, FeedTaken
+from zlb.core.events import Event, FeedTaken
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.node import Node
@@ -66,6 +65,5 @@ def test_a_follower_says_which_parent_claims_to_be_below_it() -> None:
     node.on_message(0, liar, FeedServer("t", liar, 1, 1, at))
     below_us = TreePlace(1, (Hop("source", at), Hop("me", "inproc://me")))
     node.on_message(0, liar, FeedValue("t", 1, 1, 0, b"false", False, 0, below_us))
-    events = [effect.event for effect in node.on_tick(4 * SECOND) if isinstance(effect, Emit)]
     why = "liar claims to have t from this follower: give another node with --peer"
-    assert FeedMissing("t", why) in events
+    assert node.feeds["t"].explain_missing() == why

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 from zlb.api.grid_queues import GridQueues, choose_call_packages, open_project, plan_tracking
 from zlb.api.machines import GridMachines
 from zlb.calls.submitting import DEFAULT_OPTIONS, EnvArgument, NamedVariables, Options, report_counts
+from zlb.calls.this_process import call_depth
 from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import parse_endpoint
@@ -495,20 +496,19 @@ class Grid(Executor):
 
         return list_peers(self._machines.find_target())
 
-    def feed(self, name: str, *peers: str) -> Feed:
-        """Return the feed of that name, to follow or to publish: `for value in grid.feed("temperature")`.
+    def feed(self, name: str, *peers: str, listen: str | None = None) -> Feed:
+        """Return the feed of that name: a live variable to `publish`, to read with `latest`, or to iterate over.
 
-        `peers` are endpoints of nodes that know it, such as `tcp://HOST:PORT`. Without any it is one of this grid, or
-        of this machine. A feed is iterable, and has `publish(value)` and `close()` (docs/guides/feeds.md).
+        A feed is found by name on this machine, and then in its grid. `peers` instead name nodes that have it, such as
+        `tcp://HOST:PORT`. What you publish stays on this machine, unless `listen` is a network endpoint such as
+        `"tcp://*:7301"` (docs/guides/feeds.md).
         """
-        from zlb.feeds.feed import Feed, FeedOptions
+        from zlb.feeds.feed import Feed
 
-        state_dir = self._machines.state_dir
-        return Feed(
-            FeedOptions(
-                name, tuple(map(parse_endpoint, peers)) or self._machines.endpoints, state_dir=state_dir
-            )
-        )
+        machines = self._machines
+        named = tuple(map(parse_endpoint, peers))
+        endpoint = None if listen is None else parse_endpoint(listen)
+        return Feed(name, named, machines.endpoints, endpoint, machines.given_state_dir, call_depth)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls. `cancel_futures` cancels those that have not started; `wait` waits for the rest."""

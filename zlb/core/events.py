@@ -300,10 +300,22 @@ class FeedMissing(NamedTuple):
     why: str
 
 
-class FeedDetached(NamedTuple):
-    """No node serves us `feed` at present. This is repeated, so that the driver can look for new endpoints."""
+class FeedState(NamedTuple):
+    """What a follower knows now. Unlike `FeedUpdated`, it is not delayed to the follower's period."""
 
     feed: str
+    newest: FeedUpdated | None
+    is_attached: bool
+    """Whether any node serves us."""
+    is_alive: bool
+    """Whether `newest` is from a publisher that is still there."""
+
+
+class FeedWarning(NamedTuple):
+    """A line that the user of `feed` should see without asking, such as the loss of its publisher."""
+
+    feed: str
+    text: str
 
 
 class FeedTaken(NamedTuple):
@@ -379,7 +391,8 @@ Event = (
     | ClusterKnown
     | FeedUpdated
     | FeedMissing
-    | FeedDetached
+    | FeedState
+    | FeedWarning
     | FeedTaken
     | FeedTableChanged
     | GatewayHeard

@@ -498,8 +498,8 @@ FEEDS_LOGGED_MAX = 64
 """Pushed feeds in the trackers' log: with all their sinks 8 MB of every snapshot. Those that changed last stay."""
 FEED_MOVES_MAX = 64
 """Sinks that move to less busy servers at a time."""
-FEED_LINKS_MAX = 16
-"""Endpoints that a node dials for the feeds that it follows: a parent, and nodes that it asks for a better place."""
+FEED_LINKS_MAX = 512
+"""Endpoints that a node dials for all its feeds: publishers, parents, and nodes that it asks for a better place."""
 GATEWAY_BACKENDS_MAX = 10_000
 """Servers that a gateway chooses from."""
 GATEWAY_CLASSES_MAX = 1_024

@@ -244,6 +244,7 @@ class Bus:
         if isinstance(message, Goodbye):
             self._lanes.flush(time.monotonic_ns(), route)
         elif isinstance(message, Hello):
+            self._accepts_circuits |= message.is_service
             if route in self._detours and endpoints.is_wildcard(
                 message.listen
             ):  # it would seem to be on that host
@@ -254,6 +255,8 @@ class Bus:
             hello, node, relay = self._greeting[1], self._nodes[route], self._tunnels.relay
             if hello.accepts_circuits:
                 relay.add_target(node, key, self.guard.may_return_pickles(node))
+            if hello.is_service:
+                relay.add_service(node)
             if hello.wants_circuits:
                 asker = node if Capability.MEMBER_LIST in hello.software.capabilities else None
                 return msgspec.structs.replace(message, relayed=relay.mention_targets(asker))

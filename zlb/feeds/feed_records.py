@@ -5,6 +5,7 @@ Its process holds a lock on the file as long as it lives, so that followers can 
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
@@ -15,7 +16,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FEED_SERVERS_MAX
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
 from zlb.drivers.system.directories import default_state_dir, distinct_name
-from zlb.drivers.system.locks import claim_file, rewrite_claimed
+from zlb.drivers.system.locks import claim_file, is_claimed, release_claimed, rewrite_claimed
 
 
 class FeedRecord:
@@ -40,11 +41,21 @@ class FeedRecord:
         except (OSError, ValueError):
             return None
 
+    def find_living(self) -> Endpoint | None:
+        """Return the endpoint if its process still runs."""
+        noted = self.read()
+        with suppress(FileNotFoundError):
+            if noted is not None and is_claimed(self.path):
+                return noted[1]
+        return None
+
     def claim(self) -> bool:
         """Hold the record until `release`, or the end of this process. Return false if another process does."""
         with suppress(OSError):  # without the file only followers that name a peer find us
             self.path.parent.mkdir(parents=True, exist_ok=True)
             self._held = claim_file(self.path)
+            while self._held is None and not is_claimed(self.path):  # a follower was only testing the lock
+                self._held = claim_file(self.path)
             return self._held is not None
         return True
 
@@ -59,7 +70,7 @@ class FeedRecord:
     def release(self) -> None:
         """Let another process serve the feed."""
         if self._held is not None:
-            self._held.close()
+            release_claimed(self._held)
             self._held = None
 
 
@@ -77,8 +88,8 @@ def find_servers(feed: str, state_dir: Path | None) -> tuple[Endpoint, ...]:
     found = []
     for slot in range(FEED_SERVERS_MAX):
         record = FeedRecord(feed, state_dir, slot)
-        noted = record.read()
-        if noted is not None and not record.claim():
-            found.append(noted[1])
-        record.release()
+        if not os.path.exists(record.path):  # slots are claimed in order, and their files stay
+            break
+        if endpoint := record.find_living():
+            found.append(endpoint)
     return tuple(found)

@@ -9,12 +9,13 @@ from typing import NamedTuple
 
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, FeedUpdated, Stopped
+from zlb.core.events import Event, FeedMissing, FeedState, FeedUpdated
 from zlb.core.ids import Endpoint
 from zlb.core.limits import BACKEND_FILE_BYTES_MAX
 from zlb.core.text_input import InputError, decode_lines
 from zlb.drivers.input_files import UnreadableInput, read_chunks
-from zlb.feeds.feed import FeedFollower, FeedOptions
+from zlb.feeds.following import FeedFollower, log_warning
+from zlb.feeds.options import FeedOptions
 from zlb.feeds.watched_file import WatchedFile
 
 FIRST_LIST_S = 5.0
@@ -29,25 +30,25 @@ class BackendList(NamedTuple):
 
 
 class BackendsFeed:
-    """Follows the feed `name` of lists as in a file. Nodes at `peers` know it, or a peer of this machine.
+    """Follows the feed `name` of lists as in a file. Nodes at `peers` know it, or it is found by name.
 
     Raise `ZlbError` (UNREACHABLE) if there is no such feed.
     """
 
     def __init__(self, name: str, peers: tuple[Endpoint, ...], state_dir: Path) -> None:
         self._name, self._value, self._news = name, b"", threading.Event()
+        self._searched = threading.Event()
         try:
-            self._follower = FeedFollower(FeedOptions(name, peers, state_dir=state_dir), self._on_event)
-        except ZlbError as error:
-            if peers or error.exit_code != ExitCode.UNREACHABLE:
-                raise
-            text = f"this machine publishes no feed called {name}: give a node that has it with --feed-peer"
-            raise ZlbError(text, ExitCode.UNREACHABLE) from None
+            options = FeedOptions(name, peers, state_dir=state_dir)
+        except ValueError as error:
+            raise ZlbError(str(error), ExitCode.USAGE) from None
+        self._follower = FeedFollower(options, self._on_event)
         self._follower.start()
-        self._news.wait(FIRST_LIST_S)
+        self._searched.wait()
         if self._follower.failure is not None:
             self.close()
-            raise self._follower.failure
+            raise ZlbError(str(self._follower.failure).replace("--peer", "--feed-peer"), ExitCode.UNREACHABLE)
+        self._news.wait(FIRST_LIST_S)
 
     def read(self) -> BackendList:
         """Return the newest list. Raise `ZlbError` as `parse_backends` does."""
@@ -60,8 +61,10 @@ class BackendsFeed:
     def _on_event(self, event: Event) -> None:
         if isinstance(event, FeedUpdated):
             self._value = event.value
-        if isinstance(event, FeedUpdated | Stopped):
             self._news.set()
+        if isinstance(event, FeedState | FeedMissing):
+            self._searched.set()
+        log_warning(event)
 
 
 class BackendsFile:

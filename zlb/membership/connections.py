@@ -64,7 +64,7 @@ def open_bus(
         if grid is not None and listen is not None:
             _catch_up(grid)
         keys = None if grid is None else _follow_grid(grid, dialled)
-        _require_keys(dialled, keys)
+        require_keys(dialled, keys)
         expected = _await_hosts(grid, dialled) if grid is not None and listen is None else frozenset()
         if grid is not None and not is_tracker:
             me = grid.name_node(me)
@@ -119,7 +119,7 @@ def _follow_grid(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> Keys:
     return Upkeep(grid, dialled, lambda peers: open_bus(draw_node_id("k"), grid.state_dir, peers)).keys
 
 
-def _require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
+def require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
     """Raise `ZlbError` (USAGE) for an endpoint that a bus with these keys could never dial."""
     try:
         remote = [endpoint for endpoint in dialled if endpoints.needs_key(endpoint)]

@@ -1,4 +1,4 @@
-"""A node of a pull tree: the source of one feed, or a sink that passes it on. It finds the source by name."""
+"""A node of a pull tree: the source of one feed, or a sink that passes it on."""
 
 from __future__ import annotations
 
@@ -8,14 +8,15 @@ from collections.abc import Iterable
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect
 from zlb.core.endpoints import is_local
-from zlb.core.events import Event, FeedDetached, FeedMissing, FeedTaken, NeighbourLost, NeighbourUp
-from zlb.core.ids import Address, Endpoint, NodeId
-from zlb.core.limits import MS, SECOND
+from zlb.core.events import FeedTaken
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import SECOND
 from zlb.core.message import Message
-from zlb.nodes.linked_node import LinkedNode
+from zlb.core.timers import Timers
+from zlb.nodes.feed_host import FeedHost, FeedPart
+from zlb.nodes.offering_node import OfferingNode
 from zlb.protocols.feeds.pull_sink import FeedSink
-from zlb.protocols.feeds.pull_source import FeedSource
-from zlb.protocols.membership.dialler import Reason
+from zlb.protocols.feeds.pull_source import FeedSource, Update
 from zlb.protocols.membership.links import Links
 from zlb.wire.feed_messages import FeedFind, FeedPoll, FeedReferral, FeedServer, FeedUnchanged, FeedValue
 from zlb.wire.transport_messages import TransferProgress
@@ -26,137 +27,107 @@ ANNOUNCE_NS = 10 * SECOND
 """The time between two announcements of a source to the nodes that its user named."""
 FIND_NS = SECOND
 """The time between two questions for a feed that no peer knows yet."""
-MISSING_NS = 3 * SECOND
-"""A feed that has not been found by then is reported as missing; the search goes on."""
-RESEND_NS, LEAVE_NS = 500 * MS, 1500 * MS
-"""A node that stops repeats its last update until all children have confirmed it, but leaves after this time."""
-FIND, MISSING, ANNOUNCE, RESEND, LEAVE = "find", "missing", "announce", "resend", "leave"
-"""Names of timers."""
+GREET = "greet"
 
 
-class FeedNode(LinkedNode):
+class TreePart(FeedPart):
     """Connects `tree` with the nodes that it needs. `peers` know where the source is, or are told."""
 
-    def __init__(
-        self,
-        me: NodeId,
-        incarnation: int,
-        listen: str,
-        peers: Iterable[Endpoint],
-        tree: FeedSource,
-        rng: random.Random,
-    ) -> None:
-        super().__init__()
-        self.me, self.incarnation, self.listen, self.tree = me, incarnation, listen, tree
-        self.peers = tuple(peers)
-        self.neighbours = Links(me, incarnation, listen, "", self.peers, FEED_LINKS, rng)
-        self.parts = (tree,)
-        self._dialled: tuple[Endpoint, ...] = ()
+    def __init__(self, links: Links, peers: tuple[Endpoint, ...], tree: FeedSource) -> None:
+        super().__init__(tree.feed, links, peers)
+        self.tree = tree
+        self._timers = Timers()
+        self._greeted: set[NodeId] = set()
+        """The peers that have had our question or announcement in this round."""
         self._announced = 0
-        self._has_left = False
 
-    def on_start(self, now: int) -> list[Effect]:
-        """Call the peers. Announce the feed, or ask for its source."""
-        self._absorb(now, self.neighbours.on_start(now))
+    @property
+    def update(self) -> Update:
+        return self.tree.update
+
+    @property
+    def is_attached(self) -> bool:
+        return self.tree.is_attached
+
+    @property
+    def is_current(self) -> bool:
+        """Whether `update` is from a publisher that is still there."""
+        return not self.tree.place.is_stale
+
+    def deadline(self) -> int:
+        return min(self._timers.next(), self.tree.deadline())
+
+    def on_start(self, now: int) -> None:
         if isinstance(self.tree, FeedSink):
-            self.timers.set(MISSING, now + MISSING_NS)
-            self._absorb(now, self.tree.on_start(now))
-        elif self.peers:
-            self.timers.set(ANNOUNCE, now + ANNOUNCE_NS)
-        self._settle(now)
-        return self.flush()
+            self._out += self.tree.on_start(now)
 
-    def on_tick(self, now: int) -> list[Effect]:
-        self._tick_parts(now)
-        for name in self.timers.due(now):
-            if name == MISSING and not self.tree.is_attached:
-                self._emit(FeedMissing(self.tree.feed, self._explain_missing()))
-            elif name == ANNOUNCE:
-                self.timers.set(ANNOUNCE, now + ANNOUNCE_NS)
-                self._announced += 1
-            elif name == FIND and not self.tree.is_attached:
-                self._emit(FeedDetached(self.tree.feed))
-            elif name == RESEND:
-                self._send_last_update(now)
-            elif name == LEAVE:
-                self._leave(now)
-            if name == ANNOUNCE or (name == FIND and not self.tree.is_attached):
-                for node in self._find_peers():
-                    self._greet(node)
-        self._settle(now)
-        return self.flush()
+    def on_tick(self, now: int) -> None:
+        self._out += self.tree.on_tick(now)
+        if self._timers.due(now):
+            self._announced += 1
+            self._greeted.clear()
 
-    def on_publish(self, now: int, value: bytes, published_ns: int, packed: bool = False) -> list[Effect]:
-        self._absorb(now, self.tree.on_publish(now, value, published_ns, packed))
-        return self.flush()
+    def on_lost(self, now: int, node: NodeId) -> None:
+        self._greeted.discard(node)
+        self._out += self.tree.on_lost(now, node)
 
-    def on_found(self, now: int, endpoints: tuple[Endpoint, ...]) -> list[Effect]:
-        """Note the endpoint at which the source listens now."""
+    def send_last_update(self, now: int) -> None:
+        self._out += self.tree.send_to_lagging(now)
+
+    def has_lagging(self) -> bool:
+        return bool(self.tree.find_lagging())
+
+    def leave(self, now: int) -> None:
         assert isinstance(self.tree, FeedSink)
-        for endpoint in endpoints:
-            self._absorb(now, self.tree.on_source(now, endpoint))
-        self._settle(now)
-        return self.flush()
+        self.send_last_update(now)
+        self._out += self.tree.leave()
 
-    def on_stop(self, now: int) -> list[Effect]:
-        """Leave once all children have the last update: nobody else may have it."""
-        if LEAVE not in self.timers and not self._has_left:
-            self.timers.set(LEAVE, now + LEAVE_NS)
-            self._send_last_update(now)
-            self._settle(now)
-        return self.flush()
-
-    def _send_last_update(self, now: int) -> None:
-        self.timers.set(RESEND, now + RESEND_NS)
-        self._absorb(now, self.tree.send_to_lagging(now))
-
-    def _leave(self, now: int) -> None:
-        self._has_left = True
-        self.timers.cancel(LEAVE)
-        self._out = super().on_stop(now)
-
-    # -- messages
-
-    def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
-        """Answer polls of children at once, as they are most of what arrives; else as any node."""
-        tree, node = self.tree, NodeId(src)
-        is_child = node in tree.children.by_node and self.neighbours.is_linked(node)  # not after we have left
-        if type(message) is not FeedPoll or not is_child or message.feed != tree.feed:
-            return super().on_message(now, src, message)
-        self.neighbours.on_heard(now, node, message)
-        self._out += tree.on_poll(now, node, self._find_listen(node), message)
-        self._settle(now)
-        return self.flush()
-
-    def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
+    def settle(self, now: int) -> tuple[Endpoint, ...]:
         tree = self.tree
-        if isinstance(message, TransferProgress):
-            tree.on_progress(now, src, message)
-            if MISSING in self.timers:
-                self.timers.set(MISSING, now + MISSING_NS)
-        if getattr(message, "feed", None) != tree.feed:
-            return
+        if not isinstance(tree, FeedSink):
+            self._greet_peers(now, ANNOUNCE_NS)
+            return ()
+        if not tree.is_attached:
+            self._greet_peers(now, FIND_NS)
+        if tree.asked is not None and (node := self.links.node_at(tree.asked)):
+            self._out += tree.on_reached(now, node)
+        return self.list_endpoints()
+
+    def add_sources(self, now: int, sources: tuple[Endpoint, ...]) -> None:
+        assert isinstance(self.tree, FeedSink)
+        for source in sources:
+            if source not in self.tree.sources:
+                self._out += self.tree.on_source(now, source)
+
+    def list_endpoints(self) -> tuple[Endpoint, ...]:
+        assert isinstance(self.tree, FeedSink)
+        return self.tree.find_endpoints() + self.peers
+
+    def on_message(self, now: int, src: NodeId, message: Message) -> None:
+        tree = self.tree
         match message:
             case FeedPoll():
-                self._absorb(now, tree.on_poll(now, src, self._find_listen(src), message))
+                self._out += tree.on_poll(now, src, self._find_listen(src), message)
             case FeedFind():
                 self._tell_source(src)
             case FeedServer():
                 self._on_server(now, src, message)
             case FeedValue() if isinstance(tree, FeedSink):
-                self._absorb(now, tree.on_value(now, src, message))
+                self._out += tree.on_value(now, src, message)
             case FeedUnchanged() if isinstance(tree, FeedSink):
-                self._absorb(now, tree.on_unchanged(now, src, message))
+                self._out += tree.on_unchanged(now, src, message)
             case FeedReferral() if isinstance(tree, FeedSink):
-                self._absorb(now, tree.on_referral(now, src, message))
+                self._out += tree.on_referral(now, src, message)
+            case TransferProgress():
+                tree.on_progress(now, src, message)
 
     def _find_listen(self, node: NodeId) -> str:
         """Return where other sinks can dial `node`; empty if only its own machine can and we serve others, too."""
-        listen = self.neighbours.listen_of(node)
+        listen = self.links.listen_of(node)
         if not listen:
             return ""
         try:
-            return "" if is_local(listen) and not is_local(self.listen) else listen
+            return "" if is_local(listen) and not is_local(self.links.listen) else listen
         except ValueError:  # it says so itself, and that is no endpoint
             return ""
 
@@ -164,15 +135,15 @@ class FeedNode(LinkedNode):
         """A neighbour names the source of our feed. If that is another source than we are, the later one has to end."""
         known, says_it_is = self._find_source(), src == message.node
         # A source may listen on all its addresses: take the one that we know.
-        listen = (self.neighbours.listen_of(src) if says_it_is else "") or message.listen
+        listen = (self.links.listen_of(src) if says_it_is else "") or message.listen
         if known is None and isinstance(self.tree, FeedSink):
-            self._absorb(now, self.tree.on_source(now, Endpoint(listen)))
+            self._out += self.tree.on_source(now, Endpoint(listen))
         elif known is None or known.node == message.node:
             pass
-        elif known.node != self.me:
+        elif known.node != self.links.me:
             if says_it_is:  # else both would go on telling each other
                 self._send(src, known)
-        elif not says_it_is or (message.incarnation, message.node) < (self.incarnation, self.me):
+        elif not says_it_is or (message.incarnation, message.node) < (self.links.incarnation, self.links.me):
             self._emit(FeedTaken(message.feed, NodeId(message.node), listen))
         else:
             self._send(src, known)
@@ -181,14 +152,14 @@ class FeedNode(LinkedNode):
         """Return the source of our feed; None if it is unknown."""
         feed, path = self.tree.feed, self.tree.place.path
         if not isinstance(self.tree, FeedSink):
-            return FeedServer(feed, self.me, self.incarnation, self._announced, self.listen)
+            return FeedServer(feed, self.links.me, self.links.incarnation, self._announced, self.links.listen)
         if not self.tree.is_attached or not path:
             return None
         return FeedServer(feed, path[0].node, self.tree.update.incarnation, 0, path[0].listen)
 
-    def _explain_missing(self) -> str:
+    def explain_missing(self) -> str:
         feed, where = self.tree.feed, ", ".join(self.peers)
-        if not self._find_peers():
+        if not self._find_nodes(self.peers):
             return f"nobody answers at {where}"
         if isinstance(self.tree, FeedSink) and self.tree.false_parent:
             return f"{self.tree.false_parent} claims to have {feed} from this follower: give another node with --peer"
@@ -201,45 +172,40 @@ class FeedNode(LinkedNode):
         if source is not None:
             self._send(node, source)
 
-    def _greet(self, node: NodeId) -> None:
-        """Announce our feed to a peer, or ask it for the source."""
-        if isinstance(self.tree, FeedSink):
-            self._send(node, FeedFind(self.tree.feed))
-        else:
-            self._tell_source(node)
-
-    # -- parts
-
-    def _settle(self, now: int) -> None:
-        """Dial the nodes that the tree needs, and tell it which are connected."""
-        tree = self.tree
-        if LEAVE in self.timers and not tree.find_lagging():
-            self._leave(now)
-        if self._has_left or not isinstance(tree, FeedSink):
+    def _greet_peers(self, now: int, period_ns: int) -> None:
+        """Announce our feed to the peers, or ask them for the source, once in each period."""
+        if not self.peers:
             return
-        self._reach(now, tree)
-        while (needed := tree.find_endpoints()) != self._dialled:
-            self._dialled = needed
-            self._absorb(now, self.neighbours.keep(now, Reason.FEED, needed))
-            self._reach(now, tree)
-        if tree.is_attached:
-            self.timers.cancel(MISSING)
-        elif self.peers and FIND not in self.timers:
-            self.timers.set(FIND, now + FIND_NS)
+        if GREET not in self._timers:
+            self._timers.set(GREET, now + period_ns)
+        for node in self._find_nodes(self.peers):
+            if node not in self._greeted:
+                self._greeted.add(node)
+                self._send(node, self._find_source() or FeedFind(self.feed))
 
-    def _reach(self, now: int, tree: FeedSink) -> None:
-        node = None if tree.asked is None else self.neighbours.node_at(tree.asked)
-        if node is not None:
-            self._absorb(now, tree.on_reached(now, node))
 
-    def _find_peers(self) -> list[NodeId]:
-        """Return the neighbours at the endpoints that our user named."""
-        found = (self.neighbours.node_at(endpoint) for endpoint in self.peers)
-        return [node for node in found if node is not None]
+class FeedNode(OfferingNode, FeedHost):
+    """The node of a single `tree`: a publisher, or a simulated sink."""
 
-    def _on_event(self, now: int, event: Event) -> None:
-        match event:
-            case NeighbourUp(node) if node in self._find_peers():
-                self._greet(node)
-            case NeighbourLost(node, _):
-                self._absorb(now, self.tree.on_lost(now, node))
+    def __init__(
+        self,
+        me: NodeId,
+        incarnation: int,
+        listen: str,
+        peers: Iterable[Endpoint],
+        tree: FeedSource,
+        rng: random.Random,
+    ) -> None:
+        peers = tuple(peers)
+        links = Links(me, incarnation, listen, "", peers, FEED_LINKS, rng)
+        super().__init__(links, TreePart(links, peers, tree))
+        self.me = me
+        self.tree = tree
+
+    def on_publish(self, now: int, value: bytes, published_ns: int, packed: bool = False) -> list[Effect]:
+        return self.tree.on_publish(now, value, published_ns, packed)
+
+    def on_stop(self, now: int) -> list[Effect]:
+        if not isinstance(self.tree, FeedSink):
+            self.tree.close()
+        return super().on_stop(now)

@@ -54,6 +54,7 @@ from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_queue import TaskQueue
 from zlb.protocols.calls.peer import CallHost, Report
+from zlb.protocols.feeds.names import NeighbourFeeds
 from zlb.protocols.jobs.access import NOT_YOURS, Access, find_program_access
 from zlb.protocols.jobs.keeper import AnswerRequest, Keeper, KeptJob
 from zlb.protocols.membership.dialler import Reason
@@ -81,6 +82,7 @@ from zlb.wire.balancing_messages import (
 )
 from zlb.wire.call_messages import CALL_MESSAGES, CallFrame, RunOpen, RunOrder
 from zlb.wire.capabilities import explain_outdated_calls
+from zlb.wire.feed_messages import FeedFind, FeedOffer
 from zlb.wire.function_messages import (
     DataAsk,
     DataHeld,
@@ -184,6 +186,7 @@ class Peer(MonitoredNode):
         self.coordinators.is_trusted_hub = self._is_trusted_hub
         self.coordinators.runs_puzzles = self._runs_puzzles
         self.keeper = Keeper()
+        self._feeds = NeighbourFeeds(self.neighbours)
         self.parts = self._list_parts()
         self.read_usage: Callable[[], MachineUsage | None] = lambda: None
         self._run_ids = run_ids
@@ -491,6 +494,8 @@ class Peer(MonitoredNode):
                     self._send(src, ErrorReply(ErrorCode.NOT_A_COORDINATOR, f"of job {message.job}"))
                 else:
                     self._absorb(now, effects)
+            case FeedFind() | FeedOffer():
+                self._out += self._feeds.on_message(src, message)
             case TransferProgress():
                 for part in (self.coordinators, self.worker.subleasing, self.tasks, self.tracker_client):
                     part.on_progress(now, src, message)
@@ -653,6 +658,7 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.worker.on_neighbour(now, node))
             case NeighbourLost(node, reason):
                 self.gossip.on_lost(node)
+                self._feeds.on_lost(node)
                 self.view.on_lost(now)
                 if not self.neighbours.has_peers:
                     self.view.retry_full(now)

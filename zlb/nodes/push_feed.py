@@ -7,15 +7,14 @@ from collections.abc import Iterable, Sequence
 
 from zlb.core.config import QUIET_LINKS
 from zlb.core.effects import Effect
-from zlb.core.events import Event, FeedDetached, FeedMissing, NeighbourLost, NeighbourUp
+from zlb.core.events import Event, NeighbourLost, NeighbourUp
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.limits import SECOND
 from zlb.core.message import Message
-from zlb.nodes.linked_node import LinkedNode
+from zlb.nodes.feed_host import FeedHost, FeedPart
+from zlb.nodes.offering_node import OfferingNode
 from zlb.protocols.feeds.pull_source import Update
 from zlb.protocols.feeds.push_server import PushServer
 from zlb.protocols.feeds.push_sink import PushSink
-from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.links import Links
 from zlb.wire.feed_messages import (
     FeedPush,
@@ -27,13 +26,8 @@ from zlb.wire.feed_messages import (
 )
 from zlb.wire.transport_messages import TransferProgress
 
-MISSING_NS = 3 * SECOND
-"""A feed that no server pushes to us by then is reported as missing."""
-DETACHED_NS = SECOND
-"""The time between two `FeedDetached` events."""
 
-
-class PushServerNode(LinkedNode):
+class PushServerNode(OfferingNode):
     """Connects `server` with its sinks and with all other servers: those at `peers`, and those that they name."""
 
     def __init__(
@@ -79,66 +73,71 @@ class PushServerNode(LinkedNode):
                 self._absorb(now, self.server.on_lost(now, node))
 
 
-class PushSinkNode(LinkedNode):
-    """Connects `sink` with each server that it hears of. Nobody can dial this node."""
+class PushPart(FeedPart):
+    """Connects `sink` with the servers at `peers`, and with each one that it hears of."""
+
+    def __init__(self, links: Links, peers: tuple[Endpoint, ...], sink: PushSink) -> None:
+        super().__init__(sink.feed, links, peers)
+        self.sink = sink
+        self._reached: set[NodeId] = set()
+
+    @property
+    def update(self) -> Update:
+        return self.sink.update
+
+    @property
+    def is_attached(self) -> bool:
+        return self.sink.server is not None
+
+    @property
+    def is_current(self) -> bool:
+        """Servers are the publishers of a pushed feed."""
+        return self.is_attached
+
+    def deadline(self) -> int:
+        return self.sink.deadline()
+
+    def on_tick(self, now: int) -> None:
+        self._out += self.sink.on_tick(now)
+
+    def on_message(self, now: int, src: NodeId, message: Message) -> None:
+        if src not in self._reached:  # the link may be left from a namesake that the host has followed
+            return
+        match message:
+            case FeedPush():
+                self._out += self.sink.on_push(src, message)
+            case FeedSubscribed():
+                self._out += self.sink.on_subscribed(src, message)
+            case TransferProgress():
+                self.sink.on_progress(now, src, message)
+            case FeedReferral():
+                self._out += self.sink.on_referral(now, src, message)
+
+    def on_lost(self, now: int, node: NodeId) -> None:
+        self._reached.discard(node)
+        self._out += self.sink.on_lost(now, node)
+
+    def settle(self, now: int) -> tuple[Endpoint, ...]:
+        needed = self.list_endpoints()
+        for node in self._find_nodes(needed):
+            if node not in self._reached:
+                self._reached.add(node)
+                self._out += self.sink.on_reached(now, node, Endpoint(self.links.listen_of(node)))
+        return needed
+
+    def list_endpoints(self) -> tuple[Endpoint, ...]:
+        return self.peers + self.sink.servers
+
+    def explain_missing(self) -> str:
+        return f"no server pushes {self.feed} at {', '.join(self.peers)}"
+
+
+class PushSinkNode(FeedHost):
+    """The node of a single simulated `sink`. Nobody can dial it."""
 
     def __init__(
         self, me: NodeId, incarnation: int, peers: Iterable[Endpoint], sink: PushSink, rng: random.Random
     ) -> None:
-        super().__init__()
-        self.sink, self.peers = sink, tuple(peers)
-        self.neighbours = Links(me, incarnation, "", "", self.peers, QUIET_LINKS, rng)
-        self._dialled: tuple[Endpoint, ...] = ()
-        self._found: tuple[Endpoint, ...] = ()
-        self.parts = (sink,)
-
-    def on_start(self, now: int) -> list[Effect]:
-        """Call the servers that our user named."""
-        self.timers.set("missing", now + MISSING_NS)
-        return super().on_start(now)
-
-    def on_tick(self, now: int) -> list[Effect]:
-        self._tick_parts(now)
-        for name in self.timers.due(now):
-            if name == "missing" and not self.sink.epoch:
-                where = ", ".join(self.peers)
-                self._emit(FeedMissing(self.sink.feed, f"no server pushes {self.sink.feed} at {where}"))
-            elif name == "detached" and self.sink.server is None:
-                self._emit(FeedDetached(self.sink.feed))
-        self._settle(now)
-        return self.flush()
-
-    def on_found(self, now: int, endpoints: tuple[Endpoint, ...]) -> list[Effect]:
-        """Dial the endpoints at which servers listen now."""
-        self._found = endpoints
-        self._settle(now)
-        return self.flush()
-
-    def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
-        sink = self.sink
-        match message:
-            case FeedPush() if message.feed == sink.feed:
-                self._absorb(now, sink.on_push(src, message))
-            case FeedSubscribed() if message.feed == sink.feed:
-                self._absorb(now, sink.on_subscribed(src, message))
-            case TransferProgress():
-                sink.on_progress(now, src, message)
-            case FeedReferral() if message.feed == sink.feed:
-                self._absorb(now, sink.on_referral(now, src, message))
-
-    def _settle(self, now: int) -> None:
-        if self.sink.server is not None:
-            self._found = ()  # our server names the others
-        elif "detached" not in self.timers:
-            self.timers.set("detached", now + DETACHED_NS)
-        if (needed := self._found + self.sink.servers) != self._dialled:
-            self._dialled = needed
-            self._absorb(now, self.neighbours.keep(now, Reason.FEED, self._dialled))
-
-    def _on_event(self, now: int, event: Event) -> None:
-        match event:
-            case NeighbourUp(node):
-                endpoint = Endpoint(self.neighbours.listen_of(node))
-                self._absorb(now, self.sink.on_reached(now, node, endpoint))
-            case NeighbourLost(node, _):
-                self._absorb(now, self.sink.on_lost(now, node))
+        links = Links(me, incarnation, "", "", (), QUIET_LINKS, rng)
+        super().__init__(links, PushPart(links, tuple(peers), sink))
+        self.sink = sink

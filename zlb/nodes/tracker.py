@@ -30,6 +30,7 @@ from zlb.core.limits import CLUSTERS_TOLD_MAX, SECOND
 from zlb.core.message import Message
 from zlb.core.replica import Configuration, Saved
 from zlb.nodes.linked_node import LinkedNode
+from zlb.protocols.feeds.names import NeighbourFeeds
 from zlb.protocols.membership.cluster_identity import ClusterIdentity, draw_history
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.distance import is_probe
@@ -49,6 +50,7 @@ from zlb.protocols.tracker.registry import Registry
 from zlb.protocols.tracker.request_handler import RequestHandler
 from zlb.protocols.tracker.roster import RosterService
 from zlb.protocols.tracker.upgrade import Upgrade
+from zlb.wire.feed_messages import FeedFind, FeedOffer
 from zlb.wire.messages import ErrorReply, Hello, LoadUpdate, Welcome
 from zlb.wire.raft_messages import RaftMessage
 from zlb.wire.tracker_messages import (
@@ -102,6 +104,7 @@ class Tracker(LinkedNode):
             self.neighbours, self.replica, self.registry, self._founding, self._upgrade
         )
         self._roster = RosterService(self, self.neighbours, self.replica, self.registry, self.timers)
+        self._feeds = NeighbourFeeds(self.neighbours)
         self.gossip = Gossip(me, incarnation, GossipConfig(hearsay=0))
         """The loads of peers. A tracker publishes none."""
         self.duties: LeaderDuties | None = None
@@ -182,6 +185,8 @@ class Tracker(LinkedNode):
                 self._roster.on_heartbeat(now, src, message, self.duties)
             case LoadUpdate() if message.node == src:
                 self.gossip.on_load_update(now, message)
+            case FeedFind() | FeedOffer():
+                self._out += self._feeds.on_message(src, message)
             case _ if not self._shares_our_log(src) or self._founding.excludes(src):
                 pass
             case Heartbeats():
@@ -355,6 +360,7 @@ class Tracker(LinkedNode):
                 case NeighbourLost(node, _):
                     self._founding.on_lost(node)
                     self.gossip.on_lost(node)
+                    self._feeds.on_lost(node)
                     self._roster.on_lost(node)
                     self._out.append(effect)
                 case _:

@@ -28,6 +28,7 @@ class Capability(StrEnum):
     BULK_LANE = "bulk-lane"
     CALLS = "calls"
     EVICT_BY_END = "evict-by-end"
+    FEED_NAMES = "feed-names"
     JOBS = "jobs"
     KEEP_ALIVE = "keep-alive"
     MEMBER_LIST = "member-list"

@@ -109,6 +109,8 @@ KINDS: dict[int, type[Message]] = {
     85: balancing_messages.TasksCancel,
     88: feed_messages.FeedPush,
     89: feed_messages.FeedTable,
+    90: feed_messages.FeedOffer,
+    91: feed_messages.FeedSources,
     104: status_messages.StatusRequest,
     105: status_messages.NodeStatus,
     106: status_messages.JobStatus,

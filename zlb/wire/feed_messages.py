@@ -15,17 +15,43 @@ Level = Annotated[int, Meta(ge=0, le=limits.FEED_DEPTH_MAX)]
 class FeedFind(Message, frozen=True):
     """Asks for the source of a feed."""
 
-    feed: Name
+    feed: Key
 
 
 class FeedServer(Message, frozen=True):
     """Names the source of a feed: `node`, which listens at `listen`."""
 
-    feed: Name
+    feed: Key
     node: Name
     incarnation: Count
     sequence: Count
     listen: Where
+
+
+Addresses = Annotated[tuple[Where, ...], Meta(max_length=limits.ADDRESSES_TOLD_MAX)]
+
+
+class FeedOffer(Message, frozen=True):
+    """Tells a peer that the sender publishes `feed` at `listen`, or is one of the servers that push it."""
+
+    feed: Key
+    listen: Addresses
+    is_pushed: bool
+
+
+class Offered(Struct, array_like=True, frozen=True, gc=False):
+    """The `FeedOffer` of a peer's neighbour `node`."""
+
+    node: Name
+    listen: Addresses
+    is_pushed: bool
+
+
+class FeedSources(Message, frozen=True):
+    """A peer's answer to `FeedFind` and `FeedOffer`."""
+
+    feed: Key
+    sources: Annotated[tuple[Offered, ...], Meta(max_length=limits.FEED_SERVERS_MAX)]
 
 
 class FeedPoll(Message, frozen=True):
@@ -68,6 +94,8 @@ class TreePlace(Struct, array_like=True, frozen=True, gc=False):
     path: Annotated[tuple[Hop, ...], Meta(max_length=limits.FEED_DEPTH_MAX)]
     room: Count = 0
     odds: Count = 0
+    is_stale: bool = False
+    """Whether the sender lacks a value from a publisher that is still there."""
 
 
 class FeedValue(Message, frozen=True):

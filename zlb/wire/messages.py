@@ -42,6 +42,8 @@ class Hello(Message, frozen=True):
     """The WELCOME should name relayed endpoints."""
     is_spare: bool = False
     """The sender has a link that it prefers, with a peer that subleases: a crowded receiver may refuse this one."""
+    is_service: bool = False
+    """Whether the sender accepts circuits without being a peer, so that `relayed` must not name it."""
 
 
 class Welcome(Message, frozen=True):

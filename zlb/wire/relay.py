@@ -42,6 +42,8 @@ class Relay:
     def __init__(self, me: NodeId, send: Callable[[NodeId, CircuitMessage], None]) -> None:
         self._me, self._send = me, send
         self._targets: dict[NodeId, Endpoint] = {}
+        self._services: set[NodeId] = set()
+        """Further targets, which are never mentioned: they are not peers."""
         self._trusted: set[NodeId] = set()
         """The targets that any program can use. Others work only for those that ask for volunteers."""
         self._untold: dict[NodeId, dict[NodeId, None]] = {}
@@ -68,6 +70,9 @@ class Relay:
         if is_trusted:
             self._trusted.add(node)
         self._targets[node] = endpoints.join_relayed(endpoints.Relayed(key, self._me, node))
+
+    def add_service(self, node: NodeId) -> None:
+        self._services.add(node)
 
     def mention_targets(self, asker: NodeId | None = None) -> tuple[Endpoint, ...]:
         """Return the endpoints of some targets. Successive calls cycle through all, which makes up for lost news.
@@ -108,6 +113,7 @@ class Relay:
     def on_lost(self, node: NodeId) -> None:
         """Close the circuits of a neighbour whose link has ended."""
         self._targets.pop(node, None)
+        self._services.discard(node)
         self._trusted.discard(node)
         self._untold.pop(node, None)
         if node in self._circuits_of:
@@ -141,7 +147,8 @@ class Relay:
             or self._opened_to[opener, target] >= limits.CIRCUITS_MAX // 2
         )
         is_taken = (src, circuit) in self._flows or (target, circuit) in self._flows
-        if is_full or is_taken or target == src or target not in self._targets:
+        is_target = target in self._targets or target in self._services
+        if is_full or is_taken or target == src or not is_target:
             self._send(src, CircuitData(circuit))
             return
         self._flows[src, circuit] = _Flow(target, opener, target, now)

@@ -57,7 +57,7 @@ def test_a_full_node_names_its_children_and_takes_no_more() -> None:
     node = source()
     for name in ("a", "b"):
         ((to, answer),) = sent(node.on_poll(0, NodeId(name), f"at-{name}", poll()))
-        assert (to, answer) == (name, FeedValue("t", 7, 1, 1, b"42", False, 0, TreePlace(1, ())))
+        assert (to, answer) == (name, FeedValue("t", 7, 1, 1, b"42", False, 0, TreePlace(2, ())))
     assert sent(node.on_poll(0, NodeId("c"), "at-c", poll())) == [("c", FeedReferral("t", ("at-a", "at-b")))]
     assert sent(node.on_poll(0, NodeId("d"), "at-d", poll())) == [("d", FeedReferral("t", ("at-b", "at-a")))]
     assert list(node.children.by_node) == ["a", "b"]
@@ -70,7 +70,7 @@ def test_a_sink_that_nobody_can_dial_makes_room_for_one_that_relays() -> None:
     answers = sent(node.on_poll(0, NodeId("c"), "at-c", poll()))
     assert answers == [
         ("a", FeedReferral("t", ("at-c",))),
-        ("c", FeedValue("t", 7, 1, 1, b"42", False, 0, TreePlace(1, ()))),
+        ("c", FeedValue("t", 7, 1, 1, b"42", False, 0, TreePlace(2, ()))),
     ]
 
 
@@ -78,7 +78,7 @@ def test_unchanged_costs_thirty_bytes() -> None:
     node = FeedSource(SOURCE, 7, "temperature", SLOW)
     node.on_publish(0, b"x" * 1000, 1)
     node.on_poll(0, NodeId("a"), "", poll())
-    ((_, answer),) = sent(node.on_poll(SECOND, NodeId("a"), "", poll(version=1, place=1)))
+    ((_, answer),) = sent(node.on_poll(SECOND, NodeId("a"), "", poll(version=1, place=2)))
     assert answer == FeedUnchanged("temperature")
     assert len(encode(answer)) <= 30
 
@@ -86,10 +86,10 @@ def test_unchanged_costs_thirty_bytes() -> None:
 def test_a_poll_can_wait_for_news_but_not_for_ever() -> None:
     node = source()
     node.on_poll(0, NodeId("a"), "", poll())
-    assert not sent(node.on_poll(0, NodeId("a"), "", poll(version=1, place=1, wait_ns=SECOND)))
+    assert not sent(node.on_poll(0, NodeId("a"), "", poll(version=1, place=2, wait_ns=SECOND)))
     assert sent(node.on_publish(5, b"43", 2)) == [("a", FeedValue("t", 7, 2, 2, b"43"))]
     assert not sent(node.on_publish(6, b"44", 3))  # it has not asked again
-    assert not sent(node.on_poll(7, NodeId("a"), "", poll(version=3, place=1, wait_ns=SECOND)))
+    assert not sent(node.on_poll(7, NodeId("a"), "", poll(version=3, place=2, wait_ns=SECOND)))
     assert not sent(node.on_tick(node.deadline()))  # that of the first poll
     assert node.deadline() == SECOND + 7
     assert sent(node.on_tick(node.deadline())) == [("a", FeedUnchanged("t"))]
@@ -179,7 +179,7 @@ def test_a_locked_sink_polls_right_after_its_parent_has_news() -> None:
     locked = FeedConfig(children_max=2, period_ns=SECOND, polling=Polling.LOCKED, steady_ns=SECOND)
     node = source(locked)
     node.on_poll(300 * MS, NodeId("a"), "", poll())
-    ((_, answer),) = sent(node.on_poll(300 * MS, NodeId("a"), "", poll(version=1, place=1)))
+    ((_, answer),) = sent(node.on_poll(300 * MS, NodeId("a"), "", poll(version=1, place=2)))
     assert answer == FeedUnchanged("t", 700 * MS)
     sink = attached(locked)
     sink.on_tick(sink.deadline())

@@ -22,17 +22,18 @@ from zlb.core import endpoints
 from zlb.core.complaint import Complaint
 from zlb.core.config import FeedConfig, Polling, PushConfig, TableMode
 from zlb.core.errors import ErrorCode, ExitCode, ZlbError
-from zlb.core.events import Event, FeedMissing, FeedUpdated, NeighbourRefused, Notice
+from zlb.core.events import Event, FeedMissing, FeedUpdated, FeedWarning, NeighbourRefused, Notice
 from zlb.core.limits import FEED_CHILDREN_MAX, FEED_PERIOD_NS_MIN
 from zlb.core.refusals import RefusalFilter
 
 if TYPE_CHECKING:
     from zlb.core.ids import Endpoint
-    from zlb.feeds.feed import FeedOptions, FeedReplica
+    from zlb.feeds.options import FeedOptions
+    from zlb.feeds.publishing import FeedReplica
 
 WHAT, WHERE, OUTPUT = "What", "Where", "Output"
-FIRST_VALUE_S = 10.0
-"""A follower that has no value by then says so."""
+FIRST_VALUE_S = 12.0
+"""A follower that has no value by then says so. A feed that is missing altogether is reported sooner."""
 
 PUBLISH_EPILOG = """\b
 Examples:
@@ -44,7 +45,7 @@ FOLLOW_EPILOG = """\b
 Examples:
   zlb feed follow temperature
   zlb feed follow config --exec 'cat > myapp.conf && systemctl reload myapp'
-  zlb feed follow prices --peer tcp://source.example.org:7301 --json
+  zlb feed follow prices --wait --json
 """
 
 
@@ -120,7 +121,7 @@ def feed() -> None:
 @click.argument("name", type=types.NodeNameType())
 @_value_options
 @_place_options(
-    "Endpoint for followers. A non-loopback address needs a grid.",
+    "Endpoint for followers. With a non-loopback address, the members of your grid find the feed by name.",
     "A waiting follower to connect to; the others are discovered. Repeatable.",
     "a free local port, the same each time",
 )
@@ -135,7 +136,7 @@ def publish(command: str | None, every: int, file: Path | None, **given: Any) ->
     """
     _check_input(command, file)
     from zlb.drivers.dns import show_own
-    from zlb.feeds.feed import FeedPublisher
+    from zlb.feeds.publishing import FeedPublisher
 
     config = FeedConfig(
         children_max=given["children"], steady_ns=every if command else 0, traces=given["verbose"]
@@ -194,8 +195,8 @@ def serve(
     """
     _check_input(command, file)
     from zlb.drivers.dns import show_own
-    from zlb.feeds.feed import FeedReplica
     from zlb.feeds.feed_records import FeedRecord
+    from zlb.feeds.publishing import FeedReplica
     from zlb.tracker.lookup import find_trackers
 
     is_logged = table == TableMode.LOG
@@ -248,7 +249,10 @@ def serve(
     "--push",
     heading=WHERE,
     is_flag=True,
-    help="Treat --peer as a server of zlb feed serve. Needed only for remote servers.",
+    help="Treat --peer as a server of zlb feed serve. Not needed without --peer.",
+)
+@option(
+    "--wait", heading=WHERE, is_flag=True, help="If the feed is not found, wait for it instead of exiting."
 )
 @option("--once", heading=OUTPUT, is_flag=True, help="Exit after the first value.")
 @option(
@@ -275,7 +279,7 @@ def follow(
     The command of --exec has ZLB_FEED and ZLB_VERSION set. While it runs, only the latest value is kept. With --once,
     its exit code is passed on.
     """
-    from zlb.feeds.feed import FeedFollower
+    from zlb.feeds.following import FeedFollower
 
     render = feed_outputs.as_json if given["json"] else feed_outputs.as_lines
     if given["raw"]:
@@ -298,6 +302,9 @@ def follow(
                 output.take(event)
                 if once:
                     stop.request()
+            if isinstance(event, FeedMissing) and given["wait"]:
+                timer.cancel()
+                complain(f"still waiting, because {event.why}")
             tell(event)
 
         def explain_silence() -> None:
@@ -309,7 +316,7 @@ def follow(
         timer.start()
         try:
             options = _make_options(given, config, is_pushed=given["push"] or None)
-            FeedFollower(options, on_event).run(stop)
+            FeedFollower(options, on_event, waits=given["wait"]).run(stop)
         finally:
             timer.cancel()
             code = output.close(waits=once)
@@ -370,7 +377,7 @@ def _start_input(
 
 def _relay(replica: FeedReplica, options: FeedOptions) -> None:
     """Push what is published on this machine."""
-    from zlb.feeds.feed import FeedFollower
+    from zlb.feeds.following import FeedFollower
     from zlb.protocols.feeds.pull_source import Update
 
     def on_event(event: Event) -> None:
@@ -379,13 +386,15 @@ def _relay(replica: FeedReplica, options: FeedOptions) -> None:
                 replica.relay(Update(*event[1:]))
             case FeedMissing(_, why):
                 replica.fail(why, ExitCode.UNREACHABLE)
+            case FeedWarning(_, text):
+                complain(text)
 
-    FeedFollower(replace(options, peers=(), listen=None, is_pushed=False), on_event).start()
+    FeedFollower(replace(options, peers=(), listen=None, advertise=None, is_pushed=False), on_event).start()
 
 
 def _make_options(given: dict[str, Any], config: FeedConfig, **more: Any) -> FeedOptions:
     from zlb.drivers.process_setup import prepare_process
-    from zlb.feeds.feed import FeedOptions
+    from zlb.feeds.options import FeedOptions
 
     prepare_process()
     return FeedOptions(
@@ -400,7 +409,7 @@ def _make_options(given: dict[str, Any], config: FeedConfig, **more: Any) -> Fee
 
 
 def _tell_notices(verbose: bool) -> Callable[[Event], None]:
-    """Return a handler of events that reports what this machine may not do, and if `verbose` all notices."""
+    """Return a handler of events that reports warnings and refusals, and if `verbose` all notices."""
     write = click.get_current_context().with_resource(never_blocking(to_stderr=True))
     refusals = RefusalFilter()
 
@@ -410,6 +419,8 @@ def _tell_notices(verbose: bool) -> Callable[[Event], None]:
         match event:
             case NeighbourRefused(where, ErrorCode.DENIED, why):
                 write(f"zlb feed: {endpoints.shown(where)} refused: {why}")
+            case FeedWarning(_, text):
+                write(f"zlb feed: {text}")
             case Notice(text) if verbose:
                 write(f"zlb feed: {text}")
 

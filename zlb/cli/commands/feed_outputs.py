@@ -119,7 +119,7 @@ class CommandRunner:
 
 def as_bytes(update: FeedUpdated) -> bytes:
     """Return the bytes that were published, or plain values as JSON."""
-    from zlb.feeds.feed import read_value
+    from zlb.feeds.values import read_value
 
     value = read_value(update)
     return value if isinstance(value, bytes) else json.dumps(value, default=_encode_bytes).encode()
@@ -137,7 +137,7 @@ def as_lines(update: FeedUpdated) -> bytes:
 
 def as_json(update: FeedUpdated) -> bytes:
     """A value as a line of JSON; bytes that are no UTF-8 are in base64 under another name."""
-    from zlb.feeds.feed import read_value
+    from zlb.feeds.values import read_value
 
     value = read_value(update)
     name = "value"

@@ -391,6 +391,7 @@ def serve(
     """Be a peer until a signal comes, and log what happens. `given` are the values of the command's options."""
     from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.state_dir import State
+    from zlb.drivers.system.directories import PEER_STATE_VARIABLE
     from zlb.drivers.system.priorities import lower_session_priority
     from zlb.peer.run_peer import PeerEvent, PeerStarted, run_peer
 
@@ -401,6 +402,8 @@ def serve(
         if isinstance(event, PeerStarted) and is_lasting and not is_silent:
             journal.say(f"this peer keeps running if its terminal is closed; to stop it: kill {os.getpid()}")
 
+    if options.grid:
+        os.environ[PEER_STATE_VARIABLE] = str(state_dir.absolute())
     entry = entry or _list_peer(given)
     options = replace(options, finds_local_nodes=not _is_wired_by_hand(given))
     is_alone = not (options.grid or options.peers or options.trackers or options.insecure)

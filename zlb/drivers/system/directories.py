@@ -11,6 +11,9 @@ from pathlib import Path
 
 from zlb.drivers.system.private_files import belongs_to_another
 
+PEER_STATE_VARIABLE = "ZLB_PEER_STATE_DIR"
+"""Tells the calls of a peer its --state-dir, whose keys they need to follow feeds."""
+
 
 def default_state_dir() -> Path:
     """Return `ZLB_STATE_DIR`, or the usual place for such files on this platform."""

@@ -109,11 +109,11 @@ class FeedSink(FeedSource):
         return self.flush()
 
     def on_source(self, now: int, endpoint: Endpoint) -> list[Effect]:
-        """Note another endpoint of the source."""
-        if endpoint not in self.sources:
-            self.sources = dict.fromkeys((endpoint, *self.sources)[:SOURCES_MAX])
-            if self.parent is None and self._search is None:
-                self._search_from_source(now)
+        """Note where the source is now. Ask there at once, unless a search has already got further."""
+        self.sources = dict.fromkeys((endpoint, *self.sources)[:SOURCES_MAX])
+        is_at_start = self._candidate is None or (self._candidate.depth == 0 and self._asked_node is None)
+        if self.parent is None and is_at_start:
+            self._search_from_source(now)
         return self.flush()
 
     def on_reached(self, now: int, node: NodeId) -> list[Effect]:
@@ -169,7 +169,10 @@ class FeedSink(FeedSource):
 
     def on_unchanged(self, now: int, src: NodeId, message: FeedUnchanged) -> list[Effect]:
         """Handle the answer that there is no new update, of our parent or of a candidate with a place."""
+        was_stale = self.place.is_stale
         self._on_answer(now, src, message)
+        if self.place.is_stale != was_stale:
+            self._answer_waiting(now)
         return self.flush()
 
     def on_referral(self, now: int, src: NodeId, message: FeedReferral) -> list[Effect]:
@@ -179,6 +182,13 @@ class FeedSink(FeedSource):
             self._ask_next(now)
         elif self.parent is not None and src == self.parent.node:
             self._lose_parent(now, "has given our place to another sink", message.children)
+        return self.flush()
+
+    def leave(self) -> list[Effect]:
+        """Free our place, and send our children elsewhere."""
+        self._leave_parent()
+        for node in self.children.by_node:
+            self._send(node, FeedReferral(self.feed, ()))
         return self.flush()
 
     # -- polling
@@ -214,6 +224,8 @@ class FeedSink(FeedSource):
             self._answer_by, self._missed = NEVER, 0
             self._poll_at = self._schedule(now, message.next_ns)
             self._try_higher_place(now)
+        if message.place is not None and message.place.is_stale and self.update.version:
+            self._poll_at = now  # a publisher that closes waits for this confirmation
         return True
 
     def _schedule(self, now: int, next_ns: int) -> int:
@@ -268,15 +280,18 @@ class FeedSink(FeedSource):
     def _attach(self, now: int, node: NodeId) -> None:
         """Take the candidate that was asked as our parent: it has accepted us."""
         assert self.asked is not None
-        if self.parent is not None:
-            leave = FeedPoll(self.feed, 0, 0, self.period_ns, 0, 0, 0, 0, 0, 0, 0)
-            self._send(NodeId(self.parent.node), leave)
+        self._leave_parent()
         self.parent = Hop(node, self.asked)
         self._end_search()
         self._known_place = self._missed = 0
         self._polled_at, self._answer_by = now, now
         if self.config.polling is Polling.RANDOM:  # or all that came together would poll together for ever
             self._polled_at -= self._rng.randrange(self.period_ns)
+
+    def _leave_parent(self) -> None:
+        if self.parent is not None:
+            leave = FeedPoll(self.feed, 0, 0, self.period_ns, 0, 0, 0, 0, 0, 0, 0)
+            self._send(NodeId(self.parent.node), leave)
 
     def _follow_place(self, now: int, place: TreePlace) -> bool:
         """Update the path to our parent. If that leads through us, leave it, and return false."""
@@ -290,7 +305,8 @@ class FeedSink(FeedSource):
         if path != self.place.path:
             self._emit(Notice(f"is on level {len(path)}, and polls {self.parent.node}"))
         if (path, place.room, place.odds) != (self.place.path, self.place.room, self.place.odds):
-            self.place = TreePlace(self.place.number + 1, path, place.room, place.odds)
+            self.place = TreePlace(self.place.number + 1, path, place.room, place.odds, self.place.is_stale)
+        self._set_stale(place.is_stale)
         return True
 
     def _lose_parent(self, now: int, why: str, named: Iterable[str] = ()) -> None:
@@ -299,6 +315,8 @@ class FeedSink(FeedSource):
         former, above = self.parent, self.place.path[:-1]
         self._emit(Notice(f"parent {former.node} {why}"))
         self.parent, self._poll_at, self._answer_by = None, NEVER, NEVER
+        self._set_stale(True)
+        self._answer_waiting(now)
         first = [ParentCandidate(Endpoint(endpoint), len(above) + 1) for endpoint in named]
         first += [ParentCandidate(Endpoint(hop.listen), depth) for depth, hop in enumerate(above)][::-1]
         avoided = [Endpoint(former.listen)] if above else []

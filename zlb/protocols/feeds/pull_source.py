@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from zlb.core.config import FeedConfig
 from zlb.core.effects import Effect
 from zlb.core.events import Notice
@@ -161,8 +163,9 @@ class FeedSource(Core):
         self._incarnation_max = incarnation + INCARNATION_LEAD_MAX
         self.children = Children(config.children_max)
         self.update = Update()
-        self.place = TreePlace(1, ())
+        self.place = TreePlace(1, (), is_stale=True)
         """Our place in the tree, as our children hear of it."""
+        self._is_closed = False
         self._changed_at = 0
         """When the newest update came."""
         self._look_at = NEVER
@@ -184,6 +187,7 @@ class FeedSource(Core):
         if len(value) > FEED_VALUE_BYTES_MAX:
             raise ValueError(f"the value exceeds the feed limit of {FEED_VALUE_BYTES_MAX} bytes")
         version = self.update.version + 1
+        self._set_stale(self._is_closed)
         self._take_update(now, Update(self.incarnation, version, published_ns, value, packed))
         return self.flush()
 
@@ -204,10 +208,19 @@ class FeedSource(Core):
             self._answer_or_hold(now, src, child)
         return self.flush()
 
+    def close(self) -> None:
+        """End the feed. Children confirm that, so that none takes our last value for one of the next publisher."""
+        self._is_closed = True
+        self._set_stale(True)
+
     def find_lagging(self) -> list[NodeId]:
-        """Return the children that have not confirmed the newest update."""
-        polls = ((node, child.poll) for node, child in self.children.by_node.items())
-        return [node for node, poll in polls if self.update.is_newer_than(poll.incarnation, poll.version)]
+        """Return the children that have not confirmed the newest update, or that it is stale."""
+        return [node for node, child in self.children.by_node.items() if self._is_lagging(child.poll)]
+
+    def _is_lagging(self, poll: FeedPoll) -> bool:
+        if self.place.is_stale and self.update.version and poll.place != self.place.number:
+            return True
+        return self.update.is_newer_than(poll.incarnation, poll.version)
 
     def send_to_lagging(self, now: int) -> list[Effect]:
         """Send the newest update without waiting for polls, because we are about to leave."""
@@ -280,7 +293,7 @@ class FeedSource(Core):
         height, lowest = self.children.find_lowest()
         room, odds = (levels + 1, max(1, lowest // places)) if height > levels + 1 else (0, 0)
         if (room, odds) != (self.place.room, self.place.odds):
-            self.place = TreePlace(self.place.number + 1, (), room, odds)
+            self.place = TreePlace(self.place.number + 1, (), room, odds, self.place.is_stale)
 
     # -- updates
 
@@ -293,13 +306,20 @@ class FeedSource(Core):
 
     def _take_update(self, now: int, update: Update) -> None:
         self.update, self._changed_at = update, now
+        self._answer_waiting(now)
+
+    def _set_stale(self, is_stale: bool) -> None:
+        if is_stale != self.place.is_stale:
+            self.place = replace(self.place, number=self.place.number + 1, is_stale=is_stale)
+
+    def _answer_waiting(self, now: int) -> None:
         for node, child in self.children.by_node.items():
             if child.answer_by != NEVER:
                 self._answer(now, node, child)
 
     def _answer_or_hold(self, now: int, src: NodeId, child: FeedChild) -> None:
         poll = child.poll
-        if poll.wait_ns and not self.update.is_newer_than(poll.incarnation, poll.version):
+        if poll.wait_ns and not self._is_lagging(poll):
             child.answer_by = now + min(poll.wait_ns, HOLD_NS_MAX)
             self._look_at = min(self._look_at, child.answer_by)
         else:

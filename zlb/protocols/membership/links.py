@@ -102,6 +102,13 @@ class Links(Core):
         """The role that other machines give to ours. The driver replaces this too."""
         self.accepts_circuits = False
         """Whether others may reach us through our neighbours."""
+        self.contacts: set[Endpoint] = set()
+        """Peers that a node of another kind dials. Neither end learns where the other listens, or whom it knows:
+        each would take the other for one of its own kind."""
+        self.hidden_from: set[Endpoint] = set()
+        """Further nodes that are not told where we listen."""
+        self.is_service = False
+        """Whether those who know our id may reach us through `contacts`."""
         self.has_quota = False
         """Whether `link_quota` applies, as for peers and trackers. Other nodes refuse all alike when they are full."""
         self.has_heartbeat = False
@@ -337,7 +344,8 @@ class Links(Core):
             self._refuse_older_process(now, node, known)
         else:
             self._attach(node, endpoint, message)
-            self._remember(now, node, endpoint, message, message.listen or endpoint)
+            is_contact = endpoint in self.contacts
+            self._remember(now, node, endpoint, message, "" if is_contact else message.listen or endpoint)
             call.node, call.wait_ns, call.tries, call.refusal = node, HELLO_NS_MIN, 0, ""
             call.was_full = False
             call.welcomed_at, call.hello_at = now, now + find_period_ns(self.config, bool(message.cluster))
@@ -348,7 +356,7 @@ class Links(Core):
                 if is_endpoint(route):  # the listener answers over the connection that said HELLO last
                     first = self._dialler.calls[Endpoint(route)]
                     first.hello_at, first.said = now, None
-            if self.explore:
+            if self.explore and not is_contact:
                 for mentioned in message.neighbours:
                     self._dialler.try_dialling(now, Endpoint(mentioned))
             self._dialler.on_linked(node)
@@ -450,6 +458,10 @@ class Links(Core):
         return not self.sought <= self._linked.keys()
 
     def _make_hello(self, endpoint: Endpoint) -> Hello:
+        if endpoint in self.contacts or endpoint in self.hidden_from:
+            return Hello(
+                self.me, self.incarnation, endpoint, "", "", software=CURRENT, is_service=self.is_service
+            )
         mine = self.me, self.incarnation, endpoint, self.listen, self.publish
         circuits = self.accepts_circuits, self.config.uses_relays or self._is_seeking
         is_spare = self.has_quota and self._is_spare(endpoint)

@@ -210,7 +210,7 @@ _KINDS: dict[Operation, tuple[type[Message], ...]] = {
     _Op.LEND: (Forwarded,),
     _Op.PUBLISH_FEEDS: (
         *(feeds.FeedServer, feeds.FeedValue, feeds.FeedUnchanged, feeds.FeedReferral),
-        *(feeds.FeedSubscribed, feeds.FeedPush, feeds.FeedTable),
+        *(feeds.FeedSubscribed, feeds.FeedPush, feeds.FeedTable, feeds.FeedOffer, feeds.FeedSources),
     ),
     _Op.GOSSIP: (GatewayLoad, ServerLoad),
     _Op.CALL_FUNCTIONS: (calls.RunOpen, functions.FunctionsAsk),

@@ -1,0 +1,175 @@
+"""`Feed.latest` and its relatives on one machine."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+
+import numpy as np
+import psutil
+import pytest
+
+import zlb
+from tests.support.processes import ENOUGH_S, Peer
+from tests.support.waiting import wait_until
+from zlb.core.events import FeedUpdated
+from zlb.feeds import follower_hub
+from zlb.feeds.publishing import FeedPublisher
+from zlb.feeds.values import pack_value, read_value
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def feed(tmp_path):
+    yield zlb.Grid(state_dir=tmp_path).feed("t")
+    follower_hub.close_hubs()
+
+
+@pytest.fixture
+def run(environment, tmp_path):
+    def run(program):
+        ended = subprocess.run(
+            [sys.executable, "-c", program],
+            env=environment | {"ZLB_STATE_DIR": str(tmp_path)},
+            capture_output=True,
+            text=True,
+            timeout=3 * ENOUGH_S,
+            check=False,
+        )
+        assert ended.returncode == 0, ended.stderr
+        return ended.stdout.split()
+
+    return run
+
+
+def test_numpy_scalars_arrive_as_python_values():
+    packed = pack_value({"a": (np.float32(0.5), np.uint64(2**64 - 1), np.True_, np.str_("x"))})
+    assert repr(read_value(FeedUpdated("t", 1, 1, 1, *packed))) == repr({"a": [0.5, 2**64 - 1, True, "x"]})
+    with pytest.raises(ValueError, match="timedelta64 is not a plain value"):
+        pack_value(np.timedelta64(1, "ns"))
+
+
+def test_latest_opens_nothing_new_and_returns_copies(feed, tmp_path):
+    with FeedPublisher(feed.options) as publisher:
+        publisher.publish([1])
+        feed.latest(ENOUGH_S).append(2)
+        before = psutil.Process().num_fds()
+        assert [zlb.Grid(state_dir=tmp_path).feed("t").latest() for _ in range(50)] == [[1]] * 50
+        assert psutil.Process().num_fds() <= before
+        publisher.publish(None)
+        wait_until(lambda: feed.latest() is None)
+
+
+def test_a_publisher_reads_its_own_writes(feed):
+    with feed:
+        for number in range(100):
+            feed.publish(number)
+            assert feed.latest() == number
+    with pytest.raises(TimeoutError):
+        feed.latest(0)
+
+
+def test_a_lost_publisher_leaves_its_value_with_a_warning_but_not_to_calls(feed, caplog, monkeypatch):
+    began = time.time()
+    with FeedPublisher(feed.options) as publisher:
+        publisher.publish(1)
+        wait_until(feed.is_alive)
+    wait_until(lambda: not feed.is_alive())
+    assert feed.latest() == 1
+    assert 0 < feed.age() <= time.time() - began
+    assert caplog.messages == ["feed t has lost its publisher; using its last value"]
+    monkeypatch.setenv("ZLB_CALL_DEPTH", "1")
+    with FeedPublisher(feed.options) as publisher:
+        wait_until(lambda: publisher.node.tree.children.by_node)
+        with pytest.raises(TimeoutError):
+            feed.latest(0.2)
+        publisher.publish(2)
+        assert feed.latest(ENOUGH_S) == 2
+    assert caplog.messages[-1] == "the publisher of feed t is back"
+
+
+def test_a_feed_that_was_missing_is_found_later(feed):
+    with pytest.raises(zlb.Unreachable, match="publishes no feed called t"):
+        feed.latest()
+    assert not feed.is_alive()
+    with FeedPublisher(feed.options) as publisher:
+        publisher.publish(0)
+        assert feed.latest(ENOUGH_S) == 0
+
+
+def test_loops_come_and_go_beside_another_feed(feed, tmp_path):
+    other = zlb.Grid(state_dir=tmp_path).feed("température du jour")
+    with FeedPublisher(feed.options) as first, FeedPublisher(other.options) as second:
+        first.publish("stays")
+        assert feed.latest(ENOUGH_S) == b"stays"
+        for number in range(5):
+            second.publish(number)
+            assert number in other
+        wait_until(lambda: not second.node.tree.children.by_node)
+        assert next(iter(feed)) == b"stays"
+
+
+def test_workers_never_use_the_value_of_an_earlier_block(run):
+    said = run("""
+import zlb
+with zlb.Grid(2) as grid:
+    for problem in range(6):
+        with grid.feed("best") as best:
+            best.publish(problem)
+            print(*set(grid.map(lambda feed: feed.latest(60), [best] * 8)))
+""")
+    assert said == list("012345")
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="not applicable: no fork")
+def test_a_fork_follows_by_itself_and_leaves_its_parent_alone(run):
+    said = run("""
+import os, signal, sys, time, zlb
+with zlb.Grid().feed("t") as feed:
+    feed.publish(1)
+    values = iter(feed)
+    next(values)
+    if not os.fork():
+        signal.alarm(30)
+        while feed.latest(30) != 2:
+            time.sleep(0.01)
+        sys.exit()
+    feed.publish(2)
+    print(os.wait()[1], next(values))
+    feed.publish(3)
+    print(next(values))
+""")
+    assert said == ["0", "2", "3"]
+
+
+def test_one_process_follows_200_feeds_within_1024_descriptors(run):
+    said = run('''
+import subprocess, sys, zlb
+from zlb.drivers.system.file_descriptors import raise_limit
+raise_limit()
+for number in range(200):
+    zlb.Grid().feed(f"f{number}").publish(number)
+subprocess.run([sys.executable, "-c", """
+import resource, zlb
+resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
+print(sum(zlb.Grid().feed(f"f{number}").latest(60) for number in range(200)))
+"""], check=True)
+''')
+    assert said == [str(sum(range(200)))]
+
+
+def test_follow_waits_for_a_late_publisher_and_reports_its_loss_and_return(spawn):
+    def start(*words):
+        return spawn(Peer, "zlb.cli.main", "feed", *words)
+
+    follower = start("follow", "late", "--wait")
+    follower.wait_for("still waiting")
+    publisher = start("publish", "late", "--command", "echo one")
+    follower.wait_for("^one$")
+    publisher.end(signal.SIGKILL)
+    follower.wait_for("has lost its publisher")
+    start("serve", "late", "--command", "echo two")
+    follower.wait_for("is back")
+    follower.wait_for("^two$")
