@@ -31,6 +31,7 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import OnEvent, run_reactor
 from zlb.feeds.lookup import list_grid_peers
+from zlb.feeds.options import ANY_LOCAL_PORT
 from zlb.membership.connections import open_bus, require_keys
 from zlb.membership.own_nodes import identify_grid
 from zlb.nodes.feed_host import FeedHost, FeedPart
@@ -60,17 +61,18 @@ class Listener(NamedTuple):
 class Hub:
     """A `FeedHost` on real sockets. Raise `ZlbError` as `open_bus` does."""
 
-    def __init__(self, settings: HubSettings, grid_id: str) -> None:
+    def __init__(self, settings: HubSettings, grid_id: str, first_peers: tuple[Endpoint, ...]) -> None:
         self.key = settings, grid_id
         self.reserved: dict[str, Listener] = {}
         """The followers that have joined, by feed. `_lock` guards it."""
         self._listeners: dict[str, Listener] = {}
         """The same for the hub's thread, so that nobody gets the late events of a predecessor."""
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
+        dialled = first_peers or list_grid_peers(settings.state_dir)
         self.bus = open_bus(
             draw_node_id("f"),
             settings.state_dir,
-            list_grid_peers(settings.state_dir) if settings.dials_grid else (),
+            dialled or (ANY_LOCAL_PORT,),  # a bus that dials nothing would get no keys
             settings.listen,
             context=self._context,
             offers=Operation.PUBLISH_FEEDS,
@@ -146,7 +148,7 @@ def join_hub(settings: HubSettings, feed: str, peers: tuple[Endpoint, ...], list
     with _lock:
         hub = next((hub for hub in _hubs if hub.key == key and feed not in hub.reserved), None)
         if hub is None:
-            hub = Hub(*key)
+            hub = Hub(*key, peers)
             _hubs.append(hub)
         hub.reserved[feed] = listener
     try:
