@@ -152,8 +152,11 @@ raise_limit()
 for number in range(200):
     zlb.Grid().feed(f"f{number}").publish(number)
 subprocess.run([sys.executable, "-c", """
-import resource, zlb
+import contextlib, resource, zlb
 resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 1024))
+for number in range(200):
+    with contextlib.suppress(TimeoutError):
+        zlb.Grid().feed(f"f{number}").latest(0)
 print(sum(zlb.Grid().feed(f"f{number}").latest(60) for number in range(200)))
 """], check=True)
 ''')

@@ -215,6 +215,8 @@ SAMPLES: list[Message] = [
     feed.FeedSubscribe("t", 10_000_000, 0, 0, 0, "", True),
     feed.FeedSubscribed("temperature", 2, ("tcp://127.0.0.1:7002",)),
     feed.FeedPush("temperature", 2, 16, 1, 17, 1_500_000_000, b"42000"),
+    feed.FeedOffer("best", ("tcp://10.0.0.1:7301",), False),
+    feed.FeedSources("best", (feed.Offered("f1", ("tcp://10.0.0.1:7301",), True),)),
     feed.FeedTable("temperature", 2, 4_000_000_000),
     feed.FeedTable("t", 1, 7, (feed.Subscription("s1", 2, "r1", 10_000_000),), True, True),
     b.TasksCancel(("s/1",)),

@@ -81,7 +81,7 @@ def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
         (Reply, "[number, outcome, payload]"),
         (Beat, "[node, incarnation, listen, slots, may_coordinate, runs_puzzles]"),
         (RosterJob, "[job, status, epoch, priority, node, incarnation, listen, cancelling]"),
-        (TreePlace, "[number, path, room, odds]"),
+        (TreePlace, "[number, path, room, odds, is_stale]"),
         (Hop, "[node, listen]"),
         (BackendWork, "[address, work_ns]"),
         (ClassCost, "[name, cost_ns]"),

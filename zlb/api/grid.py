@@ -98,7 +98,7 @@ class Grid(Executor):
             raise TypeError(f"max_workers must be an integer, not {max_workers!r}")
         if max_workers is not None and max_workers <= 0:
             raise ValueError(f"max_workers must be greater than 0, not {max_workers}")
-        endpoints = tuple(parse_endpoint(endpoint) for endpoint in where)
+        endpoints = tuple(map(parse_endpoint, where))
         self._machines = GridMachines(FUNCTIONS, endpoints, state_dir, max_workers, volunteers)
         variables = NamedVariables(env, has_volunteers=volunteers)
         self._project = open_project(project, files, self._machines, engine is not None)
@@ -112,7 +112,7 @@ class Grid(Executor):
             if variables.names:
                 raise ValueError("an engine starts its own workers: set the variables of env there")
             self._machines.use_engine(engine)
-        self._options = DEFAULT_OPTIONS.change(wait=wait)
+        self._options = DEFAULT_OPTIONS if wait is None else DEFAULT_OPTIONS.change(wait=wait)
         if self._project:
             self._options = self._options._replace(
                 project_root=self._project.root, project_parts=self._project.parts.others
@@ -503,12 +503,14 @@ class Grid(Executor):
         `tcp://HOST:PORT`. What you publish stays on this machine, unless `listen` is a network endpoint such as
         `"tcp://*:7301"` (docs/guides/feeds.md).
         """
-        from zlb.feeds.feed import Feed
+        import zlb.feeds.feed  # `from` would take a tenth of the time of `Grid().feed(name).latest()`
 
         machines = self._machines
         named = tuple(map(parse_endpoint, peers))
         endpoint = None if listen is None else parse_endpoint(listen)
-        return Feed(name, named, machines.endpoints, endpoint, machines.given_state_dir, call_depth)
+        return zlb.feeds.feed.Feed(
+            name, named, machines.endpoints, endpoint, machines.given_state_dir, call_depth
+        )
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls. `cancel_futures` cancels those that have not started; `wait` waits for the rest."""

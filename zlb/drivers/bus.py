@@ -206,8 +206,17 @@ class Bus:
     def multicast(self, to: Iterable[Address], message: Message) -> None:
         """Send one message to several linked nodes. It is encoded once, and all connections share the copy."""
         frames: dict[Callable[[Message], codec.Frame], tuple[codec.Frame, zmq.Frame]] = {}
+        for_router: zmq.Frame | None = None  # set once all who have dialled us are known to get it unpaced
         for node in to:
             route = self._to.get(node)
+            if for_router is not None and type(route) is bytes:
+                try:
+                    send_part(self._router, route, MORE)
+                    send_part(self._router, for_router, DONTWAIT)
+                    self.sent += 1
+                except zmq.ZMQError:  # as in `_transmit`
+                    self.counts["lost"] += 1
+                continue
             if route is None:
                 self.counts["lost"] += 1
                 continue
@@ -220,6 +229,8 @@ class Bus:
                 self._send_paced(route, message, frame, b"")
             else:
                 self._transmit(route, shared)
+            if type(route) is bytes and len(frame) <= limits.BULK_BYTES_MIN and not self._lanes.backlogged:
+                for_router = shared
 
     def publish(self, message: Advert) -> None:
         """Send to all subscribers. If nobody can subscribe to us, send to all linked nodes instead."""

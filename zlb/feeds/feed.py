@@ -92,7 +92,7 @@ class Feed:
 
         With `timeout`, wait that long for a publisher and its first value, and then raise `TimeoutError`. Without,
         raise `zlb.Unreachable` if no publisher is found. If the publisher is lost later, a program gets its last value
-        and a warning, but a call waits as at first, so that it never uses the value of an earlier run.
+        and a warning, but a call waits for it, by default for 30 s: that value may belong to an earlier run.
         """
         return self._find_newest(timeout).read()
 

@@ -25,6 +25,8 @@ from zlb.feeds.values import read_value
 
 log = logging.getLogger("zlb")
 RECHECK_S = 0.1
+RETURN_S = 30.0
+"""How long a call waits for a lost publisher, whose program may only be stalled."""
 
 
 class Snapshot:
@@ -74,7 +76,7 @@ class LiveValue:
                 waited_s = time.monotonic() - began
                 if waited_s >= limit_s:
                     raise TimeoutError(self._absence or f"feed {self.feed} has no value after {limit_s:g} s")
-                if timeout_s is None and self._absence and waited_s >= self._part.patience_ns / SECOND:
+                if timeout_s is None and self._absence and waited_s >= self._find_patience_s():
                     raise Unreachable(self._absence)
                 wait_interruptibly(self._changed.wait, min(RECHECK_S, limit_s - waited_s))
             return self.current
@@ -87,6 +89,9 @@ class LiveValue:
             if self._failure is not None:
                 raise self._failure
             return self.current is not None
+
+    def _find_patience_s(self) -> float:
+        return self._part.patience_ns / SECOND if self._last is None else RETURN_S
 
     def _warn_of_loss(self) -> None:
         if not self._has_warned:

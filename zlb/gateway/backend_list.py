@@ -44,7 +44,8 @@ class BackendsFeed:
             raise ZlbError(str(error), ExitCode.USAGE) from None
         self._follower = FeedFollower(options, self._on_event)
         self._follower.start()
-        self._searched.wait()
+        while not self._searched.is_set() and self._follower.failure is None:
+            self._searched.wait(FIRST_LIST_S)
         if self._follower.failure is not None:
             self.close()
             raise ZlbError(str(self._follower.failure).replace("--peer", "--feed-peer"), ExitCode.UNREACHABLE)

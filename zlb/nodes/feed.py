@@ -9,11 +9,11 @@ from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect
 from zlb.core.endpoints import is_local
 from zlb.core.events import FeedTaken
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
 from zlb.core.timers import Timers
-from zlb.nodes.feed_host import FeedHost, FeedPart
+from zlb.nodes.feed_host import LEAVE, FeedHost, FeedPart
 from zlb.nodes.offering_node import OfferingNode
 from zlb.protocols.feeds.pull_sink import FeedSink
 from zlb.protocols.feeds.pull_source import FeedSource, Update
@@ -107,7 +107,7 @@ class TreePart(FeedPart):
         tree = self.tree
         match message:
             case FeedPoll():
-                self._out += tree.on_poll(now, src, self._find_listen(src), message)
+                self._out += tree.on_poll(now, src, self.find_listen(src), message)
             case FeedFind():
                 self._tell_source(src)
             case FeedServer():
@@ -121,7 +121,7 @@ class TreePart(FeedPart):
             case TransferProgress():
                 tree.on_progress(now, src, message)
 
-    def _find_listen(self, node: NodeId) -> str:
+    def find_listen(self, node: NodeId) -> str:
         """Return where other sinks can dial `node`; empty if only its own machine can and we serve others, too."""
         listen = self.links.listen_of(node)
         if not listen:
@@ -198,9 +198,22 @@ class FeedNode(OfferingNode, FeedHost):
     ) -> None:
         peers = tuple(peers)
         links = Links(me, incarnation, listen, "", peers, FEED_LINKS, rng)
-        super().__init__(links, TreePart(links, peers, tree))
+        self._part = TreePart(links, peers, tree)
+        super().__init__(links, self._part)
         self.me = me
         self.tree = tree
+
+    def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
+        """Answer the polls of children by a shortcut, as they are most of what arrives."""
+        tree, node = self.tree, NodeId(src)
+        if type(message) is not FeedPoll or message.feed != tree.feed or LEAVE in self.timers:
+            return super().on_message(now, src, message)
+        if node not in tree.children.by_node or not self.neighbours.is_linked(node):
+            return super().on_message(now, src, message)
+        self.neighbours.on_heard(now, node, message)
+        effects = tree.on_poll(now, node, self._part.find_listen(node), message)
+        self._due_at[tree.feed] = self._part.deadline()
+        return effects
 
     def on_publish(self, now: int, value: bytes, published_ns: int, packed: bool = False) -> list[Effect]:
         return self.tree.on_publish(now, value, published_ns, packed)

@@ -21,6 +21,9 @@ class Pace:
 
     def is_due(self, now: int, came_at: int, every_ns: int) -> bool:
         """Return whether the sink gets the update that came at `came_at` now; if not, ask again at `next_at`."""
+        if now >= self.next_at and self.waits_since == NEVER:  # the usual case, which delays every push
+            self.next_at = now + every_ns
+            return True
         early_ns = every_ns // EARLY if now == came_at else 0
         if now < self.next_at - early_ns:
             self.waits_since = min(self.waits_since, came_at)

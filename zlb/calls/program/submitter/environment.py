@@ -20,7 +20,7 @@ class NamedVariables:
     def __init__(
         self, env: EnvArgument = None, has_user_objects: bool = True, has_volunteers: bool = False
     ) -> None:
-        if not isinstance(env, Iterable | None):
+        if env is not None and not isinstance(env, Iterable):
             raise TypeError(f"env must be a list of names or a dict, not {env!r:.40}")
         self.names = [env] if isinstance(env, str) else list(env or ())
         for name in self.names:
@@ -31,7 +31,7 @@ class NamedVariables:
                     f'{name!r} is not a variable name: use env=["NAME"] or env={{"NAME": "value"}}'
                 )
         self._given: Values = {}
-        if isinstance(env, Mapping):
+        if self.names and isinstance(env, Mapping):
             self._given = {name: _check_value(name, value) for name, value in env.items()}
         self.has_user_objects = has_user_objects
         """See `WorkKind`."""
