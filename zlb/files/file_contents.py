@@ -15,11 +15,8 @@ from zlb.core import files
 from zlb.core.files import Attributes, Content, FileKind, FileResult, Handle, Listing, NamedFile
 from zlb.drivers.system.durable_files import sync_file
 from zlb.drivers.system.errors import os_error
-from zlb.drivers.system.raw_files import (
-    is_page_cached,
-    pread,
-    pwrite,
-)
+from zlb.drivers.system.page_cache import is_page_cached
+from zlb.drivers.system.raw_files import pread, pwrite
 from zlb.files.quota import Quota
 
 KINDS = {stat.S_IFREG: FileKind.FILE, stat.S_IFDIR: FileKind.DIRECTORY, stat.S_IFLNK: FileKind.SYMLINK}
@@ -160,7 +157,7 @@ class FileContents(ABC):
                 if not is_page_cached(fd, at):
                     return None
             return _content(fd, pread(fd, operation.count, operation.offset))
-        except OSError:  # EAGAIN: not in memory; ENOTSUP: the file system cannot tell
+        except OSError:  # the read is repeated in a thread, which reports the error
             return None
         finally:
             self._open.put_back(key, fd)

@@ -62,13 +62,6 @@ def walk_below(directory: int) -> Iterator[tuple[bytes, list[bytes], list[bytes]
     return os.fwalk(b".", dir_fd=directory)
 
 
-def is_page_cached(descriptor: int, offset: int) -> bool:
-    """Return whether the byte at `offset` can be read without waiting for the disk. Only Linux can tell."""
-    if sys.platform == "linux" and hasattr(os, "RWF_NOWAIT"):
-        return bool(os.preadv(descriptor, [bytearray(1)], offset, os.RWF_NOWAIT))
-    return False
-
-
 def copy_range(source: BinaryIO, offset: int, size: int, target: BinaryIO) -> None:
     """Append part of a file to another, in little memory. Raise `OSError`, also if it is too short."""
     source.seek(offset)
