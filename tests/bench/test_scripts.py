@@ -90,6 +90,8 @@ def test_benchmark_runs_and_leaves_the_results_alone(name, request, tmp_path, mo
         request.getfixturevalue("working_sandbox")
     if name == "gateway_mix" and not (shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")):
         pytest.skip("needs haproxy")
+    if name == "files_sftp" and not (shutil.which("sshd") or shutil.which("/usr/sbin/sshd")):
+        pytest.skip("needs sshd")
     if name == "mining" and bitcoind.PROGRAM is None:
         pytest.skip(bitcoind.MISSING)
     if name == "store" and (why := ssh_lab.explain_unavailable()):
