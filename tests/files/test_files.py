@@ -74,7 +74,8 @@ def test_what_is_no_file_is_named_and_left_out(server: FileServerProcess, tmp_pa
     (server.directory / "d/up").symlink_to("..")
     got = run("get", f"{at}/d", str(tmp_path / "got"))
     assert (got.exit_code, got.stderr.count("left out")) == (0, 1)
-    assert "a symbolic link" in run("cat", f"{at}/d/up").stderr
+    (server.directory / "d/out").symlink_to("../..")
+    assert "a symbolic link" in run("cat", f"{at}/d/out").stderr
     assert "File name too long" in run("put", str(source / "f"), f"{at}/{'n/' * 3_000}n").stderr
     threading.Thread(target=(source / "pipe").write_text, args=["typed"]).start()
     assert run("put", str(source / "pipe"), f"{at}/typed").exit_code == 0

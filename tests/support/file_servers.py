@@ -39,3 +39,10 @@ def contents(top: Path) -> dict[str, bytes | None]:
 
 def interrupt(*_: object) -> None:
     raise KeyboardInterrupt
+
+
+def write_files(top: Path, *names: str) -> None:
+    """Create files that each hold their own name."""
+    for name in names:
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / name).write_text(name)

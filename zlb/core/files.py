@@ -40,6 +40,15 @@ class FileKind(IntEnum):
     OTHER = 4
 
 
+class Follow(IntEnum):
+    """Which symbolic links of a path the server resolves. Servers before 0.8.0 resolve none."""
+
+    NONE = 0
+    PARENTS = 1
+    """All but the last name, like `lstat`."""
+    ALL = 2
+
+
 class Attributes(Struct, array_like=True, frozen=True, gc=False, tag=1):
     """What is known of a file without reading it. `version` changes with its content; times in ns."""
 
@@ -107,6 +116,7 @@ class Lookup(FileOperation, frozen=True, tag=1):
     """Return the attributes of the file of that name."""
 
     path: FilePath
+    follow: Follow = Follow.NONE
 
 
 class ListDirectory(FileOperation, frozen=True, tag=2):
@@ -115,6 +125,7 @@ class ListDirectory(FileOperation, frozen=True, tag=2):
     path: FilePath
     after: FilePath
     count: Annotated[int, Meta(ge=1, le=limits.LISTING_ENTRIES_MAX)]
+    follow: Follow = Follow.NONE
 
 
 class ReadFile(FileOperation, frozen=True, tag=3):

@@ -529,6 +529,10 @@ FILE_READ_BYTES_MAX = 1 << 20
 """The data of one read request. Half of it is a quarter slower, and twice as much no faster (on loopback)."""
 FILE_PATH_BYTES_MAX = 4096
 """A longer path is refused as UNIX does (ENAMETOOLONG)."""
+FILE_LINKS_MAX = 40
+"""Symbolic links that a file server follows in one path, as in Linux. More count as a cycle."""
+FILE_CONNECTIONS_IDLE_MAX = 16
+"""Connections of ended threads that a file client keeps for new ones: twice pyarrow's I/O threads."""
 FILE_NAME_BYTES_MAX = 255
 """One name of a path."""
 LISTING_ENTRIES_MAX = 2_000

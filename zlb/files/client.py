@@ -6,7 +6,7 @@ import errno
 import io
 import os
 import pathlib
-import threading
+import posixpath
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -14,7 +14,7 @@ from functools import partial
 from typing import IO, Any
 
 from zlb.core import files
-from zlb.core.files import Attributes, Content, FileKind, FileResult, Handle, Listing, NamedFile
+from zlb.core.files import Attributes, Content, FileKind, FileResult, Follow, Handle, Listing, NamedFile
 from zlb.core.limits import (
     FILE_PATH_BYTES_MAX,
     FILE_PIECE_BYTES,
@@ -26,7 +26,7 @@ from zlb.drivers.file_names import check_name, encode_name
 from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import parse_address
-from zlb.files.connection import PATIENCE_NS, FileConnection, MaybeDone
+from zlb.files.connection import LINK_ERRORS, PATIENCE_NS, FileConnection, MaybeDone, ThreadConnections
 from zlb.files.permissions import DEFAULT_FILE_MODE
 from zlb.files.replacement import Replacement
 from zlb.files.stable_writer import StableWriter
@@ -55,23 +55,19 @@ class FileClient:
         self._state_dir = pathlib.Path(state_dir or default_state_dir())
         self.endpoint, _ = parse_address(address)
         self._patience_ns = patience_ns
-        self._local = threading.local()
+        self._connections = ThreadConnections(self.endpoint, self._state_dir, patience_ns)
 
     @property
     def connection(self) -> FileConnection:
         """The connection of this thread."""
-        found: FileConnection | None = getattr(self._local, "connection", None)
-        if found is None or self._local.process != os.getpid():
-            found = self._local.connection = FileConnection(self.endpoint, self._state_dir, self._patience_ns)
-            self._local.process = os.getpid()
-        return found
+        if self._connections.process != os.getpid():
+            self._connections = ThreadConnections(self.endpoint, self._state_dir, self._patience_ns)
+        return self._connections.get()
 
     def close(self) -> None:
         """Close the connection of this thread. It opens again when it is needed."""
-        found: FileConnection | None = getattr(self._local, "connection", None)
-        if found is not None and self._local.process == os.getpid():
-            found.close()
-        self._local.connection = None
+        if self._connections.process == os.getpid():
+            self._connections.close()
 
     def __enter__(self) -> FileClient:
         return self
@@ -79,21 +75,48 @@ class FileClient:
     def __exit__(self, *error: object) -> None:
         self.close()
 
-    def stat(self, path: Path) -> Attributes:
-        """Return the attributes of a path."""
-        return _attributes(self._ask(files.Lookup(_encode(path)), path))
+    def stat(self, path: Path, *, follow_links: bool = False) -> Attributes:
+        """Return the attributes of a path. If it names a link, `follow_links` returns those of its target."""
+        follow = Follow.ALL if follow_links else Follow.PARENTS
+        try:
+            found = self._look_up(path, follow)
+        except NotADirectoryError:
+            self._refuse_unresolved(posixpath.dirname(_encode(path)), path)
+            raise
+        if follow_links and found.kind is FileKind.SYMLINK:
+            raise link_error(path)
+        return found
 
-    def list(self, path: Path, after: bytes = b"") -> Iterator[NamedFile]:
+    def _look_up(self, path: Path, follow: Follow) -> Attributes:
+        return _attributes(self._ask(files.Lookup(_encode(path), follow), path))
+
+    def _refuse_unresolved(self, directory: bytes, shown: Path) -> None:
+        """Raise ELOOP if a link has caused ENOTDIR, as on servers before 0.8.0. Readers take that for absence."""
+        while directory:
+            with suppress(NotADirectoryError):
+                if self._look_up(directory, Follow.ALL).kind is FileKind.SYMLINK:
+                    raise link_error(shown)
+                return
+            directory = posixpath.dirname(directory)
+
+    def list(self, path: Path, after: bytes = b"", *, follow_links: bool = True) -> Iterator[NamedFile]:
         """Return the entries of a directory whose names come after `after`, sorted by name, without temporary files.
 
-        Each has a `name` and `attributes`.
+        Each has a `name` and `attributes`. `follow_links` concerns `path` itself: entries describe links as links.
         """
-        return (entry for entry in self._list_all(path, after) if not files.is_partial(entry.name))
+        try:
+            for entry in self._list_all(path, after, Follow.ALL if follow_links else Follow.PARENTS):
+                if not files.is_partial(entry.name):
+                    yield entry
+        except NotADirectoryError:
+            if follow_links:
+                self._refuse_unresolved(_encode(path), path)
+            raise
 
-    def _list_all(self, path: Path, after: bytes = b"") -> Iterator[NamedFile]:
+    def _list_all(self, path: Path, after: bytes = b"", follow: Follow = Follow.NONE) -> Iterator[NamedFile]:
         more = True
         while more:
-            listing = self._ask(files.ListDirectory(_encode(path), after, LISTING_ENTRIES_MAX), path)
+            listing = self._ask(files.ListDirectory(_encode(path), after, LISTING_ENTRIES_MAX, follow), path)
             assert isinstance(listing, Listing)
             try:
                 for entry in listing.entries:
@@ -183,7 +206,12 @@ class FileClient:
     def open_raw(self, path: Path, flags: int) -> RemoteFile:
         """Open a file without a buffer. `flags` are those of `os.open`."""
         access = flags & (os.O_RDONLY | os.O_WRONLY | os.O_RDWR)
-        found = self.create(path, bool(flags & os.O_EXCL)) if flags & os.O_CREAT else self.stat(path)
+        if flags & os.O_CREAT:
+            found = self.create(path, bool(flags & os.O_EXCL))
+        elif access == os.O_RDONLY and not flags & os.O_TRUNC:
+            found = self.stat(path, follow_links=True)
+        else:
+            found = self._look_up(path, Follow.NONE)
         if found.kind is FileKind.DIRECTORY:
             raise os_error(errno.EISDIR, path)
         is_readable, is_writable = access != os.O_WRONLY, access != os.O_RDONLY
@@ -345,6 +373,11 @@ class RemoteFile(io.RawIOBase):
         self._ahead.stop()
         self._client.resize(self._handle, size, self.name)
         return size
+
+
+def link_error(path: Path) -> OSError:
+    """Return the error for a path with a link that the server does not follow."""
+    return OSError(errno.ELOOP, LINK_ERRORS[errno.ELOOP], path)
 
 
 def _attributes(result: FileResult | None) -> Attributes:

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import errno
+import os
 import secrets
+import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
@@ -16,8 +20,9 @@ from zlb.core.errors import ErrorCode
 from zlb.core.events import FileAnswered
 from zlb.core.files import Attributes, FileResult, Handle, Listing, Operation
 from zlb.core.ids import Address, Endpoint, NodeId
-from zlb.core.limits import MS, SECOND
+from zlb.core.limits import FILE_CONNECTIONS_IDLE_MAX, MS, SECOND
 from zlb.core.message import Message
+from zlb.drivers.bus import Bus
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.signals import limit_poll
 from zlb.files.address import show_address
@@ -32,6 +37,12 @@ CONNECT_NS = 5 * SECOND
 """A server that has never answered is waited for this long."""
 PATIENCE_NS = 120 * SECOND
 """How long to wait for a server that has answered before: it may be restarting."""
+LINK_ERRORS = {
+    errno.ELOOP: "a symbolic link that the server does not follow: since 0.8.0, it follows those that stay "
+    "inside its directory, and only for reading",
+    errno.ENOLINK: "a symbolic link that is broken or circular",
+}
+"""What a server means by these errors."""
 
 
 class NoFileServer(OSError):
@@ -45,16 +56,29 @@ class MaybeDone(BlockingIOError):
 class FileConnection:
     """The connections of one thread with file servers. All methods block, and raise `OSError` as system calls do.
 
-    `server` is where names are looked up. Handles may belong to other servers, which it names.
+    `server` is where names are looked up. Handles may belong to other servers, which it names. `answered` holds the
+    servers that have answered any connection of the same client, and are therefore worth `patience_ns`.
     """
 
-    def __init__(self, server: Endpoint, state_dir: Path, patience_ns: int = PATIENCE_NS) -> None:
+    def __init__(
+        self,
+        server: Endpoint,
+        state_dir: Path,
+        patience_ns: int = PATIENCE_NS,
+        answered: set[Endpoint] | None = None,
+    ) -> None:
         self.server, self.patience_ns = server, patience_ns
+        self._answered = set() if answered is None else answered
+        self._lock = threading.RLock()
+        """A file that is being written keeps its connection, even if another thread continues it."""
         self.requests = 0
         """The number of requests sent, for statistics."""
         name = f"f-{secrets.token_hex(8)}"
         self._name = name
         self._bus = open_bus(NodeId(name), state_dir, (server,))
+        # The threads of libraries never call `close`. At exit, an open file may still need the bus.
+        self._close_bus = weakref.finalize(self, _close_unless_forked, self._bus, os.getpid())
+        self._close_bus.atexit = False
         self._calls: dict[Endpoint, FileCalls] = {}
         self._servers: dict[int, Endpoint] = {}
         """Which endpoint serves the handles of a server."""
@@ -69,12 +93,13 @@ class FileConnection:
 
     def close(self) -> None:
         """Close all connections."""
-        self._bus.close()
+        self._close_bus()
 
     def ask(self, operation: Operation, name: str | bytes | None = None) -> FileResult | None:
         """Have one operation performed, and return its result. `name` is for errors."""
-        endpoint, sequence = self._start(operation)
-        return self._finish(endpoint, sequence, name)
+        with self._lock:
+            endpoint, sequence = self._start(operation)
+            return self._finish(endpoint, sequence, name)
 
     def ask_all(
         self, operations: Iterable[Operation], name: str | bytes | None = None
@@ -112,14 +137,20 @@ class FileConnection:
         name: str | bytes | None,
     ) -> Iterator[T]:
         started: deque[tuple[Endpoint, int]] = deque()
+
+        def finish_oldest() -> T:
+            with self._lock:
+                return finish(*started.popleft(), name)
+
         try:
             for operation in operations:
-                started.append(self._start(operation))
+                with self._lock:
+                    started.append(self._start(operation))
                 if len(started) >= (most := limit_in_flight(operation)):
                     while len(started) > most - most // 4:  # sent together, requests wake fewer threads
-                        yield finish(*started.popleft(), name)
+                        yield finish_oldest()
             while started:
-                yield finish(*started.popleft(), name)
+                yield finish_oldest()
         finally:
             self._unwanted.extend(started)
 
@@ -148,7 +179,7 @@ class FileConnection:
         while (answer := self._answers.pop((endpoint, sequence), None)) is None:
             now = time.monotonic_ns()
             if now - max(began, calls.progress_at) >= (
-                self.patience_ns if calls.is_answered else min(CONNECT_NS, self.patience_ns)
+                self.patience_ns if endpoint in self._answered else min(CONNECT_NS, self.patience_ns)
             ):
                 calls.forget(sequence)
                 if mismatch := self._bus.explain_silence(endpoint):
@@ -163,7 +194,7 @@ class FileConnection:
         if answer.error:
             number = getattr(errno, answer.error, errno.EIO)
             kind = MaybeDone if number == errno.EAGAIN and answer.is_retry else OSError
-            raise kind(number, os_error(number).strerror, name)
+            raise kind(number, LINK_ERRORS.get(number, os_error(number).strerror), name)
         if answer.files:
             for handle in _find_handles(answer.result):
                 self._servers[handle.server] = answer.files
@@ -190,6 +221,7 @@ class FileConnection:
     def _on_message(self, src: Address, message: Message) -> None:
         calls = self._calls.get(Endpoint(src))
         if isinstance(message, FileReply) and calls is not None:
+            self._answered.add(calls.server)
             self._perform(calls.server, calls.on_reply(time.monotonic_ns(), message))
         elif isinstance(message, TransferProgress) and calls is not None:
             calls.on_progress(time.monotonic_ns())
@@ -209,6 +241,57 @@ class FileConnection:
                     self._bus.hang_up(who)
                 case Emit(FileAnswered() as answered):
                     self._answers[endpoint, answered.sequence] = answered
+
+
+class ThreadConnections:
+    """The connections of one client in one process. Each thread borrows one until it ends.
+
+    To Python, a thread of a C++ library such as pyarrow ends after every callback. Without reuse, each of its reads
+    would dial the server again.
+    """
+
+    def __init__(self, server: Endpoint, state_dir: Path, patience_ns: int) -> None:
+        self.process = os.getpid()
+        self._settings = server, state_dir, patience_ns
+        self._answered: set[Endpoint] = set()
+        self._idle: deque[FileConnection] = deque(maxlen=FILE_CONNECTIONS_IDLE_MAX)
+        self._local = threading.local()
+
+    def get(self) -> FileConnection:
+        """Return the connection of this thread."""
+        loan: _Loan | None = getattr(self._local, "loan", None)
+        if loan is None:
+            try:
+                connection = self._idle.pop()
+            except IndexError:
+                connection = FileConnection(*self._settings, self._answered)
+            loan = self._local.loan = _Loan(connection, self._idle)
+        return loan.connection
+
+    def close(self) -> None:
+        """Close the connection of this thread, and drop the idle ones."""
+        loan: _Loan | None = vars(self._local).pop("loan", None)
+        if loan is not None:
+            loan.returns_to = None
+            loan.connection.close()
+        self._idle.clear()
+
+
+@dataclass
+class _Loan:
+    """A connection in a thread's local storage, which Python clears when the thread ends."""
+
+    connection: FileConnection
+    returns_to: deque[FileConnection] | None
+
+    def __del__(self) -> None:
+        if self.returns_to is not None:
+            self.returns_to.append(self.connection)
+
+
+def _close_unless_forked(bus: Bus, owner: int) -> None:
+    if os.getpid() == owner:
+        bus.close()
 
 
 def _find_handles(result: FileResult | None) -> list[Handle]:

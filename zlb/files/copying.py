@@ -59,8 +59,10 @@ def get(
     path = posixpath.normpath(b"/" + path.lstrip(b"/")).lstrip(b"/")
     if (name := posixpath.basename(path)) and target.is_dir():
         check_name(name)
-    if client.stat(path).kind is FileKind.DIRECTORY:
-        _Download(client, path, encode_name(target.resolve()), on_progress, on_skip).run(name, into)
+    found = client.stat(path, follow_links=True)
+    if found.kind is FileKind.DIRECTORY:
+        resolved = found.handle.path or path  # the handles of a directory server have no path
+        _Download(client, resolved, encode_name(target.resolve()), on_progress, on_skip).run(name, into)
     else:
         file = target / decode_name(name) if target.is_dir() else target
         download(client, path, find_replaceable(file), on_progress)

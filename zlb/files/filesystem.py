@@ -9,50 +9,45 @@ import errno
 import io
 import logging
 import os
-import sys
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
 from fsspec.core import get_compression
-from fsspec.spec import AbstractBufferedFile
 from fsspec.utils import isfilelike
 
 from zlb.core.files import Attributes, FileKind
-from zlb.core.limits import FILE_PIECE_BYTES
-from zlb.drivers.file_names import decode_name, encode_name
+from zlb.drivers.file_names import encode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import SCHEME, show_address
-from zlb.files.client import FileClient, ReadAhead
+from zlb.files.client import FileClient, link_error
 from zlb.files.connection import PATIENCE_NS
 from zlb.files.copying import MODES_LOST, find_replaceable, is_special
+from zlb.files.dry_run import DryRun, check_lengths, unzip
+from zlb.files.fsspec_file import CompressedWriter, MountedWriter, ZlbFile, is_called_by_mount
+from zlb.files.listings import Listings
+from zlb.files.moves import MovePlan, Pair, check_distinct_targets, check_sources_survive, choose_target
 from zlb.files.permissions import ALL_BITS, directory_mode
-from zlb.files.replacement import find_new_failure, warn_unsaved
-from zlb.files.stable_writer import StableWriter
 from zlb.files.transfers import CopySource, OnProgress, download, open_local, retry_if_replaced, stage
 from zlb.files.trees import RemoteTree
 
 log = logging.getLogger(__name__)
 
-KINDS = {FileKind.FILE: "file", FileKind.DIRECTORY: "directory", FileKind.SYMLINK: "link"}
 BLOCK_BYTES = 4 << 20
 """How much a file reads ahead, in eight parallel requests, and how much it collects before it writes."""
 
 
-class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
+class ZlbFileSystem(Listings):
     """The files of the server at `host` and `port`.
 
     `patience_s`: how long a server that went away is waited for. `auto_mkdir`: whether a new file creates the
     directories above it, as with fsspec's local files. `state_dir` holds this machine's keys.
     """
 
-    protocol = "zlb"
-    root_marker = "/"
     blocksize = BLOCK_BYTES
 
     def __init__(
@@ -70,15 +65,6 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
             f"{SCHEME}{host}{f':{port}' if port else ''}", int(patience_s * 1e9), state_dir
         )
 
-    @classmethod
-    def _strip_protocol(cls, path: Any) -> Any:
-        if isinstance(path, list):
-            return [cls._strip_protocol(one) for one in path]
-        path = os.fspath(path)
-        if path.startswith(SCHEME):
-            path = path.removeprefix(SCHEME).partition("/")[2]
-        return "/" + path.strip("/")
-
     @staticmethod
     def _get_kwargs_from_urls(path: str) -> dict[str, Any]:
         if not path.startswith(SCHEME):
@@ -93,23 +79,6 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Return the address of a path."""
         return show_address(self.client.endpoint, encode_name(self._strip_protocol(name)).lstrip(b"/"))
 
-    def info(self, path: str, **options: Any) -> dict[str, Any]:
-        """Return the attributes of a path."""
-        path = self._strip_protocol(path)
-        return _describe(path, self.client.stat(path))
-
-    def ls(self, path: str, detail: bool = True, **options: Any) -> list[Any]:
-        """Return the entries of a directory, or the one file of that name."""
-        path = self._strip_protocol(path)
-        start = path.rstrip("/") + "/"
-        try:
-            entries = [
-                _describe(start + decode_name(one.name), one.attributes) for one in self.client.list(path)
-            ]
-        except NotADirectoryError:
-            entries = [self.info(path)]
-        return entries if detail else [entry["name"] for entry in entries]
-
     def mkdir(self, path: str, create_parents: bool = True, **options: Any) -> None:
         """Create a directory."""
         path = self._strip_protocol(path)
@@ -118,7 +87,8 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         except FileNotFoundError:
             if not create_parents:
                 raise
-            self.makedirs(path)
+            self.makedirs(self._parent(path), exist_ok=True)
+            self.client.make_directory(path)
 
     def makedirs(self, path: str, exist_ok: bool = False) -> None:
         """Create a directory and those above it."""
@@ -126,10 +96,10 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         if exist_ok and self.isdir(path):
             return
         try:
-            self.client.make_directory(path)
-        except FileNotFoundError:
-            self.makedirs(self._parent(path), exist_ok=True)
-            self.client.make_directory(path)
+            self.mkdir(path)
+        except FileExistsError:  # another writer may have been faster
+            if not (exist_ok and self.isdir(path)):
+                raise
 
     def rmdir(self, path: str) -> None:
         """Remove an empty directory."""
@@ -142,13 +112,86 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.client.remove(path)
         except IsADirectoryError:
             self.client.remove_directory(path)
+        except NotADirectoryError:
+            if self.exists(path):  # it lies behind a link, and zarr would take this error for "already gone"
+                raise link_error(path) from None
+            raise
+
+    def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+        """Remove files or trees. A link is removed itself, and its target stays."""
+        names = DryRun(self.client, follows_links=False)
+        for name in reversed(names.expand_path(path, recursive=recursive, maxdepth=maxdepth)):
+            self.rm_file(name)
+
+    def copy(
+        self,
+        path1: Any,
+        path2: Any,
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        on_error: str | None = None,
+        **options: Any,
+    ) -> None:
+        """Copy within the server. Nothing is copied if one source would overwrite another, or its copy."""
+        check_lengths(path1, path2)
+        plan = DryRun(self.client, follows_links=True)
+        plan.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error=on_error)
+        if recursive:
+            plan.refuse_links()
+        check_distinct_targets(plan.files)
+        check_sources_survive(plan.files)
+        if recursive:  # fsspec would skip files whose target directory is missing, as if they had vanished
+            self._make_parents(plan.pairs)
+        super().copy(*unzip(plan.pairs), recursive=recursive, on_error=on_error, **options)
+
+    def get(
+        self,
+        rpath: Any,
+        lpath: Any,
+        recursive: bool = False,
+        callback: Any = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **options: Any,
+    ) -> None:
+        """Download files or trees. Nothing is copied if two files would get the same name."""
+        check_lengths(rpath, lpath)
+        plan = DryRun(self.client, follows_links=True)
+        plan.get(rpath, lpath, recursive=recursive, maxdepth=maxdepth)
+        if recursive:
+            plan.refuse_links()
+        check_distinct_targets([pair for pair in plan.files if not _is_stream(pair.target)])
+        super().get(*unzip(plan.pairs), callback=callback, **options)
+
+    def put(
+        self,
+        lpath: Any,
+        rpath: Any,
+        recursive: bool = False,
+        callback: Any = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **options: Any,
+    ) -> None:
+        """Upload files or trees. Nothing is copied if two files would get the same name."""
+        check_lengths(lpath, rpath)
+        plan = DryRun(self.client, follows_links=True)
+        plan.put(lpath, rpath, recursive=recursive, maxdepth=maxdepth)
+        check_distinct_targets(plan.files)
+        super().put(*unzip(plan.pairs), callback=callback, **options)
+
+    def pipe_file(self, path: str, value: bytes, *arguments: Any, **options: Any) -> None:
+        """Store a whole file. Like `put_file`, it creates missing directories, which zarr relies on."""
+        try:
+            super().pipe_file(path, value, *arguments, **options)
+        except FileNotFoundError:
+            self.makedirs(self._parent(path), exist_ok=True)
+            super().pipe_file(path, value, *arguments, **options)
 
     def cp_file(self, path1: str, path2: str, **options: Any) -> None:
         """Copy a file or create a directory within the server, with the permissions of the source."""
         path1 = self._strip_protocol(path1)
 
         def copy() -> None:
-            found = self.client.stat(path1)
+            found = self.client.stat(path1, follow_links=True)
             if found.kind is FileKind.DIRECTORY:
                 self._make_directory_like(path2, found.mode)
                 return
@@ -187,11 +230,11 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         **options: Any,
     ) -> None:
         """Download a file as `zlb files get` does, or create a directory. Streams and devices are written to."""
-        if outfile is not None or isfilelike(lpath) or is_special(Path(os.fsdecode(lpath))):
+        if outfile is not None or _is_stream(lpath):
             super().get_file(rpath, lpath, callback=callback, outfile=outfile, **options)
             return
         rpath, target = self._strip_protocol(rpath), Path(os.fsdecode(lpath))
-        found = self.client.stat(rpath)
+        found = self.client.stat(rpath, follow_links=True)
         target.parent.mkdir(parents=True, exist_ok=True)
         if found.kind is FileKind.DIRECTORY:
             target.mkdir(directory_mode(found.mode), exist_ok=True)
@@ -216,22 +259,46 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.makedirs(self._parent(path), exist_ok=True)
             RemoteTree(self.client).make_directories({encode_name(path).lstrip(b"/"): source_mode})
 
+    def _make_parents(self, pairs: list[Pair]) -> None:
+        """Create the directories that the targets need, except those that are targets themselves."""
+        targets = {pair.target for pair in pairs}
+        for parent in sorted({self._parent(target) for target in targets} - targets):
+            self.makedirs(parent, exist_ok=True)
+
     def mv(
-        self, path1: str, path2: str, recursive: bool = False, maxdepth: int | None = None, **options: Any
+        self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any
     ) -> None:
-        """Rename a file or directory; several files, named by a pattern or a list, are copied."""
-        if (
-            isinstance(path1, str)
-            and isinstance(path2, str)
-            and not set(path1) & set("*?[")
-            and maxdepth is None
-        ):
-            path1, path2 = self._strip_protocol(path1), self._strip_protocol(path2)
-            if self.isdir(path2):
-                path2 = f"{path2.rstrip('/')}/{path1.rpartition('/')[2]}"
-            self.client.rename(path1, path2)
+        """Move files or directories by renaming them. Nothing is moved if that would lose one of them."""
+        has_list = isinstance(path1, list) or isinstance(path2, list)
+        if has_list or maxdepth is not None or self._is_pattern(path1):
+            pairs = DryRun(self.client, follows_links=False).pair_moves(path1, path2, recursive, maxdepth)
+            plan = MovePlan(self.client, pairs, merges=True)
+            self._make_parents(plan.renames)
         else:
-            super().mv(path1, path2, recursive=recursive, maxdepth=maxdepth, **options)
+            source, target = self._strip_protocol(path1), self._strip_protocol(path2)
+            if os.fspath(path2).endswith("/"):
+                target += "/"
+            pair = Pair(source, choose_target(self.client, source, target))
+            plan = MovePlan(self.client, [pair], merges=False)
+            if self.auto_mkdir or target.endswith("/"):
+                self._make_parents(plan.renames)
+        for pair in plan.renames:
+            self._rename(pair)
+        for directory in plan.emptied:
+            self.rmdir(directory)
+
+    def _rename(self, pair: Pair) -> None:
+        """Rename, or copy and remove where the server's directory spans several file systems."""
+        try:
+            self.client.rename(*pair)
+        except OSError as error:
+            if error.errno != errno.EXDEV or self._intrans:  # a transaction could still discard the copies
+                raise
+            sources = DryRun(self.client, follows_links=False).find(pair.source, withdirs=True)
+            targets = [pair.target + source.removeprefix(pair.source) for source in sources]
+            self.copy(sources, targets, recursive=True, on_error="raise")
+            for source in reversed(sources):
+                self.rm_file(source)
 
     def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
         """Create an empty file. With `truncate` false, keep one that exists."""
@@ -250,7 +317,7 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def ukey(self, path: str) -> str:
         """Return a text that changes whenever the content does."""
-        found = self.client.stat(self._strip_protocol(path))
+        found = self.client.stat(self._strip_protocol(path), follow_links=True)
         return f"{found.handle.number}-{found.handle.generation}-{found.version}"
 
     def cat_file(self, path: str, start: int | None = None, end: int | None = None, **options: Any) -> bytes:
@@ -258,7 +325,7 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         path = self._strip_protocol(path)
 
         def read() -> bytes:
-            found = self.client.stat(path)
+            found = self.client.stat(path, follow_links=True)
             begin, stop, _ = slice(start, end).indices(found.size)
             return self.client.read(found.handle, begin, max(stop - begin, 0), path)
 
@@ -284,7 +351,7 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         with ExitStack() as opened:
             file = opened.enter_context(super().open(path, binary_mode, block_size, cache_options, **options))
             if codec := get_compression(self._strip_protocol(path), compression):
-                file = _CompressedWriter(compr[codec](file, mode=mode[0]), file)
+                file = CompressedWriter(compr[codec](file, mode=mode[0]), file)
             if "b" not in mode:
                 file = io.TextIOWrapper(file, **text)
             opened.pop_all()
@@ -299,7 +366,8 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         cache_options: dict[str, Any] | None = None,
         **options: Any,
     ) -> ZlbFile:
-        return ZlbFile(
+        kind = MountedWriter if mode == "wb" and is_called_by_mount() else ZlbFile
+        return kind(
             self, path, mode, block_size or BLOCK_BYTES, autocommit, cache_options=cache_options, **options
         )
 
@@ -314,143 +382,9 @@ class ZlbFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return self.client.create(path, exclusive)
 
 
-class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
-    """An open file. A written one gets its name when it is closed, so that others see the old or the new content."""
-
-    loc: int
-
-    def __init__(self, fs: ZlbFileSystem, path: str, mode: str, *arguments: Any, **options: Any) -> None:
-        self._client, self._replacement = fs.client, fs.client.prepare_replacement(path)
-        self._earlier_error = sys.exception()
-        self._writer: StableWriter | None = None
-        if mode in ("rb", "ab"):
-            found = fs.client.stat(path) if mode == "rb" else fs.create(path)
-            self._handle = found.handle
-            if mode == "rb":
-                options["size"] = found.size
-                self._ahead = ReadAhead(fs.client, found.handle, path)
-        elif fs.auto_mkdir:
-            fs.makedirs(fs._parent(path), exist_ok=True)
-        if mode == "xb":
-            self._replacement.reserve(fs.client.connection)
-        super().__init__(fs, path, mode, *arguments, **options)
-
-    def seek(self, loc: int, whence: int = os.SEEK_SET) -> int:
-        """Move to an offset. Unlike in fsspec, a writer can too: FUSE mounts and zipfile need that."""
-        if self.mode != "rb" and (loc, whence) == (self.loc, os.SEEK_SET):
-            return loc
-        if self.mode not in ("wb", "xb") or self.closed or self.forced:
-            return int(super().seek(loc, whence))
-        try:
-            if self._writer is None:
-                self.offset = 0
-                self._initiate_upload()
-            self._upload_chunk()
-        except BaseException:
-            self.discard()
-            raise
-        if whence == os.SEEK_END:
-            loc += self._client.get_attributes(self._handle, self.path).size
-        elif whence == os.SEEK_CUR:
-            loc += self.loc
-        if loc < 0:
-            raise ValueError("Seek before start of file")
-        self.loc, self.offset, self.buffer = loc, loc, io.BytesIO()
-        return loc
-
-    def flush(self, force: bool = False) -> None:
-        """Send a full buffer, or with `force` finish the file.
-
-        fsspec's `OpenFile`, pandas and pyarrow call a plain `close()` while an exception unwinds them. So a file that
-        is closed while a new exception is being handled keeps its old content, with a warning.
-        """
-        if (
-            force
-            and not self.closed
-            and self.mode in ("wb", "xb")
-            and (error := find_new_failure(self._earlier_error))
-        ):
-            warn_unsaved(self.path, error)
-            self.discard()
-            return
-        try:
-            super().flush(force)
-        except ValueError:  # it is closed already, and may be waiting for its transaction
-            raise
-        except BaseException:
-            self.discard()
-            raise
-
-    def _fetch_range(self, start: int, end: int) -> bytes:
-        return b"".join(self._ahead.read(start, end - start))
-
-    def _initiate_upload(self) -> None:
-        if self.mode != "ab":
-            self._handle = self._replacement.begin(self._client.connection)
-            self._writer = StableWriter(self._client.connection, self._handle, self.path)
-
-    def _upload_chunk(self, final: bool = False) -> None:
-        data = self.buffer.getvalue()
-        if self._writer is None:
-            for at in range(0, len(data), FILE_PIECE_BYTES):
-                self._client.append(self._handle, data[at : at + FILE_PIECE_BYTES], self.path)
-            return
-        self._writer.write(self.offset, data)
-        if final:
-            self._writer.sync()
-            if self.autocommit:
-                self.commit()
-
-    def commit(self) -> None:
-        """Give the new content its name."""
-        try:
-            self._replacement.commit(self._client.connection)
-        finally:
-            self._replacement.discard(self._client.connection)
-
-    def discard(self) -> None:
-        """Remove the new content, and close the file."""
-        self.closed = True
-        self._replacement.discard(self._client.connection)
-
-
-class _CompressedWriter(io.BufferedIOBase):
-    """Closes a file together with its compressor."""
-
-    def __init__(self, compressor: Any, file: ZlbFile) -> None:
-        self._compressor, self._file = compressor, file
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._compressor, name)
-
-    def writable(self) -> bool:
-        return True
-
-    def write(self, data: Any) -> Any:
-        return self._compressor.write(data)
-
-    def tell(self) -> Any:
-        return self._compressor.tell()
-
-    def close(self) -> None:
-        super().close()
-        with self._file:
-            self._compressor.close()
-
-
 def _report_to(callback: Any) -> OnProgress:
     return lambda done, _size: callback.absolute_update(done)
 
 
-def _describe(path: str, found: Attributes) -> dict[str, Any]:
-    return {
-        "name": path,
-        "size": found.size,
-        "type": KINDS.get(found.kind, "other"),
-        "created": found.created_ns / 1e9,
-        "mtime": found.modified_ns / 1e9,
-        "mode": found.mode,
-        "nlink": found.links,
-        "ino": found.handle.number,
-        "islink": found.kind is FileKind.SYMLINK,
-    }
+def _is_stream(target: Any) -> bool:
+    return isfilelike(target) or is_special(Path(os.fsdecode(target)))

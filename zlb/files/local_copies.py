@@ -35,7 +35,7 @@ def fetch(
     directory.mkdir(parents=True, exist_ok=True)
     with FileClient(address, state_dir=state_dir) as client:
         try:
-            found = client.stat(path)
+            found = client.stat(path, follow_links=True)
         except OSError as error:
             error.filename = error.filename and address
             raise

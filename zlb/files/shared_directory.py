@@ -1,7 +1,8 @@
-"""Shares a directory with other machines. Paths are followed name by name, and symbolic links never.
+"""Shares a directory with other machines. Paths are opened name by name, and never through a symbolic link.
 
 Each name is opened below the directory that was opened before (`openat`, `O_NOFOLLOW`). So neither `..` nor a link, nor
-a rename at the wrong moment, leads out of the shared directory.
+a rename at the wrong moment, leads out of the shared directory. For readers, `links` first rewrites a path with links
+into one without.
 """
 
 from __future__ import annotations
@@ -21,8 +22,18 @@ from pathlib import Path
 from typing import TypeVar
 
 from zlb.core import files
-from zlb.core.files import Attributes, FileResult, Handle, Listing, NamedFile, is_partial, split_names
-from zlb.core.limits import OPEN_FILES_MAX, PARTIAL_FILE_KEPT_NS
+from zlb.core.files import (
+    Attributes,
+    FileKind,
+    FileResult,
+    Follow,
+    Handle,
+    Listing,
+    NamedFile,
+    is_partial,
+    split_names,
+)
+from zlb.core.limits import FILE_PATH_BYTES_MAX, OPEN_FILES_MAX, PARTIAL_FILE_KEPT_NS
 from zlb.drivers.file_names import check_name
 from zlb.drivers.system.birth_times import birth_time_ns
 from zlb.drivers.system.durable_files import sync_file
@@ -35,6 +46,7 @@ from zlb.drivers.system.raw_files import (
 )
 from zlb.files.file_batches import read_batch, write_batch
 from zlb.files.file_contents import FileContents, describe, handle_key
+from zlb.files.links import LinkResolver
 from zlb.files.permissions import settle_mode
 from zlb.files.quota import Quota
 from zlb.store.versions import Signature, sign_contents
@@ -62,6 +74,7 @@ class SharedDirectory(FileContents):
     ) -> None:
         super().__init__(open_files_max)
         self._root = os.open(root, os.O_RDONLY | O_DIRECTORY)
+        self._links = LinkResolver(root, self._directory)
         self._writable = writable
         self.quota = None if bytes_max is None else Quota(self._root, bytes_max)
         self._listings: OrderedDict[Signature, list[bytes]] = OrderedDict()
@@ -114,10 +127,12 @@ class SharedDirectory(FileContents):
         match operation:
             case files.GetAttributes() | files.ReadFile():  # most are, and each case takes its time
                 pass
-            case files.Lookup(path):
-                return self._look_up(path)
-            case files.ListDirectory(path, after, count):
-                return self._list(path, after, count)
+            case files.Lookup(path, follow):
+                return self._look_up_through_links(path, follow)
+            case files.ListDirectory(path, after, count, follow):
+                with suppress(NotADirectoryError):  # which a link causes too
+                    return self._list(path, after, count)
+                return self._list(self._resolve(path, follow), after, count)
             case files.ReadFiles() | files.WriteFiles():
                 return self._perform_batch(operation)
             case files.SetModified(handle, modified_ns):
@@ -211,6 +226,24 @@ class SharedDirectory(FileContents):
             raise os_error(errno.ESTALE)
         return number
 
+    def _resolve(self, path: bytes, follow: Follow) -> bytes:
+        names = split_path(path)
+        if follow is Follow.ALL:
+            names = self._links.resolve(names)
+        elif follow is Follow.PARENTS:
+            names = self._links.resolve(names[:-1]) + names[-1:]
+        resolved = b"/".join(names)
+        if len(resolved) > FILE_PATH_BYTES_MAX:  # it would not fit in a handle
+            raise os_error(errno.ELOOP)
+        return resolved
+
+    def _look_up_through_links(self, path: bytes, follow: Follow) -> Attributes:
+        with suppress(NotADirectoryError):  # most paths have no link, and need only this one pass
+            found = self._look_up(path)
+            if found.kind is not FileKind.SYMLINK:
+                return found
+        return self._look_up(self._resolve(path, follow))
+
     def _look_up(self, path: bytes) -> Attributes:
         names = split_path(path)
         if not names:
@@ -281,11 +314,13 @@ class SharedDirectory(FileContents):
         """Call `act` with the path of a file, and again if it was renamed meanwhile. ESTALE if it is gone."""
         while True:
             renames = self._renames
-            try:
-                return act(self._renamed.get(handle_key(handle), handle.path))
-            except OSError as found:
-                if found.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ESTALE):
-                    raise
+            # Either path may be the outdated one: the file's directory may have been renamed since.
+            for path in (self._renamed.get(handle_key(handle), handle.path), handle.path):
+                try:
+                    return act(path)
+                except OSError as found:
+                    if found.errno not in (errno.ENOENT, errno.ENOTDIR, errno.ESTALE):
+                        raise
             with self._renaming:
                 if renames == self._renames:
                     raise os_error(errno.ESTALE)
@@ -293,7 +328,10 @@ class SharedDirectory(FileContents):
     def _open_path(self, path: bytes, handle: Handle, writing: bool) -> int:
         """Open the file at `path`. Raise ESTALE if it is not the file of `handle`."""
         with self._parent(path) as (parent, name):
-            mode = os.stat(name, dir_fd=parent, follow_symlinks=False).st_mode
+            named = os.stat(name, dir_fd=parent, follow_symlinks=False)
+            if named.st_ino != handle.number:
+                raise os_error(errno.ESTALE)
+            mode = named.st_mode
             if stat.S_ISDIR(mode):
                 raise os_error(errno.EISDIR)
             if not stat.S_ISREG(mode):  # a link, a pipe, a device

@@ -170,11 +170,11 @@ def download(client: FileClient, path: bytes, target: Path, on_progress: OnProgr
 
 
 def _download_once(client: FileClient, path: bytes, target: Path, on_progress: OnProgress) -> None:
-    there = client.stat(path)
+    there = client.stat(path, follow_links=True)
+    if there.kind is files.FileKind.DIRECTORY:
+        raise os_error(errno.EISDIR, path)
     if there.kind is not files.FileKind.FILE:
-        kinds = {files.FileKind.DIRECTORY: errno.EISDIR, files.FileKind.SYMLINK: errno.ELOOP}
-        number = kinds.get(there.kind, errno.ENOTSUP)
-        raise os_error(number, path)
+        raise os_error(errno.ENOTSUP, path)
     mode = narrow_mode(there.mode, os.fsencode(target))
     key = f"{client.endpoint} {there.handle} {there.version} {there.size} {mode}"
     partial = target.with_name(os.fsdecode(partial_name(key)))

@@ -36,7 +36,6 @@ DEFAULT_LISTEN = "tcp://127.0.0.1:7201"
 DEFAULT_BLOCKS = "tcp://127.0.0.1:7202"
 REASONS = {
     errno.EROFS: "the server is read-only unless started with zlb files serve --writable",
-    errno.ELOOP: "a symbolic link, which the server does not follow",
     errno.ENOTSUP: "not a regular file, but a pipe, device or socket",
 }
 """What a server means by an error, where the usual words for it would leave people guessing."""
@@ -75,7 +74,7 @@ def files() -> None:
 def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **given: Any) -> None:
     """Share the directory DIR until Ctrl-C: DIR/a.csv is zlb://HOST/a.csv.
 
-    Clients cannot leave DIR. Symbolic links are listed, but not followed.
+    Clients cannot leave DIR. Reads follow the symbolic links that stay inside it, and writes follow none.
 
     --quota counts the apparent size of files, and writes beyond it fail with EDQUOT.
     """
@@ -135,7 +134,7 @@ def serve_names(address: str, quiet: bool, **given: Any) -> None:
 def list_files(address: str, long: bool) -> None:
     """List a directory, or one file."""
     with _remote(address) as (client, path):
-        found = client.stat(path)
+        found = client.stat(path, follow_links=path.endswith(b"/"))
         if not _is_directory(found):
             _print_entry(path.rstrip(b"/").rpartition(b"/")[2], found, long)
             return
@@ -188,7 +187,7 @@ def get(addresses: tuple[str, ...], typed_target: str, quiet: bool) -> None:
             shown = address.rstrip("/").rpartition("/")[2]
             with _remote(address) as (client, path), _progress(shown, quiet) as on_progress:
                 name = posixpath.basename(path.rstrip(b"/"))
-                if lacks_directory and not _is_directory(client.stat(path)):
+                if lacks_directory and not _is_directory(client.stat(path, follow_links=True)):
                     raise ZlbError(f"there is no directory {target}", ExitCode.USAGE)
                 if name in copied and not _is_remote_directory(client, path):
                     on_skip(address, NAMESAKE)
@@ -258,6 +257,7 @@ def remove(addresses: tuple[str, ...], recursive: bool) -> None:
 def move(address: str, to: str) -> None:
     """Rename a file or directory, or move it into another directory of the same server."""
     from zlb.files.address import parse_address
+    from zlb.files.moves import MovePlan, Pair, choose_target
 
     with _remote(address) as (client, path):
         endpoint, new = parse_address(to)
@@ -265,9 +265,15 @@ def move(address: str, to: str) -> None:
             raise ZlbError(
                 "source and target must be on the same server: use get and put instead", ExitCode.USAGE
             )
-        if new.endswith(b"/") or not new or _is_remote_directory(client, new):
-            new = new.rstrip(b"/") + b"/" + path.rstrip(b"/").rpartition(b"/")[2]
-        client.rename(path, new)
+        source = decode_name(path)
+        try:
+            target = choose_target(client, source, decode_name(new))
+            for pair in MovePlan(client, [Pair(source, target)], merges=False).renames:
+                client.rename(*pair)
+        except OSError as error:
+            if error.filename is not None:
+                error.filename = encode_name(error.filename)  # bytes mark a path as remote
+            raise
 
 
 @contextmanager

@@ -59,7 +59,7 @@ class DescriptorShare:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # the garbage collector may close a bus during `acquire`
         self._held = self._raised_by = 0
         self._has_warned = False
 

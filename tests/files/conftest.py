@@ -1,0 +1,49 @@
+"""A file server for each module, whose directory is emptied for each test."""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import fsspec
+import pytest
+
+
+@pytest.fixture(scope="module")
+def module_server():
+    with TemporaryDirectory(dir="/dev/shm" if os.path.isdir("/dev/shm") else None) as above:
+        directory = Path(above, "exported")
+        directory.mkdir()
+        command = [sys.executable, "-m", "zlb", "files", "serve", directory, "--writable"]
+        with subprocess.Popen(
+            [*command, "--listen", "127.0.0.1:*"], stdout=subprocess.PIPE, text=True
+        ) as server:
+            try:
+                yield directory, server.stdout.readline().split()[2].rstrip("/,")
+            finally:
+                server.terminate()
+
+
+@pytest.fixture
+def exported(module_server):
+    directory, _ = module_server
+    for path in directory.iterdir():
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink()
+    return directory
+
+
+@pytest.fixture
+def url(module_server):
+    return module_server[1]
+
+
+@pytest.fixture
+def remote(url, exported):
+    filesystem, _ = fsspec.url_to_fs(url, skip_instance_cache=True)
+    with filesystem.client:
+        yield filesystem

@@ -1,0 +1,147 @@
+"""Nothing that exists looks absent, and no link leads out of the exported directory."""
+
+import errno
+import os
+import random
+import sys
+from contextlib import closing, suppress
+from itertools import count
+
+import fsspec
+import pytest
+
+from tests.support.file_servers import contents, write_files
+from tests.support.processes import free_endpoints
+from zlb.core.files import Follow, Lookup
+from zlb.files import fetch
+from zlb.files.connection import NoFileServer
+from zlb.files.shared_directory import SharedDirectory
+
+pytestmark = pytest.mark.slow
+
+
+def error_of(function, *arguments, **options):
+    with pytest.raises(OSError) as caught:
+        function(*arguments, **options)
+    return errno.errorcode[caught.value.errno]
+
+
+@pytest.fixture
+def table(exported):
+    write_files(exported, "table/a", "old/b", "old/deep/c")
+    (exported / "table/b").symlink_to("../old/b")
+    (exported / "table/part").symlink_to(exported / "old/deep")
+    return exported / "table"
+
+
+def test_every_reader_follows_inner_links(remote, url, table, tmp_path, zlb):
+    assert remote.find("table") == ["/table/a", "/table/b", "/table/part/c"]
+    assert remote.cat("table/*/c") == {"/table/part/c": b"old/deep/c"}
+    assert remote.read_text("table/b") == fetch(f"{url}/table/b", tmp_path).read_text() == "old/b"
+    assert remote.info("table/b").items() >= {"type": "file", "size": 5, "islink": True}.items()
+    assert remote.ukey("table/b") == remote.ukey("old/b")
+    assert not remote.exists("table/part/missing") and not remote.exists("table/b/below")
+    remote.cp("table/*/c", "parts/", recursive=True)
+    assert remote.cat("parts/c") == b"old/deep/c"
+    remote.cp("table/b", "copy")
+    assert remote.cat("copy") == b"old/b"
+    assert zlb("files", "cat", f"{url}/table/b").out == "old/b"
+    assert zlb("files", "ls", f"{url}/table/part/").out == "c\n"
+    assert zlb("files", "get", f"{url}/table/part", str(tmp_path)).code == 0
+    assert contents(tmp_path / "part") == {"c": b"old/deep/c"}
+
+
+@pytest.mark.parametrize(
+    "target", ["../..", "../../secret", "../../missing", "../../exported/old", "{}/../secret", "{}-2/old"]
+)
+def test_outer_links_fail_alike_whatever_is_there(remote, exported, table, target):
+    write_files(exported.parent, "secret", "exported-2/old/b")
+    (table / "out").symlink_to(target.format(exported))
+    assert "/table/out" in remote.ls("table", detail=False)
+    assert remote.isfile("table/out")
+    assert error_of(remote.cat, "table/out") == "ELOOP"
+    for read in (remote.cat, remote.exists, remote.isdir, remote.ls, remote.get_mapper("/").get):
+        assert error_of(read, "table/out/b") == "ELOOP"
+    assert error_of(remote.find, "/") == error_of(remote.glob, "table/*/c") == "ELOOP"
+    assert error_of(remote.glob, "**/c") == "ELOOP"
+    assert remote.glob("table/p*/c") == ["/table/part/c"]
+    assert len(remote.glob("table/*")) == len(remote.find("table", on_error="omit")) == 4
+
+
+@pytest.mark.parametrize("target", ["missing", "bad", "a/below", "a/../a"])
+def test_broken_links_are_listed_and_unreadable(remote, table, target):
+    (table / "bad").symlink_to(target)
+    assert "/table/bad" in remote.find("table")
+    assert error_of(remote.cat, "table/bad") == error_of(remote.cat, "table/bad/0") == "ENOLINK"
+
+
+def test_a_walk_does_not_circle(remote, table):
+    (table / "again").symlink_to(".")
+    assert remote.find("table") == ["/table/a", "/table/b", "/table/part/c"]
+
+
+def test_nothing_is_changed_through_a_link(remote, exported, table, tmp_path):
+    before = contents(exported / "old")
+    assert error_of(remote.pipe, "table/part/c", b"new") == "ENOTDIR"
+    assert error_of(remote.client.open, "table/part/c", "r+") == "ENOTDIR"
+    assert error_of(remote.open, "table/b", "ab") == "ELOOP"
+    assert error_of(remote.rm, "table/part/c") == "ELOOP"
+    assert error_of(remote.mv, "table/a", "table/part") == "ENOTDIR"
+    assert error_of(remote.mv, "table/b", "old/b") == "EINVAL"
+    assert error_of(remote.cp, "table", "copy", recursive=True) == "ELOOP"
+    assert error_of(remote.get, "table", str(tmp_path), recursive=True) == "ELOOP"
+    remote.pipe("table/b", b"replaces the link")
+    remote.mv("table/*", "moved/", recursive=True)
+    assert (exported / "moved/part").is_symlink()
+    remote.rm("moved", recursive=True)
+    assert sorted(os.listdir(exported)) == ["old", "table"]
+    assert contents(exported / "old") == before
+
+
+@pytest.mark.parametrize("method", ["exists", "isdir", "isfile", "find", "glob", "du"])
+def test_a_server_that_is_down_is_an_error(method):
+    remote, _ = fsspec.url_to_fs(free_endpoints(1)[0].replace("tcp", "zlb"), patience_s=0.01)
+    with remote.client, pytest.raises(NoFileServer):
+        getattr(remote, method)("table/*")
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_generated_links_resolve_as_in_the_kernel(exported, seed):
+    rng = random.Random(seed)
+    write_files(exported, "f", "d/f", "d/d/f")
+    for link in ("x", "y", "d/x", "d/y", "d/d/x"):
+        (exported / link).symlink_to("/".join(rng.choices(["..", *".ddfxy"], k=rng.randint(1, 2))))
+    with closing(SharedDirectory(exported, writable=False)) as shared:
+        for _ in range(100):
+            names = rng.choices("dfxy", k=rng.randint(1, 3))
+            local, lookup = exported.joinpath(*names), Lookup("/".join(names).encode(), Follow.ALL)
+            if local.exists() and local.resolve().is_relative_to(exported):
+                assert shared.perform(lookup).handle.number == local.stat().st_ino
+            else:
+                assert error_of(shared.perform, lookup)
+
+
+def test_a_swap_during_resolution_does_not_lead_out(exported, table):
+    write_files(exported.parent, "outside/b")
+    (exported / "trap").symlink_to("../outside")
+    inner, seen = (exported / "old/b").stat().st_ino, set()
+
+    def swap():
+        for source, target in (("old", "spare"), ("trap", "old"), ("spare", "trap")):
+            (exported / source).rename(exported / target)
+
+    def on_call(_frame, event, _function):
+        if event == "c_call" and next(countdown) == 0:
+            swap()
+
+    with closing(SharedDirectory(exported, writable=False)) as shared:
+        for moment in count():
+            countdown = count(moment, -1)
+            sys.setprofile(on_call)
+            with suppress(OSError):
+                seen.add(shared.perform(Lookup(b"table/b", Follow.ALL)).handle.number)
+            sys.setprofile(None)
+            if not (exported / "old").is_symlink():
+                break
+            swap()
+    assert moment > 20 and seen == {inner}

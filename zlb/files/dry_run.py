@@ -1,0 +1,116 @@
+"""Expands the patterns, lists and trees of an fsspec operation into single paths, before anything is changed."""
+
+from __future__ import annotations
+
+import errno
+import os
+import posixpath
+from typing import Any
+
+from zlb.drivers.system.errors import os_error
+from zlb.files.client import FileClient
+from zlb.files.listings import Info, Listings
+from zlb.files.moves import Pair, list_parents, normalize
+
+
+class DryRun(Listings):
+    """A file system for one operation, whose `copy`, `get` and `put` only note what they would do.
+
+    fsspec thus stays the owner of its many rules for the names of copies.
+    """
+
+    cachable = False
+
+    def __init__(self, client: FileClient, follows_links: bool) -> None:
+        super().__init__()
+        self.client, self.follows_links = client, follows_links
+        self.pairs: list[Pair] = []
+        """All that would be copied, in order."""
+        self.files: list[Pair] = []
+        """The same without directories."""
+        self.links: list[str] = []
+        """The remote sources that are links."""
+        self._listed: dict[str, Info] = {}
+        """Saves a round trip for each file of a tree."""
+
+    def ls(self, path: str, detail: bool = True, **options: Any) -> list[Any]:
+        listed = {info["name"]: info for info in super().ls(path)}
+        self._listed.update(listed)
+        return list(listed.values() if detail else listed)
+
+    def info(self, path: str, **options: Any) -> Info:
+        return self._listed.get(path) or super().info(path)
+
+    def cp_file(self, path1: str, path2: str, **options: Any) -> None:
+        self._note_remote(Pair(self._normalize(path1), self._normalize(path2)))
+
+    def get_file(self, rpath: str, lpath: Any, **options: Any) -> None:
+        self._note_remote(Pair(self._normalize(rpath), lpath))
+
+    def put_file(self, lpath: Any, rpath: str, **options: Any) -> None:
+        pair = Pair(lpath, self._normalize(rpath))
+        self.pairs.append(pair)
+        if not os.path.isdir(lpath):
+            self.files.append(pair)
+
+    def refuse_links(self) -> None:
+        """Raise `OSError` if one of the sources is a link."""
+        if self.links:
+            raise OSError(errno.ELOOP, "a recursive copy does not follow symbolic links", self.links[0])
+
+    def pair_moves(self, sources: Any, target: Any, recursive: bool, maxdepth: int | None) -> list[Pair]:
+        """Return what `mv` does with a pattern, a list or a limited depth. Directories move as a whole."""
+        if isinstance(target, list):
+            if not isinstance(sources, list):
+                sources = self._match(sources, recursive)
+            check_lengths(sources, target)
+            return list(map(Pair, self._strip_protocol(sources), self._strip_protocol(target)))
+        if maxdepth is not None:
+            self.copy(sources, target, recursive=recursive, maxdepth=maxdepth, on_error="raise")
+            return self.files
+        directory = self._normalize(target)
+        if isinstance(sources, list):
+            paths = [path for source in sources for path in self._match(source, recursive)]
+            return [Pair(path, posixpath.join(directory, posixpath.basename(path))) for path in paths]
+        paths = self._match(sources, recursive)
+        if not paths:
+            return []
+        # As in fsspec's copies, matches from several directories keep their paths below the common one.
+        common = posixpath.commonpath([posixpath.dirname(path) for path in paths])
+        return [Pair(path, f"{directory}/{path.removeprefix(common)}") for path in paths]
+
+    def _match(self, source: Any, recursive: bool) -> list[str]:
+        """Return the outermost matches of a pattern. Directories match only if `recursive`."""
+        pattern = self._normalize(source)
+        if not self._is_pattern(pattern):
+            return [pattern]
+        if os.fspath(source).endswith("/"):
+            pattern += "/"
+        matches = set(self.glob(pattern)) - set(list_parents(pattern))  # `d/**` matches `d` too
+        if not matches:
+            raise os_error(errno.ENOENT, pattern)
+        if not recursive:
+            matches = {path for path in matches if not self.isdir(path)}
+        return sorted(path for path in matches if matches.isdisjoint(list_parents(path)))
+
+    def _note_remote(self, pair: Pair) -> None:
+        info = self.info(pair.source)
+        self.pairs.append(pair)
+        if info["type"] != "directory":
+            self.files.append(pair)
+        if info["islink"]:
+            self.links.append(pair.source)
+
+    def _normalize(self, path: Any) -> str:
+        return normalize(self._strip_protocol(path))
+
+
+def check_lengths(sources: Any, targets: Any) -> None:
+    """Raise `ValueError` for two lists of different lengths, whose surplus fsspec would ignore."""
+    if isinstance(sources, list) and isinstance(targets, list) and len(sources) != len(targets):
+        raise ValueError(f"there are {len(sources)} sources, but {len(targets)} targets")
+
+
+def unzip(pairs: list[Pair]) -> tuple[list[str], list[str]]:
+    """Return sources and targets as two lists, which fsspec takes literally."""
+    return [pair.source for pair in pairs], [pair.target for pair in pairs]

@@ -1,0 +1,171 @@
+"""The open files of the fsspec file system."""
+
+from __future__ import annotations
+
+import errno
+import inspect
+import io
+import os
+import sys
+import traceback
+from typing import Any
+
+from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
+
+from zlb.core.limits import FILE_PIECE_BYTES
+from zlb.files.client import ReadAhead
+from zlb.files.replacement import find_new_failure, warn_unsaved
+from zlb.files.stable_writer import StableWriter
+
+
+class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
+    """An open file. A written one gets its name when it is closed, so that others see the old or the new content."""
+
+    loc: int
+
+    def __init__(self, fs: AbstractFileSystem, path: str, mode: str, *arguments: Any, **options: Any) -> None:
+        self._client, self._replacement = fs.client, fs.client.prepare_replacement(path)
+        self._earlier_error = sys.exception()
+        self._writer: StableWriter | None = None
+        if mode in ("rb", "ab"):
+            found = fs.client.stat(path, follow_links=True) if mode == "rb" else fs.create(path)
+            self._handle = found.handle
+            if mode == "rb":
+                options["size"] = found.size
+                self._ahead = ReadAhead(fs.client, found.handle, path)
+        elif fs.auto_mkdir:
+            fs.makedirs(fs._parent(path), exist_ok=True)
+        if mode == "xb":
+            self._replacement.reserve(fs.client.connection)
+        super().__init__(fs, path, mode, *arguments, **options)
+
+    def seek(self, loc: int, whence: int = os.SEEK_SET) -> int:
+        """Move to an offset. Unlike in fsspec, a writer can too: zipfile needs that."""
+        if self.mode != "rb" and (loc, whence) == (self.loc, os.SEEK_SET):
+            return loc
+        if self.mode not in ("wb", "xb") or self.closed or self.forced:
+            return int(super().seek(loc, whence))
+        try:
+            if self._writer is None:
+                self.offset = 0
+                self._initiate_upload()
+            self._upload_chunk()
+        except BaseException:
+            self.discard()
+            raise
+        if whence == os.SEEK_END:
+            loc += self._client.get_attributes(self._handle, self.path).size
+        elif whence == os.SEEK_CUR:
+            loc += self.loc
+        if loc < 0:
+            raise ValueError("Seek before start of file")
+        self.loc, self.offset, self.buffer = loc, loc, io.BytesIO()
+        return loc
+
+    def flush(self, force: bool = False) -> None:
+        """Send a full buffer, or with `force` finish the file.
+
+        fsspec's `OpenFile`, pandas and pyarrow call a plain `close()` while an exception unwinds them. So a file that
+        is closed while a new exception is being handled keeps its old content, with a warning.
+        """
+        if (
+            force
+            and not self.closed
+            and self.mode in ("wb", "xb")
+            and (error := find_new_failure(self._earlier_error))
+        ):
+            warn_unsaved(self.path, error)
+            self.discard()
+            return
+        try:
+            super().flush(force)
+        except ValueError:  # it is closed already, and may be waiting for its transaction
+            raise
+        except BaseException:
+            self.discard()
+            raise
+
+    def _fetch_range(self, start: int, end: int) -> bytes:
+        return b"".join(self._ahead.read(start, end - start))
+
+    def _initiate_upload(self) -> None:
+        if self.mode != "ab":
+            self._handle = self._replacement.begin(self._client.connection)
+            self._writer = StableWriter(self._client.connection, self._handle, self.path)
+
+    def _upload_chunk(self, final: bool = False) -> None:
+        data = self.buffer.getvalue()
+        if self._writer is None:
+            for at in range(0, len(data), FILE_PIECE_BYTES):
+                self._client.append(self._handle, data[at : at + FILE_PIECE_BYTES], self.path)
+            return
+        self._writer.write(self.offset, data)
+        if final:
+            self._writer.sync()
+            if self.autocommit:
+                self.commit()
+
+    def commit(self) -> None:
+        """Give the new content its name."""
+        try:
+            self._replacement.commit(self._client.connection)
+        finally:
+            self._replacement.discard(self._client.connection)
+
+    def discard(self) -> None:
+        """Remove the new content, and close the file."""
+        self.closed = True
+        self._replacement.discard(self._client.connection)
+
+
+class CompressedWriter(io.BufferedIOBase):
+    """Closes a file together with its compressor."""
+
+    def __init__(self, compressor: Any, file: ZlbFile) -> None:
+        self._compressor, self._file = compressor, file
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._compressor, name)
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> Any:
+        return self._compressor.write(data)
+
+    def tell(self) -> Any:
+        return self._compressor.tell()
+
+    def close(self) -> None:
+        super().close()
+        with self._file:
+            self._compressor.close()
+
+
+def is_called_by_mount() -> bool:
+    """Return whether `fsspec.fuse` is among the callers. Its arguments are those of any other writer."""
+    if "fsspec.fuse" not in sys.modules:
+        return False
+    frames = traceback.walk_stack(inspect.currentframe())
+    return any(frame.f_globals.get("__name__") == "fsspec.fuse" for frame, _ in frames)
+
+
+class MountedWriter(ZlbFile):
+    """A file that `fsspec.fuse` has opened for writing. It may only replace an empty file.
+
+    That mount uses the mode `wb` even for `touch` and `>>`, which would drop the content. If a program does want that,
+    the kernel truncates the file before the first write.
+    """
+
+    _has_written = False
+
+    def write(self, data: Any) -> int:
+        if not self._has_written and self._client.stat(self.path).size:
+            raise OSError(errno.ENOTSUP, "a mount through fsspec cannot modify a file: use sshfs", self.path)
+        self._has_written = True
+        return int(super().write(data))
+
+    def close(self) -> None:
+        if not self._has_written:
+            self.discard()
+        super().close()

@@ -1,0 +1,205 @@
+"""The part of the fsspec file system that says which files exist.
+
+fsspec's own `exists`, `isdir`, `isfile` and `walk` turn every error into "not there". pyarrow and Dask then leave out a
+part of a table, and zarr fills a chunk with zeros. Here a file is absent only if the server has said so.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import posixpath
+from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
+from glob import has_magic
+from typing import Any
+
+from fsspec import AbstractFileSystem
+
+from zlb.core.files import Attributes, FileKind, Follow, Lookup
+from zlb.drivers.file_names import decode_name, encode_name
+from zlb.files.address import SCHEME
+from zlb.files.client import FileClient
+from zlb.files.connection import NoFileServer
+
+Info = dict[str, Any]
+KINDS = {FileKind.FILE: "file", FileKind.DIRECTORY: "directory", FileKind.SYMLINK: "file"}
+"""An unresolved link counts as a file, which fails when it is read. pyarrow would skip any other type in silence."""
+ABSENT = errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.EINVAL
+"""The errors that prove that no file has a name."""
+
+
+class Listings(AbstractFileSystem):  # type: ignore[misc]
+    """The names and attributes of a server's files."""
+
+    protocol = "zlb"
+    root_marker = "/"
+    client: FileClient
+    follows_links = True
+    """Whether a link stands for its target, as for readers, or for itself, as when a tree is removed."""
+
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        if isinstance(path, list):
+            return [cls._strip_protocol(one) for one in path]
+        path = os.fspath(path)
+        if path.startswith(SCHEME):
+            path = path.removeprefix(SCHEME).partition("/")[2]
+        return "/" + path.strip("/")
+
+    def info(self, path: str, **options: Any) -> Info:
+        """Return the attributes of a path."""
+        path = self._strip_protocol(path)
+        return self._describe_all({path: self.client.stat(path)})[0]
+
+    def ls(self, path: str, detail: bool = True, **options: Any) -> list[Any]:
+        """Return the entries of a directory, or the one file of that name."""
+        path = self._strip_protocol(path)
+        try:
+            entries = self.client.list(path, follow_links=self.follows_links)
+            found = {posixpath.join(path, decode_name(entry.name)): entry.attributes for entry in entries}
+        except NotADirectoryError:
+            found = {path: self.client.stat(path)}
+        return self._describe_all(found) if detail else list(found)
+
+    def exists(self, path: str, **options: Any) -> bool:
+        """Return whether anything has that name. Raises `OSError` if the server cannot tell."""
+        return self._find_type(path) is not None
+
+    def isdir(self, path: str) -> bool:
+        """Like `exists`, for a directory."""
+        return self._find_type(path) == "directory"
+
+    def isfile(self, path: str) -> bool:
+        """Like `exists`, for a file."""
+        return self._find_type(path) == "file"
+
+    def walk(
+        self,
+        path: str,
+        maxdepth: int | None = None,
+        topdown: bool = True,
+        on_error: str | Callable[[OSError], None] | None = None,
+        **options: Any,
+    ) -> Iterator[tuple[str, Any, Any]]:
+        """Yield each directory with its subdirectories and files. `find`, `glob` and `du` build on this.
+
+        By default, a directory that exists but cannot be listed is an error, and so is a link that may lead to one.
+        A link to a directory that is being walked is listed, but not entered again.
+        """
+        if maxdepth is not None and maxdepth < 1:
+            raise ValueError("maxdepth must be at least 1")
+        shape = dict if options.get("detail") else list
+
+        def visit(top: str, above: list[Info], info: Info | None) -> Iterator[tuple[str, Any, Any]]:
+            try:
+                info = info or self.info(top)
+                if self._is_among(info, above):
+                    return
+                directories, files = _split_listing(top, self.ls(top))
+            except OSError as error:
+                _handle(error, on_error)
+                return
+            entered = shape(directories)  # the caller may prune it
+            if topdown:
+                yield top, entered, shape(files)
+            if len(above) + 1 != maxdepth:
+                for file in files.values():
+                    if file.get("unresolved"):
+                        yield from visit(file["name"], [*above, info], file)  # which reports the reason
+                for name in entered:
+                    yield from visit(directories[name]["name"], [*above, info], directories[name])
+            if not topdown:
+                yield top, entered, shape(files)
+
+        yield from visit(self._strip_protocol(path), [], None)
+
+    def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
+        """Return the paths that match. A directory that cannot be listed is an error if it might hold any."""
+
+        def on_error(error: OSError) -> None:
+            if _may_match_below(self._strip_protocol(path), error.filename):
+                _handle(error, None)
+
+        options.setdefault("on_error", on_error)
+        return super().glob(path, maxdepth=maxdepth, **options)
+
+    def _is_pattern(self, path: str) -> bool:
+        """Return whether a path has wildcards, and is not simply the name of a file such as `a[1].csv`."""
+        return has_magic(self._strip_protocol(path)) and not self.exists(path)
+
+    def _find_type(self, path: str) -> str | None:
+        try:
+            return str(self.info(path)["type"])
+        except OSError as error:
+            if error.errno not in ABSENT:
+                raise
+            return None
+
+    def _is_among(self, directory: Info, others: list[Info]) -> bool:
+        """Compare handles too, because inode numbers repeat where the tree spans several file systems."""
+        for other in others:
+            if other["ino"] == directory["ino"]:
+                first, second = (
+                    self.client.stat(one["name"], follow_links=True) for one in (other, directory)
+                )
+                if first.handle == second.handle:
+                    return True
+        return False
+
+    def _describe_all(self, found: dict[str, Attributes]) -> list[Info]:
+        infos = {path: _describe(path, attributes) for path, attributes in found.items()}
+        if self.follows_links:
+            links = [path for path, info in infos.items() if info["islink"]]
+            lookups = (Lookup(encode_name(path), Follow.ALL) for path in links)
+            for path, target in zip(links, self.client.connection.try_all(lookups), strict=True):
+                if isinstance(target, Attributes) and target.kind is not FileKind.SYMLINK:
+                    infos[path] = _describe(path, target) | {"islink": True}
+                else:
+                    infos[path]["unresolved"] = True
+        return list(infos.values())
+
+
+def _split_listing(top: str, listing: list[Info]) -> tuple[dict[str, Info], dict[str, Info]]:
+    """Return directories and files by name. If `top` is itself a file, fsspec expects it under an empty name."""
+    directories, files = {}, {}
+    for info in listing:
+        name = info["name"].removeprefix(top).lstrip("/")
+        if name and info["type"] == "directory":
+            directories[name] = info
+        else:
+            files[name] = info
+    return directories, files
+
+
+def _handle(error: OSError, on_error: str | Callable[[OSError], None] | None) -> None:
+    """Treat a failed listing as the caller of `walk` has asked. A broken link hides nothing."""
+    if on_error == "raise" or isinstance(error, NoFileServer):
+        raise error
+    if callable(on_error):
+        on_error(error)
+    elif on_error is None and error.errno not in (*ABSENT, errno.ENOLINK):
+        raise error
+
+
+def _may_match_below(pattern: str, directory: str) -> bool:
+    for wanted, name in zip(pattern.split("/"), directory.rstrip("/").split("/"), strict=False):
+        if wanted == "**":
+            return True
+        if not fnmatchcase(name, wanted):
+            return False
+    return True
+
+
+def _describe(path: str, found: Attributes) -> Info:
+    return {
+        "name": path,
+        "size": found.size,
+        "type": KINDS.get(found.kind, "other"),
+        "created": found.created_ns / 1e9,
+        "mtime": found.modified_ns / 1e9,
+        "mode": found.mode,
+        "nlink": found.links,
+        "ino": found.handle.number,
+        "islink": found.kind is FileKind.SYMLINK,
+    }
