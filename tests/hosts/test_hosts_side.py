@@ -14,9 +14,11 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.offline_grid import OfflineGrid
+from zlb.cli.commands import grid_hosts
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.hosts import adding, dialogue, ssh
 from zlb.hosts.remote import agent, bootstrap, installer, lasting_peer, machine
+from zlb.hosts.wheel import build_wheel
 from zlb.membership import grid_owner
 from zlb.membership.added_hosts import AddedHost, store_host
 from zlb.membership.grid_membership import find_grid, leave_grid
@@ -245,6 +247,19 @@ def test_an_install_dir_is_remembered_until_it_is_reset_and_leaves_nothing(tmp_p
         (environment,) = tmp_path.rglob("env-*")
         assert environment.is_relative_to(place)
     assert not list(disk.iterdir())
+
+
+def test_the_gpu_extra_is_installed_as_long_as_the_peer_hashes_on_devices(tmp_path, monkeypatch):
+    installer = Mock(return_value=Mock(install=lambda: tmp_path))
+    monkeypatch.setattr(bootstrap, "HostInstaller", installer)
+    monkeypatch.setattr(subprocess, "call", lambda _: 0)
+    (pyopencl,) = build_wheel().gpu_requirements
+    assert pyopencl.startswith("pyopencl") and "extra" not in pyopencl
+    order = {"packages": None, "install_dir": None, "gpu_requirements": [pyopencl]}
+    for words, packages in ((None, []), (["--hash-on", "all"], [pyopencl]), (None, [pyopencl]), ([], [])):
+        order["uses_devices"] = grid_hosts._read_peer_options(words).uses_devices
+        assert bootstrap.HostFolder(tmp_path, order).add()
+        assert installer.call_args.args[-1] == packages
 
 
 def test_an_install_dir_that_others_can_change_is_refused(tmp_path):

@@ -48,6 +48,8 @@ class PeerWishes(NamedTuple):
     packages: tuple[str, ...] | None = None
     install_dir: str | None = None
     adds_trackers: bool = False
+    uses_devices: bool | None = None
+    """Whether --hash-on among the options names any."""
 
 
 def add_hosts(
@@ -94,6 +96,8 @@ class HostAddition:
             versions=list_own_versions(),
             packages=wishes.packages,
             install_dir=wishes.install_dir,
+            uses_devices=wishes.uses_devices,
+            gpu_requirements=wheel.gpu_requirements,
         )
         self._supply = WheelSupply(downloads, wheel, self._order.versions)
         self._folders = {

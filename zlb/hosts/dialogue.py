@@ -64,7 +64,10 @@ class HostOrder(Struct):
     """The owner's versions of packages, which the host prefers."""
     packages: tuple[str, ...] | None = None
     install_dir: str | None = None
-    """For these two, None keeps the former value."""
+    uses_devices: bool | None = None
+    """For these three, None keeps the former value."""
+    gpu_requirements: tuple[str, ...] = ()
+    """What it installs too if its peer `uses_devices`."""
 
 
 class GridTerms(Struct):

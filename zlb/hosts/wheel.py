@@ -18,6 +18,7 @@ from zlb.version import __version__
 PACKAGE = Path(__file__).parent.parent
 UNIX = 3
 """Marks an entry of a ZIP file whose attributes are a file mode."""
+_FOR_GPUS = re.compile(r"""\bextra *== *["']gpu["']""")
 _LEFT_OUT = re.compile(r"/\.|/__pycache__/|~$")
 """Hidden files, bytecode, and the backups of editors."""
 
@@ -30,6 +31,7 @@ class OwnWheel(NamedTuple):
     requires_python: str
     requirements: tuple[str, ...]
     """Its dependencies, without those of extras."""
+    gpu_requirements: tuple[str, ...] = ()
 
 
 class WheelEntry(NamedTuple):
@@ -61,8 +63,11 @@ def build_wheel() -> OwnWheel:
     buffer = io.BytesIO()
     pack_wheel(buffer, (WheelEntry(*file) for file in files.items()), info)
     requirements = tuple(one for one in installed.requires or () if not re.search(r"\bextra *==", one))
+    for_gpus = tuple(
+        one.partition(";")[0].strip() for one in installed.requires or () if _FOR_GPUS.search(one)
+    )
     python = installed.metadata["Requires-Python"]
-    return OwnWheel(f"zlb-{__version__}-py3-none-any.whl", buffer.getvalue(), python, requirements)
+    return OwnWheel(f"zlb-{__version__}-py3-none-any.whl", buffer.getvalue(), python, requirements, for_gpus)
 
 
 def pack_wheel(target: Path | IO[bytes], files: Iterable[WheelEntry], info: str) -> None:

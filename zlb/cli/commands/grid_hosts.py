@@ -10,7 +10,7 @@ import click
 
 from zlb.cli.commands.peer import peer
 from zlb.cli.options import command as shared
-from zlb.cli.options import types
+from zlb.cli.options import hash_on, types
 from zlb.cli.options.command import option
 from zlb.core.ids import Endpoint
 
@@ -174,7 +174,8 @@ def _read_peer_options(words: list[str] | None) -> PeerWishes:
             raise click.UsageError(f"{param.opts[0]} cannot be given to the peers of added hosts")
         if not isinstance(param.type, click.Path):
             parsed[param.name] = param.type_cast_value(ctx, values[param.name or ""])
-    return PeerWishes(tuple(words), parsed.get("advertise", ""))
+    uses_devices = parsed.get("hash_on", hash_on.CPU) != hash_on.CPU
+    return PeerWishes(tuple(words), parsed.get("advertise", ""), uses_devices=uses_devices)
 
 
 def _finish(ctx: click.Context, reports: Sequence[HostReport]) -> None:

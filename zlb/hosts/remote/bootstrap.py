@@ -112,8 +112,11 @@ class HostFolder:
         former_place = self._find_place()
         place = self._make_place(settings["install_dir"])
         shutil.rmtree(place / "scratch", ignore_errors=True)
+        packages = settings["packages"]
+        if settings.get("uses_devices"):
+            packages = packages + self._order["gpu_requirements"]
         try:
-            installer = HostInstaller(place, self._current, self._order, settings["packages"])
+            installer = HostInstaller(place, self._current, self._order, packages)
             environment = installer.install()
             installer.report_differences(environment)
             if self._run_agent(environment, "add"):
@@ -145,8 +148,8 @@ class HostFolder:
 
     def _merge_settings(self) -> "dict[str, Any]":
         settings = dict(read_settings(self._path), machine=read_machine_id(), address=read_ssh_address())
-        for name in ("packages", "install_dir"):
-            if self._order[name] is not None:
+        for name in ("packages", "install_dir", "uses_devices"):
+            if self._order.get(name) is not None:
                 settings[name] = self._order[name]
         return settings
 
