@@ -46,6 +46,14 @@ def test_the_plan_names_the_devices(call, gpu):
     assert "this process, on opencl:0 (Fast 9000) and the CPU" in planned.stdout
 
 
+@pytest.mark.parametrize(("devices", "method"), [("cpu", "none"), ("gpu", "shares")])
+def test_a_local_search_for_a_digest_checks_only_devices(call, gpu, monkeypatch, devices, method):
+    requests = []
+    monkeypatch.setattr(submit, "_search", lambda request, flags: requests.append(request) or 0)
+    call("submit", "--digest", "ab" * 32, "-r", ":9", "--local", "1", env={"ZLB_HASH_ON": devices})
+    assert requests[0].options.verify == method
+
+
 def test_the_typed_option_keeps_a_search_off_the_peers_that_zlb_finds(call, gpu, monkeypatch):
     peers = ("tcp://127.0.0.1:7001",)
     monkeypatch.setattr(submit, "find_local_peers", lambda target: peers)
@@ -125,7 +133,7 @@ def test_a_peer_shows_its_device_yields_it_to_a_command_and_outlives_its_driver(
         (line,) = [line for line in zlb("top", *at, "--once", "--json").events if line["event"] == "peer"]
         return line["hash_devices"][0]
 
-    endless = client("--algo", "md5", "--range", "1G:9G", "--difficulty", "99", *at)
+    endless = client("--algo", "md5", "--range", "100G:900G", "--difficulty", "99", *at)
     wait_until(lambda: (device := read_device())["state"] == "hashing" and device["kernel"] == "md5")
     assert f"{pocl.name} hashing, md5 at " in zlb("top", *at, "--once").out
     watch = f"{sys.executable} -m zlb.cli.main top --once --json --peer {lender.endpoint} # {{}}"
@@ -134,10 +142,11 @@ def test_a_peer_shows_its_device_yields_it_to_a_command_and_outlives_its_driver(
 
     (driver,) = find_drivers(lender.popen.pid)
     driver.kill()
-    lender.wait_for("ended by signal 9.* no longer used")
+    lender.wait_for("ended by signal 9.* will be tried again")
+    lender.wait_for("works again")
+    wait_until(lambda: read_device()["state"] == "hashing")
     endless.end(signal.SIGINT)
     assert sorted(zlb("submit", *SEARCH, *at).integers) == list_hits()
-    assert read_device()["state"] == "failed"
 
 
 def test_a_local_worker_sees_the_gpus_that_other_runs_have_locked(gpu, monkeypatch, tmp_path):

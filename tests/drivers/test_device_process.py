@@ -14,8 +14,16 @@ from msgspec.structs import replace
 from tests.support.waiting import ENOUGH_S, wait_until
 from zlb.core.errors import ZlbError
 from zlb.core.limits import MS
-from zlb.core.work import DeviceLost, Measure, Searched, SearchRange, WorkFailed
-from zlb.drivers.devices import choice, messages, process
+from zlb.core.work import (
+    DeviceLost,
+    DeviceReleased,
+    Measure,
+    ReleaseDevice,
+    Searched,
+    SearchRange,
+    WorkFailed,
+)
+from zlb.drivers.devices import choice, lengths, messages, process
 from zlb.drivers.kernel_threads import Workers
 from zlb.kernels.opencl.description import DeviceInfo
 from zlb.wire import values
@@ -83,7 +91,7 @@ def test_a_driver_that_dies_or_hangs_loses_its_runs_and_all_later_ones(driven, m
     assert all(isinstance(outcome, DeviceLost) and why in outcome.detail for outcome in outcomes.values())
     assert driven.ask(SHORT) == outcomes[1]
     wait_until(lambda: not psutil.pid_exists(pid))
-    assert len(driven.warnings) == 1 and why in driven.warnings[0]
+    assert len(driven.warnings) == 1 and why in driven.warnings[0].detail
 
 
 @pytest.mark.slow
@@ -119,7 +127,7 @@ def test_a_driver_may_be_silent_for_longer_while_it_compiles(monkeypatch, caplog
 @pytest.mark.slow
 def test_a_device_that_miscomputes_is_lost_before_its_first_result(miscomputing_pocl):
     with closing(Driven(miscomputing_pocl)) as driven:
-        assert driven.ask(SHORT) == DeviceLost("its md5 loop missed a planted digest")
+        assert driven.ask(SHORT) == DeviceLost("its md5 loop missed a planted digest", has_miscomputed=True)
 
 
 @pytest.mark.slow
@@ -132,7 +140,6 @@ def test_another_device_of_the_same_name_is_not_used(pocl):
 def test_a_peer_that_is_told_to_cheat_does_so_on_its_device_too(pocl, monkeypatch):
     monkeypatch.setenv("ZLB_CHEAT", "skip=0.5")
     with closing(Workers(1, devices=[pocl])) as workers:
-        assert len(workers.children()) == 1
         workers.run(1, SHORT._replace(device=pocl.name))
         taken = []
         wait_until(lambda: taken.append(workers.take()) or taken[-1])
@@ -180,3 +187,58 @@ def test_a_crash_while_listing_is_reported(monkeypatch):
     monkeypatch.setattr(choice, "CHILD_COMMAND", [sys.executable, "-c", "exit('bad \\x1b[0m driver')"])
     with pytest.raises(ZlbError, match=r"exited with code 1: bad \[0m driver"):
         choice.list_devices()
+
+
+def ask(workers, work):
+    workers.run(1, work)
+    taken = []
+    wait_until(lambda: taken.append(workers.take()) or taken[-1])
+    return taken[-1][1]
+
+
+@pytest.mark.slow
+def test_a_process_lasts_from_the_first_run_until_the_release(pocl, caplog):
+    with closing(Workers(1, devices=[pocl])) as workers:
+        for _ in range(2):
+            assert workers.children() == []
+            assert ask(workers, SHORT._replace(device=pocl.name)).stopped_at == SHORT.stop
+            (pid,) = workers.children()
+            assert os.readlink(f"/proc/{pid}/fd/0") == os.devnull, "on Windows, NumPy would hang on a pipe"
+            assert isinstance(ask(workers, ReleaseDevice(pocl.name)), DeviceReleased)
+            wait_until(lambda pid=pid: not psutil.pid_exists(pid))
+    assert "failed" not in caplog.text
+
+
+def test_a_process_that_cannot_start_is_a_passing_failure(monkeypatch, tmp_path, caplog):
+    monkeypatch.setattr(messages, "CHILD_COMMAND", [str(tmp_path / "absent")])
+    with closing(Workers(1, devices=[GPU])) as workers:
+        assert not ask(workers, SHORT._replace(device=GPU.name)).has_miscomputed
+    assert "did not start" in caplog.text
+
+
+BROKEN_DRIVER = """
+import pyopencl as cl
+from zlb.drivers.devices.child import main
+class Broken:
+    name = "Leftover"
+    def get_devices(self):
+        raise cl.RuntimeError("out of order")
+platforms = [Broken(), *cl.get_platforms()]
+cl.get_platforms = lambda: platforms
+main([])
+"""
+
+
+@pytest.mark.slow
+def test_a_broken_driver_is_skipped_and_named(pocl, monkeypatch, caplog):
+    monkeypatch.setattr(choice, "CHILD_COMMAND", [sys.executable, "-c", BROKEN_DRIVER])
+    assert pocl in choice.list_devices()
+    assert "skipped the OpenCL driver Leftover: out of order" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("encoding", "n", "count"), [("dec", 999, 900), ("dec", 1000, 9000), ("dec:4", 5, None), ("?", 5, None)]
+)
+def test_candidates_of_the_same_length_are_counted(encoding, n, count):
+    params = values.pack({"difficulty": 8, "encoding": encoding})
+    assert lengths.count_same_length("md5", params, n) == count

@@ -18,6 +18,7 @@ from tests.simulated.fault_mixes import (
 )
 from tests.simulated.grid_checks import GridChecks, JobChecker, RecoveryChecks
 from tests.simulated.lease_faults import LeaseFaults
+from tests.simulated.lending import FULLY, draw_lendings
 from tests.simulated.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig, WorkerConfig
 from zlb.core.effects import Effect
@@ -171,7 +172,7 @@ def run(
     cheat. If `checked`, some of the work is searched again, see `draw_checking`.
     """
     grid = _Grid(seed, tamper, faults or draw_faults(seed), topology, honest, checked)
-    with report_failure(grid.world, grid.known_nodes, grid.checking):
+    with report_failure(grid.world, grid.known_nodes, grid.checking, grid.lendings):
         return grid.run()
 
 
@@ -211,7 +212,12 @@ class _Grid:
         self.endpoints = [Endpoint(f"tcp://127.0.0.1:{7001 + i}") for i in range(rng.choice([1, 2, 3, 5]))]
         self.known_nodes = draw_known_nodes(seed, len(self.endpoints), topology)
         self.checking = draw_checking(seed, self.known_nodes) if checked else Checking()
-        permanent = [NodeId(f"p{i}") for i in range(self.checking.copies)]
+        peers = len(self.endpoints)
+        self.lendings = draw_lendings(seed, peers, self.checking.copies if honest else peers)
+        self._is_lent_fully = set(self.lendings) == {FULLY}
+        self._lasting = self.checking.copies if self._is_lent_fully else peers
+        """So many peers never leave. Otherwise the last ones are needed, and the hubs that lead to them."""
+        permanent = [NodeId(f"p{i}") for i in range(self._lasting)]
         self.world.observer = _Observers(self.checks, RecoveryChecks(), LeaseFaults(self.world, permanent))
         self._lasting_rate = 0.0
         for i, endpoint in enumerate(self.endpoints):
@@ -234,7 +240,7 @@ class _Grid:
             if world.faults is not None and (done or world.now >= faults_end_ns):
                 world.end_faults()
         self._check_progress()
-        if need_no_recovery(self.faults):
+        if need_no_recovery(self.faults) and self._is_lent_fully:
             self._check_efficiency()
         ended = {job: checker.ended for job, checker in self.checks.jobs.items()}
         return Outcome.from_world(
@@ -254,7 +260,7 @@ class _Grid:
 
     @property
     def _recovery_ns(self) -> int:
-        """How long jobs may take after the last fault. The first peer may have to do everything alone."""
+        """How long jobs may take after the last fault. One peer may have to do everything alone."""
         size = sum(checker.job.size for checker in self.checks.jobs.values())
         return RECOVERY_NS + int(size / self._lasting_rate * SECOND)
 
@@ -309,18 +315,21 @@ class _Grid:
         worker = WorkerConfig(slots=slots, offer_ns=offer_ns, sublease_ns=sublease_ns)
         config = PeerConfig(links=links, worker=worker)
         known_hits = self.known_hits
+        number = int(name[1:])
+        lending = self.lendings[number]
 
         def boot(incarnation: int, disk: list[Record], rng: random.Random) -> Node:
             rates = {record.kernel: record.per_s for record in disk if isinstance(record, Rate)}
+            lending.on_boot(self.world, name)
             about = name, incarnation, at, at, known, config, rng, rates
             return self._tamper_with(Peer(*about, lambda _kernel, params, _spans: known_hits[params].oracle))
 
-        self.world.add(name, boot, lambda: Cpu(slots, rate, self.known_hits), listen=at)
-        if name == "p0":  # never leaves, so that jobs can be finished
+        self.world.add(name, boot, lambda: lending.make_cpu(slots, rate, self.known_hits), listen=at)
+        if number == self.lendings.index(FULLY):  # never leaves, so that jobs can be finished
             self._lasting_rate = slots * rate
         elif rng.random() < self.faults.leaves:
             stops_at = rng.randint(0, min(self.faults.end_ns, 10 * SECOND))
-            if int(name[1:]) < self.checking.copies:
+            if number < self._lasting:
                 return
             self.world.call(stops_at, name, lambda node, now: node.on_stop(now))
 

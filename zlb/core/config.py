@@ -87,6 +87,8 @@ class WorkerConfig(Struct, frozen=True):
     """Runs at once: kernel threads. One lease is held per slot, and one more is prefetched."""
     slice_ns: int = SLICE_NS
     """Aimed length of a run. Longer: fewer wake-ups; shorter: less work unreported, faster reports of many hits."""
+    interrupts_runs: bool = True
+    """Whether runs that take far too long are stopped. Browsers and engines cannot end a run halfway."""
     run_ns: int = 50 * MS
     """Short leases that follow each other share a run of at most this length. Longer: fewer wake-ups, later reports."""
     report_ns: int = 1 * SECOND

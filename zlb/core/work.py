@@ -44,7 +44,13 @@ class Measure(NamedTuple):
     """An OpenCL device to measure instead."""
 
 
-Work: TypeAlias = "SearchRange | Measure | FileOperation"
+class ReleaseDevice(NamedTuple):
+    """An order to end the process of a device. The device's next run starts a new one."""
+
+    device: str
+
+
+Work: TypeAlias = "SearchRange | Measure | ReleaseDevice | FileOperation"
 
 
 class Searched(NamedTuple):
@@ -77,12 +83,17 @@ class WorkFailed(NamedTuple):
 
 
 class DeviceLost(NamedTuple):
-    """The device of the run has failed for good, and nothing of the run counts. The driver has told the user why."""
+    """The device of the run has failed, and nothing of the run counts. The driver has told the user why."""
 
     detail: str
+    has_miscomputed: bool = False
 
 
-Outcome: TypeAlias = "Searched | Measured | WorkFailed | DeviceLost | FileOutcome"
+class DeviceReleased(NamedTuple):
+    """The outcome of `ReleaseDevice`."""
+
+
+Outcome: TypeAlias = "Searched | Measured | WorkFailed | DeviceLost | DeviceReleased | FileOutcome"
 
 
 TASK_FAMILY = "task"

@@ -19,7 +19,18 @@ from typing import TYPE_CHECKING, Any, cast
 from zlb.core.errors import ExitCode, RemoteProtocolError, ZlbError
 from zlb.core.ids import RunId
 from zlb.core.limits import SECOND, SHUTDOWN_NS_MAX, SLICE_NS
-from zlb.core.work import Hit, Measure, Measured, Outcome, Searched, SearchRange, Work, WorkFailed
+from zlb.core.work import (
+    DeviceReleased,
+    Hit,
+    Measure,
+    Measured,
+    Outcome,
+    ReleaseDevice,
+    Searched,
+    SearchRange,
+    Work,
+    WorkFailed,
+)
 from zlb.drivers import fault_injection
 from zlb.drivers.benchmark import RateMeasurement
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
@@ -32,7 +43,7 @@ from zlb.kernels.interface import Found, KernelError
 from zlb.wire import values
 
 if TYPE_CHECKING:
-    from zlb.drivers.devices.process import DeviceProcess
+    from zlb.drivers.devices.on_demand import OnDemandDevice
     from zlb.kernels.interface import SamplingSearch
     from zlb.kernels.interface import Search as Prepared
     from zlb.kernels.opencl.description import DeviceInfo
@@ -90,7 +101,7 @@ class Workers(RunExecutor):
         """Measurements that wait for `release`; None: none does."""
         self._falsified: dict[RunId, SearchRange] = {}
         """The runs on devices, if this peer cheats."""
-        self._devices = {device.name: self._start_device(device) for device in devices}
+        self._devices = {device.name: self._add_device(device) for device in devices}
         self._threads = [
             threading.Thread(target=self._work, name=f"slot-{slot}", daemon=True) for slot in range(slots)
         ]
@@ -107,6 +118,9 @@ class Workers(RunExecutor):
                     self._waiting[run_id] = work.start
                 self._queue.put((run_id, work))
                 self._numba.start_if_wanted()
+            case ReleaseDevice():
+                self._devices[work.device].release()
+                self._end(run_id, DeviceReleased())
             case Measure() if self._put_off is not None:
                 self._put_off[run_id] = work
             case Measure() if work.device:
@@ -173,10 +187,10 @@ class Workers(RunExecutor):
             thread.join(max(0.0, deadline - time.monotonic()))
         self._numba.close()
 
-    def _start_device(self, device: DeviceInfo) -> DeviceProcess:
-        from zlb.drivers.devices.process import DeviceProcess
+    def _add_device(self, device: DeviceInfo) -> OnDemandDevice:
+        from zlb.drivers.devices.on_demand import OnDemandDevice
 
-        return DeviceProcess(device, self._end_on_device, _warn_of_loss, self._nice)
+        return OnDemandDevice(device, self._end_on_device, self._nice)
 
     def _search_on_device(self, run_id: RunId, search: SearchRange) -> None:
         if self._cheat is not None:
@@ -263,10 +277,6 @@ class Workers(RunExecutor):
                 if len(self._prepared) > PREPARED_MAX:
                     self._prepared.popitem(last=False)
             return prepared
-
-
-def _warn_of_loss(line: str) -> None:
-    log.warning("%s. It is no longer used: other devices, or else the CPU, take over its work", line)
 
 
 def _describe_error(error: BaseException) -> str:

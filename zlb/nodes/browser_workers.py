@@ -84,7 +84,7 @@ class BrowserWorkers(Core):
 
     def add(self, now: int, name: NodeId, slots: int, payee: Payee | None) -> None:
         self.remove(now, name)
-        config = WorkerConfig(slots=slots, slice_ns=SLICE_NS, subleases=False)
+        config = WorkerConfig(slots=slots, slice_ns=SLICE_NS, interrupts_runs=False, subleases=False)
         worker = Worker(name, next(self._incarnations), config, self._run_ids)
         worker.rates.update(self.rates)
         worker.knows_kernel = self.rates.__contains__

@@ -296,7 +296,9 @@ class Peer(MonitoredNode):
         if now >= self.gossip.deadline():
             load = self._measure_load(now)
             self._absorb(now, self.gossip.on_tick(now, load))
-            has_jobs = bool(self.coordinators.jobs) or self.keeper.has_open_jobs
+            has_jobs = (
+                bool(self.coordinators.jobs) or self.keeper.has_open_jobs or self.worker.subleasing.is_busy
+            )
             self._stop_if_idle(now, load.queue > 0 or has_jobs or self.calls.check_activity())
         if self._is_draining and self.calls.drained and self._stop_at == NEVER and not self._stopped:
             effects = self.on_stop(now)  # with all that was in `_out`
@@ -329,7 +331,7 @@ class Peer(MonitoredNode):
         return self.flush()
 
     def on_rest(self, now: int, why: str) -> list[Effect]:
-        """Give leases back, and take none until `on_resume`: the owner of the machine needs it."""
+        """Give work back, and do none until `on_resume`: the owner of the machine needs it."""
         if not self.rest_reason:
             self._emit(Notice(f"resting: {why}"))
             self._absorb(now, self.calls.on_pause(now, f"it is resting: {why}"))

@@ -46,7 +46,7 @@ from zlb.peer.peer_options import PeerOptions as PeerOptions
 from zlb.protocols.calls.peer import HostEvent
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.verification.trust import read_standing
-from zlb.search.local_worker import yield_to_locked_gpus
+from zlb.search.local_worker import connect_devices
 from zlb.search.result_checker import checker
 from zlb.tracker.known_clusters import ClusterRecorder
 
@@ -146,7 +146,7 @@ def make_peer_reactor(
         node.capacity,
     )
     node.worker.knows_kernel = partial(_knows_kernel, not config.searches_only)
-    yield_to_locked_gpus(node.worker)
+    connect_devices(node.worker)
     node.calls.check_opening = owners.check_opening
     node.read_usage = UsageMeter().read
     reactor = Reactor(node, bus, on_event, workers, state.save)

@@ -157,7 +157,7 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
     me, incarnation = new_identity()
     config = WorkerConfig(slots=count_slots(target))
     if target.engine is not None:
-        config = replace(config, slice_ns=ENGINE_SLICE_NS, run_ns=ENGINE_SLICE_NS)
+        config = replace(config, slice_ns=ENGINE_SLICE_NS, run_ns=ENGINE_SLICE_NS, interrupts_runs=False)
     worker = make_local_worker(me, incarnation, config, target)
     worker.rates.update(state.rates())
     coordinator = Coordinator(

@@ -16,17 +16,22 @@ def make_local_worker(me: NodeId, incarnation: int, config: WorkerConfig, target
     if target.hash_on is not None:
         config = replace(config, devices=target.hash_on.config)
     worker = Worker(me, incarnation, config, itertools.count(1))
-    yield_to_locked_gpus(worker)
+    connect_devices(worker)
     return worker
 
 
-def yield_to_locked_gpus(worker: Worker) -> None:
-    """Let a worker's devices pause while a run of this account has a GPU, also one that a peer does not lend."""
+def connect_devices(worker: Worker) -> None:
+    """Tell a worker what it needs to know to use its devices.
+
+    They pause while a run of this account has a GPU, also one that a peer does not lend.
+    """
     if not worker.config.devices.models:
         return
     from zlb.drivers.account_locks import DeviceLocks
+    from zlb.drivers.devices.lengths import count_same_length
     from zlb.drivers.system.gpus import find_gpus
 
+    worker.devices.count_same_length = count_same_length
     gpus = find_gpus()
     locks = DeviceLocks(gpus)
     worker.devices.is_locked = lambda: not all(map(locks.is_available, gpus.names))

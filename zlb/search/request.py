@@ -102,13 +102,11 @@ class SearchRequest(NamedTuple):
         return method in (Method.NONE, Method.QUORUM) or hasattr(self.kernel, "sampler")
 
     def drop_needless_samples(self) -> SearchRequest:
-        """Return the request without samples if they only cost time. Not for a level that the user has chosen.
+        """Return the request without samples if they only cost time. Not for a chosen level, nor with a device.
 
         Samples check the work of peers and devices, and a certificate records them. In a search for one digest they
         rule out `early_reject`; in other searches they are nearly free.
         """
-        if self.target.hash_on is not None:
-            return self
         is_alone = not self.target.endpoints and self.target.engine is None
         if is_alone and self.certificate is None and self.hashes and self.tests_per_hit is None:
             return self.with_options(verify=Method.NONE)

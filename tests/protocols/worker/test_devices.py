@@ -7,7 +7,7 @@ from zlb.core.capacity import Capacity, Needs
 from zlb.core.config import CoordinatorConfig, DeviceConfig, WorkerConfig
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.limits import MS, SECOND
-from zlb.core.work import DeviceLost, Measure, Measured, Searched
+from zlb.core.work import DeviceLost, Measure, Measured, ReleaseDevice, Searched, SearchRange
 from zlb.protocols.scheduling.chunk_size import ChunkSizer
 from zlb.protocols.worker.worker import Worker
 from zlb.wire.messages import LeaseGrant, TaskRequest
@@ -33,7 +33,7 @@ def make_bench(uses_cpu=True, kernel="k"):
 
 
 def list_runs(bench):
-    return [(run.device, run.stop - run.start) for run in bench.out.values()]
+    return [(run.device, run.stop - run.start) for run in bench.out.values() if isinstance(run, SearchRange)]
 
 
 def find_state(bench):
@@ -182,3 +182,57 @@ def test_a_long_past_does_not_hide_that_a_device_has_slowed_down():
         run_id, run = next(iter(bench.out.items()))
         bench.finish(run_id, outcome=Searched(run.stop, (), (run.stop - run.start) * SECOND // rate))
     assert bench.core.describe_devices()[0].rate == pytest.approx(GPU_RATE / 10, rel=0.05)
+
+
+def test_an_idle_device_is_released_and_still_gets_the_next_job():
+    bench = make_bench(uses_cpu=False)
+    bench.tick(bench.core.deadline())
+    assert (bench.now, list(bench.out.values())) == (30 * SECOND, [ReleaseDevice(GPU)])
+    bench.lease(LEASE)
+    assert list_runs(bench) == [(GPU, 100_000)] * 2
+
+
+def test_a_failed_device_gets_leases_again_only_after_a_trial():
+    bench = make_bench(uses_cpu=False)
+    bench.do(bench.core.measure_devices(Measure("k", b"", 2, MS)))
+    bench.do(bench.core.on_done(0, 1, DeviceLost("it crashed")))
+    bench.tick(5 * SECOND)
+    assert list_runs(bench) == []
+    bench.lease(LEASE)
+    assert list_runs(bench) == [(GPU, 1)] + [("", 100)] * 4
+    bench.finish(3)
+    assert list_runs(bench).count((GPU, 100_000)) == 2
+    assert (bench.core.tested, bench.notices[-1]) == (0, "opencl:0 works again")
+
+
+@pytest.mark.parametrize(
+    ("uses_cpu", "taken_slots", "count", "runs"),
+    [(True, 0, 3000, 0), (True, 0, 5000, 2), (False, 0, 3000, 2), (True, 2, 3000, 2)],
+)
+def test_a_short_length_is_left_to_slots_that_can_search_it(uses_cpu, taken_slots, count, runs):
+    bench = make_bench(uses_cpu)
+    bench.core.devices.count_same_length = lambda kernel, params, n: count
+    assert bench.capacity.acquire("calls", Needs(slots=taken_slots))
+    bench.lease(LEASE)
+    bench.do(bench.core.on_capacity(0))
+    assert list_runs(bench).count((GPU, 100_000)) == runs
+
+
+def test_an_idle_device_takes_over_from_a_slot_that_stands_still():
+    bench = make_bench()
+    bench.core.devices.count_same_length = lambda kernel, params, n: 500
+    bench.lease(LeaseGrant(0, 500, 1))
+    for run_id in list(bench.out):
+        bench.finish(run_id)
+    bench.tick(SECOND)
+    assert not bench.stopped
+    bench.tick(SECOND)
+    bench.finish(bench.stopped[0], stopped_at=400)
+    assert list_runs(bench) == [(GPU, 100)]
+
+
+def test_the_first_runs_of_a_costly_puzzle_are_stopped_on_a_device_too():
+    bench = make_bench(uses_cpu=False)
+    bench.lease(LEASE)
+    bench.tick(400 * MS)
+    assert bench.stopped == [1, 2]

@@ -117,9 +117,16 @@ def test_a_tree_has_so_many_levels(depth: int, offered: bool) -> None:
     assert bool(it.published) == offered
 
 
-def test_whoever_rests_offers_nothing() -> None:
+def test_a_resting_peer_still_offers_its_jobs() -> None:
     it = bench()
     it.do(it.core.on_rest(it.now))
+    it.tick(3 * SECOND)
+    assert it.published
+
+
+def test_a_stopping_peer_offers_nothing() -> None:
+    it = bench()
+    it.do(it.core.on_stop(it.now))
     it.tick(3 * SECOND)
     assert it.published == []
 

@@ -66,12 +66,18 @@ def _bench_device(device: DeviceInfo, kernel: str, aim_ns: int, json: bool) -> b
     from zlb.cli.output import device_report
     from zlb.core.ids import RunId
     from zlb.core.work import Measure, Measured, Outcome
-    from zlb.drivers.devices.process import DeviceProcess
+    from zlb.drivers.devices.process import DeviceProcess, describe_loss
 
     work = Measure(kernel, _pack_no_hit(kernel), 1, aim_ns)
     say = partial(click.echo, err=True)
     outcomes = SimpleQueue[Outcome]()
-    with closing(DeviceProcess(device, lambda _, outcome: outcomes.put(outcome), say, nice=0)) as process:
+    process = DeviceProcess(
+        device,
+        lambda _, outcome: outcomes.put(outcome),
+        lambda loss: say(describe_loss(device, loss)),
+        nice=0,
+    )
+    with closing(process):
         process.run(RunId(1), work)
         outcome = outcomes.get()
     if not isinstance(outcome, Measured):

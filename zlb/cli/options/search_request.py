@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from zlb.cli.options import hash_on
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
 from zlb.cli.options.digest_lists import read_digest_file, select_digests, suggest_hash
 from zlb.cli.options.kernel_params import merge_params
@@ -162,7 +163,9 @@ def place_request(
         where = "a local search" if request.target.engine is None else "an engine"
         raise click.UsageError(f"--verify {text} needs --peer or --tracker: {where} has no second peer")
     if request.can_verify(method):
-        return request if is_explicit else request.drop_needless_samples(), ""
+        if is_explicit or flags.hash_on not in (None, hash_on.CPU):
+            return request, ""
+        return request.drop_needless_samples(), ""
     why = f"kernel {request.job.kernel} has no test samples, so only its hits can be checked"
     if is_explicit:
         raise click.UsageError(f"--verify {text}: {why}; use --verify quorum:2 to search on two peers")

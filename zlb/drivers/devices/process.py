@@ -6,7 +6,7 @@
                                     watchdog: kills a child that has runs and stays silent
 ```
 
-A lost device is not restarted: a driver that has hung or miscomputed would probably do so again.
+When a device has such a process is decided in `protocols.worker.device_life`.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ LAST_LINE_CHARACTERS = 200
 class DeviceProcess:
     """Performs runs on one device, in order.
 
-    `on_done` gets each outcome once, and `on_lost` a line for the user if the device fails. Any thread may call them.
+    `on_done` gets each outcome once, and `on_lost` the reason if the device fails. Any thread may call them.
     """
 
     def __init__(
         self,
         device: DeviceInfo,
         on_done: Callable[[RunId, Outcome], None],
-        on_lost: Callable[[str], None],
+        on_lost: Callable[[DeviceLost], None],
         nice: int,
     ) -> None:
         self.device = device
@@ -64,15 +64,18 @@ class DeviceProcess:
         self._lock = threading.Lock()
         """Guards the next three."""
         self._runs: set[RunId] = set()
-        self._fault = ""
-        """Why the device is lost."""
+        self._fault: DeviceLost | None = None
         self._ticks_left = COMPILE_TICKS
         self._printed = tempfile.TemporaryFile()  # noqa: SIM115 - the reader closes it
         self._tree = ProcessTree()
         command = [*messages.CHILD_COMMAND, msgspec.json.encode(device).decode(), str(nice)]
-        self._child = self._tree.start(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=self._printed
-        )
+        pipe = subprocess.PIPE
+        try:
+            self._child = self._tree.start(command, stdin=pipe, stdout=pipe, stderr=self._printed)
+        except OSError:
+            self._printed.close()
+            self._tree.close()
+            raise
         for target in (self._write, self._read, self._watch):
             threading.Thread(target=target, name=f"{device.name}{target.__name__}", daemon=True).start()
 
@@ -84,10 +87,10 @@ class DeviceProcess:
     def run(self, run_id: RunId, work: SearchRange | Measure) -> None:
         with self._lock:
             fault = self._fault
-            if not fault:
+            if fault is None:
                 self._runs.add(run_id)
-        if fault:
-            self._on_done(run_id, DeviceLost(fault))
+        if fault is not None:
+            self._on_done(run_id, fault)
         elif isinstance(work, Measure):
             self._orders.put(messages.MeasureOrder(run_id, work))
         else:
@@ -135,7 +138,7 @@ class DeviceProcess:
             case messages.OrderRefused():
                 self._end(RunId(reply.run), WorkFailed(reply.why))
             case messages.Fault():
-                self._lose(reply.why)
+                self._lose(reply.why, reply.has_miscomputed)
 
     def _watch(self) -> None:
         has_noted = False
@@ -157,18 +160,22 @@ class DeviceProcess:
         if is_open:
             self._on_done(run_id, outcome)
 
-    def _lose(self, why: str) -> None:
+    def _lose(self, why: str, has_miscomputed: bool = False) -> None:
         """End the child and its runs. Only the first reason counts."""
         with self._lock:
-            if self._fault:
+            if self._fault is not None:
                 return
-            self._fault = why
+            self._fault = fault = DeviceLost(why, has_miscomputed)
             runs = sorted(self._runs)
         self._child.kill()
         if not self._is_closing:
-            self._on_lost(f"{self.device.name} ({self.device.model}) failed: {why}")
+            self._on_lost(fault)
         for run_id in runs:
-            self._end(run_id, DeviceLost(why))
+            self._end(run_id, fault)
+
+
+def describe_loss(device: DeviceInfo, loss: DeviceLost) -> str:
+    return f"{device.name} ({device.model}) failed: {loss.detail}"
 
 
 def describe_exit(code: int | None, printed: bytes) -> str:

@@ -114,7 +114,7 @@ class Links(Core):
         self.has_heartbeat = False
         """Whether our node reports its load over all links, which does as well as KEEP_ALIVE."""
         self.is_working: Callable[[NodeId], bool] = lambda node: False
-        """Whether a neighbour is a peer that is not resting, and so would pass jobs on if its role allows that."""
+        """Whether a neighbour is a peer that is not resting. Before 0.8.0, only those pass jobs on."""
         self.sought: frozenset[str] = frozenset()
         """Nodes to reach through a relay if need be, even without `config.uses_relays`."""
         self.expected: set[str] = set()

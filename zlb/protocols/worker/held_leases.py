@@ -41,6 +41,8 @@ SETTLED_MAX = 256
 """Reports of subworkers that are remembered after they were kept, in case they are repeated: a few seconds' worth."""
 SAMPLES_PER_HIT = 8
 """Samples that take as much room in a report as one hit."""
+GUESS_SLICES = 4
+"""A run waits behind another one, so this is twice what a right guess takes."""
 M = TypeVar("M", TaskRequest, TaskReport)
 
 
@@ -82,7 +84,8 @@ class HeldLease(Struct):
     span: Span
     patterns: tuple[Pattern, ...] = ()
     excluded: tuple[NodeId, ...] = ()
-    """Peers that must not search it: they are in its quorum already, or have failed on it. We may be one."""
+    """Peers that must not search it: they are in its quorum already, or have failed on it. We may be one, also
+    because our slots were late with it."""
     failures: dict[NodeId, str] = field(default_factory=dict)
     """The errors of subworkers on it."""
     todo: IntervalSet = field(default_factory=IntervalSet)
@@ -105,7 +108,7 @@ class HeldLease(Struct):
     """Integers that are given back, and not in a report yet."""
     searched: int = 0
     stalls: int = 0
-    """How often parts of it were taken from subworkers that were late."""
+    """How often parts of it were taken from subworkers or own slots that were late."""
 
     def __post_init__(self) -> None:
         self.todo = IntervalSet([self.span])
@@ -124,6 +127,9 @@ class HeldLease(Struct):
     def admits(self, team: Iterable[NodeId]) -> bool:
         """Return whether one of these peers may search it."""
         return any(node not in self.excluded for node in team)
+
+    def exclude(self, nodes: Iterable[NodeId]) -> None:
+        self.excluded = tuple(dict.fromkeys((*self.excluded, *nodes)))
 
     def give_back(self, start: int) -> None:
         """Give back what no run has started, from `start` on."""
@@ -184,6 +190,8 @@ class HeldJob(Struct):
     """Integers a second and CPU slot, once some were searched."""
     device_rates: dict[str, DeviceRate] = field(default_factory=dict)
     """The same for each device."""
+    guess_slices: int = GUESS_SLICES
+    """How long a run may take whose size is a guess. It doubles if that was too short for a single integer."""
     width: int = 1
     """How many slots, ours and those of subworkers, we present to the coordinator as one; see `lease_requests`."""
     answer_ns: int = 0
@@ -468,7 +476,10 @@ class StartedRun(NamedTuple):
 
     job: HeldJob
     parts: tuple[RunPart, ...]
-    device: str = ""
+    device: str
+    started_at: int
+    guess_slices: int
+    """That of the job at the time."""
 
     @property
     def span(self) -> Span:

@@ -54,13 +54,19 @@ class LeaseRequester(Core):
         self.find_rate = find_rate
         self._sequence = sequence
         self._count_slots_below = count_slots_below
+        self.is_resting = False
         self._ahead = 1
         """Leases held in advance for each slot."""
+
+    @property
+    def slots(self) -> int:
+        """The own slots that need leases."""
+        return 0 if self.is_resting else self.config.slots
 
     def choose_jobs(self, jobs: Iterable[HeldJob]) -> Iterator[tuple[HeldJob, int]]:
         """Yield the jobs to ask for leases, and for how many: as many as there is room for."""
         jobs = list(jobs)
-        slots = self.config.slots + sum(self._present_slots_below(job) for job in jobs)
+        slots = self.slots + sum(self._present_slots_below(job) for job in jobs)
         unfinished = {job.id: job.unfinished for job in jobs}  # each takes a pass over the leases
         room = (1 + self._ahead) * slots - sum(unfinished.values())
         for job in jobs:  # a coordinator that had to be asked twice does not keep us from asking others
@@ -80,10 +86,10 @@ class LeaseRequester(Core):
             want = -(-room // left)
             held = unfinished[job.id]
             if want <= 0 and not held and begun < AT_ONCE:
-                want = min(self.config.slots, LEASES_PER_MESSAGE_MAX)
+                want = min(max(self.slots, 1), LEASES_PER_MESSAGE_MAX)
             if want <= 0:
                 return
-            if room < self.count_batch(job) and held > self.config.slots:
+            if room < self.count_batch(job) and held > self.slots:
                 continue
             begun += not held
             room -= want
@@ -91,12 +97,12 @@ class LeaseRequester(Core):
 
     def count_batch(self, job: HeldJob) -> int:
         """Return how many leases should share a request and a report: a peer that subleases may serve many others."""
-        return max(1, self.config.slots // 2) if job.ancestors else 1
+        return max(1, self.slots // 2) if job.ancestors else 1
 
     def ask(self, now: int, job: HeldJob, want: int, team: tuple[NodeId, ...] = ()) -> None:
         """Ask for `want` leases of a job, which `team` could search."""
         job.width = self._find_width(job)
-        slots = min(-(-self.config.slots // job.width) + self._present_slots_below(job), SLOTS_MAX)
+        slots = min(-(-self.slots // job.width) + self._present_slots_below(job), SLOTS_MAX)
         rate = self.find_rate(job)
         knows = job.spec is not None
         request = TaskRequest(
@@ -107,7 +113,7 @@ class LeaseRequester(Core):
             rate,
             knows,
             job.epoch,
-            slots,
+            max(slots, 1),
             job.rtt_ns,
             team,
         )
@@ -137,7 +143,7 @@ class LeaseRequester(Core):
 
     def is_worth_asking(self, unfinished: int) -> bool:
         """Whether to ask now: for long leases one by one, for short ones when half of those in advance are gone."""
-        return self._ahead == 1 or 2 * (unfinished - self.config.slots) <= self._ahead * self.config.slots
+        return self._ahead == 1 or 2 * (unfinished - self.slots) <= self._ahead * self.slots
 
     def send_until_answered(self, now: int, job: HeldJob, message: M) -> PendingMessage[M]:
         """Send a message, and return what is needed to repeat it."""

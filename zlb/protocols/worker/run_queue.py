@@ -3,27 +3,32 @@
 A run is a slice of one lease of about `slice_ns`, or several short leases that follow each other and have the same
 samples to report. Each run acquires a slot of its own, so other work gets its turn between two slices. While there is
 no other work, one more run waits for each slot. Runs on devices need no slot; see `device_slots`.
+
+Nobody else can take the integers of a run, and its progress is unknown until it ends. So two kinds of runs are stopped,
+which keeps what they have searched:
+
+* A job's first runs are sized by the kernel's usual rate. That guess is far too high for a costly puzzle.
+* A slot may stand still for minutes: with `--max-cpu 5` it pauses for 19 times as long as its last run took, including
+  any compiling or waiting for a core. If the idle help is a device or a subworker, the coordinator cannot see it.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from zlb.core import humanize
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.config import WorkerConfig
 from zlb.core.events import Notice
 from zlb.core.ids import JobId, NodeId, RunId, Span
 from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PIECES_UNREPORTED_MAX, SECOND, TEXT_BYTES_MAX
 from zlb.core.node import Core
+from zlb.core.timers import NEVER
 from zlb.core.work import (
     DeviceLost,
-    Measure,
-    Measured,
     Outcome,
     Searched,
     SearchRange,
@@ -39,6 +44,9 @@ if TYPE_CHECKING:
 
 MEASURED_NS_MIN = MS // 4
 """A shorter run says more about the clock than about the rate."""
+LATE_NS = 1 * SECOND
+LATE_FACTOR = 4
+"""A run is late after that time, plus this many times what an idle helper would need for it."""
 USUAL = 4.0
 """The rate of a job says something about its kernel unless the two differ by more than this factor."""
 
@@ -65,10 +73,10 @@ class RunQueue(Core):
         self.running: dict[RunId, StartedRun] = {}
         self.tested = 0
         self.halted = False
-        """Whether nothing is started, nor kept for later."""
-        self.devices = DeviceSlots(config.devices, capacity.devices)
-        self.measuring: dict[RunId, Measure] = {}
-        """The measurements of devices that have not ended."""
+        """Whether no run is started, and the rest of a stopped one is not kept for later."""
+        self.devices = DeviceSlots(self, config.devices, capacity.devices, run_ids)
+        self._guesses: dict[RunId, int] = {}
+        """When to stop each run whose size is a guess; `NEVER` once that is done."""
         self._run_ids = run_ids
         self._capacity = capacity
         self._me = me
@@ -82,16 +90,18 @@ class RunQueue(Core):
         return len(self.queue) + sum(len(run.parts) for run in self.running.values())
 
     @property
+    def slots(self) -> int:
+        """The slots that search: none while the peer rests."""
+        return 0 if self.halted else self.config.slots
+
+    @property
     def is_full(self) -> bool:
         """Whether each slot has a run, and another one waiting."""
         return len(self._needs) >= 2 * self.config.slots
 
     def is_blocked(self, job: HeldJob) -> bool:
         """Return whether other kinds of work have all the slots that this job could use."""
-        if self.devices.list_usable(job.kernel):
-            return False
-        level = job.spec.depth if job.spec else None
-        return level in self._awaited_levels and all(needs.level != level for needs in self._needs.values())
+        return not self.devices.list_usable(job.kernel) and self._lacks_slots(job)
 
     def has_idle_slot(self, job: HeldJob) -> bool:
         """Return whether a run of this job would start now."""
@@ -109,39 +119,57 @@ class RunQueue(Core):
             self.devices.refresh()
         return tuple(self.devices.describe(name, model, self._count_runs(name) > 0) for name, model in models)
 
-    def measure_devices(self, work: Measure) -> None:
-        for name, _ in self.config.devices.models:
-            run_id = RunId(next(self._run_ids))
-            self.measuring[run_id] = work._replace(device=name)
-            self._run(run_id, self.measuring[run_id])
+    def is_overdue(self, run_id: RunId) -> bool:
+        """Return whether a run was stopped because its size was a wrong guess."""
+        return self._guesses.get(run_id) == NEVER
 
-    def on_measured(self, run_id: RunId, outcome: Outcome) -> None:
-        work = self.measuring.pop(run_id)
-        if isinstance(outcome, Measured):
-            self.devices.set_rate(work.device, work.kernel, outcome.per_s)
-            self._emit(Notice(f"{work.kernel}: {humanize.rate(outcome.per_s)} on {work.device}"))
-        elif isinstance(outcome, DeviceLost):
-            self.devices.lost.add(work.device)
+    def deadline(self) -> int:
+        return min([self.devices.deadline(), *self._guesses.values()])
 
-    def start(self) -> None:
+    def on_tick(self, now: int) -> None:
+        for run_id, stop_at in self._guesses.items():
+            if now >= stop_at:
+                self._guesses[run_id] = NEVER
+                self._stop(run_id)
+        for name, life in self.devices.lives.items():
+            life.on_tick(now)
+            if not self._count_runs(name):
+                self._yield_to_device(now, name)
+
+    def yield_to_subworkers(self, now: int, job: HeldJob, idle: Sequence[NodeId], rate: float) -> None:
+        """Stop the late runs of a job, and leave their leases to the `idle` peers, whose slots have `rate`."""
+        for run_id, run in self.running.items():
+            if run.job is not job or not self._is_late(now, run, rate):
+                continue
+            leases = [part.lease for part in run.parts]
+            if all(lease.admits(idle) and not lease.alone for lease in leases):
+                self._stop(run_id)
+                for lease in leases:
+                    lease.exclude([self._me])
+
+    def start(self, now: int) -> None:
         """Start runs for the devices and slots that are free."""
         if self.config.devices.models:
-            self._start_on_devices()
+            self._start_on_devices(now)
         refused: set[int] = set()
         while self.queue and not self.halted and (acquired := self._acquire_next(refused)):
             job, lease, needs = acquired
             rate = self._find_cpu_rate(job)
             # Without a rate, as many as this lease has finished: an integer may take minutes, or a microsecond.
-            self._needs[self._start_run(job, lease, rate, lease.searched)] = needs
+            self._needs[self._start_run(now, job, lease, rate, lease.searched)] = needs
         for level in self._awaited_levels - refused:
             self._capacity.withdraw(self, level)
         self._awaited_levels = refused
 
-    def on_done(self, run_id: RunId, outcome: Outcome) -> StartedRun:
+    def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> StartedRun:
         """Give each lease its part of a run that has ended. Return the run."""
         run = self.running.pop(run_id)
         busy_ns = outcome.busy_ns if isinstance(outcome, Searched) else 0
-        if not run.device:
+        is_overdue = self.is_overdue(run_id)
+        self._guesses.pop(run_id, None)
+        if run.device:
+            self.devices.lives[run.device].on_done(now, outcome)
+        else:
             self._capacity.release(self, self._needs.pop(run_id), busy_ns)
         for part in run.parts:
             part.lease.running -= 1
@@ -149,10 +177,11 @@ class RunQueue(Core):
             case Searched(stopped_at):
                 count = stopped_at - run.span[0]
                 self.tested += count
+                if is_overdue and not count:
+                    run.job.guess_slices = max(run.job.guess_slices, 2 * run.guess_slices)
                 self._measure(run, count, busy_ns)
                 self._add_results(run, outcome._replace(busy_ns=self._present_busy_ns(run, count, busy_ns)))
             case DeviceLost():
-                self.devices.lost.add(run.device)
                 self._add_results(run, Searched(run.span[0], (), 0))
             case WorkFailed(detail):
                 self._handle_failure(run, detail)
@@ -198,9 +227,41 @@ class RunQueue(Core):
     def _count_runs(self, device: str) -> int:
         return sum(run.device == device for run in self.running.values())
 
-    def _start_on_devices(self) -> None:
+    def _lacks_slots(self, job: HeldJob) -> bool:
+        level = job.spec.depth if job.spec else None
+        return level in self._awaited_levels and all(needs.level != level for needs in self._needs.values())
+
+    def _may_interrupt(self, job: HeldJob) -> bool:
+        """A named task would be called again."""
+        return self.config.interrupts_runs and not is_named_task(job.kernel)
+
+    def _is_late(self, now: int, run: StartedRun, helper_rate: float) -> bool:
+        if helper_rate <= 0 or not self._may_interrupt(run.job):
+            return False
+        start, stop = run.span
+        return now - run.started_at > LATE_NS + LATE_FACTOR * (stop - start) * SECOND / helper_rate
+
+    def _yield_to_device(self, now: int, name: str) -> None:
+        """Stop the late runs of slots. The idle device then takes their integers, because devices choose first."""
+        for run_id, run in self.running.items():
+            job = run.job
+            if run.device or name not in self.devices.list_usable(job.kernel):
+                continue
+            if self._is_late(now, run, self.devices.find_rate(name, job.kernel, job) or FIRST_COUNT):
+                self._stop(run_id)
+                for part in run.parts:
+                    part.lease.stalls += 1
+
+    def _is_left_to_cpu(self, job: HeldJob, lease: HeldLease) -> bool:
+        """Return whether the slots finish the lease's next length of message before a device has compiled for it."""
+        if not self.config.devices.uses_cpu or lease.stalls or self._lacks_slots(job):
+            return False
+        start, _ = next(iter(lease.todo))
+        return not self.devices.is_worth_compiling(job, start, self._find_cpu_rate(job) * self.config.slots)
+
+    def _start_on_devices(self, now: int) -> None:
         """Give each device its runs, from the oldest leases. Stop them if a call has reserved a GPU."""
-        names = [name for name, _ in self.config.devices.models if name not in self.devices.lost]
+        names = self.devices.lives
         has_room = any(self._count_runs(name) < RUNS_PER_DEVICE for name in names)
         self.devices.refresh(asks_others=has_room)
         if self.devices.is_reserved:
@@ -208,20 +269,25 @@ class RunQueue(Core):
                 if run.device:
                     self._stop(run_id)
             return
+        if self.halted:
+            return
+        for job, lease in self._find_candidates(leases_max=1):
+            self.devices.start_trials(job, lease)
         for runs in range(1, RUNS_PER_DEVICE + 1):
             for name in names:
-                if self._count_runs(name) < runs and not self.halted:
-                    self._start_on_device(name)
+                if self._count_runs(name) < runs:
+                    self._start_on_device(now, name)
 
-    def _start_on_device(self, name: str) -> None:
+    def _start_on_device(self, now: int, name: str) -> None:
         for job, lease in self._find_candidates(leases_max=1):
-            if name in self.devices.list_usable(job.kernel):
+            if name in self.devices.list_usable(job.kernel) and not self._is_left_to_cpu(job, lease):
+                self.devices.lives[name].on_run()
                 rate = self.devices.find_rate(name, job.kernel, job)
-                self._start_run(job, lease, rate, FIRST_COUNT, name)
+                self._start_run(now, job, lease, rate, FIRST_COUNT, name)
                 return
 
     def _start_run(
-        self, job: HeldJob, lease: HeldLease, rate: float, first_count: int, device: str = ""
+        self, now: int, job: HeldJob, lease: HeldLease, rate: float, first_count: int, device: str = ""
     ) -> RunId:
         """Start a slice of a lease. It has `first_count` integers if the `rate` is unknown."""
         spec = job.spec
@@ -231,9 +297,20 @@ class RunQueue(Core):
         self._take_neighbours(job, parts, int(rate * self.config.run_ns / SECOND))
         hits_max = max(spec.hits_max - lease.hits, 1) if spec.hits_max else HITS_PER_REPORT_MAX
         run_id = RunId(next(self._run_ids))
-        self.running[run_id] = run = StartedRun(job, tuple(parts), device)
+        self.running[run_id] = run = StartedRun(job, tuple(parts), device, now, job.guess_slices)
+        if self._is_guess(run, rate) and self._may_interrupt(job):
+            self._guesses[run_id] = now + run.guess_slices * self.config.slice_ns
         self._run(run_id, SearchRange(spec.kernel, spec.params, *run.span, hits_max, lease.patterns, device))
         return run_id
+
+    def _is_guess(self, run: StartedRun, rate: float) -> bool:
+        """Return whether a run was sized without a measurement of its job. Slots without any rate start small."""
+        start, stop = run.span
+        if stop - start == 1:
+            return False
+        if run.device:
+            return run.device not in run.job.device_rates
+        return rate > 0 and not run.job.rate
 
     def _present_busy_ns(self, run: StartedRun, count: int, busy_ns: int) -> int:
         """Return how long a run would have taken one of the equal slots that the coordinator knows."""
@@ -348,7 +425,13 @@ class RunQueue(Core):
         job = run.job
         if run.device and count and busy_ns:
             self.devices.add_run(run.device, job, count, busy_ns)
-        if run.device or busy_ns < MEASURED_NS_MIN or not count:
+        if run.device or not count:
+            return
+        if busy_ns < MEASURED_NS_MIN:
+            if (
+                job.rate
+            ):  # it may be of a run that did little but compile, and would then keep all runs this short
+                job.rate = max(job.rate, count * SECOND / MEASURED_NS_MIN)
             return
         rate = count * SECOND / busy_ns
         job.rate = update_rate(job.rate, count, busy_ns)

@@ -106,7 +106,6 @@ class SubleaseServer(LeaseServer):
     ) -> None:
         super().__init__(job.id, CoordinatorConfig(chunk_ns=config.sublease_ns), CHILDREN_MAX, {})
         self.job = job
-        self._slots = config.slots
         self._queue = queue
         self._rng = rng
         self._lease_ids = lease_ids
@@ -137,6 +136,11 @@ class SubleaseServer(LeaseServer):
         return self._slots_below
 
     @property
+    def mean_rate(self) -> float:
+        """Integers a second of a subworker's slot; 0 if unknown."""
+        return max(self._power_below, 0.0) / max(self._slots_below, 1)
+
+    @property
     def has_underserved(self) -> bool:
         return bool(self._underserved)
 
@@ -153,7 +157,8 @@ class SubleaseServer(LeaseServer):
         self._left = self.job.left
         if not self._left:
             return []
-        subleases = int(self._left * SECOND / self.job.rate / self.config.chunk_ns) if self.job.rate else 0
+        rate = self.job.rate or self.mean_rate
+        subleases = int(self._left * SECOND / rate / self.config.chunk_ns) if rate else 0
         underserved = list(islice(self._underserved, min(max(RECALLED_MAX, subleases), CHILDREN_MAX)))
         for node in underserved:
             del self._underserved[node]
@@ -176,7 +181,7 @@ class SubleaseServer(LeaseServer):
         return bool(silent)
 
     def revoke_late(self, now: int, me: NodeId) -> bool:
-        """Take back late subleases that an idle peer could search. Return whether there were any.
+        """Take back late subleases and own runs that an idle peer could search. Return whether a sublease was.
 
         A stalled subworker still reports, and the coordinator cannot go around us. The subworker is not told, because
         with free hands it would ask for the same integers again.
@@ -184,6 +189,7 @@ class SubleaseServer(LeaseServer):
         idle = list(islice(self._list_idle(me), TEAM_NAMED_MAX))
         if not idle:
             return False
+        self._queue.yield_to_subworkers(now, self.job, [node for node in idle if node != me], self.mean_rate)
         late = [one for one in self._subleases.values() if self._is_late(now, one) and one.lease.admits(idle)]
         for sublease in late:
             self._end(sublease)
@@ -290,7 +296,7 @@ class SubleaseServer(LeaseServer):
         leases = self.job.leases.values()
         if not self._left or len(leases) <= COUNTED_LEASES_MAX:
             self._left = self.job.left
-        held = iter(leases) if self._slots_below > 2 * self._slots else reversed(leases)
+        held = iter(leases) if self._slots_below > 2 * self._queue.slots else reversed(leases)
         lease: HeldLease | None = None
         team = record.list_team()
         candidates = (lease for lease in held if lease.todo and not lease.alone and lease.admits(team))
@@ -316,8 +322,10 @@ class SubleaseServer(LeaseServer):
 
     def _choose_count(self, record: WorkerRecord, left: int) -> int:
         """Return the size of a subworker's next sublease, if `left` integers are not begun."""
-        own_rate = self._queue.devices.find_mean_rate(self.job.rate, self._slots, self.job.kernel, self.job)
-        power = own_rate * self._slots + self._power_below
+        own_rate = self._queue.devices.find_mean_rate(
+            self.job.rate, self._queue.config.slots, self.job.kernel, self.job
+        )
+        power = own_rate * self._queue.slots + self._power_below
         count = record.sizer.next_count(left, power, record.rtt_ns)
         # Until it has reported, its rate is a claim about the kernel, and this job may be much slower.
         rate = record.sizer.rate if record.tested else min(record.sizer.rate, self.job.rate)
@@ -340,7 +348,7 @@ class SubleaseServer(LeaseServer):
 
     def _is_late(self, now: int, sublease: Sublease) -> bool:
         """The time allowed doubles with each stall of a lease, because its integers may just be slow."""
-        usual_rate = self.job.rate or self._power_below / max(self._slots_below, 1)
+        usual_rate = self.job.rate or self.mean_rate
         rate = max(self.workers[sublease.worker].sizer.rate, usual_rate / SLOWER_MAX)
         if rate <= 0:
             return False
@@ -384,7 +392,7 @@ class SubleaseServer(LeaseServer):
         """End a sublease. What was not reported of it is ours again."""
         self._forget(sublease)
         lease = sublease.lease
-        if self.job.leases.get(lease.id) is lease and not self._queue.halted and not lease.error:
+        if self.job.leases.get(lease.id) is lease and not lease.error:
             for span in sublease.unreported:
                 self._queue.put_back(self.job, lease, span)
 
@@ -497,7 +505,7 @@ class SubleaseServer(LeaseServer):
         record = self.workers[sublease.worker]
         record.failures += 1
         lease.failures[record.node] = why
-        lease.excluded = tuple(dict.fromkeys((*lease.excluded, *record.list_team())))
+        lease.exclude(record.list_team())
         if len(lease.failures) >= FAILURES_MAX:
             lease.error = lease.error or why
             lease.give_back(0)

@@ -8,6 +8,8 @@
 A peer whose parent vanishes turns to another one that passes the job on, and first reports what it has finished. A
 report may come late, when its sublease was taken back: then it counts as far as nobody has begun that again. It may
 also be for an earlier process of ours: then it goes up as an orphaned result.
+
+A peer that rests searches nothing, but still passes leases on: volunteers behind NAT may have no other link.
 """
 
 from __future__ import annotations
@@ -76,10 +78,15 @@ class Subleasing(Core):
         self._published: dict[JobId, tuple[tuple[object, ...], int]] = {}
         """What the last advert of each job said, and when a hub has to repeat it."""
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether any subworker holds a sublease."""
+        return any(map(len, self._servers.values()))
+
     def deadline(self) -> int:
         """Return the time in ns of the next advert. Silent subworkers are looked for then, too."""
         # A single neighbour is the one we have our jobs from: nobody else would hear.
-        if len(self._neighbours) > 1 or any(map(len, self._servers.values())):
+        if len(self._neighbours) > 1 or self.is_busy:
             return self._advert_at
         return NEVER
 
@@ -92,15 +99,30 @@ class Subleasing(Core):
         return self.count_slots(job) >= HUB_SLOTS
 
     def list_team(self, now: int, job: HeldJob) -> tuple[NodeId, ...]:
-        """List some of the peers that could search the job's leases now, us first; none if we have no subworker."""
+        """List some of the peers that could search the job's leases now; none if we have no subworker."""
         server = self._servers.get(job.id)
         if server is None:
             return ()
-        return (self.me, *itertools.islice(server.list_ready(now), TEAM_NAMED_MAX - 1))
+        subworkers = tuple(itertools.islice(server.list_ready(now), TEAM_NAMED_MAX - 1))
+        return subworkers if self._queue.halted else (self.me, *subworkers)
+
+    def find_rate(self, job: HeldJob) -> float:
+        """Return integers a second and slot of those who search our leases: us, or the subworkers while we rest."""
+        if self._queue.halted and self.count_slots(job.id):
+            return self._servers[job.id].mean_rate
+        return self._queue.find_rate(job)
+
+    def needs_leases(self, now: int, job: HeldJob) -> bool:
+        """Return whether a resting peer should ask: for its subworkers, or once for the spec that an offer needs."""
+        if job.id not in self._offer_at and not _is_mining(job):
+            return self._passes_on(job) and self._is_heard(job) and self.is_permitted()
+        return bool(self.list_team(now, job))
 
     def return_unsearchable(self, now: int, job: HeldJob) -> None:
         """Give back what only subworkers could search that are gone by now."""
-        waiting = [lease for lease in job.leases.values() if lease.todo and self.me in lease.excluded]
+        waiting = [lease for lease in job.leases.values() if lease.todo]
+        if not self._queue.halted:
+            waiting = [lease for lease in waiting if self.me in lease.excluded]
         if not waiting:
             return
         team = self.list_team(now, job)
@@ -125,9 +147,7 @@ class Subleasing(Core):
         later = [at for at in self._offer_at.values() if at > now]
         self._advert_at = min([now + self.config.offer_period_ns, *later]) if self._offer_at else NEVER
         for job in self._jobs.values():
-            above = (job.coordinator, *job.ancestors)
-            is_heard = any(node not in above for node in self._neighbours)
-            if is_heard and self._is_offered(now, job):
+            if self._is_heard(job) and self._is_offered(now, job):
                 self._publish_if_due(now, job)
         is_any_late = False
         for server in self._servers.values():  # after the adverts, which would make all subworkers ask
@@ -157,9 +177,7 @@ class Subleasing(Core):
 
     def on_leases(self, now: int, job: HeldJob) -> None:
         """Offer a job to neighbours when we have held it for a while, and tell subworkers that there is more."""
-        # A miner links with each peer itself, so that no peer in between can take its pay.
-        is_mining = job.spec is not None and bool(job.spec.mining)
-        if self.config.subleases and not is_mining and job.id not in self._offer_at:
+        if self.config.subleases and not _is_mining(job) and job.id not in self._offer_at:
             self._offer_at[job.id] = at = now if self.is_crowded() else now + self.config.offer_ns
             self._advert_at = min(self._advert_at, at)
         if job.id in self._servers:
@@ -221,6 +239,7 @@ class Subleasing(Core):
 
     def take_back(self) -> None:
         """Stop all subworkers: we are about to leave."""
+        self._offer_at.clear()
         for server in self._servers.values():
             server.take_back()
 
@@ -236,10 +255,15 @@ class Subleasing(Core):
         is_ours = job.coordinator == self.me
         return self.config.subleases and not (is_ours or job.silent) and len(job.ancestors) < ANCESTORS_MAX
 
+    def _is_heard(self, job: HeldJob) -> bool:
+        """Return whether we have a neighbour that the job has not come through."""
+        above = (job.coordinator, *job.ancestors)
+        return any(node not in above for node in self._neighbours)
+
     def _is_offered(self, now: int, job: HeldJob) -> bool:
-        """Return whether neighbours should hear of the job now: not while the owner of the machine needs it."""
+        """Return whether neighbours should hear of the job now."""
         is_due = self._offer_at.get(job.id, NEVER) <= now
-        return is_due and self._passes_on(job) and not self._queue.halted and self.is_permitted()
+        return is_due and self._passes_on(job) and self.is_permitted()
 
     def _publish_if_due(self, now: int, job: HeldJob) -> None:
         advert = self._advert(job)
@@ -269,3 +293,8 @@ class Subleasing(Core):
             job.priority,
             (*job.ancestors, job.coordinator),
         )
+
+
+def _is_mining(job: HeldJob) -> bool:
+    """A miner links with each peer itself, so that no peer in between can take its pay."""
+    return job.spec is not None and bool(job.spec.mining)

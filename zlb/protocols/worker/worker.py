@@ -97,7 +97,7 @@ class Worker(Core):
         self._sequence = itertools.count(1)
         """Numbers requests and reports together. It never restarts in this incarnation, not even for a new job."""
         self._requester = LeaseRequester(
-            incarnation, config, self._queue.find_rate, self._sequence, self.subleasing.count_slots
+            incarnation, config, self.subleasing.find_rate, self._sequence, self.subleasing.count_slots
         )
         self._reporter = LeaseReporter(self, self._sequence, self._requester, self.subleasing)
         self._ask_at = NEVER
@@ -108,10 +108,13 @@ class Worker(Core):
         self.review_mining: Callable[[NodeId, JobId, JobSpec], tuple[bool, list[Effect]]] | None = None
         """Decides whether a mining job is hashed; see `PayoutAuditor.review`."""
         self._stopping = False
-        self.resting = False
-        """Whether the owner of the machine needs it: then nothing is searched or held."""
 
     # -- views
+
+    @property
+    def resting(self) -> bool:
+        """Whether the owner of the machine needs it: then leases are held only for subworkers."""
+        return self._queue.halted
 
     @property
     def tested(self) -> int:
@@ -149,6 +152,8 @@ class Worker(Core):
         """Return how long the leases will take, and the rate of `kernel`, or else of another one."""
         rate = self.rates.get(kernel) or max(self.rates.values(), default=0.0)
         rate = self.devices.find_mean_rate(rate, self.config.slots, kernel)
+        if self.resting and not self._queue.running:
+            return Load(0, rate, 0, self.config.slots)
         runs = [run.span for run in self._queue.running.values()]
         left = sum(job.left / (self._requester.find_rate(job) or rate or 1.0) for job in self._jobs.values())
         left += sum((stop - start) / (rate or 1.0) for start, stop in runs)
@@ -163,13 +168,13 @@ class Worker(Core):
 
     def measure_devices(self, work: Measure) -> list[Effect]:
         """Measure each device, which also tests it before a job comes."""
-        self._queue.measure_devices(work)
+        self.devices.measure(work)
         self._collect_effects()
         return self.flush()
 
     def deadline(self) -> int:
         """Return the time in ns of the next report, repetition or timeout."""
-        at = min(self._ask_at, self.subleasing.deadline())
+        at = min(self._ask_at, self.subleasing.deadline(), self._queue.deadline())
         for job in self._jobs.values():
             at = min(at, job.report_at)
             if not job.silent:
@@ -196,12 +201,13 @@ class Worker(Core):
                 self._report(now, job)
             if self._reporter.resend_due(now, job):
                 self._ask_at = now
+        self._queue.on_tick(now)
         if self.subleasing.on_tick(now):
-            self._queue.start()
+            self._queue.start(now)
         self._collect_effects()
         if now >= self._ask_at:
             self._ask_at = NEVER
-            if self.ready and not (self._stopping or self.resting):
+            if not self._stopping:
                 self._request_leases(now)
         return self.flush()
 
@@ -213,7 +219,7 @@ class Worker(Core):
 
     def on_capacity(self, now: int) -> list[Effect]:
         """Start the runs whose turn has come."""
-        self._start_runs()
+        self._start_runs(now)
         return self.flush()
 
     def on_resize(self, now: int, slots: int) -> list[Effect]:
@@ -222,7 +228,7 @@ class Worker(Core):
             self.config = self._queue.config = self._requester.config = replace(self.config, slots=slots)
             self._capacity.slots = slots
             self._ask_at = now
-            self._start_runs()
+            self._start_runs(now)
         return self.flush()
 
     def on_job_advert(self, now: int, message: JobAdvert) -> list[Effect]:
@@ -309,8 +315,11 @@ class Worker(Core):
         if limit_ns is not None and not job.declined and job.rtt_ns > limit_ns:
             job.declined = True
             self._emit(Notice(f"{src} takes {job.rtt_ns // MS} ms to answer: too far away to work for"))
-        if self._stopping or self.resting or job.declined:
-            self._give_back(now, [job] if job.declined else self._jobs.values())
+        if self._stopping or job.declined:
+            self._give_back(now, [job])
+        elif self.resting:
+            if not self.subleasing.list_team(now, job):
+                self._give_back(now, [job])
         elif message.leases and not job.has_begun:
             job.has_begun = True
             self.jobs_begun += 1
@@ -319,8 +328,8 @@ class Worker(Core):
                 self._emit(
                     Notice(f"kernel {job.kernel} runs on the CPU: devices run only the built-in hashes")
                 )
-        self._start_runs()
-        if message.leases:
+        self._start_runs(now)
+        if (message.leases or self.resting) and not self._stopping:
             self.subleasing.on_leases(now, job)
         if self._requester.is_worth_asking(self._queue.unfinished):
             self._ask_at = now
@@ -338,7 +347,7 @@ class Worker(Core):
             is_urgent = not is_hub or any(part.hits for part in message.parts)
             self._reporter.schedule(now + BATCH_NS if is_urgent else batch_at, job)
             if not self._queue.is_full:
-                self._start_runs()
+                self._start_runs(now)
         elif job.unleased and job.request is None:  # else the transfer makes us ask again
             self._ask_at = min(self._ask_at, batch_at if is_hub else now)
         self._collect_effects()
@@ -347,6 +356,8 @@ class Worker(Core):
     def on_neighbour(self, now: int, node: NodeId) -> list[Effect]:
         """Advertise the jobs that we pass on to a new neighbour."""
         self.subleasing.on_neighbour(now, node)
+        if self.resting:
+            self._ask_at = now
         self._collect_effects()
         return self.flush()
 
@@ -355,7 +366,7 @@ class Worker(Core):
         self.subleasing.on_lost(now, node, is_silent)
         for job in self._jobs.values():
             job.silent |= job.coordinator == node and bool(job.ancestors)
-        self._start_runs()
+        self._start_runs(now)
         self._collect_effects()
         return self.flush()
 
@@ -365,7 +376,7 @@ class Worker(Core):
         if job is not None:
             self.subleasing.on_bans(job, message.bans)
             self._reporter.on_ack(now, job, message.sequence, message.kept)
-            self._start_runs()
+            self._start_runs(now)
             self._collect_effects()
         return self.flush()
 
@@ -395,7 +406,7 @@ class Worker(Core):
                 lease = job.leases.pop(LeaseId(lease_id), None)
                 if lease is not None:
                     self._cancel_lease(job, lease)
-            self._start_runs()
+            self._start_runs(now)
             self._ask_at = now
         return self.flush()
 
@@ -410,7 +421,7 @@ class Worker(Core):
             while len(self._ended) > limits.ENDED_JOBS_MAX:
                 self._ended.popitem(last=False)
             self._drop_job(job, "" if over else f"{src} has banned us: {message.reason}")
-            self._start_runs()
+            self._start_runs(now)
             self._ask_at = now
         return self.flush()
 
@@ -419,7 +430,7 @@ class Worker(Core):
         for job in list(self._jobs.values()):
             if job.coordinator == src:
                 self._handle_silence(job, f"{src} left")
-        self._start_runs()
+        self._start_runs(now)
         self._ask_at = now
         return self.flush()
 
@@ -429,21 +440,24 @@ class Worker(Core):
             if job.epoch and job.id not in jobs and job.silent:
                 self._drop_job(job, "")
                 self._ask_at = now
-        self._start_runs()
+        self._start_runs(now)
         return self.flush()
 
     def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> list[Effect]:
         """Take in the result of a run, and start the next. Report soon if a lease has ended or there is a hit."""
-        if run_id in self._queue.measuring:
-            self._queue.on_measured(run_id, outcome)
-            self._collect_effects()
+        if run_id in self.devices.chores:
+            self.devices.on_chore_done(now, run_id, outcome)
+            self._start_runs(now)
             return self.flush()
-        run = self._queue.on_done(run_id, outcome)
+        is_overdue = self._queue.is_overdue(run_id)
+        run = self._queue.on_done(now, run_id, outcome)
         job = run.job
+        if is_overdue:
+            self._reporter.schedule(now, job)
         if run.device and run.device not in self.devices.list_usable(job.kernel):
             self._give_back(now, [job])  # its leases were sized for the device
             self._ask_at = now
-        self._start_runs()
+        self._start_runs(now)
         leases = [part.lease for part in run.parts if job.leases.get(part.lease.id) is part.lease]
         if any(part.lease.orphaned for part in run.parts) and job.orphans:
             self._reporter.schedule(now, job)
@@ -464,16 +478,18 @@ class Worker(Core):
         return self.on_rest(now)
 
     def on_rest(self, now: int) -> list[Effect]:
-        """Stop all runs, give back what is left, and ask for nothing until `on_resume`."""
-        self.resting = True
+        """Stop all runs, give back what is left, and search nothing until `on_resume`."""
+        self._requester.is_resting = True
         self._queue.halt()
         self._collect_effects()
         self._give_back(now, self._jobs.values())
+        self._ask_at = now
         return self.flush()
 
     def on_resume(self, now: int) -> list[Effect]:
         """Ask for leases again."""
-        self.resting = self._queue.halted = self._stopping
+        self._requester.is_resting = self._queue.halted = self._stopping
+        self._start_runs(now)
         self._ask_at = now
         return self.flush()
 
@@ -489,12 +505,7 @@ class Worker(Core):
 
     def _request_leases(self, now: int) -> None:
         """Ask for leases. First report those that have ended, since the coordinator counts what we hold."""
-        # A blocked job must not take the room of a nested one, for which the calls that block it may be waiting.
-        jobs = [
-            job
-            for job in self._jobs.values()
-            if not self._queue.is_blocked(job) or self.subleasing.count_slots(job.id)
-        ]
+        jobs = [job for job in self._jobs.values() if self._needs_leases(now, job)]
         for job, want in self._requester.choose_jobs(jobs):
             if job.report_at < job.beat_at or (job.unreported and self._requester.count_batch(job) > 1):
                 if job.ancestors:  # by naming all leases, it saves a busy parent the periodic report
@@ -503,16 +514,24 @@ class Worker(Core):
             self._requester.ask(now, job, want, self.subleasing.list_team(now, job))
         self._collect_effects()
 
+    def _needs_leases(self, now: int, job: HeldJob) -> bool:
+        if self.resting:  # it measures its rate only afterwards, so it may not be `ready`
+            return self.subleasing.needs_leases(now, job)
+        if not self.ready:
+            return False
+        # A blocked job must not take the room of a nested one, for which the calls that block it may be waiting.
+        return not self._queue.is_blocked(job) or self.subleasing.count_slots(job.id) > 0
+
     def _report(self, now: int, job: HeldJob) -> None:
         if job.orphans and job.unacknowledged < limits.REPORTS_UNACKED_MAX:
             self._ask_at = now  # once they are reported
         self.subleasing.return_unsearchable(now, job)
         if self._reporter.send(now, job):
             self._collect_effects()
-            self._start_runs()
+            self._start_runs(now)
 
-    def _start_runs(self) -> None:
-        self._queue.start()
+    def _start_runs(self, now: int) -> None:
+        self._queue.start(now)
         self._collect_effects()
 
     def _give_back(self, now: int, jobs: Iterable[HeldJob]) -> None:

@@ -56,6 +56,7 @@ class Cpu:
         active = [
             min(self.speed.count_tests(run.started_at, now), count_integers(run.spans))
             for run in self._active.values()
+            if run.started_at <= now
         ]
         return self._hashed_by_ended + sum(active)
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from zlb.core.ids import RunId
 from zlb.core.limits import MS, SECOND
-from zlb.core.work import DeviceLost, Measure, Outcome, SearchRange, Work
+from zlb.core.work import DeviceLost, DeviceReleased, Measure, Outcome, ReleaseDevice, SearchRange, Work
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.cpu_speed import CpuSpeed, SteadySpeed
 from zlb.sim.engine.known_hits import KnownHits
@@ -16,6 +16,7 @@ RUN_NS = 1 * MS
 """What each run takes in addition to its hashing. The real driver hides that while it has a second run."""
 COMPILE_NS = 1 * SECOND
 """The time until a job's first run begins."""
+CRASH = DeviceLost("its driver crashed")
 
 
 class _FastSlot(Cpu):
@@ -46,14 +47,17 @@ class GpuMachine(Cpu):
         self._is_lost = False
 
     def lose_device(self) -> None:
-        """Let the driver crash: its runs, and all later ones, end at once and without a result."""
+        """Let the driver crash: its runs, and all until it is released, end at once and without a result."""
         self._is_lost = True
 
     def count_hashed(self, now: int) -> int:
-        return super().count_hashed(now) + max(0, self.device.count_hashed(now))
+        return super().count_hashed(now) + self.device.count_hashed(now)
 
     def run(self, now: int, run_id: RunId, work: Work) -> None:
-        if isinstance(work, SearchRange | Measure) and work.device:
+        if isinstance(work, ReleaseDevice):
+            self._release(now)
+            self._stopped[run_id] = DeviceReleased()
+        elif isinstance(work, SearchRange | Measure) and work.device:
             self._device_runs.add(run_id)
             if not self._is_lost:
                 self.device.run(now, run_id, work)
@@ -73,12 +77,18 @@ class GpuMachine(Cpu):
             return super().finish(now)
         outcome: Outcome
         if self._is_lost:
-            run_id, outcome = min(self._device_runs), DeviceLost("its driver crashed")
-            self.device.stop(now, run_id)
+            run_id, outcome = min(self._device_runs), CRASH
         else:
             run_id, outcome = self.device.finish(now)
         self._device_runs.remove(run_id)
         return run_id, outcome
+
+    def _release(self, now: int) -> None:
+        self._stopped.update(dict.fromkeys(sorted(self._device_runs), CRASH))
+        self._device_runs.clear()
+        self._hashed_by_ended += self.device.count_hashed(now)
+        self.device = _FastSlot(self.device.speed.rate, self._known_hits)
+        self._is_lost = False
 
     def _find_device_end(self) -> int | None:
         if self._is_lost:
