@@ -1,6 +1,7 @@
 """A user who starts the servers of a generated search, and runs it."""
 
 import re
+import time
 
 from tests.modes.grids import Machine, Server, join_grid, make_desk
 from tests.modes.installation import Unavailable
@@ -12,6 +13,8 @@ from tests.modes.trial import Verdict
 from tests.support.opencl import find_drivers, find_pocl
 
 THROTTLE = ["--simd", "hashlib", "--max-cpu", "25"]
+PAUSE_S = 4
+"""Longer than a lease may go unreported."""
 WORKS, COORDINATES = "working on j-", "coordinates job j-"
 """What a peer logs. It coordinates only the searches that trackers keep."""
 
@@ -45,7 +48,7 @@ class Searcher:
             differences = [Difference("progress", "an end", str(error), said=str(error))]
         verdict = Verdict(differences, script=self.lab.make_script(), remark=self._describe_cheat(search))
         self._reusable = search.servers
-        if differences or search.cheat or search.fault or search.kills_driver:
+        if differences or search.is_disturbed:
             self.stop_servers()
         return verdict
 
@@ -90,6 +93,8 @@ class Searcher:
                 process = lab.start(["zlb", "wait", *named], terminal)
         if search.kills_driver:
             self._kill_driver(process)
+        if search.lending == "paused":
+            self._pause(process)
         if search.fault.endswith("killed"):
             self._strike(search, process)
         lab.wait(process, "the search")
@@ -103,13 +108,22 @@ class Searcher:
             victim = max(self.trackers, key=_read_last_term_as_leader)
         victim.kill()
 
+    def _pause(self, process: Process) -> None:
+        victim = self.peers[0]
+        self.lab.wait_until(lambda: WORKS in victim.log or process.has_ended(), "the start of the search")
+        self.lab.note(f"# The peer on {victim.machine.name} gets SIGSTOP, and SIGCONT after {PAUSE_S} s.")
+        peer = victim.list_own_processes()[-1]
+        peer.suspend()
+        time.sleep(PAUSE_S)
+        peer.resume()
+
     def _kill_driver(self, process: Process) -> None:
         victim = self.peers[0]
         self.lab.wait_until(lambda: WORKS in victim.log or process.has_ended(), "the start of the search")
         self.lab.note(f"# The OpenCL process of the peer on {victim.machine.name} gets SIGKILL.")
-        (driver,) = find_drivers(victim.process.pid)
-        driver.kill()
-        victim.await_sign("no longer used")
+        for driver in find_drivers(victim.process.pid):  # an idle device has none
+            driver.kill()
+            victim.await_sign("will be tried again")
 
     def _count(self, sign: str) -> int:
         return sum(peer.log.count(sign) for peer in self.peers)
@@ -125,7 +139,7 @@ class Searcher:
         hosts = ["127.0.0.1"] * len(machines)
         if search.has_grid:
             machines = [make_desk(lab, f"desk{number}", number) for number in range(1, len(machines) + 1)]
-            hosts = self._create_grid(machines, laptop)
+            hosts = self._create_grid(machines, laptop, search.has_hub)
         cluster = {
             f"desk{index + 1}": f"tcp://{hosts[index]}:{7201 + index}" for index in range(search.trackers)
         }
@@ -138,7 +152,9 @@ class Searcher:
             )
         honest_options = options + THROTTLE if search.is_slow else options
 
-        self.peers = [Server(lab, machine, honest_options) for machine in machines[: search.peers]]
+        for index, machine in enumerate(machines[: search.peers]):
+            lending = [] if index else _list_lending_options(search.lending)
+            self.peers.append(Server(lab, machine, honest_options + lending))
         for peer in self.peers:
             peer.start(**self._variables)
         self._start_trackers(machines, cluster)
@@ -146,7 +162,10 @@ class Searcher:
             self._start_cheat(search, laptop, options)
         self._await_servers(search)
         self._script = list(lab.script)
-        peers = [f"tcp://{hosts[index]}:{_read_port(self.peers[index])}" for index in range(search.peers)]
+        peers = [
+            f"tcp://{host}:{_read_port(peer)}"
+            for host, peer in zip(hosts[: search.peers], self.peers, strict=False)
+        ]
         self._endpoints = peers, list(cluster.values())
 
     def _name_host(self, machine: Machine) -> str:
@@ -157,15 +176,17 @@ class Searcher:
         self.lab.keep_in_variable(key, "key")
         return f"{key}@{machine.address}"
 
-    def _create_grid(self, machines: list[Machine], laptop: Machine) -> list[str]:
-        """Return each machine's `KEY@HOST`."""
+    def _create_grid(self, machines: list[Machine], laptop: Machine, has_hub: bool) -> list[str]:
+        """Return the `KEY@HOST` of each machine that listens."""
         owner, *others = machines
         founder = Server(self.lab, owner, ["--slots", "1", "--listen", f"tcp://{owner.address}:7001"])
         founder.start("grid create")
+        invitation = [] if has_hub else ["--own", "--role", "tracker"]
         for machine in others:
-            join_grid(self.lab, owner, machine, "--own", "--role", "tracker")
+            join_grid(self.lab, owner, machine, *invitation)
         join_grid(self.lab, owner, laptop, "--own")
-        hosts = [self._name_host(machine) for machine in machines]
+        listening = [owner] if has_hub else machines
+        hosts = [self._name_host(machine) for machine in listening]
         founder.stop()
         return hosts
 
@@ -189,12 +210,23 @@ class Searcher:
             signs = ["integers a second"]
             if search.hash_on:
                 signs.append("/s on opencl:")
+            if search.lending == "resting" and peer is self.peers[0]:
+                signs = ["resting"]
             if self.trackers:
                 signs.append("enrolled with")
             elif len(self.peers) > 1:
                 signs.append(" joined")
             for sign in signs:
                 peer.await_sign(sign)
+
+
+def _list_lending_options(lending: str) -> list[str]:
+    if lending == "resting":
+        ends = [time.strftime("%H:%M", time.localtime(time.time() + shift)) for shift in (-3600, 3600)]
+        return ["--quiet-hours", "-".join(ends)]
+    if lending == "throttled":
+        return ["--max-cpu", "2"]
+    return []
 
 
 def _read_port(server: Server) -> str:

@@ -56,6 +56,10 @@ class Search:
     """The first tracker is `off` from the start. The others strike during the search."""
     kills_driver: bool = flag(0.5)
     """Whether an honest peer's OpenCL process is killed during the search."""
+    lending: str = choice("", "resting", "resting", "paused", "throttled", rate=0.5)
+    """Of the first peer: it has quiet hours, is suspended for a while during the search, or has `--max-cpu 2`."""
+    has_hub: bool = flag(0.6)
+    """Whether the other honest peers are volunteers that do not listen, and so work through the first."""
     algo: str = choice("sha256", "sha256d", "md5", rate=0.25)
     prefix: str = choice("", "hello ", rate=0.2)
     start: int = choice(0, 999_000, 2**32 - 1000, rate=0.3)
@@ -64,12 +68,16 @@ class Search:
     def servers(self) -> tuple:
         """Equal for searches that can use the same servers."""
         peers = self.peers, self.peers_name_trackers, self.cheat, self.is_slow, self.hash_on
-        return self.has_grid, self.trackers, *peers
+        return self.has_grid, self.trackers, self.lending, self.has_hub, *peers
 
     @property
     def is_slow(self) -> bool:
         """Whether the honest peers are throttled, so that the cheat gets work, or the fault comes in time."""
-        return bool(self.cheat) or self.fault.endswith("killed")
+        return bool(self.cheat) or self.fault.endswith("killed") or self.lending == "paused"
+
+    @property
+    def is_disturbed(self) -> bool:
+        return bool(self.cheat or self.fault or self.kills_driver or self.lending)
 
     @property
     def uses_peers(self) -> bool:
@@ -94,17 +102,20 @@ class Search:
     def is_valid(self) -> bool:
         """Whether it can be played, and the manual promises the right hits."""
         is_quorum = self.verify == "quorum:2"
+        working = self.peers - (self.lending in ("resting", "throttled"))
         needs = [
             (self.has_grid or self.trackers or self.target in PEER_TARGETS, self.peers),
             (self.peers_name_trackers or self.target in TRACKER_TARGETS, self.trackers),
-            (is_quorum, self.uses_peers and self.peers > 1),
+            (is_quorum, self.uses_peers and working > 1),
             (self.cheat or self.hash_on, self.uses_peers),
-            (self.kills_driver, self.hash_on),
+            (self.kills_driver, self.hash_on and self.lending != "resting"),
+            (self.lending or self.has_hub, self.uses_peers and self.peers > 1),
+            (self.has_hub, self.has_grid and self.trackers < 2),
             (self.cheat == "skip=1", self.verify != "none"),
             (self.cheat == "withhold=1", is_quorum),
             (self.client == "detached", self.uses_trackers),
             (self.fault in ("tracker off", "leader killed"), self.uses_trackers and self.trackers == 3),
-            (self.fault == "peer killed", self.uses_peers and self.peers > 1 + is_quorum),
+            (self.fault == "peer killed", self.uses_peers and working > 1 + is_quorum),
             (self.fault.endswith("killed"), self.goal not in ("first", "lowest", "three")),
         ]
         return all(is_met for applies, is_met in needs if applies)
@@ -166,7 +177,7 @@ class Search:
 
     def expect(self) -> Outcome:
         is_failure = self.goal == "absent digest" and self.client != "python"
-        may_say = (ANYTHING,) if self.cheat or self.fault or self.kills_driver else ()
+        may_say = (ANYTHING,) if self.is_disturbed else ()
         return Outcome(NOT_FOUND if is_failure else 0, self._expect_stdout(), may_say=may_say)
 
     def _expect_stdout(self) -> str | Allowed:
