@@ -25,6 +25,7 @@ from zlb.core.work import (
 )
 from zlb.drivers.devices import choice, lengths, messages, process
 from zlb.drivers.kernel_threads import Workers
+from zlb.drivers.lending import LendingPolicy
 from zlb.kernels.opencl.description import DeviceInfo
 from zlb.wire import values
 
@@ -139,7 +140,7 @@ def test_another_device_of_the_same_name_is_not_used(pocl):
 @pytest.mark.slow
 def test_a_peer_that_is_told_to_cheat_does_so_on_its_device_too(pocl, monkeypatch):
     monkeypatch.setenv("ZLB_CHEAT", "skip=0.5")
-    with closing(Workers(1, devices=[pocl])) as workers:
+    with closing(Workers(1, LendingPolicy(nice=0), devices=[pocl])) as workers:
         workers.run(1, SHORT._replace(device=pocl.name))
         taken = []
         wait_until(lambda: taken.append(workers.take()) or taken[-1])
@@ -198,7 +199,7 @@ def ask(workers, work):
 
 @pytest.mark.slow
 def test_a_process_lasts_from_the_first_run_until_the_release(pocl, caplog):
-    with closing(Workers(1, devices=[pocl])) as workers:
+    with closing(Workers(1, LendingPolicy(nice=0), devices=[pocl])) as workers:
         for _ in range(2):
             assert workers.children() == []
             assert ask(workers, SHORT._replace(device=pocl.name)).stopped_at == SHORT.stop

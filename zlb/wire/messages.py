@@ -141,7 +141,7 @@ class TaskRequest(Message, frozen=True):
     slots: Annotated[int, Meta(ge=1, le=limits.SLOTS_MAX)] = 1
     rtt_ns: Count = 0
     team: Team = ()
-    """If the sender has subworkers: some of the peers that could search the leases, itself included."""
+    """If the sender has subworkers: some of the peers that could search the leases, itself too unless it rests."""
 
 
 class WireInterval(Struct, array_like=True, frozen=True, gc=False):
