@@ -261,7 +261,7 @@ def test_a_silent_coordinator_of_a_tracker_loses_neither_its_job_nor_what_was_fo
     bench.hold(LeaseGrant(0, 10_000, 1))
     bench.finish(0)
     bench.tick(20 * SECOND)
-    assert bench.core.jobs == ["j"] and bench.stopped == []
+    assert bench.core.jobs == ["j"] and bench.stopped == [1], "only the run whose size was a guess"
     bench.finish(1)
     assert bench.out  # it goes on
     bench.hear("d", 2, unleased=0)

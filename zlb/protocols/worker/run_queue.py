@@ -428,9 +428,8 @@ class RunQueue(Core):
         if run.device or not count:
             return
         if busy_ns < MEASURED_NS_MIN:
-            if (
-                job.rate
-            ):  # it may be of a run that did little but compile, and would then keep all runs this short
+            # The rate may be that of a run that was stopped after compiling, and would keep all runs this short.
+            if job.rate and self._may_interrupt(job):
                 job.rate = max(job.rate, count * SECOND / MEASURED_NS_MIN)
             return
         rate = count * SECOND / busy_ns
