@@ -4,6 +4,8 @@ import hashlib
 import math
 import string
 from dataclasses import dataclass, replace
+from functools import cache
+from random import Random
 
 FUNCTIONS = "md5", "sha1", "sha256", "sha512", "sha3_256", "blake2b-64", "blake2b-160", "blake2b-256"
 SETS = {
@@ -110,7 +112,7 @@ def draw_mask(rng, size):
     return tuple(parts)
 
 
-def draw_puzzle(rng, numbers, absent_max=1990):
+def draw_puzzle(rng, numbers):
     """Return a puzzle for the range `numbers`."""
     then = []
     for name in rng.choices(FUNCTIONS, k=rng.choice([0, 1, 1, 2])):
@@ -124,5 +126,27 @@ def draw_puzzle(rng, numbers, absent_max=1990):
         suffix="s" * rng.choice([0, 0, 2, 140]),
     )
     planted = sorted({numbers[0], numbers[-1], *rng.choices(numbers, k=8)})
-    listed = puzzle.plant(planted, rng.choice([0, absent_max]))
+    listed = puzzle.plant(planted, rng.choice([0, 1990]))
     return rng.choice([puzzle, puzzle.plant([rng.choice(planted)]), listed, listed])
+
+
+def draw_for_search(seed, numbers, goal):
+    """Return a puzzle for a goal of `searches.Search`."""
+    rng = Random(f"{seed} {numbers} {goal}")
+    puzzle = replace(draw_puzzle(rng, numbers), difficulty=12, digests=())
+    planted = rng.sample(numbers, rng.choice([1, 2, 30]))
+    if goal == "digest":
+        return puzzle.plant(planted)
+    if goal == "absent digest":
+        return puzzle.plant(planted, absent=100)
+    return puzzle
+
+
+@cache
+def list_lines(puzzle, numbers, shows_text):
+    """Return the line of each hit. The command shows the candidate of a mask in a third column."""
+    lines = []
+    for n, digest in puzzle.solve(numbers):
+        text = f"\t{puzzle.spell(n)}" if shows_text and puzzle.mask else ""
+        lines.append(f"{n}\t{digest.hex()}{text}\n")
+    return lines

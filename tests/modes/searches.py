@@ -9,6 +9,7 @@ from functools import cache, partial
 from tests.modes.choices import choice, draw_changes, flag, list_changes, list_resets
 from tests.modes.messages import ANYTHING
 from tests.modes.outcomes import Allowed, Outcome, in_any_order
+from tests.modes.puzzles import DrawnPuzzle, draw_for_search, list_lines
 
 HASHES = {
     "sha256": lambda message: hashlib.sha256(message).hexdigest(),
@@ -63,6 +64,12 @@ class Search:
     algo: str = choice("sha256", "sha256d", "md5", rate=0.25)
     prefix: str = choice("", "hello ", rate=0.2)
     start: int = choice(0, 999_000, 2**32 - 1000, rate=0.3)
+    puzzle: int = choice(0, *range(1, 9), rate=0.4)
+    """If not 0, `puzzles.py` draws a mask, a chain or a list of digests. This, `algo` and `prefix` are its seed."""
+
+    @property
+    def drawn(self) -> DrawnPuzzle:
+        return draw_for_search(f"{self.puzzle} {self.algo} {self.prefix}", self.numbers, self.goal)
 
     @property
     def servers(self) -> tuple:
@@ -142,7 +149,8 @@ class Search:
         trackers = {"--tracker": trackers[-1:], "every --tracker": trackers}.get(self.target, [])
         if self.client == "python":
             return ["python", "-c", self._make_program(peers, trackers)], variables
-        words = ["zlb", "submit", f"--algo={self.algo}", f"--range={self.start}:+{SIZE}"]
+        words = ["zlb", "submit", f"--range={self.start}:+{SIZE}"]
+        words += self.drawn.options if self.puzzle else [f"--algo={self.algo}"]
         words += [f"--{name}={value}" for name, value in self._make_options().items()]
         words += [f"--peer={peer}" for peer in peers] + [f"--tracker={tracker}" for tracker in trackers]
         if self.goal in GOALS:
@@ -159,11 +167,17 @@ class Search:
         options["prefix"] = self.prefix.encode()
         if self.goal in GOALS:
             options["until"] = 3 if self.goal == "three" else self.goal
-        return PROGRAM.format(where=where, algo=self.algo, numbers=self.numbers, options=options)
+        algo = self.algo
+        if self.puzzle:
+            algo = self.drawn.algo
+            options |= self.drawn.params
+        return PROGRAM.format(where=where, algo=algo, numbers=self.numbers, options=options)
 
     def _make_options(self) -> dict:
         options = {"prefix": self.prefix, "verify": self.verify}
-        if self.goal in GOALS:
+        if self.puzzle:
+            del options["prefix"]
+        elif self.goal in GOALS:
             options["difficulty"] = 4 * len(ZEROS)
         else:
             options["digest"] = _hash(self.algo, self.prefix, self._secret)
@@ -178,17 +192,23 @@ class Search:
     def expect(self) -> Outcome:
         is_failure = self.goal == "absent digest" and self.client != "python"
         may_say = (ANYTHING,) if self.is_disturbed else ()
+        if self.puzzle and self.drawn.mask:
+            may_say += ("^omitted: ",)  # the range is only a part of the mask
         return Outcome(NOT_FOUND if is_failure else 0, self._expect_stdout(), may_say=may_say)
 
     def _expect_stdout(self) -> str | Allowed:
+        if self.puzzle:
+            return self._select(list_lines(self.drawn, self.numbers, shows_text=self.client != "python"))
         if self.goal == "absent digest":
             return ""
         if self.goal == "digest":
             return f"{self._secret}\t{_hash(self.algo, self.prefix, self._secret)}\n"
-        hits = list_hits(self.algo, self.prefix, self.numbers)
+        return self._select(list_hits(self.algo, self.prefix, self.numbers))
+
+    def _select(self, hits: list[str]) -> str | Allowed:
         if self.goal == "lowest":
             return hits[0]
-        if self.goal == "all":
+        if self.goal not in ("first", "three"):
             return in_any_order("".join(hits))
         count = 3 if self.goal == "three" else 1
 
