@@ -4,6 +4,7 @@ import random
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from tests.modes.puzzles import DrawnPuzzle, draw_puzzle
 from zlb.kernels import KernelError, load_kernel
@@ -54,6 +55,16 @@ def test_one_digest_is_found_across_word_sizes_and_byte_orders(chain, monkeypatc
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_each_variant_looks_up_a_list_after_a_hex_stage(variant, monkeypatch):
     compare(DrawnPuzzle("sha256", ("hex", "sha256")).plant(NUMBERS[::7], 1500), variant, monkeypatch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("then", "planted"), [((), 1), pytest.param(("hex", "sha512"), 99, marks=pytest.mark.nightly)]
+)
+def test_loops_with_the_lanes_and_passes_of_avx512_on_any_cpu(then, planted, monkeypatch):
+    wide = replace(cpu_variants.VARIANTS["avx512"], cpu="", ternary=False)
+    monkeypatch.setattr("zlb.kernels.hashes.search.HashSearch._variant", wide)
+    compare(DrawnPuzzle("sha1", then).plant(NUMBERS[-planted:]), "generic", monkeypatch)
 
 
 def test_a_list_stays_out_of_the_numba_kernel(monkeypatch):

@@ -348,6 +348,20 @@ def test_a_tab_mines_only_if_the_page_says_so_and_is_paid(grid, spawn, visit, tm
         assert bystander.locator("#credit").inner_text() == "0"
 
 
+def test_only_a_current_page_searches_a_list_of_digests(grid, server, visit, environment):
+    with Grid(grid[0].endpoint, state_dir=environment["ZLB_STATE_DIR"]) as executor:
+        old_page = visit(server.lend_url, ON_RESULT.replace("result.passed", "true") % "delete result.lists")
+        page = visit(server.lend_url, ON_RESULT % "window.hasSearched = true")
+        lend(old_page)
+        lend(page)
+        job = executor.search("md5", range(START, 9 * START), digests=[bytes(16), b"x" * 16])
+        try:
+            expect(old_page.get_by_role("alert")).to_contain_text("Reload it")
+            page.wait_for_function("() => window.hasSearched")
+        finally:
+            job.cancel()
+
+
 def test_replacing_the_link_dismisses_its_volunteers(server, visit):
     page = visit(server.lend_url)
     lend(page)

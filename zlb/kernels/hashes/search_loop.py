@@ -39,8 +39,8 @@ BATCH_GROUPS = 16
 BATCH_BYTES = 1 << 15
 """The most that the states of a batch may take: a first-level cache."""
 SHA1_PASSES = (range(28), range(28, 52), range(52, 80))
-"""The rounds in each pass of SHA-1 with AVX2. In one loop, two streams take 2,000 instructions, which overflow the
-cache of decoded instructions when two threads share a core."""
+"""The rounds in each pass of SHA-1. In one loop, two streams take 2,000 instructions with AVX2 and 1,100 with AVX-512.
+Both overflow the cache of decoded instructions when two threads share a core."""
 SHA1_UNDONE_ROUNDS = range(76, 80)
 """With a schedule that is looked up, these rounds cost less backwards from a known digest than forwards, because most
 of their variables are the same for all integers."""
@@ -131,7 +131,7 @@ class LoopSpec(Struct, frozen=True):
     @property
     def first_block_passes(self) -> tuple[range, ...]:
         """The rounds of the first block, by pass. A block can be split only if its schedule is looked up."""
-        if self.looks_up_schedule and self.variant.name == "avx2":
+        if self.looks_up_schedule and self.variant.name in ("avx2", "avx512"):
             return SHA1_PASSES
         return (range(len(self.function.constants)),)
 
