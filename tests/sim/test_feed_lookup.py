@@ -148,3 +148,19 @@ def test_a_feed_outlives_the_peer_and_warns_that_its_name_does_not(scene):
     scene.kill("hub")
     assert scene.read("a") == ("east", True)
     assert "cannot be found by name" in scene.events["east", FeedWarning][0].text
+
+
+def test_a_namesake_does_not_stand_in_for_a_stalled_publisher_of_this_machine(scene):
+    scene.publish("east")
+    scene.local = (at("stalled"),)
+    scene.follow("a")
+    scene.run(12)
+    assert not scene.events["a", FeedState]
+    assert "nobody answers" in scene.events["a", FeedMissing][0].why
+
+
+def test_a_peer_takes_no_node_of_a_feed_for_another_peer(scene):
+    scene.publish("east")
+    scene.follow("a")
+    links = scene.world.machines["hub"].node.neighbours
+    assert {node: links.listen_of(node) for node in links.linked} == {"east": "", "a": ""}

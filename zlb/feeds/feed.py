@@ -20,7 +20,7 @@ from zlb.core.events import FeedUpdated
 from zlb.core.ids import Endpoint
 from zlb.core.limits import FEED_CHILDREN_MAX, SECOND
 from zlb.feeds.following import FeedFollower, log_warning
-from zlb.feeds.live_value import LiveValue, Snapshot
+from zlb.feeds.live_value import HeldValue, LiveValue
 from zlb.feeds.lookup import use_peer_keys
 from zlb.feeds.options import FeedOptions, find_state_dir
 from zlb.feeds.publishing import FeedPublisher
@@ -32,7 +32,7 @@ class _SharedFeed:
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
-        self.published: Snapshot | None = None
+        self.published: HeldValue | None = None
         """The last value, while this process is the publisher. It reads its own writes at once."""
         self.followed: LiveValue | None = None
 
@@ -85,7 +85,7 @@ class Feed:
             publisher = self._publishers.get(os.getpid()) or self._open_publisher()
             published_ns = publisher.publish_packed(data, packed)
             publisher.start()
-            shared.published = Snapshot(FeedUpdated(self.options.feed, 0, 0, published_ns, data, packed))
+            shared.published = HeldValue(FeedUpdated(self.options.feed, 0, 0, published_ns, data, packed))
 
     def latest(self, timeout: float | None = None) -> Any:
         """Return the newest value; text arrives as bytes. Only the first use in a process waits for the network.
@@ -141,7 +141,7 @@ class Feed:
     def _find_shared(self) -> _SharedFeed:
         return _shared.get(self._key) or _shared.setdefault(self._key, _SharedFeed())
 
-    def _find_newest(self, timeout: float | None) -> Snapshot:
+    def _find_newest(self, timeout: float | None) -> HeldValue:
         if timeout is not None and not timeout >= 0:
             raise ValueError(f"timeout must be 0 or more seconds, not {timeout!r}")
         shared = self._find_shared()

@@ -29,7 +29,7 @@ RETURN_S = 30.0
 """How long a call waits for a lost publisher, whose program may only be stalled."""
 
 
-class Snapshot:
+class HeldValue:
     """One update, which is decoded at most once. Each reader gets its own copy of a list or dict."""
 
     def __init__(self, update: FeedUpdated) -> None:
@@ -49,9 +49,9 @@ class LiveValue:
 
     def __init__(self, options: FeedOptions) -> None:
         self.feed = options.feed
-        self.current: Snapshot | None = None
+        self.current: HeldValue | None = None
         """None while no live publisher has given us a value."""
-        self._last: Snapshot | None = None
+        self._last: HeldValue | None = None
         self._is_attached = False
         self._absence = ""
         """Why nothing serves us; empty while the first search goes on."""
@@ -62,7 +62,7 @@ class LiveValue:
         hub, self._part = prepare_part(options, Listener(self._on_event, self._on_failure))
         hub.follow(self._part)
 
-    def wait(self, timeout_s: float | None, needs_publisher: bool) -> Snapshot:
+    def wait(self, timeout_s: float | None, needs_publisher: bool) -> HeldValue:
         """Return the newest update, as described at `Feed.latest`."""
         began = time.monotonic()
         limit_s = math.inf if timeout_s is None else timeout_s
@@ -110,7 +110,7 @@ class LiveValue:
 
     def _on_state(self, state: FeedState) -> None:
         if state.newest is not None:
-            self._last = Snapshot(state.newest)
+            self._last = HeldValue(state.newest)
         self._is_attached = state.is_attached
         self._absence = ""
         if not state.is_alive:

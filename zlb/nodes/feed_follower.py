@@ -49,7 +49,7 @@ class Whereabouts(NamedTuple):
     grid_peers: tuple[Endpoint, ...] = ()
 
 
-class Scope(Enum):
+class FeedScope(Enum):
     """Where a follower looks for its feed."""
 
     NAMED = auto()
@@ -78,7 +78,7 @@ class FollowerPart(FeedPart):
         self._config = config
         self._locate = locate
         self._rng = rng
-        self._scope = Scope.NAMED if peers else Scope.GRID
+        self._scope = FeedScope.NAMED if peers else FeedScope.GRID
         self.member = self._make_member(bool(is_pushed))
         self._known = Whereabouts()
         self._answers: dict[NodeId, tuple[Offered, ...]] = {}
@@ -112,7 +112,7 @@ class FollowerPart(FeedPart):
             self._extend_patience(now)
         if not isinstance(message, FeedSources):
             self.member.on_message(now, src, message)
-        elif self._scope is Scope.NAMED:
+        elif self._scope is FeedScope.NAMED:
             if src in self._find_nodes(self.peers) and not self.member.is_attached:
                 self._answers[src] = ()
         elif src in self._answers:
@@ -149,7 +149,7 @@ class FollowerPart(FeedPart):
     # -- finding the feed
 
     def _search(self, now: int) -> None:
-        if self._scope is Scope.NAMED:
+        if self._scope is FeedScope.NAMED:
             if not self._answers or not self._answers.keys() >= set(self._find_nodes(self.peers)):
                 return
             self._search_grid(now)
@@ -168,12 +168,12 @@ class FollowerPart(FeedPart):
         self.member.peers = found
 
     def _search_grid(self, now: int) -> None:
-        self._scope = Scope.GRID
+        self._scope = FeedScope.GRID
         self._look(now)
         self._extend_patience(now)
 
     def _look(self, now: int) -> None:
-        if self._scope is Scope.NAMED:
+        if self._scope is FeedScope.NAMED:
             return
         self._timers.set(LOOK, now + self._pause.take())
         self._known = self._locate()
@@ -194,13 +194,13 @@ class FollowerPart(FeedPart):
         self._timers.cancel(MISSING)
         self._pause.reset()
         self._answers.clear()
-        if self._scope is not Scope.NAMED and isinstance(self.member, TreePart):
+        if self._scope is not FeedScope.NAMED and isinstance(self.member, TreePart):
             self.member.peers = tuple(filter(self.links.node_at, self.member.peers))
         if self._known.local and not any(map(endpoints.needs_key, self._known.local)):
-            self._scope = Scope.MACHINE
+            self._scope = FeedScope.MACHINE
 
     def _list_informed_peers(self) -> list[NodeId]:
-        if self._scope is not Scope.GRID:
+        if self._scope is not FeedScope.GRID:
             return []
         peers = self._find_nodes(self._known.grid_peers)
         return [peer for peer in peers if self.links.supports(peer, Capability.FEED_NAMES)]
