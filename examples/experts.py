@@ -20,6 +20,7 @@ from typing import NamedTuple
 import numpy as np
 
 import zlb
+from zlb.drivers.temporary_state import temporary_state
 
 EXPERTS = 8
 WIDTH = 64
@@ -96,7 +97,7 @@ def main() -> None:
     requests = np.random.default_rng(99).normal(size=(count, WIDTH))
     before, during, after = np.array_split(requests, 3)
 
-    with ExitStack() as cleanup:
+    with temporary_state(), ExitStack() as cleanup:
         replicas = {name: Replica(cleanup, name, experts, []) for name, experts in REPLICAS.items()}
         endpoints = [replica.read_endpoint() for replica in replicas.values()]
         grid = cleanup.enter_context(zlb.Grid(*endpoints, wait=120))

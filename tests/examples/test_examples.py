@@ -178,6 +178,12 @@ def test_words_of_a_list(root: Path, environment: dict[str, str], tmp_path: Path
         assert run(root, environment, "search_words.py", str(words), wanted) == [word]
 
 
+def test_every_example_that_starts_processes_has_a_temporary_state(root: Path) -> None:
+    scripts = {path.name: path.read_text() for path in root.glob("examples/*.*") if path.is_file()}
+    starting = [name for name, text in scripts.items() if "subprocess" in text or "$bin/zlb" in text]
+    assert starting and not [name for name in starting if "temporary_state" not in scripts[name]]
+
+
 def test_every_example_is_listed_and_named_by_a_test(root: Path, project_files: list[Path]) -> None:
     names = {path.parts[1] for path in project_files if path.parts[0] == "examples"} - {"README.md"}
     listing = (root / "examples/README.md").read_text()

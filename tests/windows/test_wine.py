@@ -115,7 +115,7 @@ def test_the_demo_finds_its_number(windows) -> None:
     shortened = "from zlb.cli.commands import demo; demo.TOGETHER_S, demo.ALONE_S, demo.READING_S = 1, 3, 0"
     answer = windows.python("-c", f"{shortened}; from zlb.cli.start import main; main()", "demo")
     assert answer.code == 0 and "That is right" in answer.out, answer.out + answer.err
-    assert not list(windows.home.parent.glob("users/**/zlb-demo-*"))
+    assert not list(windows.home.parent.glob("users/**/zlb-state-*"))
 
 
 def test_mining_grinds_a_header(windows) -> None:
