@@ -58,3 +58,12 @@ def test_named_tasks_and_single_integers_are_not_interrupted(kernel, rate):
     bench.lease(LEASE)
     tick_until_stop(bench)
     assert bench.out and not bench.stopped
+
+
+def test_stopped_leases_go_on_in_their_order():
+    bench = Bench(rate=1e6)
+    bench.lease(LeaseGrant(0, 50_000, 1), LeaseGrant(50_000, 50_000, 2))
+    tick_until_stop(bench)
+    bench.finish(0, stopped_at=400)
+    bench.finish(1, stopped_at=50_000)
+    assert [run.start for run in bench.out.values()] == [400, 500]

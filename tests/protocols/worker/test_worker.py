@@ -451,7 +451,7 @@ def test_a_shared_run_that_was_cut_short_is_taken_up_where_it_ended() -> None:
     bench = Bench()
     bench.lease(LeaseGrant(0, 3, 1), LeaseGrant(3, 3, 2), LeaseGrant(6, 3, 3))
     bench.finish(0, stopped_at=4)
-    assert sorted((run.start, run.stop) for run in bench.out.values()) == [(4, 6), (6, 9)]
+    assert sorted((run.start, run.stop) for run in bench.out.values()) == [(4, 9)]
 
 
 def test_of_a_shared_run_that_failed_each_lease_is_tried_alone() -> None:

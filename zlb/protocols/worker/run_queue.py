@@ -210,7 +210,7 @@ class RunQueue(Core):
         if lease.halted:
             return
         if not lease.todo:
-            self.queue.insert(0, (job, lease))
+            self.queue.insert(self._find_place(job, lease), (job, lease))
         lease.todo.add(*span)
 
     def end_if_enough(self, job: HeldJob, lease: HeldLease) -> bool:
@@ -220,6 +220,17 @@ class RunQueue(Core):
             self.remove(lease)
             lease.todo.clear()
         return enough
+
+    def _find_place(self, job: HeldJob, lease: HeldLease) -> int:
+        """Return where a lease rejoins the queue: right behind the older ones of its job, so low hits come first."""
+        place = 0
+        for index, (other_job, other) in enumerate(self.queue):
+            if other_job is not job:
+                continue
+            if other.id > lease.id:
+                break
+            place = index + 1
+        return place
 
     def _find_cpu_rate(self, job: HeldJob) -> float:
         return job.rate or self.rates.get(job.kernel, 0.0)
