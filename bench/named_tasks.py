@@ -1,7 +1,7 @@
 """How long does a named task of 0.2 s take at ten calls a second, and how fast is a burst of empty ones?
 
-Two peers have four slots each. The same function, sent as an ordinary call, is the yardstick. To measure another
-version of zlb, run this file with that version's Python.
+The same function, sent as an ordinary call, is the yardstick. To measure another version of zlb, copy this file into
+its checkout.
 """
 
 from __future__ import annotations
@@ -21,8 +21,7 @@ import zlb
 
 TASK_S = 0.2
 INTERVAL_S = 0.1
-PEERS = 2
-SLOTS = 4
+WARM_UP_CALLS = 16
 BURST_CALLS_PER_SECOND = 2_000
 """The size of the burst for each of `--seconds`."""
 
@@ -37,7 +36,7 @@ def install_task(site: Path) -> None:
 
 
 def measure(grid: zlb.Grid, task: str | Callable[[float], None], seconds: float) -> dict[str, float]:
-    list(grid.map(task, [TASK_S] * 2 * PEERS * SLOTS))  # starts the workers
+    list(grid.map(task, [TASK_S] * WARM_UP_CALLS))  # starts the workers
     latencies: list[float] = []
 
     def note_end(began: float, _future: object) -> None:
@@ -66,12 +65,14 @@ def measure(grid: zlb.Grid, task: str | Callable[[float], None], seconds: float)
 
 @click.command(help=__doc__)
 @common.options(3, 3.0, "How long each series of calls lasts.")
-def main(rounds: int, seconds: float, save: bool) -> None:
+@click.option("--peers", "count", default=2, show_default=True, type=click.IntRange(1))
+@click.option("--slots", default=4, show_default=True, type=click.IntRange(1), help="Of each peer.")
+def main(count: int, slots: int, rounds: int, seconds: float, save: bool) -> None:
     with tempfile.TemporaryDirectory() as directory:
         install_task(Path(directory))
         state_dir = Path(directory, "state")
         with (
-            grids.running_peers(PEERS, SLOTS, state_dir) as peers,
+            grids.running_peers(count, slots, state_dir) as peers,
             zlb.Grid(*[peer.endpoint for peer in peers], state_dir=state_dir) as grid,
         ):
             measures = {
@@ -81,7 +82,7 @@ def main(rounds: int, seconds: float, save: bool) -> None:
             found = common.measure_parts(measures, list(measures), rounds)
     common.print_figures(found)
     if save:
-        common.record("named_tasks", {"seconds": seconds}, found)
+        common.record("named_tasks", {"peers": count, "slots": slots, "seconds": seconds}, found)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
 """Calls with alternative labels, in the simulator. Each peer has one slot, and its name as a label."""
 
 import itertools
+from unittest.mock import Mock
 
 import pytest
 
@@ -8,7 +9,9 @@ from tests.simulated.calls import Call, CallsScenario
 from tests.simulated.fault_mixes import draw_faults
 from zlb.core.capacity import ONE_SLOT
 from zlb.core.limits import MS, SECOND
+from zlb.protocols.calls.alternatives import bind_batch
 from zlb.wire.call_batches import Finished, NotRun
+from zlb.wire.call_messages import CallBatch
 
 
 def make(*labels, duration_ns=10 * MS):
@@ -72,7 +75,7 @@ def test_a_backlog_does_not_leave_a_call_behind_another_program():
     assert {call.where for call in scenario.calls[:5]} == {"p1"}
 
 
-@pytest.mark.parametrize("gap_ns", [MS // 10, 5 * MS + MS // 10])
+@pytest.mark.parametrize("gap_ns", [3 * MS, 5 * MS + 1])
 def test_a_call_does_not_chase_the_gaps_between_calls_of_other_programs(gap_ns):
     scenario = start(2)
     occupy(scenario, "p1", SECOND // 2 - gap_ns)
@@ -81,6 +84,13 @@ def test_a_call_does_not_chase_the_gaps_between_calls_of_other_programs(gap_ns):
     scenario.submit([call := make("p0|p1")])
     advance(scenario, 3 * SECOND)
     assert call.outcome
+
+
+def test_a_call_that_returns_to_a_peer_asks_for_a_longer_vacancy():
+    attempt = Mock(batch=CallBatch(1, 1, (1,), (), b"", labels=("a|b",)), visited=())
+    sent = [bind_batch(attempt, Mock(node=name, status=Mock(labels=(name,)))) for name in "abaaaa"]
+    assert [batch.labels for batch in sent[:2]] == [("a",), ("b",)]
+    assert [batch.vacancy_ns // MS for batch in sent] == [5, 5, 40, 300, 1000, 1000]
 
 
 def test_many_waiting_combinations_do_not_hide_a_call_for_a_free_peer():
