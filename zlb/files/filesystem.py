@@ -273,6 +273,8 @@ class ZlbFileSystem(Listings):
         if has_list or maxdepth is not None or self._is_pattern(path1):
             pairs = DryRun(self.client, follows_links=False).pair_moves(path1, path2, recursive, maxdepth)
             plan = MovePlan(self.client, pairs, merges=True)
+            if not self._may_create(path2) and not any(self.isdir(pair.source) for pair in pairs):
+                self.info(path2)  # it must exist: in `mv("*.csv", "all.csv")`, no directory was meant
             self._make_parents(plan.renames)
         else:
             source, target = self._strip_protocol(path1), self._strip_protocol(path2)
@@ -280,12 +282,16 @@ class ZlbFileSystem(Listings):
                 target += "/"
             pair = Pair(source, choose_target(self.client, source, target))
             plan = MovePlan(self.client, [pair], merges=False)
-            if self.auto_mkdir or target.endswith("/"):
+            if self._may_create(path2):
                 self._make_parents(plan.renames)
         for pair in plan.renames:
             self._rename(pair)
         for directory in plan.emptied:
             self.rmdir(directory)
+
+    def _may_create(self, target: Any) -> bool:
+        """Return whether a move to `target` creates the directories that it needs."""
+        return self.auto_mkdir or isinstance(target, list) or os.fspath(target).endswith("/")
 
     def _rename(self, pair: Pair) -> None:
         """Rename, or copy and remove where the server's directory spans several file systems."""
