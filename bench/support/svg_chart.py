@@ -12,7 +12,7 @@ LEFT, RIGHT, TOP, BOTTOM = 70, 700, 50, 360
 """The edges of the plotting area. The legend is to its right."""
 INSET = 20
 """Between those edges and the outermost points."""
-COLOURS = "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#7f3c8d", "#555555"
+COLOURS = "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#7f3c8d", "#555555", "#99b500"
 
 
 class Curve(NamedTuple):
