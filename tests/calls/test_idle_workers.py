@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
-from tests.calls.test_worker_pool import Call, run
+from tests.support.pool_calls import Call, run
 from tests.support.waiting import wait_until
 from zlb.calls.pool import idle_workers
 from zlb.calls.pool.worker_group import WorkerGroup
@@ -69,6 +69,19 @@ def test_four_programs_keep_their_workers_until_the_memory_is_reserved(machine):
         assert [run(pool, group, os.getpid) for group in groups] == pids
         machine.capacity.acquire("call", Needs(memory=850))
         wait_until(lambda: pool.pids() == pids[-1:])
+
+
+@pytest.mark.slow
+def test_a_worker_whose_call_waits_for_memory_is_not_restarted(machine):
+    capacity = Capacity(2, 1 << 30)
+    calls = [Call(time.sleep, 600) for _ in range(2)]
+    for call in calls:
+        call.memory = capacity.memory
+    with closing(WorkerPool(2, capacity=capacity)) as pool:
+        pool.submit(WorkerGroup(capacity=capacity), calls)
+        pids = pool.pids()
+        time.sleep(0.6)
+        assert len(pids) == 2 and pool.pids() == pids
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 import ctypes
 import os
-import pickle
 import signal
 import subprocess
 import sys
@@ -15,9 +14,8 @@ from unittest.mock import Mock
 import psutil
 import pytest
 
+from tests.support.pool_calls import DEADLINE_S, Call, run
 from tests.support.waiting import wait_until
-from zlb.calls.packing.call_batch import NO_PROGRAM, Batch
-from zlb.calls.packing.pickled_calls import PackedArguments, pack_function, unpack_results
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.drivers.lending import LendingPolicy
@@ -25,27 +23,6 @@ from zlb.drivers.system.stray_processes import MARK_VARIABLE, StrayProcesses
 from zlb.wire.call_batches import Died, NotRun, Recalled
 
 pytestmark = pytest.mark.slow
-DEADLINE_S = 60
-
-
-class Call(Batch):
-    def __init__(self, function, *row, cost_ns=0):
-        self.ends = SimpleQueue()
-        arguments = PackedArguments((), pickle.dumps(([row], {})), ())
-        super().__init__(
-            NO_PROGRAM, pack_function(function), arguments, lambda _, end: self.ends.put(end), cost_ns=cost_ns
-        )
-
-    def wait(self):
-        return self.ends.get(timeout=DEADLINE_S)
-
-    def result(self):
-        return unpack_results(self.wait().results)[0][0]
-
-
-def run(pool, group, *call):
-    pool.submit(group, [batch := Call(*call)])
-    return batch.result()
 
 
 @pytest.fixture

@@ -161,6 +161,10 @@ class WorkerGroup:
             variables[LABELS_VARIABLE] = ",".join(self.peer_labels)
         return variables
 
+    def is_waiting_for(self, worker: WorkerHandle) -> bool:
+        """Return whether this worker is idle, and could take the next batch."""
+        return bool(self.queue) and not worker.batches and worker.suits(self.queue[0])
+
     def count_busy(self) -> int:
         return sum(map(bool, map(_get_batches, self.workers)))
 

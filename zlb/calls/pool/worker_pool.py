@@ -573,7 +573,9 @@ class WorkerPool:
         for group in self._groups:
             if group.capacity:
                 group.release_idle(group.capacity)
-        if victim := self._idle_workers.choose_victim(now, self._workers):
+        # A worker for which a batch is waiting would be started again at once.
+        workers = [worker for worker, group in self._workers.items() if not group.is_waiting_for(worker)]
+        if victim := self._idle_workers.choose_victim(now, workers):
             self._retire(victim)
         self._check_by(self._idle_workers.poll_at)
 
