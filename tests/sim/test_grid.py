@@ -47,12 +47,12 @@ FOUND_MIXED = {
 
 @pytest.mark.parametrize("seed", FOUND)
 def test_a_seed_that_found_something(seed: int) -> None:
-    grid.run(seed)
+    grid.run(seed, lent_fully=True)
 
 
 @pytest.mark.parametrize("seed", FOUND_MIXED)
 def test_a_seed_that_found_something_in_the_mix_of_faults(seed: int) -> None:
-    grid.run(seed, faults=FAULT_MIX)
+    grid.run(seed, faults=FAULT_MIX, lent_fully=True)
 
 
 def test_results_are_exact_though_a_fifth_of_all_messages_is_lost_doubled_or_overtaken() -> None:
@@ -90,4 +90,4 @@ def test_honest_peers_are_believed_and_results_exact_where_some_is_searched_agai
 
 @pytest.mark.parametrize("seed", [100, 146, 286])
 def test_an_honest_peer_that_rests_forgets_or_starts_anew_is_not_sent_away(seed: int) -> None:
-    assert grid.run(seed, checked=True).checking.verify is Method.SPOT
+    assert grid.run(seed, checked=True, lent_fully=True).checking.verify is Method.SPOT

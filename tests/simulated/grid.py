@@ -165,13 +165,17 @@ def run(
     topology: Topology | None = None,
     honest: bool = True,
     checked: bool = False,
+    lent_fully: bool = False,
 ) -> Outcome:
     """Simulate the grid of `seed` until all jobs have ended. Raises `ScenarioFailure` if a check fails.
 
     The seed decides about `faults` and `topology` if they are not given. Without `honest`, `tamper` makes some peers
-    cheat. If `checked`, some of the work is searched again, see `draw_checking`.
+    cheat. If `checked`, some of the work is searched again, see `draw_checking`. With cheats, or if `lent_fully`, no
+    peer rests or is throttled.
     """
-    grid = _Grid(seed, tamper, faults or draw_faults(seed), topology, honest, checked)
+    grid = _Grid(
+        seed, tamper, faults or draw_faults(seed), topology, honest, checked, lent_fully or not honest
+    )
     with report_failure(grid.world, grid.known_nodes, grid.checking, grid.lendings):
         return grid.run()
 
@@ -200,6 +204,7 @@ class _Grid:
         topology: Topology | None,
         honest: bool,
         checked: bool,
+        lent_fully: bool,
     ) -> None:
         self.seed, self.faults, self.tamper = seed, faults, tamper
         self.lasts = faults is FAULT_MIX
@@ -213,7 +218,7 @@ class _Grid:
         self.known_nodes = draw_known_nodes(seed, len(self.endpoints), topology)
         self.checking = draw_checking(seed, self.known_nodes) if checked else Checking()
         peers = len(self.endpoints)
-        self.lendings = draw_lendings(seed, peers, self.checking.copies if honest else peers)
+        self.lendings = draw_lendings(seed, peers, peers if lent_fully else self.checking.copies)
         self._is_lent_fully = set(self.lendings) == {FULLY}
         self._lasting = self.checking.copies if self._is_lent_fully else peers
         """So many peers never leave. Otherwise the last ones are needed, and the hubs that lead to them."""

@@ -124,6 +124,14 @@ def test_a_resting_peer_still_offers_its_jobs() -> None:
     assert it.published
 
 
+def test_a_resting_peer_asks_only_for_its_subworkers() -> None:
+    it = bench()
+    it.do(it.core.on_rest(it.now))
+    it.ask(rate=77.0)
+    (request,) = [message for _, message in it.tick(0) if isinstance(message, TaskRequest)]
+    assert (request.team, request.slots, request.rate) == ((K,), 1, 77.0)
+
+
 def test_a_stopping_peer_offers_nothing() -> None:
     it = bench()
     it.do(it.core.on_stop(it.now))
