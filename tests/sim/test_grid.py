@@ -55,6 +55,10 @@ def test_a_seed_that_found_something_in_the_mix_of_faults(seed: int) -> None:
     grid.run(seed, faults=FAULT_MIX, lent_fully=True)
 
 
+def test_a_resting_hub_is_not_banned_for_one_stall_below_it() -> None:
+    grid.run(1, faults=FAULT_MIX)
+
+
 def test_results_are_exact_though_a_fifth_of_all_messages_is_lost_doubled_or_overtaken() -> None:
     outcomes = [grid.run(seed, faults=FAULT_MIX) for seed in range(MIXED)]
     ended = {status for outcome in outcomes for status in outcome.ended.values()}

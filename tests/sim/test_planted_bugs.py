@@ -391,7 +391,7 @@ def first_found(tamper: Tamper, seeds: Iterable[int], **options: Any) -> tuple[i
     """The first of the seeds to which a checker objects; another error is one of this file, which is out of date."""
     for seed in seeds:
         try:
-            grid.run(seed, tamper, **options)
+            grid.run(seed, tamper, lent_fully=True, **options)
         except ScenarioFailure as failure:
             return seed, str(failure)
     return None

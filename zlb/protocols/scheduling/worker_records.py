@@ -85,6 +85,12 @@ class WorkerRecord(Struct):
         """List peers that could search its next leases."""
         return self.team or (self.node,)
 
+    def add_late_lease(self, now: int, granted_at: int) -> None:
+        """Count a failure. One stalled subworker can hold up many leases of its hub, so together those are one."""
+        if not self.team or granted_at >= self.revoked_at:
+            self.failures += 1
+            self.revoked_at = now
+
     def add_orphan_report(self, sequence: int) -> bool:
         """Remember a report of orphaned results. Return whether it is new."""
         if sequence in self.orphan_reports:

@@ -193,10 +193,7 @@ class WorkerSupervisor(LeaseServer):
         """Take a lease from a worker that needs far too long for it, as others could do it."""
         record = self.workers[lease.worker]
         record.trust = record.trust.add_timeout()
-        # One stalled subworker can hold up many leases of its hub. Together they are one failure.
-        if not record.team or lease.granted_at >= record.revoked_at:
-            record.failures += 1
-            record.revoked_at = now
+        record.add_late_lease(now, lease.granted_at)
         self._cancel(lease, silent=True)
         if record.failures >= FAILURES_MAX:
             self._ban(record, f"did not finish {record.failures} subjobs in a row that others waited for")

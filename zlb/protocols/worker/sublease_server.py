@@ -195,11 +195,12 @@ class SubleaseServer(LeaseServer):
             self._end(sublease)
         for lease in {sublease.lease.id: sublease.lease for sublease in late}.values():
             lease.stalls += 1
-        for node in dict.fromkeys(sublease.worker for sublease in late):
+        last_granted_at = {sublease.worker: sublease.granted_at for sublease in late}
+        for node, granted_at in last_granted_at.items():
             self._emit(Notice(f"{node} is late: its part of job {self.job_id} is taken back"))
             self._underserved.pop(node, None)
             record = self.workers[node]
-            record.failures += 1
+            record.add_late_lease(now, granted_at)
             if record.failures >= FAILURES_MAX:
                 self.ban(SubworkerBan(node, f"did not finish {record.failures} subjobs in a row in time"))
         return bool(late)
