@@ -36,7 +36,7 @@ def test_followers_are_shared_fairly_whoever_dies(
     environment: dict[str, str], spawn: Callable[..., Process], followers: list[FeedFollower], monkeypatch
 ) -> None:
     # On a busy machine a follower could give up before it is served, and the shares would never be equal.
-    monkeypatch.setattr("zlb.nodes.push_feed.MISSING_NS", 300 * SECOND)
+    monkeypatch.setattr("zlb.nodes.feed_follower.MISSING_NS", 300 * SECOND)
 
     def serve() -> Process:
         options = "--command", "date", "--every", "1s", "--heartbeat", "1s"  # as advised for busy machines

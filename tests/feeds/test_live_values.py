@@ -90,6 +90,15 @@ def test_a_lost_publisher_leaves_its_value_with_a_warning_but_not_to_calls(feed,
     assert caplog.messages[-1] == "the publisher of feed t is back"
 
 
+def test_a_publisher_waits_only_after_a_crash_of_its_predecessor(run):
+    program = """
+import os, types, time, zlb, zlb.feeds.publishing as publishing
+publishing.time = types.SimpleNamespace(time_ns=time.time_ns, sleep=lambda _: print("waits", flush=True))
+zlb.Grid().feed("t", listen="tcp://127.0.0.1:*").publish(1)
+"""
+    assert [run(program + "os._exit(0)"), run(program), run(program)] == [[], ["waits"], []]
+
+
 def test_a_feed_that_was_missing_is_found_later(feed):
     with pytest.raises(zlb.Unreachable, match="publishes no feed called t"):
         feed.latest()

@@ -136,6 +136,17 @@ def test_a_namesake_replaces_neither_a_private_nor_a_named_feed(scene, is_named)
     assert scene.read("a") == ("private", False)
 
 
+def test_a_slow_way_down_the_tree_is_no_missing_feed(scene):
+    scene.publish("east")
+    for name in "abcde":
+        scene.follow(name, at("east"))
+    scene.world.network.get_latency_ns = lambda *_: 170 * MS
+    scene.follow("far", at("east"))
+    scene.run(10)
+    assert scene.read("far") == ("east", True)
+    assert not scene.events["far", FeedMissing]
+
+
 def test_a_named_peer_stands_for_its_grid(scene):
     scene.publish("east")
     scene.follow("a", at("hub"))

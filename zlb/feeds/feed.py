@@ -168,4 +168,7 @@ class Feed:
             )
         publisher = self._publishers[os.getpid()] = FeedPublisher(options, log_warning)
         atexit.register(self.close)
+        if self._listen is not None:
+            publisher.start()  # so that `close` works after a Ctrl-C
+            publisher.outwait_crashed()
         return publisher

@@ -31,6 +31,7 @@ class FeedRecord:
         state_dir = state_dir or default_state_dir()
         check_directory(state_dir, STATE_FORMAT)
         self.path = state_dir / "feeds" / distinct_name(name)
+        self._open_mark = state_dir / "feeds" / distinct_name(f"{name}%open")
         self._held: IO[str] | None = None
 
     def read(self) -> tuple[NodeId, Endpoint, int] | None:
@@ -67,9 +68,18 @@ class FeedRecord:
             except OSError as error:
                 raise ZlbError(f"{self.path} cannot be written: {error.strerror}", ExitCode.FAILED) from None
 
+    def mark_open(self) -> bool:
+        """Leave a mark until `release`. Return whether one was left by a process that has crashed."""
+        if self._held is None:
+            return False
+        was_open = self._open_mark.exists()
+        self._open_mark.touch()
+        return was_open
+
     def release(self) -> None:
         """Let another process serve the feed."""
         if self._held is not None:
+            self._open_mark.unlink(missing_ok=True)
             release_claimed(self._held)
             self._held = None
 

@@ -45,6 +45,9 @@ from zlb.protocols.feeds.push_server import PushServer
 from zlb.protocols.membership.permissions import Operation, permits
 from zlb.wire.feed_messages import FeedOffer, Subscription
 
+CRASH_NOTICED_S = 2.0
+"""A follower with default settings gives up a silent parent after 1.4 s."""
+
 
 class _FeedProcess:
     """A feed's node on real sockets. `run` blocks; entered as a context it runs in a thread of its own."""
@@ -158,6 +161,14 @@ class FeedPublisher(_FeedProcess):
         published_ns = time.time_ns()
         self.reactor.call(lambda now: self.node.on_publish(now, data, published_ns, packed))
         return published_ns
+
+    def outwait_crashed(self) -> None:
+        """If our predecessor has crashed, wait until its followers must have noticed.
+
+        The workers of named tasks serve one program after another, and would still take its value for current.
+        """
+        if self._record.mark_open():
+            time.sleep(CRASH_NOTICED_S)
 
     def _listen_again(self, me: NodeId, former: Endpoint | None) -> Bus:
         """Listen where we did when the feed was published last, if possible: followers look for us there."""

@@ -27,7 +27,7 @@ from zlb.protocols.feeds.push_sink import PushSink
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import Operation, explain_denial
 from zlb.wire.capabilities import Capability
-from zlb.wire.feed_messages import FeedFind, FeedSources, Offered
+from zlb.wire.feed_messages import FeedFind, FeedReferral, FeedSources, Offered
 from zlb.wire.transport_messages import TransferProgress
 
 MISSING_NS, GRID_MISSING_NS = 3 * SECOND, 10 * SECOND
@@ -84,6 +84,7 @@ class FollowerPart(FeedPart):
         self._answers: dict[NodeId, tuple[Offered, ...]] = {}
         """What each peer that was asked has named during the present search."""
         self._timers = Timers()
+        self._started_at = 0
         self._pause = Backoff(LOOK_NS_MIN, LOOK_NS_MAX)
         self._state = FeedState(feed, None, is_attached=False, is_alive=False)
         self._is_reported_lost = False
@@ -92,6 +93,7 @@ class FollowerPart(FeedPart):
         return min(self._timers.next(), self.member.deadline())
 
     def on_start(self, now: int) -> None:
+        self._started_at = now
         self._timers.set(MISSING, now + MISSING_NS)
         self._look(now)
         self._extend_patience(now)
@@ -110,6 +112,9 @@ class FollowerPart(FeedPart):
     def on_message(self, now: int, src: NodeId, message: Message) -> None:
         if isinstance(message, TransferProgress) and src in self._find_nodes(self.member.list_endpoints()):
             self._extend_patience(now)
+        is_referred = isinstance(message, FeedReferral) and bool(message.children)
+        if is_referred and MISSING in self._timers and self.patience_ns < GRID_MISSING_NS:
+            self._timers.set(MISSING, self._started_at + GRID_MISSING_NS)  # each level takes a handshake
         if not isinstance(message, FeedSources):
             self.member.on_message(now, src, message)
         elif self._scope is FeedScope.NAMED:
