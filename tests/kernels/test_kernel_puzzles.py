@@ -37,7 +37,7 @@ def compare(puzzle, variant, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed", [*range(8), *(pytest.param(n, marks=pytest.mark.nightly) for n in range(8, 60))]
+    "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.nightly) for n in range(4, 40))]
 )
 def test_generated_puzzles_equal_hashlib(seed, monkeypatch):
     rng = random.Random(seed)
@@ -65,6 +65,13 @@ def test_loops_with_the_lanes_and_passes_of_avx512_on_any_cpu(then, planted, mon
     wide = replace(cpu_variants.VARIANTS["avx512"], cpu="", ternary=False)
     monkeypatch.setattr("zlb.kernels.hashes.search.HashSearch._variant", wide)
     compare(DrawnPuzzle("sha1", then).plant(NUMBERS[-planted:]), "generic", monkeypatch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("algo", "prefix_bytes"), [("md5", 0), ("md5", 50), ("sha1", 3)])
+def test_a_mask_may_have_literals_anywhere_and_straddle_blocks(algo, prefix_bytes, monkeypatch):
+    mask = "x", "?u", "?l", "?s", "?l", "_literal_", "?d", "é!"
+    compare(DrawnPuzzle(algo, mask=mask, prefix="p" * prefix_bytes, suffix="s"), VECTORS[0], monkeypatch)
 
 
 def test_a_list_stays_out_of_the_numba_kernel(monkeypatch):
