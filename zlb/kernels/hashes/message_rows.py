@@ -183,15 +183,25 @@ class Layout:
     def _write_rows(self, highs: range) -> npt.NDArray[np.uint8]:
         """Return the bytes of rows, with their high digits, and zeros for the low ones."""
         encoding = self.encoding
-        text = np.empty((len(highs), len(self.row_bytes)), np.uint8)
-        text[:] = self.row_bytes
+        first_row = self.row_bytes.copy()
+        differing = {}
         numbers = np.arange(highs.start, highs.stop, dtype=np.uint64)
+        lowest, highest = highs[0], highs[-1]
         for place in range(self._low, self.digits):
-            digits = np.frombuffer(encoding.get_digits(place), np.uint8)
-            higher = numbers // np.uint64(len(digits))
-            at = place if encoding.little else self.digits - 1 - place
-            text[:, self.digits_at + at] = digits[numbers - higher * np.uint64(len(digits))]
-            numbers = higher
+            digits = encoding.get_digits(place)
+            base = len(digits)
+            at = self.digits_at + (place if encoding.little else self.digits - 1 - place)
+            first_row[at] = digits[lowest % base]
+            if lowest < highest:  # most places are the same in all rows
+                higher = numbers // np.uint64(base)
+                indices = (numbers - higher * np.uint64(base)).view(np.int64)
+                differing[at] = np.frombuffer(digits, np.uint8).take(indices)
+                numbers = higher
+            lowest //= base
+            highest //= base
+        text = np.tile(first_row, (len(highs), 1))
+        for at, column in differing.items():
+            text[:, at] = column
         return text
 
     def _hash_leading(self, leading: Words) -> Words:
