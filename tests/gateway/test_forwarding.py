@@ -3,16 +3,16 @@
 from ipaddress import ip_network
 
 import pytest
-from aiohttp.test_utils import make_mocked_request
 
-from zlb.gateway.forwarding import Origin, find_origin
+from tests.support.gateways import parse_request
+from zlb.gateway.proxy.forwarding import Origin, find_origin
 
 TRUSTED = ip_network("10.0.0.0/8"), ip_network("::1")
 
 
 def find(remote, **headers):
     named = {f"X-Forwarded-{name}": value for name, value in headers.items()}
-    return find_origin(make_mocked_request("GET", "/", named).clone(remote=remote), TRUSTED)
+    return find_origin(Origin(remote, "http"), parse_request(**named).controls, TRUSTED)
 
 
 def test_only_trusted_proxies_are_believed():

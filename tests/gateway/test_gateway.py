@@ -76,9 +76,7 @@ def test_a_feed_brings_the_list_of_servers(
         while get(one) != servers[1].address:
             pause()
     listed.write_text("nonsense\n")
-    gateway.wait_for(
-        f"^feed {name}:1: 'nonsense' is not HOST:PORT or HOST:PORT drain; keeping the previous one$"
-    )
+    gateway.wait_for(f"^feed {name}:1: 'nonsense' is not HOST:PORT.*; keeping the previous one$")
     assert get(place) == servers[1].address
 
 

@@ -21,6 +21,7 @@ from tests.support.gateways import Server, get, running_servers, start
 from tests.support.processes import ENOUGH_S, Process, pause
 from tests.support.waiting import wait_until
 from zlb.core.ids import Endpoint
+from zlb.core.limits import SECOND
 from zlb.drivers.system.directories import default_state_dir
 from zlb.gateway import gateway_link
 from zlb.gateway.gateway_link import GatewayLink
@@ -174,6 +175,8 @@ def test_two_gateways_of_one_name_say_so(monkeypatch: pytest.MonkeyPatch) -> Non
                     default_state_dir(),
                     Router((), 1, random.Random()),
                     False,
+                    SECOND,
+                    print,
                     lambda text: loop.call_soon_threadsafe(said.put_nowait, text) and None,
                 )
             )

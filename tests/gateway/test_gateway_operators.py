@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
 from ipaddress import ip_address
 from pathlib import Path
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import aiohttp
@@ -26,7 +27,7 @@ from cryptography.x509.oid import NameOID
 
 from tests.support.gateways import Server, get, running_servers, start
 from tests.support.module_process import ModuleProcess
-from tests.support.processes import ENOUGH_S, Process, pause
+from tests.support.processes import ENOUGH_S, Process, pause, spawning
 from zlb.cli.commands.gateway import gateway as gateway_command
 
 pytestmark = pytest.mark.slow
@@ -102,7 +103,7 @@ def test_a_session_stays_at_its_server_also_while_that_drains(
     assert '"GET / HTTP/1.1" 200 ' in log.read_text()
 
     listed.write_text("nonsense\n")
-    gateway.wait_for("servers:1: 'nonsense' is not HOST:PORT or HOST:PORT drain; keeping the previous one$")
+    gateway.wait_for("servers:1: 'nonsense' is not HOST:PORT.*; keeping the previous one$")
     listed.write_text("")
     gateway.wait_for("^the list of servers is empty; keeping the previous one$")
     assert len(json.loads(get(status))["servers"]) == 2
@@ -223,3 +224,31 @@ def test_websockets_pass_through_and_end_with_the_gateway(spawn: Callable[..., P
         await runner.cleanup()
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    ("host", "is_trusted"), [("127.0.0.1", True), ("127.0.0.1", False), ("localhost", True)]
+)
+def test_https_backend_is_verified(environment, servers, tmp_path, host, is_trusted):
+    path = tmp_path / "cert.pem"
+    write_certificate(path, 1)
+    with spawning(environment | ({"SSL_CERT_FILE": str(path)} if is_trusted else {})) as spawn:
+        _, secure, _, _ = start(spawn, "--backend", servers[0].address, "--cert", str(path))
+        gateway, place, _, _ = start(spawn, "--backend", f"{secure.replace('127.0.0.1', host)} path=/app")
+        if is_trusted and host == "127.0.0.1":
+            assert get(f"{place}/app") == servers[0].address
+            with pytest.raises(HTTPError, match="404") as caught:
+                get(place)
+        else:
+            with pytest.raises(HTTPError, match="502") as caught:
+                get(f"{place}/app")
+            gateway.wait_for("^no TLS connection with ")
+        caught.value.close()
+
+
+def test_options_without_effect_are_reported(servers):
+    where = servers[0].address
+    words = ["--backend", where, "--listen", where, "--json", "--haproxy-backend=a", "--queue-timeout=1"]
+    output = CliRunner().invoke(gateway_command, words).output
+    for option in "--json", "--haproxy-backend", "--queue-timeout":
+        assert f"{option} has no effect" in output

@@ -8,6 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.request import urlopen
 
 from tests.support.processes import ENOUGH_S, Process
+from zlb.gateway.proxy.requests import HttpRequest, RequestReader
 
 
 class Server(ThreadingHTTPServer):
@@ -91,6 +92,13 @@ def start(spawn: Callable[..., Process], *words: str) -> tuple[Process, str, str
     place = gateway.wait_for("^(https?://.*) leads to")[1]
     status = gateway.wait_for("^status at (http://.*)")[1]
     return gateway, place, status, gateway.wait_for("--peer (.*)")[1]
+
+
+def parse_request(path: str = "/", **headers: str) -> HttpRequest:
+    lines = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
+    reader = RequestReader()
+    reader.feed(f"GET {path} HTTP/1.1\r\nHost: a\r\n{lines}\r\n".encode(errors="surrogateescape"))
+    return reader.requests[0]
 
 
 def get(where: str) -> str:

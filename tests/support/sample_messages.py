@@ -209,6 +209,13 @@ SAMPLES: list[Message] = [
     feed.FeedReferral("temperature", ("tcp://127.0.0.1:7002", "ipc:///tmp/f3")),
     feed.FeedReferral("t", ()),
     gateway.GatewayLoad(7, (gateway.BackendWork("10.0.0.1:80", 12_000_000),), (gateway.ClassCost("GET /", 3_000_000),)),
+    gateway.SlotReport(1, gateway.ArbiterRank(True, 5), None, b"", 0, ()),
+    gateway.SlotReport(
+        7, gateway.ArbiterRank(False, 5), gateway.ArbiterTerm("g-1", 9), bytes(8), 1,
+        (gateway.BackendUse("a:80", 2, 1),),
+        (gateway.SlotDemand((gateway.SlotCandidate("a:80", 2, 1, 0),), (gateway.SlotTicket(17, 1000),)),),
+    ),
+    gateway.SlotGrants(((17, "a:80"),)),
     gateway.ServerLoad(7, "10.0.0.1:80", 0.5, 0.25, 3, 10**9),
     gateway.ServerLoad(TOP, "[::1]:80", 1.0, 0.0, None),
     feed.FeedSubscribe("temperature", 1_000_000_000, 1, 17, 2, "r1"),

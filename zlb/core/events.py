@@ -286,6 +286,14 @@ class FeedUpdated(NamedTuple):
     packed: bool
 
 
+class GatewayMet(NamedTuple):
+    """A neighbour has turned out to be a gateway. Older releases cannot share slots."""
+
+    gateway: NodeId
+    release: str
+    shares_slots: bool
+
+
 class GatewayHeard(NamedTuple):
     """A message about servers from another gateway, or from the agent of a server; None: it is gone."""
 
@@ -395,6 +403,7 @@ Event = (
     | FeedWarning
     | FeedTaken
     | FeedTableChanged
+    | GatewayMet
     | GatewayHeard
     | Notice
     | FileAnswered

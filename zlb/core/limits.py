@@ -510,6 +510,19 @@ GATEWAY_CLASSES_TOLD_MAX = 64
 """Kinds of requests in one message between gateways: those seen last."""
 GATEWAY_NAME_BYTES_MAX = 256
 """The address of a server, or a route."""
+GATEWAY_SLOTS_MAX = 1_000_000
+GATEWAY_WEIGHT_MAX = 1_000
+"""The slots and the weight of a backend. More is likely a mistake."""
+GATEWAY_QUEUE_MAX = 4_096
+"""Requests that wait for a slot at one gateway. Each keeps a connection, and the first reads of its body."""
+GATEWAY_TICKETS_MAX = 256
+"""Waiting requests for the same backends that a gateway names to the arbiter. At most these start per round trip."""
+GATEWAY_BUFFER_BYTES_MAX = 64 * 1024
+"""Input that cannot be forwarded yet. Beyond it, a gateway stops reading from that client."""
+GATEWAY_HEADERS_MAX = 128
+"""Headers of one request or response, and likewise its trailers."""
+GATEWAY_LINE_BYTES_MAX = 8_190
+"""The target or one header of a request, as in Apache and gunicorn."""
 GATEWAY_HEADER_BYTES_MAX = 64 * 1024
 """One header line of a backend's response. Security policies, cookies and lists of links can exceed the usual 8 kB."""
 

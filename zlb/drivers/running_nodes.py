@@ -24,7 +24,7 @@ from zlb.drivers.system.private_files import belongs_to_another
 
 log = logging.getLogger(__name__)
 
-NodeKind = Literal["peer", "tracker"]
+NodeKind = Literal["peer", "tracker", "gateway"]
 DIRECTORY = "running"
 LISTED_MAX = 1024
 START_S, START_POLL_S = 15.0, 0.05
@@ -52,12 +52,15 @@ class RunningNode(NamedTuple):
 
 
 class NodeEntry:
-    """The file that lists this process until it is exited. Without a usable directory, nobody finds the process."""
+    """The file that lists this process until it is exited. Without a usable directory, nobody finds the process.
 
-    def __init__(self, state_dir: Path, kind: NodeKind, takes_searches: bool = True) -> None:
+    The nodes of a `group` are listed only for those who ask for that group.
+    """
+
+    def __init__(self, state_dir: Path, kind: NodeKind, takes_searches: bool = True, group: str = "") -> None:
         check_directory(state_dir, STATE_FORMAT)
         self._node = RunningNode(kind, os.getpid(), Endpoint(""), takes_searches)
-        self._directory = _locate(state_dir)
+        self._directory = _locate(state_dir) / group
         self._file: IO[str] | None = None
 
     def __enter__(self) -> Self:
@@ -89,12 +92,12 @@ class NodeEntry:
         raise OSError(f"{LISTED_MAX} others are listed in {self._directory}")
 
 
-def list_running(state_dir: Path) -> list[RunningNode]:
+def list_running(state_dir: Path, group: str = "") -> list[RunningNode]:
     """Return the running nodes, including those that are starting."""
     if not os.path.isdir(state_dir / DIRECTORY):  # the usual case, in which nothing more is imported
         return []
     try:
-        paths = sorted(_locate(state_dir).iterdir())
+        paths = sorted((_locate(state_dir) / group).iterdir())
     except OSError:  # only other hosts or accounts have used it
         return []
     return [node for node in map(_read_node, paths) if node is not None]

@@ -1,5 +1,5 @@
-"""The HTTP load balancer and its server agent, built on aiohttp (the `gateway` extra).
+"""The HTTP load balancer and its server agent.
 
-Routing decisions are pure, in `protocols/gateway`, so the simulator can compare policies. This package does the I/O.
-Read `serving.py` first, then `proxy.py`.
+Routing and the shared queue are pure, in `protocols/gateway`, so that the simulator can run them. This package does the
+I/O. Read `serving.py` first, then `proxy/`.
 """

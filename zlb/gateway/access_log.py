@@ -11,17 +11,16 @@ from logging.handlers import WatchedFileHandler
 from pathlib import Path
 from typing import NamedTuple
 
-from aiohttp import web
-
 from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import MS
+from zlb.gateway.proxy.requests import HttpRequest
 
 
 class Served(NamedTuple):
     """A request and its answer. `server` is `-` if no server got it; `size` is the bytes sent to the client."""
 
-    request: web.BaseRequest
+    request: HttpRequest
     status: int
     size: int
     server: str
@@ -70,9 +69,10 @@ def format_line(served: Served) -> str:
     """Return a line in the combined format, followed by the server and the duration in ms."""
     request = served.request
     at = time.strftime("%d/%b/%Y:%H:%M:%S %z")
-    line = f"{request.method} {request.raw_path} HTTP/{request.version.major}.{request.version.minor}"
-    words = (line, request.headers.get("Referer", "-"), request.headers.get("User-Agent", "-"))
-    asked, referer, agent = map(_quote, words)
+    target = request.target.decode(errors="surrogateescape")
+    asked = _quote(f"{request.method} {target} HTTP/{request.version}")
+    referer = _quote(", ".join(request.list_values(b"referer")) or "-")
+    agent = _quote(", ".join(request.list_values(b"user-agent")) or "-")
     took_ms = served.took_ns / MS
     return (
         f"{served.client or '-'} - - [{at}] {asked} {served.status} {served.size} {referer} {agent}"
@@ -82,5 +82,7 @@ def format_line(served: Served) -> str:
 
 def _quote(text: str) -> str:
     """Return `text` in quotes, escaped so that no client can end them."""
+    if text.isprintable() and '"' not in text and "\\" not in text:
+        return f'"{text}"'
     safe = (one if one.isprintable() and one not in '"\\' else f"\\x{ord(one):02x}" for one in text)
     return f'"{"".join(safe)}"'

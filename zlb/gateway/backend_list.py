@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import threading
 import time
+from functools import lru_cache
 from pathlib import Path
-from typing import NamedTuple
 
-from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, FeedMissing, FeedState, FeedUpdated
 from zlb.core.ids import Endpoint
@@ -17,16 +16,10 @@ from zlb.drivers.input_files import UnreadableInput, read_chunks
 from zlb.feeds.following import FeedFollower, log_warning
 from zlb.feeds.options import FeedOptions
 from zlb.feeds.watched_file import WatchedFile
+from zlb.gateway.backend_lines import BackendList, merge_lists, parse_line
 
 FIRST_LIST_S = 5.0
 """How long a gateway waits for the first value of a feed."""
-
-
-class BackendList(NamedTuple):
-    """Servers as HOST:PORT. Those that are `draining` get no new clients."""
-
-    addresses: tuple[str, ...] = ()
-    draining: frozenset[str] = frozenset()
 
 
 class BackendsFeed:
@@ -99,6 +92,7 @@ def read_backends(path: Path) -> BackendList:
     return _decode_backends(b"".join(read_chunks(path, BACKEND_FILE_BYTES_MAX)), str(path))
 
 
+@lru_cache(2)  # the file and the feed are read twice a second
 def _decode_backends(content: bytes, source: str) -> BackendList:
     if len(content) > BACKEND_FILE_BYTES_MAX:
         raise InputError(source, f"longer than the limit of {BACKEND_FILE_BYTES_MAX:,} bytes")
@@ -106,28 +100,10 @@ def _decode_backends(content: bytes, source: str) -> BackendList:
 
 
 def parse_backends(text: str, source: str) -> BackendList:
-    """Parse lines of HOST:PORT, each perhaps followed by `drain`; `#` begins a comment.
-
-    Raise `ZlbError` (USAGE) that names `source` and the first line that is wrong.
-    """
-    addresses, draining = [], []
+    """Parse a list, in which `#` begins a comment. Raise `ZlbError` (USAGE) that names the first wrong line."""
+    lines = []
     for number, line in enumerate(text.splitlines(), 1):
-        words = line.partition("#")[0].split()
-        if not words:
-            continue
-        if not _is_server(words[0]) or words[1:] not in ([], ["drain"]):
-            raise ZlbError(
-                f"{source}:{number}: {line.strip()[:100]!r} is not HOST:PORT or HOST:PORT drain",
-                ExitCode.USAGE,
-            )
-        addresses.append(words[0])
-        draining += words[:1] if words[1:] else []
-    return BackendList(tuple(addresses), frozenset(draining))
-
-
-def _is_server(text: str) -> bool:
-    """Return whether `text` is HOST:PORT of a server that can be reached."""
-    try:
-        return endpoints.split_address(text)[1] > 0
-    except ValueError:
-        return False
+        place = f"{source}:{number}"
+        if content := line.partition("#")[0].strip():
+            lines.append((place, parse_line(content, place)))
+    return merge_lists(lines)

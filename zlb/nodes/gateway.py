@@ -7,12 +7,17 @@ from collections.abc import Iterable
 
 from zlb.core.config import QUIET_LINKS, NeighboursConfig
 from zlb.core.effects import Effect
-from zlb.core.events import Event, GatewayHeard, NeighbourLost
+from zlb.core.events import Event, GatewayHeard, GatewayMet, NeighbourLost, NeighbourUp
 from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import PEERS_KNOWN_MAX, SECOND
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.links import Links
-from zlb.wire.gateway_messages import GatewayLoad, ServerLoad
+from zlb.wire.capabilities import Capability
+from zlb.wire.gateway_messages import GatewayLoad, ServerLoad, SlotGrants, SlotReport
+
+GATEWAY_LINKS = NeighboursConfig(hello_ns_max=SECOND, explored_max=PEERS_KNOWN_MAX)
+"""Any gateway may become the arbiter, so each links with all others, and soon finds one that has restarted."""
 
 
 class GatewayNode(LinkedNode):
@@ -25,22 +30,36 @@ class GatewayNode(LinkedNode):
         self, me: NodeId, incarnation: int, listen: str, peers: Iterable[Endpoint], rng: random.Random
     ) -> None:
         super().__init__()
-        self.neighbours = Links(me, incarnation, listen, "", peers, NeighboursConfig(), rng, explore=True)
+        self.neighbours = Links(me, incarnation, listen, "", peers, GATEWAY_LINKS, rng, explore=True)
+        self._gateways: dict[NodeId, None] = {}
+        """The neighbours that are no agents: they listen, or have sent what only gateways send.
+
+        A gateway that listens on the loopback of another machine names no endpoint to us.
+        """
 
     def on_load(self, load: GatewayLoad) -> list[Effect]:
         """Send our loads to all gateways."""
-        for node in self.neighbours.linked:
-            if self.neighbours.listen_of(node):  # else it is an agent
-                self._send(node, load)
+        self._multicast(tuple(self._gateways), load)
         return self.flush()
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
-        if isinstance(message, GatewayLoad | ServerLoad):
+        if isinstance(message, GatewayLoad | SlotReport):
+            self._meet(src)
+        if isinstance(message, GatewayLoad | ServerLoad | SlotReport | SlotGrants):
             self._emit(GatewayHeard(src, message))
 
     def _on_event(self, now: int, event: Event) -> None:
         if isinstance(event, NeighbourLost):
+            self._gateways.pop(event.node, None)
             self._emit(GatewayHeard(event.node, None))
+        elif isinstance(event, NeighbourUp) and self.neighbours.listen_of(event.node):
+            self._meet(event.node)
+
+    def _meet(self, node: NodeId) -> None:
+        if node not in self._gateways:
+            self._gateways[node] = None
+            release = self.neighbours.software_of(node).release
+            self._emit(GatewayMet(node, release, self.neighbours.supports(node, Capability.SLOTS)))
 
 
 class AgentNode(LinkedNode):

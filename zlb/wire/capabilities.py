@@ -35,6 +35,7 @@ class Capability(StrEnum):
     PROGRESS = "progress"
     PUZZLES = "puzzles"
     ROSTER_CHANGES = "roster-changes"
+    SLOTS = "slots"
     SUBWORKER_BANS = "subworker-bans"
 
 

@@ -101,6 +101,8 @@ KINDS: dict[int, type[Message]] = {
     65: file_messages.FileReply,
     72: gateway_messages.GatewayLoad,
     73: gateway_messages.ServerLoad,
+    74: gateway_messages.SlotReport,
+    75: gateway_messages.SlotGrants,
     80: balancing_messages.TasksMove,
     81: balancing_messages.TasksMoved,
     82: balancing_messages.TasksWanted,

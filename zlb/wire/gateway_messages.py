@@ -6,8 +6,14 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from zlb.core.limits import GATEWAY_BACKENDS_MAX, GATEWAY_CLASSES_TOLD_MAX, GATEWAY_NAME_BYTES_MAX
-from zlb.core.message import Count, Message
+from zlb.core.limits import (
+    GATEWAY_BACKENDS_MAX,
+    GATEWAY_CLASSES_TOLD_MAX,
+    GATEWAY_NAME_BYTES_MAX,
+    GATEWAY_QUEUE_MAX,
+    GATEWAY_TICKETS_MAX,
+)
+from zlb.core.message import Count, Key, Message
 
 Label = Annotated[str, Meta(min_length=1, max_length=GATEWAY_NAME_BYTES_MAX)]
 Share = Annotated[float, Meta(ge=0, le=1)]
@@ -48,3 +54,67 @@ class ServerLoad(Message, frozen=True):
     memory: Share
     requests: Count | None
     cpu_ns: Count | None = None
+
+
+class ArbiterRank(Struct, array_like=True, frozen=True, order=True, gc=False):
+    """A gateway's place in the choice of the arbiter. The least wins: one that others can dial, and then the oldest."""
+
+    is_local: bool
+    """Whether only its own machine can dial it."""
+    started: Count
+
+
+class ArbiterTerm(Struct, array_like=True, frozen=True, gc=False):
+    """An unbroken period in which a gateway is the arbiter. It `began` at that time of the gateway's own clock."""
+
+    gateway: Key
+    began: Count
+
+
+class BackendUse(Struct, array_like=True, frozen=True, gc=False):
+    """What the sender has open at a backend."""
+
+    address: Label
+    requests: Count
+    websockets: Count
+
+
+class SlotCandidate(Struct, array_like=True, frozen=True, gc=False):
+    """A backend that suits some requests. With 0 `slots` it has no limit. Recent `errors` count as load."""
+
+    address: Label
+    slots: Count
+    weight: Annotated[int, Meta(ge=1)]
+    errors: Count
+
+
+class SlotTicket(Struct, array_like=True, frozen=True, gc=False):
+    """A waiting request. It has an age instead of a time, so that clocks need not agree."""
+
+    number: Count
+    waited_ns: Count
+
+
+class SlotDemand(Struct, array_like=True, frozen=True, gc=False):
+    """Waiting requests, oldest first, each of which can take a slot of any of the candidates."""
+
+    candidates: Annotated[tuple[SlotCandidate, ...], Meta(max_length=GATEWAY_BACKENDS_MAX)]
+    tickets: Annotated[tuple[SlotTicket, ...], Meta(max_length=GATEWAY_TICKETS_MAX)]
+
+
+class SlotReport(Message, frozen=True):
+    """The sender's open and waiting requests, and the arbiter that it follows. Only that one gets the `demands`."""
+
+    sequence: Count
+    rank: ArbiterRank
+    arbiter: ArbiterTerm | None
+    limits_digest: Annotated[bytes, Meta(max_length=8)]
+    waiting: Count
+    uses: Annotated[tuple[BackendUse, ...], Meta(max_length=GATEWAY_BACKENDS_MAX)]
+    demands: Annotated[tuple[SlotDemand, ...], Meta(max_length=GATEWAY_QUEUE_MAX)] = ()
+
+
+class SlotGrants(Message, frozen=True):
+    """The backend for each ticket of the receiver that has got a slot."""
+
+    grants: Annotated[tuple[tuple[Count, Label], ...], Meta(max_length=GATEWAY_QUEUE_MAX)]

@@ -8,8 +8,9 @@ import pytest
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.gateway.backend import FAILURES_MAX, Backend
 from zlb.protocols.gateway.policies import POLICIES, Request
+from zlb.protocols.gateway.pools import name_session
 from zlb.protocols.gateway.request_classes import RequestClasses, find_class
-from zlb.protocols.gateway.router import Router, name_session
+from zlb.protocols.gateway.router import Router
 from zlb.protocols.gateway.verdicts import Verdict
 from zlb.sim.scenarios.gateways import GatewayModel
 from zlb.sim.studies.gateways import measure
@@ -124,23 +125,25 @@ def test_a_draining_server_gets_requests_of_its_sessions_only() -> None:
     router = Router(SERVERS[:2], 10, random.Random(1))
     router.set_backends(0, SERVERS[:2], draining=SERVERS[:1])
     assert {route.address for _ in range(9) if (route := router.begin(0, "GET", "/"))} == {SERVERS[1]}
-    named = router.find_session(0, name_session(SERVERS[0]))
+    named = router.pools.default.find_session(0, name_session(SERVERS[0]))
     route = router.begin(0, "GET", "/", preferred=named)
     assert route is not None and route.address == SERVERS[0]
-    assert router.find_session(0, "nonsense") is None
+    assert router.pools.default.find_session(0, "nonsense") is None
 
 
 def test_clients_keep_their_server_when_another_goes() -> None:
     one, other = (Router(SERVERS, 10, random.Random(seed)) for seed in (1, 2))
     clients = [f"10.1.0.{number}" for number in range(250)]
-    before = {client: one.find_hashed(0, client) for client in clients}
-    assert before == {client: other.find_hashed(0, client) for client in clients}, "gateways agree"
+    before = {client: one.pools.default.find_hashed(0, client) for client in clients}
+    assert before == {client: other.pools.default.find_hashed(0, client) for client in clients}, (
+        "gateways agree"
+    )
     assert all(25 < count < 80 for count in Counter(before.values()).values())
     one.backends[SERVERS[0]].is_down = True
-    moved = {client for client in clients if one.find_hashed(0, client) != before[client]}
+    moved = {client for client in clients if one.pools.default.find_hashed(0, client) != before[client]}
     assert moved == {client for client in clients if before[client] == SERVERS[0]}
     one.set_backends(0, [])
-    assert one.find_hashed(0, "10.1.0.1") is None
+    assert one.pools.default.find_hashed(0, "10.1.0.1") is None
 
 
 def test_health_checks_count_when_several_say_the_same() -> None:
@@ -169,8 +172,8 @@ def test_weights_tell_another_balancer_what_it_cannot_see() -> None:
     router.backends[SERVERS[1]].is_down = True
     assert router.find_drained(now) == {SERVERS[1]}
     for address in SERVERS[2:]:
-        router.backends[address].is_down = True
-    assert not router.find_drained(now), "most have failed: it is likely not their fault"
+        router.backends[address].ejected_until = now + 1
+    assert router.find_drained(now) == {SERVERS[1]}, "most have failed: it is likely not their fault"
 
 
 def test_weights_follow_a_server_that_ends_nothing_but_no_single_long_request() -> None:

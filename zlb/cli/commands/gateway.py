@@ -7,13 +7,13 @@ from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.output.writer import never_blocking
-from zlb.core import endpoints
-from zlb.core.limits import MS, SECOND
+from zlb.core.limits import GATEWAY_SLOTS_MAX, MS, SECOND
 from zlb.drivers.extras import require_extra
 from zlb.drivers.system import require_posix
 from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
@@ -25,10 +25,22 @@ WHERE, WHICH, HAPROXY, OUTPUT = "Where", "Balancing", "With HAProxy", "Output"
 REQUESTS_MAX = 256
 SOURCES = "backend", "backends_file", "backends_feed", "accept_agents", "haproxy"
 """Options that name servers."""
+PROXY_OPTIONS = (
+    "listen",
+    "cert",
+    "share_port",
+    "sticky",
+    "max_requests",
+    "idle_timeout",
+    "access_log",
+    "verbose",
+)
+"""Options that concern the requests which this process forwards."""
 
 EPILOG = """\b
 Examples:
   zlb gateway --backend 127.0.0.1:9001 --backend 127.0.0.1:9002
+  zlb gateway --backend gpu1:8000 --backend gpu2:8000 --slots 4 --peer tcp://desk2:7501
   zlb gateway --haproxy /run/haproxy/admin.sock
   zlb gateway --tracker tcp://127.0.0.1:7101
   zlb gateway --listen 127.0.0.1:8081 --backends-file servers.txt --peer tcp://127.0.0.1:7501
@@ -47,16 +59,16 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
 )
 @option(
     "--backend",
-    type=types.AddressType(),
     multiple=True,
     metavar="HOST:PORT",
-    help="A backend server; repeatable.",
+    help="A backend server or its URL, with the options of a line of --backends-file; repeatable.",
 )
 @option(
     "--backends-file",
     type=types.EXISTING_FILE,
     metavar="PATH",
-    help="A file with one backend per line: HOST:PORT [drain]. Reloaded when it changes.",
+    help="A file with lines of HOST:PORT [slots=N] [weight=N] [host=NAME] [path=/PREFIX] [drain]. Reloaded when it "
+    "changes.",
 )
 @option(
     "--backends-feed",
@@ -161,11 +173,24 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     help="Sticky sessions, by cookie or by client address.",
 )
 @option(
+    "--slots",
+    type=click.IntRange(1, GATEWAY_SLOTS_MAX),
+    metavar="N",
+    show_default="no limit",
+    help="Maximum concurrent requests per backend from all gateways together. Further requests are queued.",
+)
+@option(
+    "--queue-timeout",
+    type=types.DurationType(),
+    default="60s",
+    help="Answer 503 to a request that has waited this long for a slot.",
+)
+@option(
     "--max-requests",
     type=click.IntRange(1),
     metavar="N",
     default=REQUESTS_MAX,
-    help="Maximum concurrent requests per backend. When all are full, clients get 503.",
+    help="Maximum concurrent requests per backend from this gateway. When all are full, clients get 503.",
 )
 @option(
     "--idle-timeout",
@@ -185,24 +210,24 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     OUTPUT, quiet="Print only warnings and errors.", verbose="Log each request and its backend."
 )
 def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
-    """Run an HTTP load balancer that shares load data with other gateways.
+    """Run an HTTP load balancer that shares its load and queue with other gateways.
 
     Each request goes to the least loaded backend. Load is the expected duration of the requests in flight,
-    including those of other gateways.
+    including those of other gateways. With --slots, all gateways keep one limit per backend.
     """
     require_posix("the gateway")
     _check(given)
     require_extra("gateway", "aiohttp")
-    import asyncio
-
     from zlb.drivers.process_setup import prepare_process
-    from zlb.gateway.proxy import Sticky
-    from zlb.gateway.serving import GatewayOptions, run_gateway
+    from zlb.gateway.backend_lines import merge_lists, parse_line
+    from zlb.gateway.options import GatewayOptions
+    from zlb.gateway.proxy.sessions import Sticky
+    from zlb.gateway.serving import run_gateway
 
     prepare_process()
     options = GatewayOptions(
         listen=given["listen"],
-        backends=tuple(endpoints.join_address(*address) for address in given["backend"]),
+        backends=merge_lists(("--backend", parse_line(line, "--backend")) for line in given["backend"]),
         backends_file=given["backends_file"],
         backends_feed=given["backends_feed"],
         feed_peers=given["feed_peer"],
@@ -212,6 +237,9 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
         trackers=given["tracker"],
         state_dir=shared.chosen_state_dir(),
         requests_max=given["max_requests"],
+        slots=given["slots"] or 0,
+        queue_timeout_ns=given["queue_timeout"],
+        is_queue_timeout_given=_is_given("queue_timeout"),
         policy=given["policy"],
         accept_agents=given["accept_agents"] or not any(given[name] for name in SOURCES),
         check=given["check"],
@@ -222,7 +250,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
         haproxy=given["haproxy"],
         haproxy_backend=given["haproxy_backend"],
         agent_checks=given["agent_checks"],
-        idle_timeout_s=given["idle_timeout"] / SECOND,
+        idle_timeout_ns=given["idle_timeout"],
         trusted_proxies=given["trusted_proxy"],
     )
 
@@ -234,13 +262,33 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
 
     def log(served: Served) -> None:
         request, status, _, address, took_ns, _ = served
-        if verbose and given["json"]:
+        if given["json"]:
             fields = {"event": "request", "method": request.method, "path": request.path, "status": status}
             write(json.dumps(fields | {"server": address, "seconds": took_ns / SECOND}))
-        elif verbose:
-            write(f"{request.method} {request.path} {status} {address} {took_ns / MS:.1f} ms")
+        else:
+            path = request.path if request.path.isprintable() else ascii(request.path)
+            write(f"{request.method} {path or '-'} {status} {address} {took_ns / MS:.1f} ms")
 
-    asyncio.run(run_gateway(options, log, say, write))
+    for warning in _list_ineffective_options(given, verbose):
+        click.echo(f"warning: {warning}", err=True)
+    run_gateway(options, log if verbose else None, say, write)
+
+
+def _is_given(name: str) -> bool:
+    return click.get_current_context().get_parameter_source(name) is not ParameterSource.DEFAULT
+
+
+def _list_ineffective_options(given: dict[str, Any], verbose: bool) -> list[str]:
+    """Return a warning for each option that is accepted but changes nothing."""
+    warnings = []
+    if given["haproxy"]:
+        names = [name.replace("_", "-") for name in PROXY_OPTIONS if _is_given(name)]
+        warnings += [f"--{name} has no effect with --haproxy: configure it in HAProxy" for name in names]
+    elif given["haproxy_backend"]:
+        warnings.append("--haproxy-backend has no effect without --haproxy")
+    if given["json"] and not verbose:
+        warnings.append("--json has no effect without -v")
+    return warnings
 
 
 def _check(given: dict[str, Any]) -> None:
@@ -255,6 +303,8 @@ def _check(given: dict[str, Any]) -> None:
         raise click.UsageError(
             "--policy has no effect with --haproxy: set balance in HAProxy's configuration"
         )
+    if given["haproxy"] and given["slots"]:
+        raise click.UsageError("--slots has no effect with --haproxy: set maxconn in HAProxy's configuration")
     if given["haproxy"] and given["trusted_proxy"]:
         raise click.UsageError("--trusted-proxy has no effect with --haproxy: configure it in HAProxy")
     if given["check"] is not None and not given["check"].startswith("/"):

@@ -5,9 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from math import exp
-from typing import NamedTuple
 
-from zlb.core.limits import GATEWAY_SILENCES_MAX, SECOND
+from msgspec import Struct
+
+from zlb.core.limits import GATEWAY_SILENCES_MAX, MS, SECOND
+from zlb.protocols.gateway.settings import ANY_REQUEST, RequestMatch
 from zlb.protocols.gateway.silence import BackendSilence
 from zlb.protocols.gateway.verdicts import Verdict
 
@@ -42,6 +44,10 @@ CHECKS_FAILED_MAX, CHECKS_PASSED = 3, 2
 """Health checks in a row that fail until a server gets no requests, and that succeed until it gets some again."""
 CPU_MAX = 0.9
 """A machine that is busier counts as one that leaves a request a tenth of its time."""
+OUTLOOK_NS = 5 * MS
+"""How long the slowly changing terms of a server's expected wait are reused, unless a report or an error arrives."""
+NORMAL_MIN, NORMAL_MAX = 0.7, 1.3
+"""Servers with a slowness in this range are equal, so that light traffic is spread over all of them."""
 MEMORY_MAX = 0.95
 """A machine that uses more memory gets no requests: it may soon swap, or kill the server."""
 
@@ -55,8 +61,11 @@ class PeakLatency:
 
     def add(self, now: int, took_ns: int) -> None:
         """Add the latency of an answer."""
-        kept = exp((self._at - now) / PEAK_MEMORY_NS)
-        self._peak_ns = max(took_ns, self._peak_ns * kept + took_ns * (1 - kept))
+        if took_ns >= self._peak_ns:
+            self._peak_ns = took_ns
+        else:
+            kept = exp((self._at - now) / PEAK_MEMORY_NS)
+            self._peak_ns = took_ns + kept * (self._peak_ns - took_ns)
         self._at = now
 
     def find(self, now: int) -> float:
@@ -64,7 +73,7 @@ class PeakLatency:
         return self._peak_ns * exp((self._at - now) / PEAK_MEMORY_NS)
 
 
-class Pending(NamedTuple):
+class Pending(Struct, gc=False):
     """A request in flight. Times in ns."""
 
     began: int
@@ -78,8 +87,19 @@ class Pending(NamedTuple):
 
     def find_slowness(self, now: int) -> float:
         """Return the time it has taken by now, as a multiple of the expected time."""
-        took_ns = now - self.began
-        return min((took_ns + self.lasting_ns) / (self.expected_ns + self.lasting_ns), FAILED_SLOWNESS)
+        slowness = (now - self.began + self.lasting_ns) / (self.expected_ns + self.lasting_ns)
+        return min(FAILED_SLOWNESS, slowness)
+
+
+def _find_penalty(slowness: float) -> float:
+    """Return the factor for a server's wait: 1.1 at slowness 2, 2 at 4, and 10 at 10.
+
+    A slowness of 2 or 3 is often chance. Taken at face value, it would send requests past idle servers into queues.
+    Values far below 1 are no chance: they belong to servers that work on many requests at once.
+    """
+    if slowness <= NORMAL_MAX:
+        return min(1.0, slowness / NORMAL_MIN)
+    return 1 + (slowness - 1) ** 2 / (FAILED_SLOWNESS - 1)
 
 
 @dataclass(slots=True)
@@ -96,13 +116,22 @@ class CpuLook:
     """Sums of the work that the server had from us and from all, each time that its agent reported."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Backend:
     """A server at `address` (HOST:PORT). Times in ns."""
 
     address: str
     since: int
     """When it came, or returned."""
+    slots: int = 0
+    """The limit on its requests from all gateways together; 0 for none."""
+    weight: int = 1
+    is_tls: bool = False
+    matches: tuple[RequestMatch, ...] = (ANY_REQUEST,)
+    in_flight: int = 0
+    """The number of our requests whose response has not ended."""
+    websockets: int = 0
+    """Our open WebSockets. They are no work that ends, so they count neither as load nor against a limit."""
     work_ns: int = 0
     """The cost of all its requests from us."""
     requests: dict[int, Pending] = field(default_factory=dict)
@@ -121,6 +150,8 @@ class Backend:
     latency: PeakLatency = field(default_factory=PeakLatency)
     last: int = 0
     """Number of the last request that it got."""
+    streak: int = 0
+    """The requests that it has got in its current turn of `round-robin`, which has `weight` requests."""
     failures: int = 0
     """The number of successive failures."""
     ejections: int = 0
@@ -147,33 +178,46 @@ class Backend:
     reported_at: int = -REPORT_NS
     cpu_look: CpuLook | None = None
     """The last one, if its agent tells CPU time."""
+    extra_work_ns: int = 0
+    penalty: float = 1.0
+    outlook_until: int = 0
+    """See `update_outlook`. Set it to 0 if they have changed much."""
 
-    @property
-    def in_flight(self) -> int:
-        """The number of our requests whose response has not ended."""
-        return len(self.requests) + len(self.streams)
+    def update_outlook(self, now: int, average_ns: int, turnover_ns: int) -> None:
+        """Compute the work from other sources and recent errors, and the factor by which its waits are longer.
+
+        A choice compares many servers, and computing these for each would take longer than forwarding the request.
+        """
+        self.extra_work_ns = self.estimate_others(now, turnover_ns) + self.count_held(now) * average_ns
+        self.penalty = _find_penalty(self.find_slowness(now) / self.find_strength(now))
+        self.outlook_until = now + OUTLOOK_NS
 
     def begin(self, now: int, number: int, cost_ns: int, lasting_ns: int) -> None:
         """Note that it gets a request."""
+        self.in_flight += 1
         self.work_ns += cost_ns
-        expected_ns = self.work_ns + self.estimate_others(now, lasting_ns)
+        expected_ns = self.work_ns
+        if self.heard:
+            expected_ns += self.estimate_others(now, lasting_ns)
         self.requests[number] = Pending(now, cost_ns, expected_ns, lasting_ns)
         self.last = number
+        self.streak = (self.streak + 1) % self.weight
 
     def begin_body(self, now: int, number: int, average_ns: int) -> None:
         """Note that a response head has arrived. Until its body ends, the request weighs as much as an average one.
 
         The body's duration depends on the client and can be hours, so it affects neither costs nor slowness.
         """
-        if (request := self.release(number)) is not None:
-            self.streams[number] = request._replace(cost_ns=average_ns, head_at=now)
-            self.work_ns += average_ns
+        request = self.streams[number] = self.requests.pop(number)
+        self.work_ns += average_ns - request.cost_ns
+        request.cost_ns = average_ns
+        request.head_at = now
 
-    def release(self, number: int) -> Pending | None:
-        """Stop counting a request, and return it. None if the server was removed and added again meanwhile."""
-        request = self.requests.pop(number, None) or self.streams.pop(number, None)
-        if request is not None:
-            self.work_ns -= request.cost_ns
+    def release(self, number: int) -> Pending:
+        """Stop counting a request, and return it."""
+        request = self.requests.pop(number, None) or self.streams.pop(number)
+        self.in_flight -= 1
+        self.work_ns -= request.cost_ns
         return request
 
     def judge(self, now: int, request: Pending, verdict: Verdict) -> int:
@@ -223,6 +267,7 @@ class Backend:
         if verdict is not Verdict.REFUSED:
             hold_ns *= ERROR_HOLD
             hold_ns = max(hold_ns, min(hold_ns << min(self.errors - 1, 20), FORGET_NS))
+        self.outlook_until = 0
         self.count_held(now)  # drops expired ones, also under policies that never ask
         heappush(self.held_until, now + min(hold_ns, EJECTED_NS_MAX))
 
@@ -231,6 +276,10 @@ class Backend:
         while self.held_until and self.held_until[0] <= now:
             heappop(self.held_until)
         return len(self.held_until)
+
+    def keeps_failing(self, now: int) -> bool:
+        """Return whether its last answers were all errors, and recent."""
+        return self.errors >= FAILURES_MAX and self.count_held(now) > 0
 
     def _add_slowness(self, now: int, slowness: float) -> None:
         former = self.find_slowness(now)
@@ -246,16 +295,20 @@ class Backend:
             self.served = served
             self.answered_at = now
         self.requests = dict.fromkeys(range(requests), Pending(now, cost_ns, cost_ns, cost_ns))
+        self.in_flight = requests
         self.work_ns = requests * cost_ns + now - self.answered_at
         self.slowness = min(slowness, FAILED_SLOWNESS)
         self.slowness_at = now
 
     def find_slowness(self, now: int) -> float:
         """Return the present slowness: the last one, which fades with time, or that of the oldest pending request."""
-        kept = max(0.0, 1 - (now - self.slowness_at) / FORGET_NS)
-        slowness = 1 + (self.slowness - 1) * kept
+        slowness = 1.0
+        age_ns = now - self.slowness_at
+        if age_ns < FORGET_NS:
+            slowness += (self.slowness - 1.0) * (1.0 - age_ns / FORGET_NS)
         for oldest in self.requests.values():
-            return max(slowness, oldest.find_slowness(now))
+            pending = oldest.find_slowness(now)
+            return max(slowness, pending)
         return slowness
 
     def find_strength(self, now: int) -> float:
@@ -297,19 +350,25 @@ class Backend:
 
     def is_healthy(self, now: int, name: str = ALL_ROUTES) -> bool:
         """Return whether it works, also for requests of the class `name`, and has enough memory left."""
-        return self.describe_state(now) in ("up", "draining") and not self._is_silent(now, name)
+        if self.silences and self._is_silent(now, name):
+            return False
+        return not self.find_fault(now)
 
-    def describe_state(self, now: int) -> str:
-        """Return `up`, or in one word why it gets fewer requests or none."""
+    def find_fault(self, now: int) -> str:
+        """Return in one word why it gets no requests; empty if it works."""
         if self.is_down:
             return "down"
         if now < self.ejected_until:
             return "ejected"
-        if self._is_silent(now, ALL_ROUTES):
+        if self.silences and self._is_silent(now, ALL_ROUTES):
             return "silent"
-        if self.is_reported(now) and self.memory > MEMORY_MAX:
+        if self.memory > MEMORY_MAX and self.is_reported(now):
             return "full"
-        return "draining" if self.is_draining else "up"
+        return ""
+
+    def describe_state(self, now: int) -> str:
+        """Return `up`, or in one word why it gets fewer requests or none."""
+        return self.find_fault(now) or ("draining" if self.is_draining else "up")
 
     def on_check(self, now: int, is_ok: bool) -> None:
         """Note the result of a health check."""

@@ -6,11 +6,14 @@ All see the same servers: those that work, have room, and do not drain.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from math import inf
 from operator import attrgetter, itemgetter
 from typing import NamedTuple
 
+from msgspec import Struct
+
 from zlb.core.limits import GATEWAY_BACKENDS_MAX, SECOND
-from zlb.protocols.gateway.backend import FAILED_SLOWNESS, Backend
+from zlb.protocols.gateway.backend import Backend
 
 HOT = 2**-0.25
 """`prequal`: share of the servers that have few requests."""
@@ -20,11 +23,9 @@ IDLE_COMPARED = 8
 """`cooperative`: idle servers among which it looks for one that other gateways are unlikely to choose."""
 SLACK = 0.5
 """`cooperative`: among competing gateways, waits that differ by less than this part of a request are equal."""
-NORMAL_MIN, NORMAL_MAX = 0.7, 1.3
-"""`cooperative`: servers with a slowness in this range are equal, so that light traffic is spread over all of them."""
 
 
-class Request(NamedTuple):
+class Request(Struct, gc=False):
     """A request that needs a server. Times in ns."""
 
     now: int
@@ -51,44 +52,47 @@ def choose_soonest(drawn: Iterable[Backend], request: Request) -> Backend:
     everybody has heard to be idlest. So among nearly equal servers each gateway prefers the one that answered it last,
     which the others still believe to be busier than it is.
     """
-    now, cost_ns, average_ns, turnover_ns, is_contested = request
-    slack_ns = SLACK * min(cost_ns, average_ns) if is_contested else 0.0
-    idle_wanted = IDLE_COMPARED if is_contested else 1
-    waits: list[tuple[float, Backend]] = []
+    now = request.now
+    cost_ns = request.cost_ns
+    slack_ns = 0.0
+    idle_wanted = 1
+    if request.is_contested:
+        slack_ns = SLACK * min(cost_ns, request.average_ns)
+        idle_wanted = IDLE_COMPARED
+    shortest_ns = inf
+    close: list[tuple[float, Backend]] = []  # each was within the slack of the best one so far
     for backend in drawn:
-        work_ns = backend.work_ns + backend.estimate_others(now, turnover_ns)
-        work_ns += backend.count_held(now) * average_ns
-        penalty = _find_penalty(backend.find_slowness(now) / backend.find_strength(now))
-        waits.append(((work_ns + cost_ns) * penalty, backend))
-        idle_wanted -= max(work_ns, waits[-1][0] - cost_ns) <= slack_ns
-        if not idle_wanted:
-            break
-    shortest_ns, soonest = min(waits, key=itemgetter(0))
-    if not is_contested:
-        return soonest
-    equals = (backend for wait_ns, backend in waits if wait_ns <= shortest_ns + slack_ns)
+        if now >= backend.outlook_until:
+            backend.update_outlook(now, request.average_ns, request.turnover_ns)
+        work_ns = (backend.work_ns + backend.extra_work_ns) / backend.weight
+        wait_ns = (work_ns + cost_ns) * backend.penalty
+        if wait_ns < shortest_ns:
+            shortest_ns = wait_ns
+            close.append((wait_ns, backend))
+        elif wait_ns < shortest_ns + slack_ns:
+            close.append((wait_ns, backend))
+        if work_ns <= slack_ns and wait_ns - cost_ns <= slack_ns:
+            idle_wanted -= 1
+            if not idle_wanted:
+                break
+    if not request.is_contested:
+        return close[-1][1]
+    return _choose_last_heard(close, shortest_ns + slack_ns)
+
+
+def _choose_last_heard(waits: list[tuple[float, Backend]], longest_ns: float) -> Backend:
+    equals = [backend for wait_ns, backend in waits if wait_ns <= longest_ns]
     return max(equals, key=attrgetter("answered_at"))
 
 
-def _find_penalty(slowness: float) -> float:
-    """Return the factor for a server's wait: 1.1 at slowness 2, 2 at 4, and 10 at 10.
-
-    A slowness of 2 or 3 is often chance. Taken at face value, it would send requests past idle servers into queues.
-    Values far below 1 are no chance: they belong to servers that work on many requests at once.
-    """
-    if slowness <= NORMAL_MAX:
-        return min(1.0, slowness / NORMAL_MIN)
-    return 1 + (slowness - 1) ** 2 / (FAILED_SLOWNESS - 1)
-
-
 def _count_load(backend: Backend, request: Request) -> float:
-    """Return the number of requests that a server has from all gateways, recent errors included."""
-    return backend.count_requests(request.average_ns) + backend.count_held(request.now)
+    """Return the requests per weight that a server has from all gateways, recent errors included."""
+    return (backend.count_requests(request.average_ns) + backend.count_held(request.now)) / backend.weight
 
 
 def choose_next(drawn: Iterable[Backend], _request: Request) -> Backend:
-    """Return the server that has not got a request for longest."""
-    return min(drawn, key=lambda one: one.last)
+    """Return the server whose turn is not over, or else the one that has not got a request for longest."""
+    return min(drawn, key=lambda backend: (not backend.streak, backend.last))
 
 
 def choose_least_loaded(drawn: Iterable[Backend], request: Request) -> Backend:

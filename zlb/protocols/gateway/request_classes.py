@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+from functools import lru_cache
+
+from msgspec import Struct
 
 from zlb.core.limits import GATEWAY_CLASSES_MAX, GATEWAY_CLASSES_TOLD_MAX, GATEWAY_NAME_BYTES_MAX, MS
 from zlb.wire.gateway_messages import ClassCost
@@ -25,18 +27,22 @@ FIRST_COST_NS = 10 * MS
 """The cost of a request while nothing is known."""
 
 
-def find_class(method: str, path: str) -> str:
-    """Return method and route of a request: `/users/17/cart?x=1` becomes `/users/*/cart`."""
+@lru_cache(GATEWAY_CLASSES_MAX)
+def find_class(method: str, path: str, host: str = "") -> str:
+    """Return method and route of a request: `/users/17/cart?x=1` becomes `/users/*/cart`.
+
+    `host` is that of its pool, so that sites with the same routes are told apart.
+    """
     segments = path.partition("?")[0].split("/")[1:]
     route = ["*" if _is_variable(segment) else segment for segment in segments[:SEGMENTS_MAX]]
-    return f"{method} /{'/'.join(route)}"[:GATEWAY_NAME_BYTES_MAX]
+    return f"{method} {host}/{'/'.join(route)}"[:GATEWAY_NAME_BYTES_MAX]
 
 
 def _is_variable(segment: str) -> bool:
     return len(segment) > WORD_MAX or "%" in segment or any(map(str.isdigit, segment))
 
 
-class Completion(NamedTuple):
+class Completion(Struct, gc=False):
     """When a good response of a class last ended, and how long a whole one usually takes. Times in ns."""
 
     at: int
@@ -64,47 +70,53 @@ class RequestClasses:
     def __contains__(self, name: str) -> bool:
         return name in self._costs
 
-    @property
-    def lasting_ns(self) -> int:
-        """The expected duration of the request that a server is busy with at a random time: most likely a long one."""
-        return max(1, round(self._square / self.average_ns))
-
-    @property
-    def turnover_ns(self) -> int:
-        """The time in which the loads of servers change: `lasting_ns`, or longer if most responses are streamed."""
-        return max(self.lasting_ns, round(self._body_ns))
-
     def set_average(self, average_ns: int) -> None:
         """Set the same cost for all requests."""
         self.average_ns = average_ns
         """The recent average of all classes."""
         self._square = float(average_ns) ** 2
+        self.lasting_ns = average_ns
+        """The expected duration of the request that a server is busy with at a random time: most likely a long one."""
+
+    @property
+    def turnover_ns(self) -> int:
+        """The time in which the loads of servers change: `lasting_ns`, or longer if most responses are streamed."""
+        return self.lasting_ns if self.lasting_ns > self._body_ns else int(self._body_ns)
 
     def estimate(self, name: str) -> int:
         """Return the cost of a request of that class; if it is new, the average cost."""
-        if name not in self._costs:
+        cost = self._costs.get(name)
+        if cost is None:
             return self.average_ns
-        return round(max(self._cpu.get(name, self._costs[name]), IDLE_MIN * self._costs[name]))
+        if name in self._cpu:
+            cost = max(self._cpu[name], IDLE_MIN * cost)
+        return round(cost)
 
     def learn(self, name: str, took_ns: int, body_ns: int = 0) -> None:
         """Add a request of that class: its time to the response head, and from there to the end."""
-        self._body_ns *= (max(1, body_ns) / self._body_ns) ** LEARNING
-        self.average_ns = max(1, self.average_ns + round(LEARNING * (took_ns - self.average_ns)))
-        self._square += LEARNING * (took_ns**2 - self._square)
-        cost = self._costs.get(name, max(1, took_ns))
-        self._costs[name] = cost * (max(1, took_ns) / cost) ** LEARNING
-        self._costs.move_to_end(name)
-        if len(self._costs) > GATEWAY_CLASSES_MAX:
-            forgotten, _ = self._costs.popitem(last=False)
+        took = float(took_ns or 1)  # a geometric mean cannot take a zero
+        self._body_ns *= ((body_ns or 1) / self._body_ns) ** LEARNING
+        self.average_ns += int(LEARNING * (took - self.average_ns))
+        self._square += LEARNING * (took * took - self._square)
+        self.lasting_ns = int(self._square / self.average_ns) or 1
+        costs = self._costs
+        cost = costs.get(name, took)
+        costs[name] = cost * (took / cost) ** LEARNING
+        costs.move_to_end(name)
+        if len(costs) > GATEWAY_CLASSES_MAX:
+            forgotten, _ = costs.popitem(last=False)
             self._cpu.pop(forgotten, None)
             self.completions.pop(forgotten, None)
 
     def note_completion(self, now: int, name: str, whole_ns: int) -> None:
         """Add the whole duration of a request that `learn` has got."""
-        usual_ns: float = max(1, whole_ns)
-        if former := self.completions.get(name):
-            usual_ns = former.usual_ns * (usual_ns / former.usual_ns) ** LEARNING
-        self.completions[name] = Completion(now, usual_ns)
+        whole_ns = whole_ns or 1
+        completion = self.completions.get(name)
+        if completion is None:
+            self.completions[name] = Completion(now, whole_ns)
+        else:
+            completion.at = now
+            completion.usual_ns *= (whole_ns / completion.usual_ns) ** LEARNING
 
     def learn_cpu(self, answered: Mapping[str, int], used_ns: float, passed_ns: int) -> None:
         """Estimate costs from the requests of each class that a server has answered, and the CPU time used meanwhile.

@@ -6,19 +6,23 @@ Work is counted in time, not in requests: a report that takes a second weighs as
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Iterable, Iterator
+import sys
+from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
 from itertools import chain, islice
 from statistics import median
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS, SECOND
 from zlb.protocols.gateway.backend import ALL_ROUTES, SLOW_START_NS, Backend, CpuLook, Pending
 from zlb.protocols.gateway.policies import COOPERATIVE, GatewayPolicy, Request
+from zlb.protocols.gateway.pools import BackendPool, PoolTable
 from zlb.protocols.gateway.request_classes import RequestClasses, find_class
+from zlb.protocols.gateway.settings import ANY_REQUEST, BackendSettings
 from zlb.protocols.gateway.verdicts import Verdict
-from zlb.wire.gateway_messages import BackendWork, GatewayLoad, ServerLoad
+from zlb.wire.gateway_messages import BackendUse, BackendWork, GatewayLoad, ServerLoad
 
 PERIOD_NS = 20 * MS
 """The shortest time between two reports to other gateways. They help if it is at most about two service times."""
@@ -33,25 +37,25 @@ CHANCE = 3.0
 """How much equal servers differ for seconds by chance, as some get the long requests."""
 CONTESTED = 0.25
 """Gateways compete for idle servers once the others keep more than this share of all servers busy."""
-HEALTH_SAMPLE = 128
-"""The number of random servers from which it is judged whether most have failed."""
 
 
-def name_session(address: str) -> str:
-    """Return the name of a server in cookies. It is the same at all gateways, and hides the address."""
-    return blake2b(address.encode(), digest_size=8, person=b"zlb session").hexdigest()
-
-
-class Route(NamedTuple):
+class Route(Struct, gc=False):
     """A request on its way: its number, its class and its server."""
 
     number: int
     request_class: str
-    address: str
+    backend: Backend
+
+    @property
+    def address(self) -> str:
+        return self.backend.address
 
 
 class Router:
-    """A load balancer that chooses servers by `policy`. Each gets at most `requests_max` requests at a time from us."""
+    """A load balancer that chooses servers by `policy`. Each gets at most `requests_max` requests at a time from us.
+
+    `slots` is the shared limit of servers that have none of their own. `SlotQueue` enforces those limits.
+    """
 
     def __init__(
         self,
@@ -59,8 +63,12 @@ class Router:
         requests_max: int,
         rng: random.Random,
         policy: GatewayPolicy = COOPERATIVE,
+        slots: int = 0,
     ) -> None:
         self.backends: dict[str, Backend] = {}
+        self._removed: dict[str, Backend] = {}
+        """Servers that had open requests when they left the list. Those still take slots, also if a server returns."""
+        self._slots = slots
         self.classes = RequestClasses()
         self.requests_max = requests_max
         self._rng = rng
@@ -78,13 +86,18 @@ class Router:
         self._retries = RETRIES_SAVED_MAX
         self._named: tuple[str, ...] = ()
         self._draining: frozenset[str] = frozenset()
-        self._sessions: dict[str, str] = {}
-        """The address of each server by the name that its sessions have."""
+        self._settings: Mapping[str, BackendSettings] = {}
         self._announced: dict[str, str] = {}
         """Servers that came with their agents, by agent."""
         self.set_backends(-SLOW_START_NS, addresses)  # all are new: none needs to be spared
 
-    def set_backends(self, now: int, addresses: Iterable[str], draining: Iterable[str] = ()) -> None:
+    def set_backends(
+        self,
+        now: int,
+        addresses: Iterable[str],
+        draining: Iterable[str] = (),
+        settings: Mapping[str, BackendSettings] | None = None,
+    ) -> None:
         """Use these servers from now on, and those of `announce`. Others finish their requests.
 
         Those `draining` get only requests of their sessions. Raise `ZlbError` (USAGE) if there are too many.
@@ -97,6 +110,7 @@ class Router:
             raise ZlbError(text, ExitCode.USAGE)
         self._named = named
         self._draining = frozenset(draining)
+        self._settings = settings or {}
         self._update_backends(now)
 
     def announce(self, now: int, agent: str, address: str) -> None:
@@ -107,100 +121,109 @@ class Router:
 
     def _update_backends(self, now: int) -> None:
         wanted = list(dict.fromkeys((*self._named, *self._announced.values())))[:GATEWAY_BACKENDS_MAX]
-        self.backends = {address: self.backends.get(address) or Backend(address, now) for address in wanted}
+        known = self._removed | self.backends
+        self.backends = {address: known.get(address) or Backend(address, now) for address in wanted}
+        removed = [backend for address, backend in known.items() if address not in self.backends]
+        self._removed = {
+            backend.address: backend for backend in removed if backend.in_flight or backend.websockets
+        }
+        for backend in self._removed.values():
+            backend.heard.clear()
         self._all = list(self.backends.values())
-        self._shuffled = self._rng.sample(self._all, len(self._all))
-        self._sessions = {name_session(address): address for address in wanted}
-        for backend in self.backends.values():
+        for backend in self._all:
+            settings = self._settings.get(backend.address, BackendSettings())
+            backend.slots = settings.slots or self._slots
+            backend.weight = settings.weight or 1
+            backend.is_tls = settings.is_tls
+            backend.matches = settings.matches
             backend.is_draining = backend.address in self._draining
+        self.pools = PoolTable(self._all, self.requests_max, self._rng)
+        limits = sorted(f"{backend.address} {backend.slots}\n" for backend in self._all if backend.slots)
+        self.limits_digest = blake2b("".join(limits).encode(), digest_size=8).digest() if limits else b""
+        """Equal at gateways that have the same slots for the same servers, and empty without any."""
+        self._update_contest()
 
-    def find_session(self, now: int, name: str) -> str | None:
-        """Return the server that cookies call so, if it can take a request."""
-        backend = self.backends.get(self._sessions.get(name, ""))
-        return backend.address if backend is not None and self._has_room(now, backend) else None
-
-    def find_hashed(self, now: int, key: str) -> str | None:
-        """Return the server for all requests with that key; the same at all gateways.
-
-        When a server comes or goes, only its own clients move (Thaler and Ravishankar 1998).
-        """
-        able = [
-            one.address for one in self.backends.values() if not one.is_draining and self._has_room(now, one)
-        ]
-        return max(able, key=lambda address: blake2b(f"{address} {key}".encode()).digest(), default=None)
-
-    def _has_room(self, now: int, backend: Backend) -> bool:
-        return backend.is_healthy(now) and backend.in_flight < self.requests_max
+    def _update_contest(self) -> None:
+        self._is_contested = sum(map(len, self._busy.values())) > CONTESTED * len(self._all)
 
     def begin(
-        self, now: int, method: str, path: str, avoided: Collection[str] = (), preferred: str | None = None
+        self,
+        now: int,
+        method: str,
+        path: str,
+        avoided: Collection[str] = (),
+        preferred: str | None = None,
+        pool: BackendPool | None = None,
     ) -> Route | None:
         """Choose a server for a request: `preferred`, if given, else none of `avoided`. None if all are full."""
-        self._retries = min(RETRIES_SAVED_MAX, self._retries + RETRIES)
-        name = find_class(method, path)
-        cost_ns = self.classes.estimate(name)
-        chosen = self.backends.get(preferred or "")
-        if chosen is None or preferred in avoided:
-            chosen = self._choose(now, name, cost_ns, avoided)
-        if chosen is None:
-            return None
+        if self._retries < RETRIES_SAVED_MAX:
+            self._retries += RETRIES
+        if pool is None:
+            pool = self.pools.default
+        classes = self.classes
+        name = find_class(method, path, pool.match.host)
+        cost_ns = classes.estimate(name)
+        if preferred is not None and preferred not in avoided:
+            chosen = self.backends[preferred]
+        else:
+            drawn = pool.draw(now, name, avoided, self._policy.draws)
+            first = next(drawn, None)
+            if first is None:
+                return None
+            request = Request(now, cost_ns, classes.average_ns, classes.turnover_ns, self._is_contested)
+            chosen = self._policy.choose(chain((first,), drawn), request)
         self._count += 1
-        chosen.begin(now, self._count, cost_ns, self.classes.lasting_ns)
-        return Route(self._count, name, chosen.address)
+        chosen.begin(now, self._count, cost_ns, classes.lasting_ns)
+        return Route(self._count, name, chosen)
 
-    def _choose(self, now: int, name: str, cost_ns: int, avoided: Collection[str]) -> Backend | None:
-        """Let the policy choose among the servers that are available for the class `name`. None if there are none."""
-        drawn = islice(self._draw(now, name, avoided), self._policy.draws)
-        if (first := next(drawn, None)) is None:
-            return None
-        is_contested = sum(map(len, self._busy.values())) > CONTESTED * len(self._all)
-        request = Request(now, cost_ns, self.classes.average_ns, self.classes.turnover_ns, is_contested)
-        return self._policy.choose(chain((first,), drawn), request)
+    def list_suitable(
+        self, now: int, pool: BackendPool, name: str, avoided: Collection[str], preferred: str | None
+    ) -> list[Backend]:
+        """Return the servers whose slots a waiting request of the class `name` may take, in random order."""
+        if preferred is not None and preferred not in avoided:
+            backend = self.backends[preferred]
+            if pool.has_room(now, backend):
+                return [backend]
+        available = list(pool.draw(now, name, avoided, len(pool.backends)))
+        # A server that fails at once always has a free slot, and would empty the queue.
+        return [backend for backend in available if not backend.keeps_failing(now)] or available
 
-    def _draw(self, now: int, name: str, avoided: Collection[str]) -> Iterator[Backend]:
-        """Yield the available servers in random order. The shuffle is lazy, as most choices need only a few."""
-        backends = self._shuffled
-        have_most_failed = None
-        for index in range(len(backends)):
-            other = index + int(self._rng.random() * (len(backends) - index))
-            backends[index], backends[other] = backends[other], backends[index]
-            backend = backends[index]
-            if backend.is_draining or backend.address in avoided or backend.in_flight >= self.requests_max:
-                continue
-            if not backend.is_healthy(now, name):
-                if have_most_failed is None:
-                    have_most_failed = self._have_most_failed(now, name, avoided)
-                if not have_most_failed:
-                    continue
-            yield backend
+    def find_favourite(self, now: int, backends: list[Backend]) -> Backend:
+        """Return the server that the policy would choose for an average request."""
+        average_ns = self.classes.average_ns
+        request = Request(now, average_ns, average_ns, self.classes.turnover_ns)
+        return self._policy.choose(backends[: self._policy.draws], request)
 
-    def _have_most_failed(self, now: int, name: str, avoided: Collection[str]) -> bool:
-        """Return whether more than half have failed. Then all are used, as the fault is likely elsewhere."""
-        wanted = (one for one in self._shuffled if one.address not in avoided and not one.is_draining)
-        health = [one.is_healthy(now, name) for one in islice(wanted, HEALTH_SAMPLE)]
-        return 2 * sum(health) < len(health)
+    def list_uses(self) -> tuple[BackendUse, ...]:
+        """Return what this gateway has open, for each server that has anything."""
+        uses = (
+            BackendUse(backend.address, backend.in_flight, backend.websockets)
+            for backend in chain(self._all, self._removed.values())
+            if backend.in_flight or backend.websockets
+        )
+        return tuple(islice(uses, GATEWAY_BACKENDS_MAX))
 
     def begin_body(self, now: int, route: Route) -> None:
         """Note that the response head has arrived, and its body is still to come."""
-        if backend := self.backends.get(route.address):
-            self._last_answer_at = now
-            backend.end_silences(route.request_class, is_whole=False)
-            backend.begin_body(now, route.number, self.classes.average_ns)
+        self._last_answer_at = now
+        route.backend.end_silences(route.request_class, is_whole=False)
+        route.backend.begin_body(now, route.number, self.classes.average_ns)
 
     def end(self, now: int, route: Route, verdict: Verdict | None, stalled_ns: int = 0) -> None:
         """Note that a request is over. `verdict` is None if the client did not wait for the whole answer.
 
         If it timed out, or ended while we awaited more of the body, `stalled_ns` is how long that wait had lasted.
         """
-        backend = self.backends.get(route.address)
-        request = None if backend is None else backend.release(route.number)
-        if backend is None or request is None or verdict is Verdict.INCOMPLETE:
+        backend = route.backend
+        request = backend.release(route.number)
+        if verdict is Verdict.INCOMPLETE:
             return
         if verdict is None:
             self._on_abandoned(now, backend, route.request_class, request, stalled_ns)
             return
         if verdict is not Verdict.FAILED:
-            backend.end_silences(route.request_class, is_whole=True)
+            if backend.silences:
+                backend.end_silences(route.request_class, is_whole=True)
             if request.head_at is None:
                 self._last_answer_at = now
         elif stalled_ns:  # answers on other routes may keep it from being ejected
@@ -250,7 +273,7 @@ class Router:
         shares = [one.average_share(now, cost_ns, lasting_ns) for one in self._all]
         least = median(shares) / CHANCE
         weights = [
-            min(1.0, share / least) * one.find_strength(now)
+            min(1.0, share / least) * one.find_strength(now) * one.weight
             for share, one in zip(shares, self._all, strict=True)
         ]
         greatest = max(weights)
@@ -260,10 +283,10 @@ class Router:
         }
 
     def find_drained(self, now: int) -> frozenset[str]:
-        """Return the servers that should get no new clients; none if most have failed, as they are then likely fine."""
-        draining = {one.address for one in self.backends.values() if one.is_draining}
-        failed = {one.address for one in self.backends.values() if not one.is_healthy(now)}
-        return frozenset(draining | failed if 2 * len(failed) <= len(self.backends) else draining)
+        """Return the servers that another balancer should give no new clients. It has its own limits and pools."""
+        everything = BackendPool(ANY_REQUEST, self._all, sys.maxsize, self._rng)
+        usable = {backend.address for backend in everything.draw(now, ALL_ROUTES, (), len(self._all))}
+        return frozenset(self.backends) - usable
 
     def may_retry(self) -> bool:
         """Return whether to ask another server after a failure. The number of such retries is limited."""
@@ -296,11 +319,15 @@ class Router:
         works = dict.fromkeys(self._busy.get(gateway, ()), 0)
         works |= {told.address: told.work_ns for told in message.works}
         self._busy[gateway] = tuple(told.address for told in message.works)
+        self._update_contest()
         for address, work_ns in works.items():
             backend = self.backends.get(address)
-            if backend is not None and work_ns:
+            if backend is None:
+                continue
+            backend.outlook_until = 0
+            if work_ns:
                 backend.heard[gateway] = now, work_ns
-            elif backend is not None:
+            else:
                 backend.heard.pop(gateway, None)
 
     def hear_agent(self, now: int, agent: str, message: ServerLoad) -> None:
@@ -314,6 +341,7 @@ class Router:
         backend.cpu = message.cpu
         backend.memory = message.memory
         backend.reported_at = now
+        backend.outlook_until = 0
         if message.cpu_ns is not None:
             self._learn_cpu(now, backend, message.cpu_ns)
         backend.heard.pop(agent, None)
@@ -342,6 +370,7 @@ class Router:
         """Forget a gateway or an agent that is gone."""
         self._heard.pop(gateway, None)
         self._busy.pop(gateway, None)
+        self._update_contest()
         if self._announced.pop(gateway, None) is not None:
             self._update_backends(now)
         for backend in self.backends.values():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum, auto
+from functools import cache
 
 
 class Verdict(Enum):
@@ -19,6 +20,7 @@ class Verdict(Enum):
     """The client did not send its whole request, so the backend had nothing to answer."""
 
 
+@cache
 def judge_status(status: int) -> Verdict:
     """Return the verdict on a complete response. Any client can provoke 501 and 505."""
     if status < 400:

@@ -34,7 +34,7 @@ from zlb.wire import raft_messages as raft
 from zlb.wire import tracker_messages as trackers
 from zlb.wire import transport_messages as transport
 from zlb.wire.file_messages import FileReply, FileRequest
-from zlb.wire.gateway_messages import GatewayLoad, ServerLoad
+from zlb.wire.gateway_messages import GatewayLoad, ServerLoad, SlotGrants, SlotReport
 from zlb.wire.job_messages import JobReply, JobRequest
 from zlb.wire.mining_messages import PayoutClaim
 from zlb.wire.status_messages import Forwarded, JobStatus, NodeStatus, StatusRequest
@@ -212,7 +212,7 @@ _KINDS: dict[Operation, tuple[type[Message], ...]] = {
         *(feeds.FeedServer, feeds.FeedValue, feeds.FeedUnchanged, feeds.FeedReferral),
         *(feeds.FeedSubscribed, feeds.FeedPush, feeds.FeedTable, feeds.FeedOffer, feeds.FeedSources),
     ),
-    _Op.GOSSIP: (GatewayLoad, ServerLoad),
+    _Op.GOSSIP: (GatewayLoad, ServerLoad, SlotReport, SlotGrants),
     _Op.CALL_FUNCTIONS: (calls.RunOpen, functions.FunctionsAsk),
     _Op.RUN_FUNCTIONS: (
         *(calls.RunOpened, calls.RunClosed, functions.FunctionsAnswer),

@@ -1,0 +1,89 @@
+"""What the lines of a backend list mean for routing."""
+
+import random
+from collections import Counter
+
+import pytest
+
+from tests.support.gateways import parse_request
+from zlb.core.errors import ZlbError
+from zlb.core.limits import MS, SECOND
+from zlb.gateway.backend_list import parse_backends
+from zlb.protocols.gateway.policies import POLICIES
+from zlb.protocols.gateway.router import Router
+from zlb.protocols.gateway.verdicts import Verdict
+
+
+def make_router(text, policy="cooperative"):
+    router = Router((), 1000, random.Random(1), POLICIES[policy], slots=4)
+    router.set_backends(-60 * SECOND, *parse_backends(text, "list"))
+    return router
+
+
+def test_lines_have_urls_options_and_comments():
+    router = make_router("http://a/  # old\n\nhttps://[::1] drain slots=2\na:80 weight=3 path=/x")
+    found = [
+        (one.address, one.is_tls, one.is_draining, one.slots, one.weight) for one in router.backends.values()
+    ]
+    assert found == [("a:80", False, False, 4, 3), ("[::1]:443", True, True, 2, 1)]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("a", "a:80 b:80", "a:0", "a:99999", "::1:80", "u@a:80", ":80", "http://b/v1", "ftp://b:1"),
+        *("b:1 slots=0", "b:1 weight=1.5", "b:1 slot=1", "b:1 host=*.org", "b:1 host=x:80", "b:1 host="),
+        *("b:1 path=api", "b:1 path=/a/*", "b:1 path=/a path=/b", "a:80 slots=2", "https://a:80"),
+    ],
+)
+def test_wrong_line_is_named(line):
+    with pytest.raises(ZlbError, match=r"^list:2: "):
+        parse_backends(f"a:80 slots=1\n{line}\n", "list")
+
+
+@pytest.mark.parametrize(
+    ("host", "target", "address"),
+    [
+        (b"x", "/api?q=/v2", "api:1"),
+        (b"x", "/api/v2/users", "v2:1"),
+        (b"x", "//%61pi/./v2/%2e%2e/x", "api:1"),
+        (b"x", "/apis", None),
+        (b"x", "/api/../..", None),
+        (b"DOCS.org.:8080", "/api/v2", "docs:1"),
+        (b"shop.org", "/cart", "v2:1"),
+        (b"shop.org", "/api", "api:1"),
+    ],
+)
+def test_most_specific_match_chooses_the_pool(host, target, address):
+    router = make_router(
+        "api:1 path=/api/\nv2:1 path=/api/v2\ndocs:1 host=Docs.org\nv2:1 host=shop.org path=/cart"
+    )
+    pool = router.pools.find(host, parse_request(target).path)
+    assert (pool and pool.backends[0].address) == address
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+@pytest.mark.parametrize("policy", POLICIES)
+def test_weights_set_the_shares(policy, is_busy):
+    router, got = make_router("a:1 weight=3\nb:1", policy), Counter()
+    for _ in range(400):
+        route = router.begin(0, "GET", "/")
+        got[route.address] += 1
+        if not is_busy:
+            router.end(10 * MS, route, Verdict.OK)
+    assert 270 < got["a:1"] < 330
+
+
+def test_weights_apply_to_sticky_addresses():
+    pool = make_router("a:1 weight=3\nb:1").pools.default
+    assert 270 < [pool.find_hashed(0, str(client)) for client in range(400)].count("a:1") < 330
+
+
+def test_down_backends_get_requests_only_if_all_are_down():
+    router = make_router("a:1\nb:1\nc:1")
+    router.backends["b:1"].is_down = router.backends["c:1"].is_down = True
+    router.backends["a:1"].ejected_until = SECOND
+    assert {router.begin(0, "GET", "/").address for _ in range(20)} == {"a:1"}
+    assert router.begin(0, "GET", "/", avoided=["a:1"]) is None
+    router.backends["a:1"].is_down = True
+    assert len({router.begin(0, "GET", "/").address for _ in range(90)}) == 3

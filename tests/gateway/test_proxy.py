@@ -1,0 +1,217 @@
+"""The data path over real sockets. Each test plays both the client and the backend."""
+
+import json
+import signal
+import socket
+import time
+from contextlib import ExitStack, suppress
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.compat.releases import RELEASE_0_7, ZLB, open_releases
+from tests.support.gateways import get, start
+from tests.support.processes import ENOUGH_S
+from tests.support.waiting import wait_until
+from zlb.gateway.proxy.websockets import CLOSE_FOR_BACKEND, CLOSE_FOR_CLIENT, FrameCursor
+
+pytestmark = pytest.mark.slow
+
+GET = b"GET / HTTP/1.1\r\nHost: a\r\n"
+POST = b"POST / HTTP/1.1\r\nHost: a\r\n"
+OK = b"HTTP/1.1 200 OK\r\n"
+EMPTY = OK + b"Content-Length: 0\r\n\r\n"
+UPGRADE = b"Connection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+ENDLESS = b"Content-Length: 1000000000000\r\n\r\n"
+
+
+class Rig(ExitStack):
+    def __init__(self, spawn):
+        super().__init__()
+        self.spawn = spawn
+        self.server = self.enter_context(socket.create_server(("127.0.0.1", 0)))
+        self.server.settimeout(ENOUGH_S)
+        self.backend = f"127.0.0.1:{self.server.getsockname()[1]}"
+
+    def start(self, *options):
+        self.gateway, place, self.status, self.gossip = start(self.spawn, "--backend", self.backend, *options)
+        self.port = urlsplit(place).port
+
+    def send(self, text):
+        client = self.enter_context(socket.create_connection(("127.0.0.1", self.port), ENOUGH_S))
+        client.sendall(text)
+        return client
+
+    def accept(self):
+        link = self.enter_context(self.server.accept()[0])
+        link.settimeout(ENOUGH_S)
+        self.head = read(link)
+        return link
+
+    def await_status(self, **wanted):
+        def holds():
+            found = json.loads(get(self.status))
+            return wanted.items() <= (found | found["servers"][0]).items()
+
+        wait_until(holds)
+
+
+@pytest.fixture
+def rig(spawn):
+    with Rig(spawn) as made:
+        yield made
+
+
+def read(link, end=b"\r\n\r\n"):
+    data = b""
+    while not data.endswith(end) and (byte := link.recv(1)):
+        data += byte
+    return data
+
+
+def test_gateways_share_a_slot_until_its_holder_is_killed(rig):
+    rig.start("--slots=1")
+    first = rig.gateway
+    rig.send(GET + b"\r\n")
+    rig.accept()
+    rig.start("--slots=1", "--peer", rig.gossip)
+    rig.await_status(all_requests=1, requests=0, gateways=2)
+    leaving = rig.send(GET + b"\r\n")
+    rig.await_status(queued=1)
+    client = rig.send(POST + b"Content-Length: 2\r\n\r\nup")
+    rig.await_status(queued=2)
+    leaving.close()
+    rig.await_status(all_queued=1)
+    first.popen.kill()
+    link = rig.accept()
+    assert rig.head.startswith(POST) and read(link, b"up") == b"up"
+    link.sendall(EMPTY)
+    assert read(client).startswith(OK)
+
+
+def test_queue_times_out_and_an_old_gateway_is_reported(rig, tmp_path_factory):
+    rig.start("--slots=1", "--queue-timeout=2s")
+    rig.send(GET + b"\r\n")
+    rig.accept()
+    head = read(rig.send(GET + b"\r\n"))
+    assert head.startswith(b"HTTP/1.1 503 ") and b"Retry-After: 1" in head
+    with open_releases(tmp_path_factory) as releases:
+        words = "--listen=127.0.0.1:0", "--status=127.0.0.1:0", "--backend", rig.backend, "--peer", rig.gossip
+        status = releases.install(RELEASE_0_7).start(*ZLB, "gateway", *words).wait_for("status at (.*)")[1]
+        rig.gateway.wait_for("runs zlb 0.7.0, which cannot keep the limit")
+        wait_until(lambda: json.loads(get(status))["servers"][0]["work_of_others_ms"])
+
+
+def test_waiting_request_follows_a_new_list(rig, spawn, tmp_path):
+    listed = tmp_path / "list"
+    listed.write_text(f"{rig.backend} slots=1\n")
+    rig.start("--backends-file", str(listed))
+    rig.send(GET + b"\r\n")
+    rig.accept()
+    client = rig.send(GET + b"\r\n")
+    rig.await_status(queued=1)
+    other = rig.enter_context(Rig(spawn))
+    listed.write_text(f"{rig.backend} slots=1 drain\n{other.backend} host=a\n")
+    other.accept().sendall(EMPTY)
+    assert read(client).startswith(OK)
+    rig.gateway.wait_for(f"^{rig.backend} is draining$")
+
+
+def test_gateways_that_share_a_port_find_each_other(rig):
+    rig.start("--share-port")
+    rig.start("--share-port", f"--listen=127.0.0.1:{rig.port}")
+    rig.await_status(gateways=2)
+
+
+def test_websocket_takes_no_slot_and_is_closed_between_frames(rig):
+    rig.start("--slots=1")
+    client = rig.send(GET + UPGRADE)
+    link = rig.accept()
+    link.sendall(b"HTTP/1.1 101 Switching Protocols\r\nSet-Cookie: a=1\r\n" + UPGRADE + b"\x82\x04ab")
+    assert b"Set-Cookie: a=1" in read(client) and read(client, b"ab") == b"\x82\x04ab"
+    rig.await_status(all_websockets=1, all_requests=0)
+    rig.gateway.popen.send_signal(signal.SIGTERM)
+    assert read(link, b"ends") == CLOSE_FOR_BACKEND
+    link.sendall(b"cd\x82\x01x")
+    assert read(client) == b"cd" + CLOSE_FOR_CLIENT
+
+
+def test_frame_boundaries_are_found_byte_by_byte():
+    cursor = FrameCursor()
+    for frame in b"\x89\x00", b"\x82\xfe\x01\x00" + bytes(260), b"\x82\x7f" + (3).to_bytes(8) + b"abc":
+        for position, byte in enumerate(frame, 1):
+            cursor.advance(bytes([byte]), 0)
+            assert cursor.is_between_frames == (position == len(frame))
+
+
+@pytest.mark.parametrize("is_upload", [False, True])
+def test_slow_reader_stops_the_sender_and_loses_nothing(rig, is_upload):
+    rig.start()
+    client = rig.send(POST + ENDLESS if is_upload else GET + b"\r\n")
+    link = rig.accept()
+    link.sendall(OK + ENDLESS)
+    read(client)
+    sender, receiver = (client, link) if is_upload else (link, client)
+    sender.settimeout(1)
+    sent = 0
+    with suppress(TimeoutError):
+        while True:
+            sent += sender.send(bytes(1 << 20))
+            assert sent < 200 << 20
+    while sent:
+        data = receiver.recv(1 << 20)
+        assert data
+        sent -= len(data)
+
+
+def test_trailers_pass_in_both_directions(rig):
+    rig.start()
+    chunked = b"Transfer-Encoding: chunked\r\nTrailer: Sum\r\n\r\n1\r\na\r\n0\r\nSum: 1\r\n"
+    client = rig.send(POST + chunked + b"X-User: root\r\n\r\n")
+    link = rig.accept()
+    assert read(link) == b"1\r\na\r\n0\r\nSum: 1\r\n\r\n"
+    link.sendall(OK + chunked + b"\r\n")
+    assert b"Trailer: Sum" in read(client) and read(client).endswith(b"0\r\nSum: 1\r\n\r\n")
+
+
+def test_rest_of_an_answered_upload_is_no_request(rig):
+    rig.start()
+    hidden = b"GET /hidden HTTP/1.1\r\nHost: a\r\n\r\n"
+    client = rig.send(POST + b"Content-Length: %d\r\n\r\n" % len(hidden))
+    link = rig.accept()
+    link.sendall(EMPTY)
+    assert read(client).startswith(OK)
+    client.sendall(hidden + GET + b"\r\n")
+    assert read(link) == b"", "it still waits for the body, so it must not be used again"
+    rig.accept()
+    assert rig.head.startswith(GET)
+
+
+def test_late_bytes_and_idle_time_end_the_reuse_of_a_connection(rig):
+    rig.start()
+    client = rig.send(GET + b"\r\n")
+    link = rig.accept()
+    link.sendall(EMPTY)
+    read(client)
+    time.sleep(1.1)
+    client.sendall(POST + b"\r\n")
+    rig.accept()
+    link.sendall(OK)
+    assert read(link) == b""
+
+
+def test_truncated_response_resets_a_client_that_reads_until_eof(rig):
+    rig.start()
+    client = rig.send(b"GET / HTTP/1.0\r\n\r\n")
+    link = rig.accept()
+    link.sendall(OK + b"Transfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n")
+    read(client, b"half")
+    link.close()
+    with pytest.raises(ConnectionResetError):
+        client.recv(1)
+
+
+def test_silent_upload_and_endless_header_are_refused(rig):
+    rig.start("--idle-timeout=100ms")
+    assert read(rig.send(POST + ENDLESS)).startswith(b"HTTP/1.1 408 ")
+    assert read(rig.send(GET + b"X: " + 100_000 * b"x")).startswith(b"HTTP/1.1 400 ")

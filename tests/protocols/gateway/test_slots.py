@@ -1,0 +1,138 @@
+"""The limit and the queue that gateways share, in the simulator."""
+
+import random
+from collections import Counter
+from itertools import pairwise
+
+import pytest
+
+from tests.simulated import gateways
+from zlb.core.events import GatewayHeard, GatewayMet
+from zlb.core.limits import GATEWAY_QUEUE_MAX, MS, SECOND
+from zlb.protocols.gateway.router import Router
+from zlb.protocols.gateway.slot_queue import SlotQueue
+from zlb.protocols.gateway.verdicts import Verdict
+from zlb.sim.scenarios.gateway_slots import GatewayFleet
+from zlb.wire.gateway_messages import ArbiterRank, ArbiterTerm, SlotGrants, SlotReport
+
+READY = 4 * SECOND
+LONG = 100 * SECOND
+
+
+def start(*arguments, **options):
+    fleet = GatewayFleet(1, *arguments, **options)
+    fleet.world.run(READY)
+    return fleet
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(20))
+def test_limit_holds_through_faults(seed):
+    assert gateways.run(seed).fault_counts.total() >= 3
+
+
+@pytest.mark.parametrize("is_star", [False, True])
+def test_oldest_request_of_all_gateways_goes_first(is_star):
+    fleet, rng = start(4, 1, 1, is_star=is_star), random.Random(1)
+    sent = [fleet.send(READY + 10 * n * MS, rng.choice(fleet.names), 100 * MS) for n in range(30)]
+    fleet.world.run(READY + 4 * SECOND)
+    gaps = [later.started - earlier.started for earlier, later in pairwise(sent)]
+    assert min(gaps) >= 100 * MS and max(gaps) < 110 * MS
+    assert not fleet.warnings
+
+
+@pytest.mark.parametrize("victim", ["g0", "g1"], ids=["arbiter", "follower"])
+def test_slots_of_a_dead_gateway_return_within_three_seconds(victim):
+    fleet = start(3, 1, 2)
+    fleet.send(READY, victim, LONG)
+    fleet.send(READY, "g2", LONG)
+    first, second = (fleet.send(READY + 100 * MS, "g2", LONG) for _ in range(2))
+    fleet.world.run(READY + SECOND)
+    assert not first.backend
+    fleet.world.crash(fleet.world.machines[victim])
+    fleet.world.run(READY + 4 * SECOND)
+    assert first.backend and not second.backend
+
+
+def test_request_for_a_full_backend_blocks_no_other_and_times_out():
+    fleet = start(2, 2, 1, timeout_ns=SECOND)
+    _, stuck = (fleet.send(READY, "g1", LONG, "s0:80") for _ in range(2))
+    free = fleet.send(READY + 10 * MS, "g1", LONG)
+    fleet.world.run(READY + SECOND - 1)
+    assert free.backend == "s1:80" and not stuck.is_refused
+    fleet.world.run(READY + SECOND)
+    assert stuck.is_refused
+
+
+def test_burst_fills_more_slots_than_one_report_has_tickets_and_spreads():
+    fleet = start(2, 2, 200)
+    sent = [fleet.send(READY, "g1", LONG) for _ in range(300)]
+    fleet.world.run(READY + 20 * MS)
+    assert Counter(request.backend for request in sent) == {"s0:80": 150, "s1:80": 150}
+
+
+def test_gateway_that_cannot_reach_the_arbiter_serves_and_warns():
+    fleet = start(3, 1, 1)
+    fleet.world.network.is_cut = lambda *pair: set(pair) == {"g0", "g2"}
+    request = fleet.send(READY + MS, "g2", MS)
+    fleet.world.run(READY + 7 * SECOND)
+    assert request.backend
+    assert ["another arbiter" in warning for warning in fleet.warnings] == [True, True]
+
+
+def test_other_backends_are_reported_once():
+    fleet = start(2, 1, 1)
+    fleet.world.machines["g1"].node.router.set_backends(READY, ["alias:80"])
+    fleet.world.run(READY + 9 * SECOND)
+    assert ["does not keep the same limits" in warning for warning in fleet.warnings] == [True, True]
+
+
+def follow():
+    router = Router(["a:1", "b:1"], 9, random.Random(1), slots=1)
+    queue = SlotQueue(0, "me", ArbiterRank(False, 9), router, LONG)
+    queue.on_link_event(0, GatewayMet("g", "0.8.0", True))
+    claim(queue, 1)
+    return router, queue
+
+
+def claim(queue, term):
+    report = SlotReport(term, ArbiterRank(False, 0), ArbiterTerm("g", term), b"", 0, ())
+    queue.on_link_event(0, GatewayHeard("g", report))
+
+
+@pytest.mark.parametrize("change", ["none", "old report", "new term", "pause", "backend down"])
+def test_grant_is_void_after_a_change(change):
+    router, queue = follow()
+    request = queue.enter(0, None, 0, "GET", "/", router.pools.default)
+    queue.on_tick(0)
+    queue.on_link_event(0, GatewayHeard("g", SlotGrants(((request.ticket, "a:1"),))))
+    claim(queue, {"new term": 2, "old report": 0}.get(change, 1))
+    router.backends["a:1"].is_down = change == "backend down"
+    queue.on_tick(SECOND if change == "pause" else MS)
+    assert bool(queue.decided) == (change in ("none", "old report"))
+
+
+def test_queue_is_bounded():
+    router, queue = follow()
+    entered = [
+        queue.enter(0, None, 0, "GET", "/", router.pools.default) for _ in range(GATEWAY_QUEUE_MAX + 1)
+    ]
+    assert entered.pop() is None and all(entered)
+
+
+def test_backend_that_fails_fast_does_not_empty_the_queue():
+    router, _ = follow()
+    for address, suitable in ("a:1", {"b:1"}), ("b:1", {"a:1", "b:1"}):
+        for _ in range(5):
+            router.end(0, router.begin(0, "GET", "/", preferred=address), Verdict.ERROR)
+        assert {
+            one.address for one in router.list_suitable(0, router.pools.default, "", (), None)
+        } == suitable
+
+
+def test_request_keeps_its_slot_while_its_backend_is_off_the_list():
+    router, _ = follow()
+    router.begin(0, "GET", "/", preferred="a:1")
+    for addresses in ["b:1"], ["a:1"]:
+        router.set_backends(0, addresses)
+        assert [(use.address, use.requests) for use in router.list_uses()] == [("a:1", 1)]

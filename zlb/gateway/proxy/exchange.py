@@ -1,0 +1,433 @@
+"""Takes one request to a backend, and its response back to the client.
+
+    ROUTING ──► QUEUED ──► CONNECTING ──► AWAITING_HEAD ──► STREAMING ──► ENDED
+       ▲                        │               │
+       └──── another backend ───┴───────────────┘
+
+`QUEUED` is skipped without slots, `CONNECTING` with an idle connection, and `STREAMING` if the response comes whole.
+Every state can lead to `ENDED`. Before `STREAMING`, a failure becomes an error response. From then on, the client's
+connection is ended instead, so that it does not take the response for complete.
+
+A request without a body, and the end of a response, are written after the event loop's current pass. Making the system
+calls of all connections back to back keeps the CPU's caches warm, and wakes the receivers less often.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import ssl
+from enum import Enum, auto
+from time import monotonic_ns
+from typing import TYPE_CHECKING
+
+from zlb.gateway.access_log import Served
+from zlb.gateway.proxy.backend_connection import BackendConnection
+from zlb.gateway.proxy.forwarding import encode_head, find_origin
+from zlb.gateway.proxy.messages import WEBSOCKET_UPGRADE, announce_chunks, encode_chunk
+from zlb.gateway.proxy.requests import ErrorResponse, HttpRequest
+from zlb.gateway.proxy.responses import HttpResponse, ResponseReader, make_error
+from zlb.gateway.proxy.sessions import StickySession
+from zlb.gateway.proxy.websockets import WebSocketTunnel
+from zlb.protocols.gateway.router import Route
+from zlb.protocols.gateway.slot_queue import QueuedRequest
+from zlb.protocols.gateway.verdicts import Verdict, judge_status
+
+if TYPE_CHECKING:
+    from zlb.gateway.proxy.client_connection import ClientConnection
+    from zlb.gateway.proxy.server import Proxy
+
+CONTINUE_S = 0.25
+"""How long a backend has to answer `Expect: 100-continue`. Some ignore it, so then we invite the upload ourselves."""
+UNSENT_TRIES = 10
+"""Backends that a request tries outside the retry budget while none accepts a connection. Such tries load nobody, but
+each can take `CONNECT_S`."""
+CLIENT_LEFT = 499
+"""The status that nginx logs for a client that did not wait for its answer."""
+
+
+class ExchangeState(Enum):
+    """What an exchange waits for, and what it holds meanwhile. `HttpExchange._release` gives that back."""
+
+    ROUTING = auto()
+    """Nothing. It is in this state only within a callback."""
+    QUEUED = auto()
+    """A slot. It holds `_queued`."""
+    CONNECTING = auto()
+    """A new connection. It holds `_route` and `_dialling`."""
+    AWAITING_HEAD = auto()
+    """The final response head. It holds `_route` and `_connection`, and forwards the upload."""
+    STREAMING = auto()
+    """The rest of a response whose head the client has got. It holds the same, and still forwards the upload."""
+    ENDED = auto()
+
+
+ROUTING, QUEUED, CONNECTING, AWAITING_HEAD, STREAMING, ENDED = ExchangeState  # a lookup in the class is slow
+
+
+class HttpExchange:
+    """A request and its response."""
+
+    _queued: QueuedRequest[HttpExchange]
+    _route: Route
+    _dialling: asyncio.Task[None]
+    _connection: BackendConnection
+    _response: HttpResponse
+    """Set when its head is sent to the client."""
+
+    def __init__(self, proxy: Proxy, client: ClientConnection, request: HttpRequest) -> None:
+        self._proxy = proxy
+        self._client = client
+        self._request = request
+        self._origin = client.origin
+        if proxy.trusted_proxies:
+            self._origin = find_origin(client.origin, request.controls, proxy.trusted_proxies)
+        self._state = ROUTING
+        self._arrived = self._active_at = monotonic_ns()
+        self._tried: list[str] = []
+        self._failure: ErrorResponse | None = None
+        """How the last backend failed. The client gets this if no other is left."""
+        self._session: StickySession | None = None
+        self._is_uploading = request.has_body
+        """Whether the end of the request has yet to be written to a backend."""
+        self._keep_alive = request.keep_alive
+        self._is_chunking = False
+        self._body_bytes = 0
+
+    # -- choosing a backend
+
+    def dispatch(self) -> None:
+        """Send the request to a backend that it has not tried, queue it, or answer with an error."""
+        proxy = self._proxy
+        request = self._request
+        router = proxy.router
+        now = monotonic_ns()
+        if request.error is not None:
+            self._answer_error(request.error)
+            return
+        pool = router.pools.find(request.host or b"", request.path)
+        if pool is None:
+            self._answer_error(ErrorResponse(404, "no server is listed for this host and path"))
+            return
+        preferred = None
+        if proxy.is_sticky:
+            self._session = StickySession(now, proxy.sticky, pool, request, self._origin)
+            preferred = self._session.address
+
+        if pool.has_slots and not request.is_websocket:
+            queued = proxy.queue.core.enter(
+                now, self, self._arrived, request.method, request.path, pool, self._tried, preferred
+            )
+            if queued is not None:
+                self._state = QUEUED
+                self._queued = queued
+                proxy.queue.schedule()
+                return
+        elif route := router.begin(now, request.method, request.path, self._tried, preferred, pool):
+            self._start(now, route)
+            return
+        why = "all servers are busy" if router.backends else "there is no server yet"
+        self._answer_error(self._failure or ErrorResponse(503, why))
+
+    def on_dequeued(self, route: Route | None) -> None:
+        """Go on with a slot, or give up after the queue's timeout."""
+        self._state = ROUTING
+        if route is None:
+            self._answer_error(ErrorResponse(503, "no slot became free in time"))
+        else:
+            self._start(monotonic_ns(), route)
+
+    def reroute(self) -> None:
+        """Leave the queue and choose a pool again, as the list of backends has changed. The request keeps its age."""
+        self._release(None)
+        self.dispatch()
+
+    def _start(self, now: int, route: Route) -> None:
+        self._route = route
+        self._tried.append(route.backend.address)
+        connection = self._proxy.backend_connections.take(now, route.backend, self._request.is_repeatable)
+        if connection is None:
+            self._dial()
+        else:
+            self._send_head(now, connection)
+
+    def _dial(self) -> None:
+        self._state = CONNECTING
+        self._dialling = self._proxy.loop.create_task(self._connect())
+
+    async def _connect(self) -> None:
+        try:
+            connection = await self._proxy.backend_connections.connect(self._route.backend)
+        except (OSError, UnicodeError) as error:  # the latter for a host name such as "a..b"
+            self._on_unreachable(error)
+            return
+        if connection.is_open:
+            self._send_head(monotonic_ns(), connection)
+        else:
+            self._on_unreachable(ConnectionResetError())
+
+    def _on_unreachable(self, error: Exception) -> None:
+        if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
+            self._proxy.report_lack_of_files()
+            self._release(Verdict.INCOMPLETE)
+            self._answer_error(ErrorResponse(503, "the gateway has too many connections"))
+            return
+        if isinstance(error, ssl.SSLError):
+            self._proxy.report_tls_error(self._route.address, error)
+        self._release(Verdict.FAILED)
+        self._failure = ErrorResponse(502, "the server cannot be reached")
+        # Nothing was sent and the body is still whole, so any request can go elsewhere.
+        if len(self._tried) < UNSENT_TRIES or self._proxy.router.may_retry():
+            self.dispatch()
+        else:
+            self._answer_error(self._failure)
+
+    # -- the request
+
+    def _send_head(self, now: int, connection: BackendConnection) -> None:
+        request = self._request
+        self._state = AWAITING_HEAD
+        self._active_at = now
+        self._connection = connection
+        connection.exchange = self
+        connection.reader.expect(request.method)
+        head = encode_head(request, self._origin, self._client.origin.client, self._tried[-1])
+        if not self._is_uploading:
+            self._proxy.loop.call_soon(connection.write, head)
+            return
+        if request.awaits_continue:
+            self._proxy.loop.call_later(CONTINUE_S, self._invite_upload)
+        connection.write(head + self._take_upload())
+
+    def on_upload(self) -> None:
+        """Forward what has arrived of the body, if the backend can take it."""
+        if self._state is ENDED:
+            return
+        if self._request.error is not None:
+            self._give_up(Verdict.INCOMPLETE, self._request.error)
+            return
+        is_connected = self._state is AWAITING_HEAD or self._state is STREAMING
+        if is_connected and self._is_uploading and not self._connection.is_congested:
+            self._active_at = monotonic_ns()
+            self._connection.write(self._take_upload())
+
+    def _take_upload(self) -> bytes:
+        request = self._request
+        data = b"".join(request.body)
+        request.body.clear()
+        self._is_uploading = not request.is_complete
+        if not self._client.is_reading:
+            self._client.limit_input()
+        if request.is_chunked:
+            return encode_chunk(data, request.is_complete, request.trailers)
+        return data
+
+    def _invite_upload(self) -> None:
+        if self._state is AWAITING_HEAD and self._request.awaits_continue:
+            self._request.awaits_continue = False
+            self._client.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    # -- the response
+
+    def on_response(self, reader: ResponseReader) -> None:
+        """Pass on what has arrived of the response."""
+        response = reader.response
+        if response is None:
+            if reader.has_continue:
+                self._invite_upload()
+            return
+        if response.status == 101:
+            self._open_tunnel(response)
+            return
+        now = self._active_at = monotonic_ns()
+        head = b""
+        if self._state is AWAITING_HEAD:
+            if self._is_uploading and response.status < 300:
+                self._invite_upload()
+            if self._session is not None:
+                response.head += self._session.encode_cookie(self._route.address)
+            head = self._finish_head(response)
+            if not response.is_complete:
+                self._state = STREAMING
+                self._proxy.router.begin_body(now, self._route)
+
+        body = b"".join(response.body)
+        response.body.clear()
+        self._body_bytes += len(body)
+        if self._is_chunking:
+            body = encode_chunk(body, response.is_complete, response.trailers)
+        if not response.is_complete:
+            self._client.write(head + body)
+            return
+
+        if reader.is_reusable and self._is_request_consumed():
+            self._proxy.backend_connections.keep(now, self._route.backend, self._connection)
+        else:
+            self._connection.close()
+        self._end_route(now, judge_status(response.status))
+        self._end(now, response.status)
+        self._proxy.loop.call_soon(self._client.end_response, now, head + body, self._keep_alive)
+
+    def _is_request_consumed(self) -> bool:
+        """Return whether the backend will take the next bytes for a new request."""
+        if self._request.has_body:
+            return not self._is_uploading and not self._connection.transport.get_write_buffer_size()
+        return not self._request.is_websocket  # some parsers stop at an upgrade, also if it is refused
+
+    def _finish_head(self, response: HttpResponse) -> bytes:
+        """Decide how the response is delimited, and whether the client's connection survives it. Return its head."""
+        self._response = response
+        request = self._request
+        is_http_11 = request.version == "1.1"
+        head = response.head
+        if self._proxy.is_draining or request.error is not None:
+            self._keep_alive = False
+        if not request.is_complete and response.status >= 300:
+            self._keep_alive = (
+                False  # the client may not send the rest, and its next request would be taken for it
+            )
+        if not response.is_sized:
+            if is_http_11:
+                self._is_chunking = True
+                head += announce_chunks(response.controls)
+            else:
+                self._keep_alive = False
+        if not self._keep_alive:
+            return head + b"Connection: close\r\n\r\n"
+        if not is_http_11:
+            return head + b"Connection: keep-alive\r\n\r\n"
+        return head + b"\r\n"
+
+    def _open_tunnel(self, response: HttpResponse) -> None:
+        is_websocket = response.controls.get(b"upgrade", b"").lower() == b"websocket"
+        if not (is_websocket and self._request.is_websocket):
+            self.on_backend_failure("the server has switched protocols unasked")
+            return
+        head = response.head + WEBSOCKET_UPGRADE
+        if self._session is not None:
+            head += self._session.encode_cookie(self._route.address)
+        now = monotonic_ns()
+        self._connection.exchange = None
+        self._end_route(now, Verdict.OK)
+        self._end(now, response.status)
+        from_client = self._client.hand_over()
+        tunnel = WebSocketTunnel(
+            self._proxy, self._route.backend, self._client.transport, self._connection.transport
+        )
+        tunnel.open(head + b"\r\n", from_client, b"".join(response.body))
+
+    def on_client_congestion(self) -> None:
+        if self._state is STREAMING:
+            self._active_at = monotonic_ns()
+            self._connection.set_reading(not self._client.is_congested)
+
+    # -- failures
+
+    def on_backend_closed(self, connection: BackendConnection, is_reset: bool) -> None:
+        response = connection.reader.response
+        is_orderly = not is_reset or self._request.has_body  # closing with an unread upload causes a reset
+        if response is not None and response.ends_at_eof and is_orderly:
+            response.is_complete = True
+            self.on_response(connection.reader)
+        elif response is None and connection.idle_since and self._request.is_repeatable:
+            connection.close()  # perhaps the backend closed what it took for idle
+            self._dial()
+        else:
+            self.on_backend_failure("the server closed the connection early")
+
+    def on_backend_failure(self, why: str) -> None:
+        self._failure = ErrorResponse(502, why)
+        if self._state is AWAITING_HEAD and self._request.is_repeatable and self._proxy.router.may_retry():
+            self._release(Verdict.FAILED)
+            self.dispatch()
+        else:
+            self._give_up(Verdict.FAILED, self._failure)
+
+    def on_client_left(self) -> None:
+        if self._state is ENDED:
+            return
+        now = monotonic_ns()
+        self._release(self._judge_interruption(), self._measure_stall(now))
+        self._end(now, CLIENT_LEFT)
+
+    def expire(self, now: int) -> None:
+        """End an exchange that has transferred nothing for too long. The queue and `_connect` have their own limits."""
+        idle_ns = now - self._active_at
+        if idle_ns < self._proxy.idle_timeout_ns:
+            return
+        if self._state is STREAMING:  # a quiet event stream is no failure of the backend
+            self._release(self._judge_interruption(), self._measure_stall(now))
+            self._break_off()
+        elif self._state is AWAITING_HEAD:
+            if self._is_uploading and not self._connection.is_congested:
+                self._give_up(Verdict.INCOMPLETE, ErrorResponse(408, "the request is incomplete"))
+            else:
+                self._give_up(Verdict.FAILED, ErrorResponse(504, "the server did not answer"), idle_ns)
+
+    def _judge_interruption(self) -> Verdict | None:
+        return None if self._request.is_complete else Verdict.INCOMPLETE
+
+    def _measure_stall(self, now: int) -> int:
+        """Return for how long the backend has kept us waiting for more of the body."""
+        if self._state is STREAMING and not self._client.is_congested:
+            return now - self._active_at
+        return 0
+
+    def _give_up(self, verdict: Verdict, error: ErrorResponse, stalled_ns: int = 0) -> None:
+        has_begun = self._state is STREAMING
+        self._release(verdict, stalled_ns)
+        if has_begun:
+            self._break_off()
+        else:
+            self._answer_error(error)
+
+    def _break_off(self) -> None:
+        """End the client's connection in the middle of a response."""
+        now = monotonic_ns()
+        self._end(now, self._response.status)
+        is_delimited = self._response.is_sized or self._is_chunking
+        if is_delimited and not self._client.is_congested:
+            self._client.end_response(now, b"", keep_alive=False)
+        else:
+            self._client.reset()
+
+    def _answer_error(self, error: ErrorResponse) -> None:
+        now = monotonic_ns()
+        response = make_error(error, self._request.method)
+        body = b"".join(response.body)
+        self._body_bytes = len(body)
+        self._end(now, error.status)
+        head = self._finish_head(response)
+        self._client.end_response(now, head + body, self._keep_alive)
+
+    # -- the end
+
+    def _release(self, verdict: Verdict | None, stalled_ns: int = 0) -> None:
+        """Give up the place in the queue, or the attempt at a backend."""
+        state, self._state = self._state, ROUTING
+        if state is ROUTING:
+            return
+        if state is QUEUED:
+            self._proxy.queue.core.leave(self._queued)
+            self._proxy.queue.schedule()
+            return
+        if state is CONNECTING:
+            self._dialling.cancel()
+        else:
+            self._connection.close()
+        self._end_route(monotonic_ns(), verdict, stalled_ns)
+
+    def _end_route(self, now: int, verdict: Verdict | None, stalled_ns: int = 0) -> None:
+        proxy = self._proxy
+        proxy.router.end(now, self._route, verdict, stalled_ns)
+        if proxy.router.limits_digest:
+            proxy.queue.core.note_change()
+            proxy.queue.schedule()
+
+    def _end(self, now: int, status: int) -> None:
+        self._state = ENDED
+        took_ns = now - self._arrived
+        self._proxy.counts.add(status, took_ns)
+        for log in self._proxy.logs:
+            server = self._tried[-1] if self._tried else "-"
+            log(Served(self._request, status, self._body_bytes, server, took_ns, self._origin.client))
