@@ -1,38 +1,35 @@
-"""What does a gateway cost, beside HAProxy and a plain reverse proxy of aiohttp, on the same machine?
+"""What does a request cost in a gateway, beside HAProxy and Caddy?
 
-One server, one proxy and one client that has 16 connections and waits for each answer, all on loopback. Each round asks
-everyone in turn. CPU time of the proxy is told beside the rate, since it depends less on what else the machine does.
+Each proxy has one core and eight backends, which are ports of one nginx. That shares another core with wrk, which keeps
+32 connections busy. The latency is measured with one connection. Each round takes all proxies in turn.
 
-* `direct`: the client with the server, without a proxy: what the rest of the set-up allows;
-* `HAProxy`, and `HAProxy with zlb`: the same, while `zlb gateway --haproxy` sets its weights;
-* `zlb gateway`, and `aiohttp`: a reverse proxy of 15 lines that forwards everything to one server.
-
-Without HAProxy its rows are left out.
+The gateway with `--slots` is not the arbiter, so each of its requests takes a round trip to a second gateway, whose CPU
+time is included. It needs nginx and wrk, and leaves out rivals that are not installed.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
+import math
+import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import click
 from support import common
-from support.rivals import drive
 
 from tests.support.ports import free_ports
-from zlb.drivers.system.host_activity import PROC, read_process_ticks
 
-CONNECTIONS = 16
-TICKS_PER_SECOND = 100
-ANSWER = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: 128\r\n\r\n" + 128 * b"x"
+CONNECTIONS, BACKENDS = 32, 8
+GATEWAY = sys.executable, "-m", "zlb.cli.main", "gateway"
+WITHOUT_UVLOOP = "import sys; sys.modules['uvloop'] = None; from zlb.cli.main import main; main()"
 START_S = 30
 HAPROXY = """
 global
@@ -41,6 +38,7 @@ global
 defaults
   mode http
   timeout connect 5s
+  timeout queue 60s
   timeout client 60s
   timeout server 60s
 frontend web
@@ -49,19 +47,34 @@ frontend web
 backend app
   balance {balance}
 """
+NGINX = """
+daemon off; master_process off; pid nginx.pid; error_log stderr;
+events {{ worker_connections 4096; }}
+http {{
+  access_log off; keepalive_requests 1000000000;
+  client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+  server {{ {listen} return 200 hello; }}
+}}
+"""
+CADDY = """{{
+\tadmin off
+\tauto_https off
+\tlog {{
+\t\toutput discard
+\t}}
+}}
+http://127.0.0.1:{port} {{
+\tbind 127.0.0.1
+\treverse_proxy {backends} {{
+\t\tlb_policy least_conn
+\t}}
+}}
+"""
 
 
-class Answerer(asyncio.Protocol):
-    """Answers each request at once; they come whole, one at a time."""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the way back."""
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
-
-    def data_received(self, data: bytes) -> None:
-        """Answer."""
-        self._transport.write(ANSWER * data.count(b"\r\n\r\n"))
+def name_backends(ports: Iterable[int]) -> list[str]:
+    """Return the options of a gateway for these backends."""
+    return [f"--backend=127.0.0.1:{port}" for port in ports]
 
 
 def find_haproxy() -> str | None:
@@ -70,42 +83,13 @@ def find_haproxy() -> str | None:
 
 
 def configure_haproxy(
-    folder: Path, port: int, servers: Iterable[int], balance: str = "random(2)"
+    folder: Path, port: int, servers: Iterable[int], balance: str = "random(2)", server_options: str = ""
 ) -> tuple[str, ...]:
     """Return the command for an HAProxy at `port`, whose stats socket is the file of that name in `folder`."""
     configuration = folder / f"{port}.cfg"
-    named = "".join(f"  server s{one} 127.0.0.1:{one}\n" for one in servers)
+    named = "".join(f"  server s{one} 127.0.0.1:{one} {server_options}\n" for one in servers)
     configuration.write_text(HAPROXY.format(socket=folder / str(port), port=port, balance=balance) + named)
     return find_haproxy() or "haproxy", "-db", "-q", "-f", str(configuration)
-
-
-async def answer_requests(port: int) -> None:
-    """Be the server."""
-    server = await asyncio.get_running_loop().create_server(Answerer, "127.0.0.1", port)
-    await server.serve_forever()
-
-
-async def forward_plainly(port: int, server: int) -> None:
-    """Be a reverse proxy as people write it with aiohttp."""
-    from aiohttp import ClientSession, web
-
-    logging.disable()  # it complains of each client that leaves at the end of a measurement
-    async with ClientSession(auto_decompress=False) as session:
-
-        async def forward(request: web.BaseRequest) -> web.StreamResponse:
-            url = f"http://127.0.0.1:{server}{request.raw_path}"
-            async with session.request(request.method, url, headers=request.headers) as answer:
-                response = web.StreamResponse(status=answer.status, headers=answer.headers)
-                await response.prepare(request)
-                async for chunk in answer.content.iter_any():
-                    await response.write(chunk)
-                await response.write_eof()
-                return response
-
-        runner = web.ServerRunner(web.Server(forward))
-        await runner.setup()
-        await web.TCPSite(runner, "127.0.0.1", port).start()
-        await asyncio.Event().wait()
 
 
 @contextmanager
@@ -143,66 +127,106 @@ async def time_request(port: int, path: str = "/", headers: str = "") -> float:
     return time.perf_counter() - began
 
 
-def measure(port: int, process: int | None, seconds: float) -> dict[str, float]:
-    """Return requests a second, their 99th percentile in ms, and the CPU time that `process` had for one in us."""
-    request = f"GET /page HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\n\r\n".encode()
-    ticks, began = read_process_ticks(PROC, process or 0), time.monotonic()
-    found = drive(port, [request] * CONNECTIONS, seconds)
-    took_s = time.monotonic() - began
-    used_s = (read_process_ticks(PROC, process or 0) - ticks) / TICKS_PER_SECOND
+def pin(core: int) -> tuple[str, ...]:
+    """Return the prefix that runs a command on the first (0) or last (-1) core."""
+    return "taskset", "-c", str(sorted(os.sched_getaffinity(0))[core])
+
+
+def run_wrk(port: int, connections: int, seconds: float) -> dict[str, float]:
+    """Return the number of requests, their rate and their median latency in µs."""
+    duration = f"-d{max(1, math.ceil(seconds))}"
+    command = (
+        *pin(0),
+        "wrk",
+        "-t1",
+        f"-c{connections}",
+        duration,
+        "--latency",
+        f"http://127.0.0.1:{port}/page",
+    )
+    report = subprocess.check_output(command, text=True)
+    found = re.search(r"50%\s+([\d.]+)(\w+).*?(\d+) requests in.*Requests/sec:\s+([\d.]+)", report, re.DOTALL)
+    if found is None or "Non-2xx" in report or "Socket errors" in report:
+        raise click.ClickException(f"requests have failed:\n{report}")
+    median_us = float(found[1]) * {"us": 1, "ms": 1e3, "s": 1e6}[found[2]]
+    return {"requests": int(found[3]), "per_s": float(found[4]), "median_us": median_us}
+
+
+def measure(port: int, processes: list[int], seconds: float) -> dict[str, float]:
+    """Return the requests per second, the CPU time of `processes` for each, and the latency of a lone request."""
+    before_s = sum(map(common.read_cpu_s, processes))
+    busy = run_wrk(port, CONNECTIONS, seconds)
+    used_s = sum(map(common.read_cpu_s, processes)) - before_s
     return {
-        "per_s": found["per_s"],
-        "p99_ms": found["p99_ms"],
-        "cpu_us": 1e6 * used_s / (found["per_s"] * took_s),
+        "per_s": busy["per_s"],
+        "cpu_us": 1e6 * used_s / max(1, busy["requests"]),
+        "latency_us": run_wrk(port, 1, 1)["median_us"],
     }
+
+
+def start_proxies(stack: ExitStack, folder: Path, backends: list[int]) -> dict[str, tuple[int, list[int]]]:
+    """Return the port and the processes of each contender."""
+    ours, plain, arbiter, gossip, limited, haproxy, caddy = free_ports(7)
+
+    def start(port: int, *command: str) -> int:
+        return stack.enter_context(run(port, *pin(-1), *command))
+
+    def start_gateway(port: int, *command: str) -> int:
+        return start(port, *command, f"--listen=127.0.0.1:{port}", *name_backends(backends))
+
+    pair = [
+        start_gateway(arbiter, *GATEWAY, f"--slots={CONNECTIONS}", f"--gossip=127.0.0.1:{gossip}"),
+        start_gateway(limited, *GATEWAY, f"--slots={CONNECTIONS}", f"--peer=127.0.0.1:{gossip}"),
+    ]
+    proxies = {
+        "zlb": (ours, [start_gateway(ours, *GATEWAY)]),
+        "zlb without uvloop": (
+            plain,
+            [start_gateway(plain, sys.executable, "-c", WITHOUT_UVLOOP, "gateway")],
+        ),
+        "zlb --slots": (limited, pair),
+    }
+    if find_haproxy():
+        proxies["HAProxy"] = (
+            haproxy,
+            [start(haproxy, *configure_haproxy(folder, haproxy, backends, "leastconn"))],
+        )
+    if shutil.which("caddy"):
+        addresses = " ".join(f"127.0.0.1:{port}" for port in backends)
+        (folder / "Caddyfile").write_text(CADDY.format(port=caddy, backends=addresses))
+        homes = f"XDG_CONFIG_HOME={folder}", f"XDG_DATA_HOME={folder}"
+        proxies["Caddy"] = (
+            caddy,
+            [start(caddy, "env", *homes, "caddy", "run", "--config", str(folder / "Caddyfile"))],
+        )
+    return proxies
 
 
 @click.command()
 @common.options(3, 3.0, "Length of each measurement.")
 def main(rounds: int, seconds: float, save: bool) -> None:
     """Measure gateways."""
-    server, plain, ours, theirs, driven = free_ports(5)
-    python, me = sys.executable, str(Path(__file__).resolve())
+    nginx = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
+    if nginx is None or shutil.which("wrk") is None:
+        raise click.ClickException("this benchmark needs nginx and wrk")
     results: dict[str, list[dict[str, float]]] = {}
     with ExitStack() as stack:
-        start: Callable[..., int] = lambda *words: stack.enter_context(run(*words))  # noqa: E731
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        start(server, python, me, "server", str(server))
-        ports: dict[str, tuple[int, int | None]] = {"direct": (server, None)}
-        if find_haproxy():
-            for name, port in (("HAProxy", theirs), ("HAProxy with zlb", driven)):
-                ports[name] = port, start(port, *configure_haproxy(folder, port, [server]))
-            gateway = [python, "-m", "zlb.cli.main", "gateway"]
-            status = free_ports(1)[0]
-            start(status, *gateway, "--haproxy", str(folder / str(driven)), "--status", f"127.0.0.1:{status}")
-        where = f"127.0.0.1:{ours}", "--backend", f"127.0.0.1:{server}"
-        ports["zlb gateway"] = ours, start(ours, python, "-m", "zlb.cli.main", "gateway", "--listen", *where)
-        ports["aiohttp"] = plain, start(plain, python, me, "plain", str(plain), str(server))
+        backends = free_ports(BACKENDS)
+        listen = " ".join(f"listen 127.0.0.1:{port};" for port in backends)
+        (folder / "nginx.conf").write_text(NGINX.format(listen=listen))
+        stack.enter_context(run(backends[-1], *pin(0), nginx, "-p", str(folder), "-c", "nginx.conf"))
+        proxies = start_proxies(stack, folder, backends)
         for _ in range(rounds):
-            for name, (port, process) in ports.items():
-                results.setdefault(name, []).append(measure(port, process, seconds))
+            for name, (port, processes) in proxies.items():
+                results.setdefault(name, []).append(measure(port, processes, seconds))
     figures = common.summarize_rounds(results)
-    common.print_table(
-        ("", "requests/s", "99 %", "CPU of the proxy for one"),
-        [
-            (
-                name,
-                "{median:,.0f} ({min:,.0f} - {max:,.0f})".format(**found["per_s"]),
-                f"{found['p99_ms']['median']:.1f} ms",
-                f"{found['cpu_us']['median']:.0f} us" if name != "direct" else "",
-            )
-            for name, found in figures.items()
-        ],
-    )
+    cell = "{median:,.1f} ({min:,.0f} - {max:,.0f})"
+    rows = [(name, *map(cell.format_map, row.values())) for name, row in figures.items()]
+    common.print_table(("", "requests/s", "CPU per request, µs", "median latency, µs"), rows)
     if save:
         common.record("gateway", {"rounds": rounds, "seconds": seconds, "connections": CONNECTIONS}, figures)
 
 
 if __name__ == "__main__":
-    match sys.argv[1:]:
-        case ["server", port]:
-            asyncio.run(answer_requests(int(port)))
-        case ["plain", port, server]:
-            asyncio.run(forward_plainly(int(port), int(server)))
-        case _:
-            main()
+    main()

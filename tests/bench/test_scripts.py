@@ -39,6 +39,8 @@ PARTS = {
     "bulk": ("--only", "loopback"),
     "distant_peer": ("--rtt-ms", "10"),
     "flood": ("--kind", "Hello"),
+    "gateway_memory": ("--streams", "10", "--megabytes", "2", *NO_TIME),
+    "gateway_queue": ("--requests", "20", "--seconds", "0.01"),
     "gateway_mix": ("--only", "equal servers: leastconn with zlb", "--seconds", "0.2"),
     "gateway_policies": ("--gateways", "1", "--servers", "4", "--seconds", "0.2"),
     "gpu_feed": ("host", "--seconds", "1"),
@@ -92,6 +94,8 @@ def test_benchmark_runs_and_leaves_the_results_alone(name, request, tmp_path, mo
         pytest.skip("needs haproxy")
     if name == "files_sftp" and not (shutil.which("sshd") or shutil.which("/usr/sbin/sshd")):
         pytest.skip("needs sshd")
+    if name == "gateway" and not (shutil.which("wrk") and shutil.which("nginx", path="/usr/sbin")):
+        pytest.skip("needs wrk and nginx")
     if name == "mining" and bitcoind.PROGRAM is None:
         pytest.skip(bitcoind.MISSING)
     if name == "store" and (why := ssh_lab.explain_unavailable()):
