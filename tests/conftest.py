@@ -39,6 +39,9 @@ def report_unread_failures() -> Iterator[None]:
 @pytest.fixture(scope="session", autouse=True)
 def account_state_dir() -> Iterator[None]:
     """Keep the tests away from the user's state, and from any grid that the user's variables name."""
+    if "TEST_API_ENDPOINT" in os.environ:  # another test runs this session as a member of its own grid
+        yield
+        return
     with temporary_state(keep=("ZLB_TEST_",)):
         if sys.platform == "linux":
             del os.environ["ZLB_STATE_DIR"]  # XDG_STATE_HOME leads to the same place, and tests change that
