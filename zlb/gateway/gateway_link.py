@@ -109,13 +109,16 @@ class GatewayLink:
             case Notice(text):
                 self._complain(text)
             case NeighbourLost(node, reason):
-                self._say(f"{node} is gone: {reason}")
+                self._say(f"{node} is gone: {reason}{self._explain_limit()}")
             case NeighbourRefused(where, _, why):
                 self._complain(f"{where} refuses: {why}")
             case EndpointSilent(endpoint):
-                self._complain(f"no gateway answers at {endpoint}; still trying")
+                self._complain(f"no gateway answers at {endpoint}; still trying{self._explain_limit()}")
             case NameTaken(why):
                 self._complain(f"{why}: restart this gateway, or others will confuse the two")
+
+    def _explain_limit(self) -> str:
+        return "; slots are shared only among connected gateways" if self._router.limits_digest else ""
 
     def _hear(self, event: GatewayHeard | GatewayMet) -> None:
         now = time.monotonic_ns()

@@ -16,8 +16,9 @@ from zlb.protocols.membership.links import Links
 from zlb.wire.capabilities import Capability
 from zlb.wire.gateway_messages import GatewayLoad, ServerLoad, SlotGrants, SlotReport
 
-GATEWAY_LINKS = NeighboursConfig(hello_ns_max=SECOND, explored_max=PEERS_KNOWN_MAX)
-"""Any gateway may become the arbiter, so each links with all others, and soon finds one that has restarted."""
+GATEWAY_LINKS = NeighboursConfig(hello_ns_max=SECOND, explored_max=PEERS_KNOWN_MAX, is_quiet=True)
+"""Any gateway may become the arbiter, so each links with all others. Frequent HELLOs soon repair the link with one
+that was restarted or suspended."""
 
 
 class GatewayNode(LinkedNode):

@@ -80,6 +80,16 @@ def test_gateway_that_cannot_reach_the_arbiter_serves_and_warns():
     assert ["another arbiter" in warning for warning in fleet.warnings] == [True, True]
 
 
+def test_resumed_arbiter_keeps_the_limit_until_its_links_work_again():
+    fleet = start(2, 1, 1)
+    resumed_at = fleet.world.machines["g0"].paused_until = READY + 6 * SECOND
+    fleet.world.network.is_cut = lambda *_: fleet.world.now < resumed_at + 2200 * MS
+    first = fleet.send(READY, "g1", LONG)
+    second = fleet.send(resumed_at, "g0", LONG)
+    fleet.world.run(resumed_at + 2400 * MS)
+    assert first.backend and not second.backend
+
+
 def test_other_backends_are_reported_once():
     fleet = start(2, 1, 1)
     fleet.world.machines["g1"].node.router.set_backends(READY, ["alias:80"])

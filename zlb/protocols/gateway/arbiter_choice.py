@@ -83,6 +83,8 @@ class ArbiterChoice:
         """Start over after this process was suspended: its view is stale, and the silence was its own."""
         self._detector.excuse(now)
         self.arbiter = None
+        if self.reports:  # they may have hung up, and need as long to link again as with a new gateway
+            self._eligible_at = now + JOIN_NS
 
     def update(self, now: int) -> bool:
         """Follow the best arbiter. Return whether it, or its term, has changed."""
