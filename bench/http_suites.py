@@ -59,7 +59,8 @@ def read_h1spec(path: Path) -> Iterator[Case]:
 def read_llhttp(path: Path) -> Iterator[Case]:
     """Yield the requests of a page that llhttp refuses."""
     for found in re.finditer(
-        r'### ([^\n]*)\n+<!-- meta={"type": "request"[^\n]*} -->\n```http\n(.*?)\n?```\n+```log\n(.*?)```',
+        r'### ([^\n]*)\n+<!-- meta={"type": "request"[^\n]*} -->\n'
+        r"```http\n((?:(?!```).)*?)\n?```\n[^`]*```log\n(.*?)```",
         path.read_text(),
         re.DOTALL,
     ):
