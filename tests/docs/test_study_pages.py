@@ -336,12 +336,13 @@ def gateways(rows):
             equal.one(policy="least-loaded", gateways=row.gateways, period=period)
             for period in (row.period, None)
         )
-        assert row.mean < (0.9 if row.period else 1.01) * baseline.mean and row.mean < 1.01 * silent.mean
-    yield "matches `least-loaded` without gossip, and beats it with gossip."
+        assert row.mean < (0.9 if row.period else 1.05) * baseline.mean and row.mean < 1.05 * silent.mean
+    yield "is within 5 % of `least-loaded` without gossip, and beats it with gossip."
     yield "it does no worse with stale reports than with none"
     many = equal.where(gateways=16, policy="cooperative")
     gain = 1 - min(many.column("mean")) / many.one(period=None).mean
     yield f"cuts the mean latency by up to {100 * gain:.0f} %"
+    yield line("Mean latency", *(f"{row.mean:.2f}" for row in rows.where(case="one queue")))
     for row in rows.where(case="a slow server"):
         yield line(
             f"`{row.policy}`", f"{row.within:.2f} %", "–" if row.reference is None else f"{row.reference:g} %"

@@ -10,11 +10,13 @@ from typing import Annotated, Any
 
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.gateway.policies import DEFAULT_POLICY, POLICIES
+from zlb.sim.scenarios.gateway_slots import GatewayFleet
 from zlb.sim.scenarios.gateways import GatewayModel
 from zlb.sim.studies.plots import plot_bars, split_axes
 from zlb.sim.studies.rows import Column, Say, Study
 
 EXCHANGE, SLOW, MIXED = "equal servers", "a slow server", "heavy requests"
+QUEUED = "one queue"
 
 SERVERS, LOAD = 50, 0.8
 GATEWAYS = (1, 4, 16)
@@ -26,6 +28,10 @@ PERIODS = (0.5, 2.0, 10.0)
 BASELINE = "least-loaded"
 REFERENCE = {1: 1.03, 4: 2.06, 16: 3.17}
 """The mean response of `BASELINE` without gossip, by the number of gateways, from an independent model."""
+
+QUEUED_GATEWAYS = (1, 4, 16, 64)
+LATENCY_NS = MS // 4
+"""The one-way delay between gateways that share a queue."""
 
 SLOW_SERVERS, SLOW_RATE = 11, 1_000
 SLOW_WORK_NS, SLOW_DEVIATION_NS, SLOWED_NS = 167 * MS, 5 * MS, 2 * SECOND
@@ -65,6 +71,22 @@ def measure(
     model = GatewayModel(gateways, SERVERS, WORK_NS, period is not None, period_ns, policy=POLICIES[policy])
     reference = REFERENCE.get(gateways) if (policy, period) == (BASELINE, None) else None
     return GatewayRow(EXCHANGE, policy, gateways, period, *_run_evenly(model, requests), None, reference)
+
+
+def measure_queue(gateways: int, requests: int = REQUESTS) -> GatewayRow:
+    """Simulate gateways with one slot for each server. Every number of gateways gets the same requests."""
+    fleet = GatewayFleet(1, gateways, SERVERS, slots=1)
+    fleet.world.network.get_latency_ns = lambda _sender, _receiver: LATENCY_NS
+    rng = random.Random(1)
+    at = 4 * SECOND  # they have linked, and chosen an arbiter
+    sent = []
+    for _ in range(requests):
+        at += round(rng.expovariate(LOAD * SERVERS / WORK_NS))
+        gateway = fleet.names[int(rng.random() * gateways)]
+        sent.append(fleet.send(at, gateway, round(rng.expovariate(1 / WORK_NS))))
+    fleet.world.run(at + SECOND)
+    took = [(request.started - request.arrived + request.work_ns) / WORK_NS for request in sent]
+    return GatewayRow(QUEUED, "--slots 1", gateways, None, mean(took), quantiles(took, n=100)[98], None, None)
 
 
 def measure_slow(policy: str, seconds: float = SLOW_SECONDS) -> GatewayRow:
@@ -115,12 +137,15 @@ def _summarize(model: GatewayModel) -> tuple[float, float]:
 
 
 def run(say: Say, requests: int = REQUESTS) -> list[GatewayRow]:
-    """Return rows for each number of gateways and period, each policy with a slow server, and heavy requests."""
+    """Return rows for gossip, one queue, each policy with a slow server, and heavy requests."""
     rows = []
     for gateways in GATEWAYS:
         for period in (None, *PERIODS) if gateways > 1 else (None,):
             rows += [measure(gateways, period, requests, policy) for policy in (BASELINE, DEFAULT_POLICY)]
             say(f"{gateways} gateways, a message every {period} service times: {rows[-1].mean:.2f}")
+    for gateways in QUEUED_GATEWAYS:
+        rows.append(measure_queue(gateways, requests))
+        say(f"{gateways} gateways with one queue: {rows[-1].mean:.2f}")
     for policy in POLICIES:
         rows.append(measure_slow(policy))
         say(f"one slow server, {policy}: {rows[-1].within:.2f} % within a second")
@@ -131,9 +156,10 @@ def run(say: Say, requests: int = REQUESTS) -> list[GatewayRow]:
 
 
 def draw(rows: Sequence[GatewayRow], axes: Any) -> None:
-    """Plot the three cases side by side."""
-    panels = dict(zip((EXCHANGE, SLOW, MIXED), split_axes(axes, 2, 1, 1), strict=True))
-    equal, slow, mixed = ([row for row in rows if row.case == case] for case in panels)
+    """Plot the four cases side by side."""
+    axes.figure.set_figwidth(12)
+    panels = dict(zip((EXCHANGE, QUEUED, SLOW, MIXED), split_axes(axes, 2, 1, 1, 1), strict=True))
+    equal, queued, slow, mixed = ([row for row in rows if row.case == case] for case in panels)
     series = {name: [row.mean for row in equal if row.policy == name] for name in (DEFAULT_POLICY, BASELINE)}
     names = [
         f"gateways: {row.gateways}\n{'no gossip' if row.period is None else f'gossip every {row.period:g}'}"
@@ -147,6 +173,9 @@ def draw(rows: Sequence[GatewayRow], axes: Any) -> None:
         f"{EXCHANGE}:\nmean latency in service times",
         "{:.2f}",
     )
+    names = [f"gateways:\n{row.gateways}" for row in queued]
+    label = f"{QUEUED}:\nmean latency\nin service times"
+    plot_bars(panels[QUEUED], names, {"": [row.mean for row in queued]}, label, "{:.2f}")
     late = {"": [100 - (row.within or 0) for row in slow]}
     plot_bars(panels[SLOW], [row.policy for row in slow], late, f"{SLOW}:\n% later than 1 s", "{:.2f}")
     names = [row.policy.replace(" ", "\n", 1) for row in mixed]
