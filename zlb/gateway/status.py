@@ -32,7 +32,7 @@ h1 { font-size: 1.4rem } h2 { font-size: 1.1rem; margin-top: 2rem }
 table { border-collapse: collapse; width: 100% } th, td { padding: .3rem .6rem; text-align: right }
 th { border-bottom: 2px solid #bbb; font-weight: 600 } td { border-bottom: 1px solid #e5e5e5 }
 th:first-child, td:first-child { text-align: left } td:first-child { font-family: ui-monospace, monospace }
-td, th { white-space: nowrap } small { display: block; color: #888 }
+td { white-space: nowrap } small { display: block; color: #888 }
 .groups th { border: 0; color: #888; font-weight: 400; text-align: center }
 .groups th + th { background: linear-gradient(#8886, #8886) bottom / calc(100% - 1.2rem) 1px no-repeat }
 table + h2 + table { width: auto; min-width: 24rem }
@@ -72,19 +72,18 @@ def show_status(found: dict[str, Any], counts: AnswerCounts, request: web.BaseRe
 def describe_gateway(router: Router, queue: SlotQueue[Any], now: int) -> dict[str, Any]:
     """Return the state of each server and of the queue, and how long requests take."""
     servers = {address: _describe_backend(backend, now) for address, backend in router.backends.items()}
-    reports = queue.choice.reports.values()
-    for report in reports:
-        for use in report.uses:
-            if server := servers.get(use.address):
-                server["all_requests"] += use.requests
-                server["all_websockets"] += use.websockets
+    totals = queue.count_totals()
+    for use in totals.uses:
+        if server := servers.get(use.address):  # our own counts are newer
+            server["all_requests"] = max(server["all_requests"], use.requests)
+            server["all_websockets"] = max(server["all_websockets"], use.websockets)
     oldest = min((request.arrived for request in queue.list_waiting()), default=now)
     return {
         "servers": list(servers.values()),
         "request_ms": {cost.name: cost.cost_ns / MS for cost in router.classes.describe()},
-        "gateways": 1 + len(reports),
+        "gateways": totals.gateways,
         "queued": queue.waiting,
-        "all_queued": queue.waiting + sum(report.waiting for report in reports),
+        "all_queued": max(queue.waiting, totals.waiting),
         "longest_wait_ms": (now - oldest) / MS,
     }
 

@@ -102,6 +102,14 @@ class SlotDemand(Struct, array_like=True, frozen=True, gc=False):
     tickets: Annotated[tuple[SlotTicket, ...], Meta(max_length=GATEWAY_TICKETS_MAX)]
 
 
+class GatewayTotals(Struct, array_like=True, frozen=True, gc=False):
+    """What all gateways together have waiting and open."""
+
+    gateways: Count
+    waiting: Count
+    uses: Annotated[tuple[BackendUse, ...], Meta(max_length=GATEWAY_BACKENDS_MAX)]
+
+
 class SlotReport(Message, frozen=True):
     """The sender's open and waiting requests, and the arbiter that it follows. Only that one gets the `demands`."""
 
@@ -112,6 +120,8 @@ class SlotReport(Message, frozen=True):
     waiting: Count
     uses: Annotated[tuple[BackendUse, ...], Meta(max_length=GATEWAY_BACKENDS_MAX)]
     demands: Annotated[tuple[SlotDemand, ...], Meta(max_length=GATEWAY_QUEUE_MAX)] = ()
+    totals: GatewayTotals | None = None
+    """From the arbiter, for status pages."""
 
 
 class SlotGrants(Message, frozen=True):

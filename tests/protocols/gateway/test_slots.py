@@ -90,6 +90,15 @@ def test_resumed_arbiter_keeps_the_limit_until_its_links_work_again():
     assert first.backend and not second.backend
 
 
+def test_lost_grant_is_repeated_and_all_spokes_see_its_request():
+    fleet = start(3, 1, 1, is_star=True)
+    fleet.world.network.is_cut = lambda sender, _: sender == "g0" and fleet.world.now < READY + 50 * MS
+    first, _ = (fleet.send(READY, "g1", LONG) for _ in range(2))
+    fleet.world.run(READY + SECOND)
+    totals = fleet.world.machines["g2"].node.queue.count_totals()
+    assert first.backend and (totals.gateways, totals.waiting, totals.uses[0].requests) == (3, 1, 1)
+
+
 def test_other_backends_are_reported_once():
     fleet = start(2, 1, 1)
     fleet.world.machines["g1"].node.router.set_backends(READY, ["alias:80"])
@@ -120,6 +129,13 @@ def test_grant_is_void_after_a_change(change):
     router.backends["a:1"].is_down = change == "backend down"
     queue.on_tick(SECOND if change == "pause" else MS)
     assert bool(queue.decided) == (change in ("none", "old report"))
+
+
+def test_retried_request_keeps_its_age():
+    router, queue = follow()
+    _, retried = (queue.enter(9, None, arrived, "GET", "/", router.pools.default) for arrived in (5, 1))
+    queue.on_tick(LONG + 1)
+    assert list(queue.decided) == [retried]
 
 
 def test_queue_is_bounded():

@@ -16,7 +16,7 @@ arbiter lists all valid tickets.** So when a ticket disappears, the same report 
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
@@ -35,6 +35,8 @@ from zlb.protocols.gateway.request_classes import find_class
 from zlb.protocols.gateway.router import Route, Router
 from zlb.wire.gateway_messages import (
     ArbiterRank,
+    BackendUse,
+    GatewayTotals,
     SlotCandidate,
     SlotDemand,
     SlotGrants,
@@ -195,6 +197,27 @@ class SlotQueue(Core, Generic[Owner]):
         if former is None or former.arbiter != report.arbiter or self.choice.is_arbiter:
             self._due_at = 0
 
+    def count_totals(self) -> GatewayTotals:
+        """Return the arbiter's totals. A follower may not hear all gateways, and its reports differ in age."""
+        reports = self.choice.reports
+        for report in reports.values():
+            if report.totals is not None and report.arbiter == self.choice.arbiter:
+                return report.totals
+        uses = list(self._router.list_uses())
+        for gateway, report in reports.items():
+            uses += report.uses
+            uses += [BackendUse(address, 1, 0) for _, address in self._arbiter.list_grants(gateway)]
+        requests: Counter[str] = Counter()
+        websockets: Counter[str] = Counter()
+        for use in uses:
+            requests[use.address] += use.requests
+            websockets[use.address] += use.websockets
+        sums = tuple(BackendUse(address, count, websockets[address]) for address, count in requests.items())
+        waiting = self.waiting
+        for gateway, report in reports.items():
+            waiting += max(0, report.waiting - len(self._arbiter.list_grants(gateway)))
+        return GatewayTotals(1 + len(reports), waiting, sums[:GATEWAY_BACKENDS_MAX])
+
     def _warn_of_conflicts(self, now: int) -> None:
         for warning in self.choice.find_new_conflicts(now, self._router.limits_digest):
             self._emit(Notice(warning))
@@ -281,7 +304,8 @@ class SlotQueue(Core, Generic[Owner]):
             self._send(NodeId(arbiter.gateway), SlotReport(*state, self._list_demands(now)))
             others.pop(NodeId(arbiter.gateway), None)
         if others:
-            self._multicast(tuple(others), SlotReport(*state))
+            totals = self.count_totals() if self.choice.is_arbiter else None
+            self._multicast(tuple(others), SlotReport(*state, totals=totals))
 
     def _list_demands(self, now: int) -> tuple[SlotDemand, ...]:
         """Return tickets for as many requests of each line as could start at once. All other tickets become void."""
