@@ -23,7 +23,7 @@ files.rm("table", recursive=True)
 @pytest.mark.parametrize(
     ("server", "client", "output"),
     [
-        (RELEASE_0_7, CURRENT, "ELOOP ELOOP ELOOP"),
+        (RELEASE_0_7, CURRENT, "ELOOP ELOOP /table/b /table/link"),
         (CURRENT, RELEASE_0_7, "ELOOP ENOTDIR /table/b /table/link"),
     ],
 )

@@ -71,6 +71,8 @@ def test_linked_partitions_are_read_or_refused(exported, url, readers, tmp_path)
     for read in readers:
         with pytest.raises(OSError, match="symbolic link"):
             read(f"{url}/table")
+        with pytest.raises(OSError, match="symbolic link"):
+            read(f"{url}/table/k=2")
 
 
 def test_linked_chunks_are_read_or_refused(exported, url):

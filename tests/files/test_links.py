@@ -7,7 +7,7 @@ import sys
 from contextlib import closing, suppress
 from itertools import count
 
-import fsspec
+import fsspec.generic
 import pytest
 
 from tests.support.file_servers import contents, write_files
@@ -32,6 +32,13 @@ def table(exported):
     (exported / "table/b").symlink_to("../old/b")
     (exported / "table/part").symlink_to(exported / "old/deep")
     return exported / "table"
+
+
+@pytest.fixture
+def rsync(remote, monkeypatch):
+    """fsspec's `rsync` ignores the host and port of a URL."""
+    monkeypatch.setitem(fsspec.config.conf, "zlb", remote.storage_options)
+    return fsspec.generic.rsync
 
 
 def test_every_reader_follows_inner_links(remote, url, table, tmp_path, zlb):
@@ -62,8 +69,8 @@ def test_outer_links_fail_alike_whatever_is_there(remote, exported, table, targe
     assert error_of(remote.cat, "table/out") == "ELOOP"
     for read in (remote.cat, remote.exists, remote.isdir, remote.ls, remote.get_mapper("/").get):
         assert error_of(read, "table/out/b") == "ELOOP"
-    assert error_of(remote.find, "/") == error_of(remote.glob, "table/*/c") == "ELOOP"
-    assert error_of(remote.glob, "**/c") == "ELOOP"
+    assert error_of(remote.glob, "table/*/c") == error_of(remote.glob, "table/*/**") == "ELOOP"
+    assert error_of(remote.find, "table/out") == "ELOOP"
     assert remote.glob("table/p*/c") == ["/table/part/c"]
     assert len(remote.glob("table/*")) == len(remote.find("table", on_error="omit")) == 4
 
@@ -72,7 +79,42 @@ def test_outer_links_fail_alike_whatever_is_there(remote, exported, table, targe
 def test_broken_links_are_listed_and_unreadable(remote, table, target):
     (table / "bad").symlink_to(target)
     assert "/table/bad" in remote.find("table")
+    assert remote.glob("table/*/c") == ["/table/part/c"]
     assert error_of(remote.cat, "table/bad") == error_of(remote.cat, "table/bad/0") == "ENOLINK"
+
+
+@pytest.mark.parametrize("target", ["../../python3", "missing"])
+def test_an_unresolved_link_does_not_stop_a_walk(remote, exported, target, caplog):
+    write_files(exported, "p/a.csv")
+    (exported / "p/python").symlink_to(target)
+    assert remote.info("p/python")["type"] == remote.ls("p")[1]["type"] == "link"
+    assert remote.glob("p/*") == remote.find("p", on_error="omit") == ["/p/a.csv", "/p/python"]
+    assert remote.du("p") == len("p/a.csv") + len(target)
+    assert not caplog.messages
+    assert remote.find("p", detail=True)["/p/python"]["type"] == "file"
+    assert list(remote.walk("p", on_error="raise")) == [("/p", [], ["a.csv", "python"])]
+    assert remote.glob("p/**/*.csv") == ["/p/a.csv"]
+    assert caplog.messages == 3 * ["symbolic links were not followed: '/p/python' (1 in all)"]
+
+
+def test_du_counts_linked_data_once(remote, exported, table):
+    assert remote.du("table") == sum(path.lstat().st_size for path in table.iterdir())
+
+
+def test_rsync_neither_copies_nor_deletes_links(rsync, url, table, tmp_path, caplog):
+    (table / "out").symlink_to("../..")
+    rsync(f"{url}/table", str(tmp_path / "copy"))
+    assert contents(tmp_path / "copy") == {"a": b"table/a"}
+    assert "3 in all" in caplog.text
+    (tmp_path / "copy/a").rename(tmp_path / "copy/new")
+    rsync(str(tmp_path / "copy"), f"{url}/table", delete_missing=True)
+    assert sorted(os.listdir(table)) == ["b", "new", "out", "part"]
+
+
+def test_a_download_follows_the_link_that_it_names(rsync, remote, url, table, tmp_path):
+    remote.get("table/part", str(tmp_path / "got"), recursive=True)
+    rsync(f"{url}/table/part", str(tmp_path / "synced"))
+    assert contents(tmp_path / "got") == contents(tmp_path / "synced") == {"c": b"old/deep/c"}
 
 
 def test_a_walk_does_not_circle(remote, table):

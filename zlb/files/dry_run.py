@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import posixpath
+from collections.abc import Iterable
 from typing import Any
 
 from zlb.drivers.system.errors import os_error
@@ -21,7 +22,8 @@ class DryRun(Listings):
 
     cachable = False
 
-    def __init__(self, client: FileClient, follows_links: bool) -> None:
+    def __init__(self, client: FileClient, follows_links: bool, **_configured: Any) -> None:
+        """fsspec adds the configured options, such as `FSSPEC_ZLB_HOST`. `client` has them already."""
         super().__init__()
         self.client, self.follows_links = client, follows_links
         self.pairs: list[Pair] = []
@@ -53,10 +55,11 @@ class DryRun(Listings):
         if not os.path.isdir(lpath):
             self.files.append(pair)
 
-    def refuse_links(self) -> None:
-        """Raise `OSError` if one of the sources is a link."""
-        if self.links:
-            raise OSError(errno.ELOOP, "a recursive copy does not follow symbolic links", self.links[0])
+    def refuse_links(self, allowed: Iterable[Any] = ()) -> None:
+        """Raise `OSError` if one of the sources is a link, unless its path is among `allowed`."""
+        refused = set(self.links) - {self._normalize(path) for path in allowed}
+        if refused:
+            raise OSError(errno.ELOOP, "a recursive copy does not follow symbolic links", min(refused))
 
     def pair_moves(self, sources: Any, target: Any, recursive: bool, maxdepth: int | None) -> list[Pair]:
         """Return what `mv` does with a pattern, a list or a limited depth. Directories move as a whole."""

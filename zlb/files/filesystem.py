@@ -24,11 +24,12 @@ from zlb.core.files import Attributes, FileKind
 from zlb.drivers.file_names import encode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import SCHEME, show_address
+from zlb.files.callers import MOUNT, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import PATIENCE_NS
 from zlb.files.copying import MODES_LOST, find_replaceable, is_special
 from zlb.files.dry_run import DryRun, check_lengths, unzip
-from zlb.files.fsspec_file import CompressedWriter, MountedWriter, ZlbFile, is_called_by_mount
+from zlb.files.fsspec_file import CompressedWriter, MountedWriter, ZlbFile
 from zlb.files.listings import Listings
 from zlb.files.moves import MovePlan, Pair, check_distinct_targets, check_sources_survive, choose_target
 from zlb.files.permissions import ALL_BITS, directory_mode
@@ -78,6 +79,10 @@ class ZlbFileSystem(Listings):
     def unstrip_protocol(self, name: str) -> str:
         """Return the address of a path."""
         return show_address(self.client.endpoint, encode_name(self._strip_protocol(name)).lstrip(b"/"))
+
+    def du(self, path: str, *arguments: Any, **options: Any) -> Any:
+        """Return the size of a tree. As for the `du` command, a link counts as itself and not as its target."""
+        return DryRun(self.client, follows_links=False).du(path, *arguments, **options)
 
     def mkdir(self, path: str, create_parents: bool = True, **options: Any) -> None:
         """Create a directory."""
@@ -158,7 +163,7 @@ class ZlbFileSystem(Listings):
         plan = DryRun(self.client, follows_links=True)
         plan.get(rpath, lpath, recursive=recursive, maxdepth=maxdepth)
         if recursive:
-            plan.refuse_links()
+            plan.refuse_links(allowed=rpath if isinstance(rpath, list) else [rpath])
         check_distinct_targets([pair for pair in plan.files if not _is_stream(pair.target)])
         super().get(*unzip(plan.pairs), callback=callback, **options)
 
@@ -372,7 +377,7 @@ class ZlbFileSystem(Listings):
         cache_options: dict[str, Any] | None = None,
         **options: Any,
     ) -> ZlbFile:
-        kind = MountedWriter if mode == "wb" and is_called_by_mount() else ZlbFile
+        kind = MountedWriter if mode == "wb" and is_called_by(MOUNT) else ZlbFile
         return kind(
             self, path, mode, block_size or BLOCK_BYTES, autocommit, cache_options=cache_options, **options
         )

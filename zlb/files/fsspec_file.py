@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import errno
-import inspect
 import io
 import os
 import sys
-import traceback
 from typing import Any
 
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem
@@ -140,14 +138,6 @@ class CompressedWriter(io.BufferedIOBase):
         super().close()
         with self._file:
             self._compressor.close()
-
-
-def is_called_by_mount() -> bool:
-    """Return whether `fsspec.fuse` is among the callers. Its arguments are those of any other writer."""
-    if "fsspec.fuse" not in sys.modules:
-        return False
-    frames = traceback.walk_stack(inspect.currentframe())
-    return any(frame.f_globals.get("__name__") == "fsspec.fuse" for frame, _ in frames)
 
 
 class MountedWriter(ZlbFile):

@@ -7,6 +7,7 @@ part of a table, and zarr fills a chunk with zeros. Here a file is absent only i
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import posixpath
 from collections.abc import Callable, Iterator
@@ -19,12 +20,14 @@ from fsspec import AbstractFileSystem
 from zlb.core.files import Attributes, FileKind, Follow, Lookup
 from zlb.drivers.file_names import decode_name, encode_name
 from zlb.files.address import SCHEME
-from zlb.files.client import FileClient
+from zlb.files.callers import DASK_PARQUET, PYARROW, RSYNC, is_called_by
+from zlb.files.client import FileClient, link_error
 from zlb.files.connection import NoFileServer
 
+log = logging.getLogger(__name__)
+
 Info = dict[str, Any]
-KINDS = {FileKind.FILE: "file", FileKind.DIRECTORY: "directory", FileKind.SYMLINK: "file"}
-"""An unresolved link counts as a file, which fails when it is read. pyarrow would skip any other type in silence."""
+KINDS = {FileKind.FILE: "file", FileKind.DIRECTORY: "directory", FileKind.SYMLINK: "link"}
 ABSENT = errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.EINVAL
 """The errors that prove that no file has a name."""
 
@@ -50,16 +53,14 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
     def info(self, path: str, **options: Any) -> Info:
         """Return the attributes of a path."""
         path = self._strip_protocol(path)
-        return self._describe_all({path: self.client.stat(path)})[0]
+        info = self._describe_all({path: self.client.stat(path)})[0]
+        if info["type"] == "link" and is_called_by(PYARROW):
+            return _link_as_file(info)
+        return info
 
     def ls(self, path: str, detail: bool = True, **options: Any) -> list[Any]:
         """Return the entries of a directory, or the one file of that name."""
-        path = self._strip_protocol(path)
-        try:
-            entries = self.client.list(path, follow_links=self.follows_links)
-            found = {posixpath.join(path, decode_name(entry.name)): entry.attributes for entry in entries}
-        except NotADirectoryError:
-            found = {path: self.client.stat(path)}
+        found = self._list(self._strip_protocol(path))
         return self._describe_all(found) if detail else list(found)
 
     def exists(self, path: str, **options: Any) -> bool:
@@ -71,8 +72,8 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         return self._find_type(path) == "directory"
 
     def isfile(self, path: str) -> bool:
-        """Like `exists`, for a file."""
-        return self._find_type(path) == "file"
+        """Like `exists`, for a file. An unresolved link may be one, and mappers must not take it for absent."""
+        return self._find_type(path) in ("file", "link")
 
     def walk(
         self,
@@ -80,49 +81,82 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: int | None = None,
         topdown: bool = True,
         on_error: str | Callable[[OSError], None] | None = None,
+        *,
+        pattern: str = "/**",
+        follow_links: bool = True,
         **options: Any,
     ) -> Iterator[tuple[str, Any, Any]]:
         """Yield each directory with its subdirectories and files. `find`, `glob` and `du` build on this.
 
-        By default, a directory that exists but cannot be listed is an error, and so is a link that may lead to one.
-        A link to a directory that is being walked is listed, but not entered again.
+        By default, a directory that exists but cannot be listed is an error. A link to a directory that is being
+        walked is listed, but not entered again. A link that is not followed is listed among the files, and reported
+        if it might hide matches of `pattern`. `follow_links` concerns the links below `path`.
         """
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
         shape = dict if options.get("detail") else list
+        skipped_links: list[Info] = []
 
         def visit(top: str, above: list[Info], info: Info | None) -> Iterator[tuple[str, Any, Any]]:
             try:
                 info = info or self.info(top)
                 if self._is_among(info, above):
                     return
-                directories, files = _split_listing(top, self.ls(top))
+                if follow_links:
+                    listing = self.ls(top)
+                else:
+                    listing = [_describe(name, found) for name, found in self._list(top).items()]
             except OSError as error:
                 _handle(error, on_error)
                 return
+            directories, files = _split_listing(top, listing)
             entered = shape(directories)  # the caller may prune it
             if topdown:
                 yield top, entered, shape(files)
             if len(above) + 1 != maxdepth:
-                for file in files.values():
-                    if file.get("unresolved"):
-                        yield from visit(file["name"], [*above, info], file)  # which reports the reason
+                skipped_links.extend(file for file in files.values() if file["type"] == "link")
                 for name in entered:
                     yield from visit(directories[name]["name"], [*above, info], directories[name])
             if not topdown:
                 yield top, entered, shape(files)
 
         yield from visit(self._strip_protocol(path), [], None)
+        if self.follows_links and on_error != "omit":
+            _report_skipped(skipped_links, pattern)
+
+    def find(
+        self,
+        path: str,
+        maxdepth: int | None = None,
+        withdirs: bool = False,
+        detail: bool = False,
+        **options: Any,
+    ) -> Any:
+        """Return all files of a tree, including the links that cannot be resolved."""
+        if is_called_by(RSYNC):
+            return super().find(path, maxdepth, withdirs, detail, follow_links=False, **options)
+        found = super().find(path, maxdepth, withdirs, detail, **options)
+        if not detail:
+            return found
+        return {name: _link_as_file(info) for name, info in found.items()}
 
     def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
         """Return the paths that match. A directory that cannot be listed is an error if it might hold any."""
+        pattern = self._strip_protocol(path)
 
         def on_error(error: OSError) -> None:
-            if _may_match_below(self._strip_protocol(path), error.filename):
+            if _may_match_below(pattern, error.filename):
                 _handle(error, None)
 
         options.setdefault("on_error", on_error)
-        return super().glob(path, maxdepth=maxdepth, **options)
+        return super().glob(path, maxdepth=maxdepth, pattern=pattern, **options)
+
+    def _list(self, path: str) -> dict[str, Attributes]:
+        try:
+            entries = self.client.list(path, follow_links=self.follows_links)
+            return {posixpath.join(path, decode_name(entry.name)): entry.attributes for entry in entries}
+        except NotADirectoryError:
+            return {path: self.client.stat(path)}
 
     def _is_pattern(self, path: str) -> bool:
         """Return whether a path has wildcards, and is not simply the name of a file such as `a[1].csv`."""
@@ -155,8 +189,8 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
             for path, target in zip(links, self.client.connection.try_all(lookups), strict=True):
                 if isinstance(target, Attributes) and target.kind is not FileKind.SYMLINK:
                     infos[path] = _describe(path, target) | {"islink": True}
-                else:
-                    infos[path]["unresolved"] = True
+                elif isinstance(target, OSError) and target.errno == errno.ENOLINK:
+                    infos[path]["broken"] = True
         return list(infos.values())
 
 
@@ -180,6 +214,31 @@ def _handle(error: OSError, on_error: str | Callable[[OSError], None] | None) ->
         on_error(error)
     elif on_error is None and error.errno not in (*ABSENT, errno.ENOLINK):
         raise error
+
+
+def _link_as_file(info: Info) -> Info:
+    """Call an unresolved link a file, which fails when it is read. Readers of tables skip any other type."""
+    if info.get("type") == "link":
+        return info | {"type": "file"}
+    return info
+
+
+def _report_skipped(links: list[Info], pattern: str) -> None:
+    """Warn about the links that might hide matches of `pattern`, or raise if the caller needs what is behind one.
+
+    The server never looks outside, so a partition on another disk cannot be told from a venv's `bin/python`. A pattern
+    such as `table/*/part` asks for what is behind the link, whereas `**` only comes across it.
+    """
+    links = [link for link in links if _may_match_below(pattern, link["name"])]
+    if not links:
+        return
+    reads_table = is_called_by(DASK_PARQUET)
+    explicit_depth = pattern.partition("/**")[0].count("/")
+    for link in links:
+        is_needed = reads_table or link["name"].count("/") <= explicit_depth
+        if is_needed and not link.get("broken"):
+            raise link_error(link["name"])
+    log.warning("symbolic links were not followed: %r (%d in all)", links[0]["name"], len(links))
 
 
 def _may_match_below(pattern: str, directory: str) -> bool:
