@@ -13,12 +13,13 @@ from zlb.wire import values
 NEEDS_UPGRADE = "this puzzle needs zlb 0.8.0 or newer"
 
 _OLDER_HASHES = ("sha256", "sha256d", "sha1", "md5", "sha512", "sha3_256", "keccak256", "blake2b", "hash160")
+_ADDED_HASHES = tuple(f"blake2b-{bits}" for bits in (64, 128, 160, 224, 256, 384))
 
 
 def is_extended_puzzle(kernel: str, params: Mapping[str, object]) -> bool:
-    """Return whether a search needs the capability. The parameters of users' kernels may have any name."""
+    """Return whether a search needs the capability. Users' kernels and their parameters may have any name."""
     if kernel not in _OLDER_HASHES:
-        return kernel.startswith("blake2b-")
+        return kernel in _ADDED_HASHES
     encoding = params.get("encoding")
     if isinstance(encoding, str) and encoding.startswith("mask:"):
         return True
