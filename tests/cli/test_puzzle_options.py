@@ -11,7 +11,9 @@ from zlb.cli.options.digest_lists import read_digest_file
 from zlb.cli.options.typed_puzzle import TypedPuzzleType
 from zlb.core.text_input import InputError
 from zlb.kernels import load_kernel
+from zlb.kernels.hashes.registry import SHORT_BLAKE2B
 from zlb.search.puzzle_params import normalize_params
+from zlb.wire.puzzle_support import is_extended_puzzle
 
 
 def md5(text):
@@ -53,6 +55,33 @@ def test_python_takes_a_mask_and_counts_a_repeated_word_once(tmp_path):
         assert sorted(hit.n for hit in hits) == [15, 247]
         assert [hit.n for hit in grid.search("md5", words=words, digests=[A, B])] == [1, 4]
         assert [hit.n for hit in grid.search("md5", words=words, digests=[A, B], until="all")] == [1, 2, 4]
+
+
+@pytest.mark.slow
+def test_several_lists_are_searched_together(tmp_path):
+    (tmp_path / "a").write_text(A)
+    (tmp_path / "b").write_text(B)
+    answer = search_md5("--mask", "?u-?d?d", f"--digests={tmp_path / 'a'}", f"--digests={tmp_path / 'b'}")
+    assert (answer.returncode, list_found(answer)) == (0, ["A-15", "C-47"])
+    assert "warning" not in answer.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("-a md5 --digest ab...", "--digests and a partial digest"),
+        (f"--like md5(XXXX)=={B} --mask ?d", "a single X"),
+    ],
+)
+def test_a_refusal_names_what_was_typed(submit, tmp_path, words, error):
+    (tmp_path / "list").write_text(A)
+    answer = submit("--dry-run", "--digests", str(tmp_path / "list"), *words.split())
+    assert answer.exit_code == 2 and error in answer.stderr
+
+
+def test_a_users_kernel_with_a_similar_name_still_runs_on_older_peers():
+    assert all(is_extended_puzzle(name, {}) for name in SHORT_BLAKE2B)
+    assert not is_extended_puzzle("blake2b-keyed", {})
 
 
 def test_the_order_of_a_list_does_not_change_the_job():

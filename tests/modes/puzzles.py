@@ -17,6 +17,7 @@ SETS = {
     "??": "?",
 }
 LITERALS = "-", "??", "x", "é", "_literal_"
+TYPED_MAX = 3
 
 
 def apply_step(name, data):
@@ -86,7 +87,7 @@ class DrawnPuzzle:
 
     @property
     def options(self):
-        """The same as options of zlb submit."""
+        """The same as options of zlb submit, which need `files` in its directory."""
         options = [
             f"--algo={self.algo}",
             f"--times={self.times}",
@@ -99,7 +100,19 @@ class DrawnPuzzle:
             options.append("--mask=" + "".join(self.mask))
         if not self.digests:
             options.append(f"--difficulty={self.difficulty}")
-        return options + [f"--digest={digest.hex()}" for digest in self.digests]
+        options += [f"--digests={name}" for name in self.files]
+        return options + [f"--digest={digest.hex()}" for digest in self.digests[:TYPED_MAX]]
+
+    @property
+    def files(self):
+        """The digests that are not typed, in two files that were saved differently."""
+        lines = [digest.hex() for digest in self.digests[TYPED_MAX:]]
+        if not lines:
+            return {}
+        return {
+            "unix.txt": "\n".join(lines[: len(lines) // 2 + 1]).encode(),
+            "windows.txt": "\r\n".join(lines[len(lines) // 2 :]).upper().encode("utf-16"),
+        }
 
 
 def draw_mask(rng, size):

@@ -80,6 +80,9 @@ class Searcher:
     def _submit(self, search: Search) -> Outcome:
         lab = self.lab
         words, variables = search.make_command(*self._endpoints)
+        if search.puzzle:
+            for name, content in search.drawn.files.items():
+                (lab.project / name).write_bytes(content)
         terminal = Terminal(lab.project, variables)
         if search.fault == "tracker off":
             self.trackers[0].kill()

@@ -320,8 +320,10 @@ def _read_digests(flags: SubmitFlags, kernel: str) -> dict[str, object]:
             warn(f"only the last --digest counts for kernel {kernel}")
         return {"digest": typed[-1]}
     digests = set(select_digests(typed))
-    if flags.digests is not None:
-        digests |= read_digest_file(flags.digests, read_chain(kernel, then=flags.then).digest_bits // 8)
+    if flags.digests and any(isinstance(digest, str) for digest in digests):
+        raise click.UsageError("--digests and a partial digest cannot be combined")
+    for path in flags.digests or ():
+        digests |= read_digest_file(path, read_chain(kernel, then=flags.then).digest_bits // 8)
     return {"digests": digests} if len(digests) > 1 else {"digest": digests.pop()}
 
 

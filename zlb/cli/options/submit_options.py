@@ -138,9 +138,10 @@ class SubmitFlags:
         help="This digest, or part of it: e7b0..., ...ffff; ? is any digit, and bits:0001... are bits. "
         "Repeat it for several whole digests.",
     )
-    digests: Path | None = flag(
+    digests: tuple[Path, ...] | None = flag(
         type=types.EXISTING_FILE,
-        help="Up to 2,000 digests, one per line. The search ends when each is found.",
+        multiple=True,
+        help="Up to 2,000 digests, one per line. The search ends when each is found. Repeatable.",
     )
     match: str | None = flag(
         "-m",
@@ -302,6 +303,7 @@ class SubmitFlags:
         self.typed = {name for name in ctx.params if source(name) is ParameterSource.COMMANDLINE}
         self.from_environment = {name for name in ctx.params if source(name) is ParameterSource.ENVIRONMENT}
         self.digest = self.digest or None
+        self.digests = self.digests or None
         for name, value in (self.like or {}).items():
             if (
                 name == "encoding"
@@ -309,6 +311,10 @@ class SubmitFlags:
                 and (self.encoding or self.mask or self.words) is not None
             ):
                 continue  # X is then encoded differently, or is a word
+            if name == "encoding" and self.mask is not None:
+                raise click.UsageError(
+                    "--like and --mask cannot be combined, unless the unknown is a single X"
+                )
             if getattr(self, name) is not None:
                 raise click.UsageError(f"--like and --{name} cannot be combined: --like already sets it")
             setattr(self, name, (value,) if name == "digest" else value)
