@@ -85,7 +85,7 @@ SHORTER = {
     m.Welcome: "cluster, history, software, founders, relayed, full_at, accepts_circuits",
     m.ErrorReply: "elsewhere",
     m.JobAdvert: "epoch, priority, ancestors",
-    m.TaskRequest: "epoch, slots, rtt_ns, team",
+    m.TaskRequest: "epoch, slots, rtt_ns, team, only_spec",
     m.TaskReport: "epoch, bans",
     m.TaskAck: "kept, bans",
     t.TrackerReply: "history, trackers",

@@ -92,6 +92,11 @@ def test_honest_peers_are_believed_and_results_exact_where_some_is_searched_agai
     assert {outcome.checking.verify for outcome in outcomes} == {Method.SPOT, Method.QUORUM}
 
 
+def test_no_lease_is_revoked_in_favour_of_a_resting_peer() -> None:
+    """Three of five peers rest, and messages take up to 1.5 s. The run fails if one of the others is banned."""
+    assert grid.run(382, checked=True).checking.verify is Method.QUORUM
+
+
 @pytest.mark.parametrize("seed", [100, 146, 286])
 def test_an_honest_peer_that_rests_forgets_or_starts_anew_is_not_sent_away(seed: int) -> None:
     assert grid.run(seed, checked=True, lent_fully=True).checking.verify is Method.SPOT

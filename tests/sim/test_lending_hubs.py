@@ -46,6 +46,15 @@ def test_a_hub_that_pauses_again_and_again_has_nothing_searched_twice():
     assert grid.outcome().recomputed == 0
 
 
+def test_a_resting_hub_without_working_volunteers_gets_no_lease():
+    grid = HubGrid("one hub", Method.SHARES, {}, peers=2)
+    for peer in ("p0", "p1"):
+        grid.world.call(SECOND, peer, rest)
+    grid.run(5 * SECOND)
+    record = grid.submitter.coordinator.supervisor.workers["p0"]
+    assert record.request > 0 and record.granted == ()
+
+
 def test_a_resting_hub_returns_its_leases_when_its_volunteer_rests_too():
     grid = HubGrid("one hub", Method.SHARES, {}, peers=2)
     grid.world.call(SECOND, "p0", rest)

@@ -142,6 +142,8 @@ class TaskRequest(Message, frozen=True):
     rtt_ns: Count = 0
     team: Team = ()
     """If the sender has subworkers: some of the peers that could search the leases, itself too unless it rests."""
+    only_spec: bool = False
+    """The sender rests and has no subworker yet: it needs no lease, and cannot relieve a straggler."""
 
 
 class WireInterval(Struct, array_like=True, frozen=True, gc=False):

@@ -93,7 +93,9 @@ class LeaseServer(Core):
             if message.team and self.is_trusted_hub(record.node):
                 record.team = tuple(map(NodeId, message.team))
             record.sizer.claim(message.rate)
-            record.granted = tuple(self._grant(now, record, message.want) if may_lease else ())
+            record.granted = ()
+            if may_lease and not message.only_spec:
+                record.granted = tuple(self._grant(now, record, message.want))
         grants = tuple(grant for lease in record.granted if (grant := self._find_grant(lease)) is not None)
         told = None if message.knows else spec
         self._send(record.node, TaskTransfer(self.job_id, message.sequence, grants, told))

@@ -116,6 +116,7 @@ class LeaseRequester(Core):
             max(slots, 1),
             job.rtt_ns,
             team,
+            only_spec=self.is_resting and not team,
         )
         job.request = self.send_until_answered(now, job, request)
 

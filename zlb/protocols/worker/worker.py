@@ -297,8 +297,9 @@ class Worker(Core):
         job.answer_ns = now - job.request.sent_at
         if not job.request.is_repeated:
             job.rtts.append(job.answer_ns)
+        if not job.request.message.only_spec:
+            job.unleased = bool(message.leases) and now >= job.closer_until
         job.request = None
-        job.unleased = bool(message.leases) and now >= job.closer_until
         for lease in job.add_leases(message.leases):
             if lease.samples_expected > SAMPLES_MAX:
                 lease.todo.clear()
