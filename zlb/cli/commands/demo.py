@@ -26,6 +26,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MS
 from zlb.core.work import StopRule
+from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.process_trees import ProcessTree
 from zlb.drivers.system.signals import list_stop_signals
 from zlb.drivers.system.sockets import HAS_IPC
@@ -159,7 +160,7 @@ class DemoGrid:
         os.environ["ZLB_TRACKERS"] = ",".join(at[name] for name in TRACKERS)
         for name in PEERS:
             self._start(name, "peer", "--state-dir", f"{name}.state", "--listen", at[name], "--slots", "1")
-        self._trackers = Trackers(self.tracker_endpoints)
+        self._trackers = Trackers(self.tracker_endpoints, state_dir=default_state_dir())
         self._trackers.unwanted = lambda: not self._left.empty()
 
     @property
