@@ -17,7 +17,7 @@ from zlb.core.limits import (
 )
 from zlb.core.timers import NEVER
 from zlb.core.work import WorkFailed
-from zlb.protocols.worker.worker import BATCH_NS
+from zlb.protocols.worker.worker import BATCH_NS, HEAD_START_NS
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import (
     JobAdvert,
@@ -53,6 +53,30 @@ def test_an_advert_without_news_is_no_reason_to_ask_again() -> None:
     bench.advert(unleased=0)
     bench.advert()
     assert bench.core.deadline() == bench.now
+
+
+@pytest.mark.parametrize(
+    ("slots", "kernel", "wait_ns"), [(1, "task:t", HEAD_START_NS), (2, "task:t", 0), (1, "k", 0)]
+)
+def test_a_busy_worker_gives_idle_ones_a_head_start_for_a_named_task(slots, kernel, wait_ns) -> None:
+    bench = Bench(slots)
+    bench.lease(LeaseGrant(0, 1, 1))
+    bench.advert(unleased=0)
+    bench.do(bench.core.on_job_advert(0, JobAdvert("c", 1, 1, "new", kernel, 1)))
+    if wait_ns:
+        assert bench.tick() == []
+    assert bench.core.deadline() == wait_ns
+    assert [request.job for request in bench.tick(wait_ns)] == ["new"]
+
+
+def test_a_head_start_ends_when_a_slot_becomes_idle() -> None:
+    bench = Bench()
+    bench.lease(LeaseGrant(0, 1, 1))
+    bench.advert(unleased=0)
+    bench.do(bench.core.on_job_advert(0, JobAdvert("c", 1, 1, "new", "task:t", 1)))
+    assert bench.tick() == []
+    bench.finish(0)
+    assert "new" in [sent.job for sent in bench.tick(MS) if isinstance(sent, TaskRequest)]
 
 
 def test_task_request_at_most_one_is_open() -> None:

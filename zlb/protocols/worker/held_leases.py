@@ -180,6 +180,8 @@ class HeldJob(Struct):
     """Whether the coordinator probably has more to lease."""
     is_open_above: bool = False
     """Whether the last advert had integers to lease, although we may have got none."""
+    yields_until: int = 0
+    """Until then, it is asked for leases only while a slot is idle."""
     closer_until: int = 0
     """Until then a node closer to the job's owner offers it, too, and we ask for nothing more here."""
     has_begun: bool = False

@@ -29,7 +29,7 @@ from zlb.core.load import Load
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
-from zlb.core.work import Checker, Measure, Outcome, cannot_check
+from zlb.core.work import Checker, Measure, Outcome, cannot_check, is_named_task
 from zlb.protocols.worker.held_leases import HeldJob, HeldLease
 from zlb.protocols.worker.lease_reports import LeaseReporter
 from zlb.protocols.worker.lease_requests import LeaseRequester
@@ -54,6 +54,8 @@ BATCH_NS = 20 * MS
 """How long a finished lease without hits waits for others to share its report, while there is more to hash."""
 HUB_BATCH_NS = 100 * MS
 """A hub (`Subleasing.is_hub`) reports and asks at multiples of this time, as each takes a pass over many leases."""
+HEAD_START_NS = 100 * MS
+"""A busy worker leaves a new job of a named task to idle ones for this long, because it often has only one call."""
 ORPHAN_NS = 10 * SECOND
 """How long a job is kept whose parent in the tree is gone, until somebody else passes it on."""
 SAMPLES_MAX = limits.SAMPLES_PER_PART_MAX // 2
@@ -246,6 +248,8 @@ class Worker(Core):
             if self._stopping or ended or full or not self.knows_kernel(message.kernel):
                 return self.flush()
             job = HeldJob(job_id, NodeId(message.node), message.kernel, now, NEVER, message.epoch)
+            if is_named_task(job.kernel):
+                job.yields_until = now + HEAD_START_NS
             self._jobs[job_id] = job
         elif job.should_turn_to(self.me, message):
             self._turn_to(now, job, message)
@@ -507,6 +511,10 @@ class Worker(Core):
     def _request_leases(self, now: int) -> None:
         """Ask for leases. First report those that have ended, since the coordinator counts what we hold."""
         jobs = [job for job in self._jobs.values() if self._needs_leases(now, job)]
+        for job in [job for job in jobs if now < job.yields_until and not job.leases]:
+            if not self._queue.has_idle_slot(job):
+                jobs.remove(job)
+                self._ask_at = min(self._ask_at, job.yields_until)
         for job, want in self._requester.choose_jobs(jobs):
             if job.report_at < job.beat_at or (job.unreported and self._requester.count_batch(job) > 1):
                 if job.ancestors:  # by naming all leases, it saves a busy parent the periodic report
