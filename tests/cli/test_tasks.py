@@ -74,6 +74,8 @@ def test_each_line_is_a_task_and_has_a_line_of_result(
         ("\udcff", "line 2: not UTF-8"),
         ('{"kernel": "md5", "params": {"prefix": "@salt"}}', "prefix: '@salt' is ambiguous"),
         ("[1]", "an object like"),
+        ('{"function": "words.count"}', "use zlb.Grid().submit"),
+        ('{"kernel": "count_words"}', "use zlb.Grid().submit"),
         ('{"kernel": "nope"}', "nope"),
         ('{"kernel": "sleep", "size": 3}', "unknown key 'size'"),
         ('{"kernel": "sleep", "params": {"seconds": -1}}', "seconds"),

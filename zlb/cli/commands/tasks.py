@@ -168,11 +168,11 @@ def _decode_byte_params(kernel: Kernel, params: Mapping[str, object]) -> Mapping
 
 
 def _read_task(name: str, given: object) -> Task:
-    from zlb.kernels import load_kernel
-    from zlb.tasks.submit import COST_NS, make_task
+    from zlb.kernels import UnknownKernel, load_kernel
+    from zlb.tasks.submit import COST_NS, FUNCTION_ADVICE, make_task
 
     if not isinstance(given, Mapping) or not isinstance(given.get("kernel"), str):
-        raise ValueError('a task must be an object like {"kernel": "sleep"}')
+        raise ValueError(f'a task must be an object like {{"kernel": "sleep"}}. {FUNCTION_ADVICE}')
     if unknown := sorted(set(given) - {*KEYS}):
         raise ValueError(f"unknown key {unknown[0]!r}; known: {', '.join(KEYS)}")
     params = given.get("params", {})
@@ -183,7 +183,11 @@ def _read_task(name: str, given: object) -> Task:
     cost_ns = COST_NS if "cost" not in given else types.read_duration(str(given["cost"]))
     if cost_ns is None:
         raise ValueError(f"cost must be a duration like 250ms, not {given['cost']!r}")
-    params = _decode_byte_params(load_kernel(given["kernel"]), params)
+    try:
+        kernel = load_kernel(given["kernel"])
+    except UnknownKernel as error:
+        raise ValueError(f"{error}. {FUNCTION_ADVICE}") from None
+    params = _decode_byte_params(kernel, params)
     return make_task(name, given["kernel"], params, span=(start, stop), hits=hits, cost_ns=cost_ns)
 
 
