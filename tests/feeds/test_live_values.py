@@ -13,6 +13,7 @@ import pytest
 import zlb
 from tests.support.processes import ENOUGH_S, Peer
 from tests.support.waiting import wait_until
+from zlb.core.errors import ZlbError
 from zlb.core.events import FeedUpdated
 from zlb.feeds import follower_hub
 from zlb.feeds.publishing import FeedPublisher
@@ -185,3 +186,58 @@ def test_follow_waits_for_a_late_publisher_and_reports_its_loss_and_return(spawn
     start("serve", "late", "--command", "echo two")
     follower.wait_for("is back")
     follower.wait_for("^two$")
+
+
+def test_the_handles_of_a_process_share_its_publisher(feed, tmp_path):
+    grid = zlb.Grid(state_dir=tmp_path)
+    feed.publish(1)
+    second = grid.feed("t")
+    second.publish(2)
+    with pytest.raises(ZlbError, match="by this process"), grid.feed("t") as block:
+        block.publish(3)
+    with pytest.raises(ZlbError, match="by this process"):
+        grid.feed("t", listen="tcp://127.0.0.1:*").publish(3)
+    assert feed.latest() == 2
+    assert 2 in feed
+    second.close()
+    with grid.feed("t") as block:
+        block.publish(4)
+        feed.close()
+        assert block.latest(0) == 4
+
+
+def test_a_call_cannot_publish_the_feed_that_it_reads(feed, tmp_path, monkeypatch):
+    monkeypatch.setenv("ZLB_CALL_DEPTH", "1")
+    with FeedPublisher(feed.options) as publisher:
+        publisher.publish(1)
+        with zlb.Grid(state_dir=tmp_path / "other").feed("t", publisher.endpoint) as remote:
+            assert remote.latest(ENOUGH_S) == 1
+            with pytest.raises(ZlbError, match="return the value"):
+                remote.publish(2)
+            assert remote.latest(ENOUGH_S) == 1
+
+
+def test_a_call_on_a_peer_is_warned_that_its_feed_stays_there(feed, tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("ZLB_CALL_DEPTH", "1")
+    monkeypatch.setenv("ZLB_PEER_STATE_DIR", str(tmp_path))
+    with feed:
+        feed.publish(1)
+        feed.publish(2)
+    assert caplog.text.count("only on its own machine") == 1
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="not applicable: no limit of descriptors")
+def test_publishers_raise_the_limit_of_descriptors_and_then_leave_some_free(run):
+    said = run("""
+import os, resource, zlb
+resource.setrlimit(resource.RLIMIT_NOFILE, (128, 256))
+feeds = [zlb.Grid().feed(f"f{number}", listen="tcp://127.0.0.1:*") for number in range(40)]
+try:
+    for feed in feeds:
+        feed.publish(1)
+except OSError:
+    print(resource.getrlimit(resource.RLIMIT_NOFILE)[0], len([os.dup(1) for _ in range(32)]))
+feeds[0].close()
+feeds[-1].publish(1)
+""")
+    assert said == ["256", "32"]

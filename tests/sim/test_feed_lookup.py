@@ -1,5 +1,6 @@
 """Followers find feeds through a peer, and know whether the publisher is alive."""
 
+import re
 from collections import defaultdict
 
 import pytest
@@ -116,7 +117,8 @@ def test_an_ambiguous_name_is_refused_until_one_publisher_is_left(scene):
     scene.publish("west")
     scene.follow("a")
     scene.run(10)
-    assert "published at tcp://east:1 and tcp://west:1" in scene.events["a", FeedMissing][0].why
+    why = scene.events["a", FeedMissing][0].why
+    assert re.search(r"published at [\w-]{43}@east:1 and [\w-]{43}@west:1", why)
     assert "also published by east" in scene.events["west", FeedWarning][0].text
     scene.kill("east")
     assert scene.read("a") == ("west", True)

@@ -6,6 +6,7 @@ Calls make a new `Feed` each time, so it is only a handle. What is expensive bel
 from __future__ import annotations
 
 import atexit
+import logging
 import os
 import threading
 import time
@@ -16,15 +17,23 @@ from pathlib import Path
 from typing import Any, Self
 
 from zlb.core.config import FeedConfig
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import FeedUpdated
 from zlb.core.ids import Endpoint
 from zlb.core.limits import FEED_CHILDREN_MAX, SECOND
+from zlb.drivers.system.directories import PEER_STATE_VARIABLE
+from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.feeds.following import FeedFollower, log_warning
 from zlb.feeds.live_value import HeldValue, LiveValue
 from zlb.feeds.lookup import use_peer_keys
 from zlb.feeds.options import FeedOptions, find_state_dir
 from zlb.feeds.publishing import FeedPublisher
 from zlb.feeds.values import pack_value, read_value
+from zlb.membership.own_nodes import identify_grid
+
+log = logging.getLogger("zlb")
+PUBLISHER_DESCRIPTORS = 16
+"""What a publisher with `listen` takes besides its connections. libzmq aborts a process that has none left."""
 
 
 class _SharedFeed:
@@ -32,6 +41,7 @@ class _SharedFeed:
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
+        self.publisher: FeedPublisher | None = None
         self.published: HeldValue | None = None
         """The last value, while this process is the publisher. It reads its own writes at once."""
         self.followed: LiveValue | None = None
@@ -66,7 +76,8 @@ class Feed:
         self._listen = listen
         self._call_depth = call_depth
         self._publishers: dict[int, FeedPublisher] = {}
-        """By process id: a fork must leave its parent's alone."""
+        """What this handle has published with, by process id: a fork must leave its parent's alone."""
+        self._is_entered = False
 
     @cached_property
     def options(self) -> FeedOptions:
@@ -77,12 +88,14 @@ class Feed:
         """Make `value` the newest one: bytes, text, None, numbers, NumPy scalars, or lists and dicts of these.
 
         Raise `ValueError` if it is too large or of another type, and `ZlbError` if another process of this machine
-        publishes the feed.
+        publishes the feed, or if a call publishes a feed that it has read from a live publisher.
         """
         data, packed = pack_value(value)
         shared = self._find_shared()
         with shared.lock:
-            publisher = self._publishers.get(os.getpid()) or self._open_publisher()
+            publisher = shared.publisher or self._open_publisher(shared)
+            if publisher is not self._publishers.get(os.getpid()):
+                self._share_publisher(publisher)
             published_ns = publisher.publish_packed(data, packed)
             publisher.start()
             shared.published = HeldValue(FeedUpdated(self.options.feed, 0, 0, published_ns, data, packed))
@@ -113,13 +126,19 @@ class Feed:
             atexit.unregister(self.close)
             shared = self._find_shared()
             with shared.lock:
-                shared.published = None
+                if publisher is not shared.publisher:  # another handle has closed it
+                    return
+                shared.publisher = shared.published = None
                 publisher.close()
+                if publisher.options.listen is not None:
+                    LINK_DESCRIPTORS.release(PUBLISHER_DESCRIPTORS)
 
     def __enter__(self) -> Self:
+        self._is_entered = True
         return self
 
     def __exit__(self, *error: object) -> None:
+        self._is_entered = False
         self.close()
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -156,9 +175,36 @@ class Feed:
                 shared.followed = LiveValue(self._choose_keys())
             return shared.followed
 
-    def _open_publisher(self) -> FeedPublisher:
-        options = self.options
-        if self._listen is not None:  # workers on other machines cannot forward to each other
+    def _share_publisher(self, publisher: FeedPublisher) -> None:
+        """Use another handle's, as a notebook cell does on its second run. A `with` block expects a feed of its own."""
+        if self._is_entered or self._listen not in (None, publisher.options.listen):
+            text = (
+                f"{self.options.feed} is already published by this process: close it, or choose another name"
+            )
+            raise ZlbError(text, ExitCode.BIND)
+        self._publishers[os.getpid()] = publisher
+
+    def _check_publishing_in_call(self, shared: _SharedFeed) -> None:
+        """A worker that publishes its program's feed would hide it from all later calls on its machine."""
+        name = self.options.feed
+        advice = "return the value, and publish it in your program"
+        if shared.followed is not None and shared.followed.current is not None:
+            raise ZlbError(f"{name} is already published by another process: {advice}", ExitCode.BIND)
+        _, _, state_dir = self._key
+        is_in_grid = PEER_STATE_VARIABLE in os.environ or identify_grid(Path(state_dir))
+        if self._listen is None and is_in_grid:
+            log.warning(
+                "a call publishes %s only on its own machine, and hides a grid's feed of that name there: %s",
+                name,
+                advice,
+            )
+
+    def _open_publisher(self, shared: _SharedFeed) -> FeedPublisher:
+        if self._call_depth() > 0:
+            self._check_publishing_in_call(shared)
+        if self._listen is None:
+            publisher = FeedPublisher(self.options, log_warning)
+        else:  # workers on other machines cannot forward to each other
             options = replace(
                 self._choose_keys(),
                 peers=self._peers,
@@ -166,7 +212,14 @@ class Feed:
                 listen=self._listen,
                 config=FeedConfig(children_max=FEED_CHILDREN_MAX),
             )
-        publisher = self._publishers[os.getpid()] = FeedPublisher(options, log_warning)
+            with LINK_DESCRIPTORS.acquire(PUBLISHER_DESCRIPTORS):
+                pass  # the account's lock must not be held while a bus waits for the network
+            try:
+                publisher = FeedPublisher(options, log_warning)
+            except BaseException:
+                LINK_DESCRIPTORS.release(PUBLISHER_DESCRIPTORS)
+                raise
+        shared.publisher = self._publishers[os.getpid()] = publisher
         atexit.register(self.close)
         if self._listen is not None:
             publisher.start()  # so that `close` works after a Ctrl-C

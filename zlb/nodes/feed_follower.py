@@ -282,7 +282,8 @@ class FollowerPart(FeedPart):
             f"give a node that has it with --peer, or in Python as feed({self.feed!r}, 'tcp://HOST:PORT')"
         )
         if sources := self._list_sources():
-            where = " and ".join(endpoints.shown(source.listen[0]) for source in sources)
+            # --peer needs the keys, which commands would hide after "tcp://".
+            where = " and ".join(source.listen[0].removeprefix("tcp://") for source in sources)
             return f"{self.feed} is published at {where}: stop all but one, or {advice}"
         not_here = f"this machine publishes no feed called {self.feed}"
         if not self._known.grid_peers:
