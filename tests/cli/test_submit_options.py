@@ -265,7 +265,7 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
         ("-d 9 -e u32be -r 2^32:+1", 'between 0 and 2**32 for encoding "u32be"'),
         (
             "-d 9 -a crc32",
-            "no kernel is named 'crc32'; installed kernels: blake2b, hash160, keccak256, md5, sha1, sha256, ",
+            "no kernel is named 'crc32'; installed kernels: blake2b, blake2b-128, ",
         ),
         (f"--header {GETWORK_0}", f"its words are reversed. If it is from getwork: --header {BLOCK_0}"),
         ("-d 9 -e base64", "encoding must be one of dec, hex, u32le"),

@@ -17,7 +17,6 @@ from zlb.cli.options.hash_on import find_devices, hash_on_option
 from zlb.cli.options.simd import simd_option
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
-from zlb.kernels.hashes.registry import HASHES
 
 if TYPE_CHECKING:
     from zlb.kernels.opencl.description import DeviceInfo
@@ -40,7 +39,7 @@ WHAT, OUTPUT = "What to measure", "Output"
     "--algo",
     type=types.KernelType(),
     default="sha256",
-    help=f"Hash to measure: {', '.join(HASHES)}.",
+    help="Hash to measure, such as sha1 or md5; zlb kernels lists them.",
 )
 @simd_option(WHAT)
 @hash_on_option(WHAT)

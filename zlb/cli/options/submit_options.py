@@ -24,7 +24,6 @@ from zlb.core.config import Method, Scheme, SearchOptions
 from zlb.core.ids import Endpoint, Span
 from zlb.core.limits import PRIORITY_DEFAULT, PRIORITY_MAX
 from zlb.core.range_syntax import RangeError, parse_integer
-from zlb.kernels.hashes.registry import HASHES
 from zlb.search.request import parse_verification
 
 SEARCH, STOP, RUN, WHERE, OUTPUT = "What to search", "When to stop", "How to run", "Where", "Output"
@@ -135,8 +134,7 @@ class SubmitFlags:
     digest: tuple[bytes | str, ...] | None = flag(
         type=puzzle_types.DigestType(),
         multiple=True,
-        help="This digest, or part of it: e7b0..., ...ffff; ? is any digit, and bits:0001... are bits. "
-        "Repeat it for several whole digests.",
+        help="A whole digest (repeatable), or part of one: e7b0..., ...ffff, bits:0001...; ? is any digit.",
     )
     digests: tuple[Path, ...] | None = flag(
         type=types.EXISTING_FILE,
@@ -153,7 +151,7 @@ class SubmitFlags:
         "-a",
         type=types.KernelType(),
         show_default="sha256",
-        help=f"{', '.join(HASHES)} or another kernel.",
+        help="sha256, sha256d, sha1, md5, sha512, blake2b or another kernel that zlb kernels lists.",
     )
     times: int | None = flag(
         type=types.CountType(), help="Number of hash iterations, each on the raw digest."
