@@ -61,14 +61,13 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     "--backend",
     multiple=True,
     metavar="HOST:PORT",
-    help="A backend server or its URL, with the options of a line of --backends-file; repeatable.",
+    help="A backend or its URL, like a line of --backends-file; repeatable.",
 )
 @option(
     "--backends-file",
     type=types.EXISTING_FILE,
     metavar="PATH",
-    help="A file with lines of HOST:PORT [slots=N] [weight=N] [host=NAME] [path=/PREFIX] [drain]. Reloaded when it "
-    "changes.",
+    help="One backend per line, with slots=, weight=, host=, path= or drain. Reloaded on change.",
 )
 @option(
     "--backends-feed",
@@ -177,7 +176,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     type=click.IntRange(1, GATEWAY_SLOTS_MAX),
     metavar="N",
     show_default="no limit",
-    help="Maximum concurrent requests per backend from all gateways together. Further requests are queued.",
+    help="Concurrent requests per backend from all gateways. Further ones are queued.",
 )
 @option(
     "--queue-timeout",
@@ -190,7 +189,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     type=click.IntRange(1),
     metavar="N",
     default=REQUESTS_MAX,
-    help="Maximum concurrent requests per backend from this gateway. When all are full, clients get 503.",
+    help="Concurrent requests per backend from this gateway. Further ones get 503.",
 )
 @option(
     "--idle-timeout",
