@@ -5,23 +5,28 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from time import monotonic_ns
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from zlb.core.effects import Effect
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
-from zlb.protocols.gateway.router import Router
+from zlb.protocols.gateway.router import Route, Router
 from zlb.protocols.gateway.slot_queue import SlotQueue
 
-if TYPE_CHECKING:
-    from zlb.gateway.proxy.exchange import HttpExchange
+
+class SlotWaiter(Protocol):
+    """An exchange that waits in the queue."""
+
+    def on_dequeued(self, route: Route | None) -> None: ...
+
+    def reroute(self) -> None: ...
 
 
 class QueueDriver:
     """Ticks `core` when it is due, hands its effects to `perform`, and resumes the exchanges that it has decided."""
 
     def __init__(
-        self, core: SlotQueue[HttpExchange], router: Router, perform: Callable[[list[Effect]], None]
+        self, core: SlotQueue[SlotWaiter], router: Router, perform: Callable[[list[Effect]], None]
     ) -> None:
         self.core = core
         self._router = router

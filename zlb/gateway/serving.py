@@ -35,6 +35,7 @@ from zlb.gateway.haproxy import Haproxy, serve_agent_checks
 from zlb.gateway.health_checks import check_servers
 from zlb.gateway.options import GatewayOptions
 from zlb.gateway.port_sharing import join_port
+from zlb.gateway.proxy.client_connection import ClientConnection
 from zlb.gateway.proxy.server import Proxy
 from zlb.gateway.status import describe_gateway, show_status
 from zlb.protocols.gateway.policies import POLICIES
@@ -179,7 +180,7 @@ class Gateway:
         tls = None if self._certificate is None else self._certificate.context
         with _explain_taken(host, port):
             server = await asyncio.get_running_loop().create_server(
-                self._proxy.accept,
+                lambda: ClientConnection(self._proxy),
                 host,
                 port,
                 ssl=tls,

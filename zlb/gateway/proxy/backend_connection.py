@@ -7,7 +7,7 @@ import ssl
 from collections import defaultdict, deque
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from zlb.core import endpoints
 from zlb.core.limits import SECOND
@@ -15,9 +15,6 @@ from zlb.gateway.proxy.connection import ProxyConnection
 from zlb.gateway.proxy.messages import MalformedMessage
 from zlb.gateway.proxy.responses import ResponseReader
 from zlb.protocols.gateway.backend import Backend
-
-if TYPE_CHECKING:
-    from zlb.gateway.proxy.exchange import HttpExchange
 
 CONNECT_S = 2.0
 """A backend that takes no connection for this long has failed."""
@@ -29,6 +26,18 @@ many after 5 s, perhaps while the request is on its way."""
 READ_BYTES = 1 << 16
 
 
+class ResponseReceiver(Protocol):
+    """The exchange that uses a connection."""
+
+    def on_response(self, reader: ResponseReader) -> None: ...
+
+    def on_upload(self) -> None: ...
+
+    def on_backend_failure(self, why: str) -> None: ...
+
+    def on_backend_closed(self, connection: BackendConnection, is_reset: bool) -> None: ...
+
+
 class BackendConnection(ProxyConnection):
     """A connection with a backend. It belongs to one exchange at a time, and closes if it gets bytes without one."""
 
@@ -36,7 +45,7 @@ class BackendConnection(ProxyConnection):
         super().__init__()
         self.is_tls = is_tls
         self.reader = ResponseReader()
-        self.exchange: HttpExchange | None = None
+        self.exchange: ResponseReceiver | None = None
         self.idle_since = 0
         """When its last response ended; 0 during its first exchange."""
         self.is_open = True

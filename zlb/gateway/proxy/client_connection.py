@@ -8,16 +8,13 @@ import struct
 from contextlib import suppress
 from enum import Enum, auto
 from time import monotonic_ns
-from typing import TYPE_CHECKING
 
 from zlb.core.limits import GATEWAY_BUFFER_BYTES_MAX, SECOND
 from zlb.gateway.proxy.connection import ProxyConnection
 from zlb.gateway.proxy.exchange import HttpExchange
 from zlb.gateway.proxy.forwarding import Origin
 from zlb.gateway.proxy.requests import RequestReader
-
-if TYPE_CHECKING:
-    from zlb.gateway.proxy.server import Proxy
+from zlb.gateway.proxy.server import Proxy
 
 IDLE_NS = 75 * SECOND
 """How long a connection may take to send a whole request head, or to close."""
@@ -63,7 +60,7 @@ class ClientConnection(ProxyConnection):
         remote = transport.get_extra_info("peername")
         is_tls = transport.get_extra_info("sslcontext") is not None
         self.origin = Origin(remote[0] if remote else "", "https" if is_tls else "http")
-        self._proxy.admit(self)
+        self._proxy.admit(self, transport)
 
     def data_received(self, data: bytes) -> None:
         """Parse what can be parsed, and start or feed the exchange of the first request."""

@@ -19,23 +19,21 @@ import errno
 import ssl
 from enum import Enum, auto
 from time import monotonic_ns
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from zlb.gateway.access_log import Served
 from zlb.gateway.proxy.backend_connection import BackendConnection
-from zlb.gateway.proxy.forwarding import encode_head, find_origin
+from zlb.gateway.proxy.forwarding import Origin, encode_head, find_origin
 from zlb.gateway.proxy.messages import WEBSOCKET_UPGRADE, announce_chunks, encode_chunk
 from zlb.gateway.proxy.requests import ErrorResponse, HttpRequest
 from zlb.gateway.proxy.responses import HttpResponse, ResponseReader, make_error
+from zlb.gateway.proxy.server import Proxy
 from zlb.gateway.proxy.sessions import StickySession
 from zlb.gateway.proxy.websockets import WebSocketTunnel
+from zlb.gateway.queue_driver import SlotWaiter
 from zlb.protocols.gateway.router import Route
 from zlb.protocols.gateway.slot_queue import QueuedRequest
 from zlb.protocols.gateway.verdicts import Verdict, judge_status
-
-if TYPE_CHECKING:
-    from zlb.gateway.proxy.client_connection import ClientConnection
-    from zlb.gateway.proxy.server import Proxy
 
 CONTINUE_S = 0.25
 """How long a backend has to answer `Expect: 100-continue`. Some ignore it, so then we invite the upload ourselves."""
@@ -44,6 +42,25 @@ UNSENT_TRIES = 10
 each can take `CONNECT_S`."""
 CLIENT_LEFT = 499
 """The status that nginx logs for a client that did not wait for its answer."""
+
+
+class ExchangeClient(Protocol):
+    """What an exchange needs of its `ClientConnection`."""
+
+    origin: Origin
+    transport: asyncio.Transport
+    is_reading: bool
+    is_congested: bool
+
+    def write(self, data: bytes) -> None: ...
+
+    def limit_input(self) -> None: ...
+
+    def end_response(self, now: int, rest: bytes, keep_alive: bool) -> None: ...
+
+    def reset(self) -> None: ...
+
+    def hand_over(self) -> bytes: ...
 
 
 class ExchangeState(Enum):
@@ -68,14 +85,14 @@ ROUTING, QUEUED, CONNECTING, AWAITING_HEAD, STREAMING, ENDED = ExchangeState  # 
 class HttpExchange:
     """A request and its response."""
 
-    _queued: QueuedRequest[HttpExchange]
+    _queued: QueuedRequest[SlotWaiter]
     _route: Route
     _dialling: asyncio.Task[None]
     _connection: BackendConnection
     _response: HttpResponse
     """Set when its head is sent to the client."""
 
-    def __init__(self, proxy: Proxy, client: ClientConnection, request: HttpRequest) -> None:
+    def __init__(self, proxy: Proxy, client: ExchangeClient, request: HttpRequest) -> None:
         self._proxy = proxy
         self._client = client
         self._request = request

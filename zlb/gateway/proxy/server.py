@@ -6,21 +6,28 @@ import asyncio
 import ssl
 from collections.abc import Callable, Sequence
 from time import monotonic_ns
+from typing import Protocol
 
 from zlb.core.complaint import Complaint
 from zlb.core.limits import DESCRIPTORS_RESERVED
 from zlb.drivers.system.file_descriptors import read_limit
 from zlb.gateway.access_log import Log
 from zlb.gateway.proxy.backend_connection import BackendConnections
-from zlb.gateway.proxy.client_connection import ClientConnection
 from zlb.gateway.proxy.forwarding import Network
 from zlb.gateway.proxy.sessions import Sticky
-from zlb.gateway.proxy.websockets import WebSocketTunnel
 from zlb.gateway.queue_driver import QueueDriver
 from zlb.gateway.status import AnswerCounts
 from zlb.protocols.gateway.router import Router
 
 DRAIN_POLL_S = 0.05
+
+
+class WatchedConnection(Protocol):
+    """A client's connection or a tunnel, which the proxy times out and drains."""
+
+    def expire(self, now: int) -> None: ...
+
+    def abort(self) -> None: ...
 
 
 class Proxy:
@@ -48,7 +55,7 @@ class Proxy:
         self.idle_timeout_ns = idle_timeout_ns
         self.trusted_proxies = trusted_proxies
         self.counts = AnswerCounts()
-        self.connections: set[ClientConnection | WebSocketTunnel] = set()
+        self.connections: set[WatchedConnection] = set()
         self.backend_connections = BackendConnections()
         self.is_draining = False
         self._complain = complain
@@ -57,14 +64,10 @@ class Proxy:
         limit = read_limit()
         self._descriptors_max = limit - min(DESCRIPTORS_RESERVED, limit // 4)
 
-    def accept(self) -> ClientConnection:
-        """Return the protocol for a new connection."""
-        return ClientConnection(self)
-
-    def admit(self, connection: ClientConnection) -> None:
+    def admit(self, connection: WatchedConnection, transport: asyncio.BaseTransport) -> None:
         """Watch a connection, and warn if descriptors run out: uvloop would then drop clients without an error."""
         self.connections.add(connection)
-        accepted = connection.transport.get_extra_info("socket")
+        accepted = transport.get_extra_info("socket")
         if (
             accepted is not None and accepted.fileno() >= self._descriptors_max
         ):  # each gets the lowest free number

@@ -9,15 +9,12 @@ from __future__ import annotations
 import asyncio
 import socket
 from time import monotonic_ns
-from typing import TYPE_CHECKING
 
 from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER
 from zlb.gateway.proxy.connection import ProxyConnection
+from zlb.gateway.proxy.server import Proxy
 from zlb.protocols.gateway.backend import Backend
-
-if TYPE_CHECKING:
-    from zlb.gateway.proxy.server import Proxy
 
 GOING_AWAY = (1001).to_bytes(2) + b"the gateway ends"
 CLOSE_FOR_CLIENT = bytes((0x88, len(GOING_AWAY))) + GOING_AWAY
