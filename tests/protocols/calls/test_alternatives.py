@@ -9,7 +9,7 @@ from tests.simulated.calls import Call, CallsScenario
 from tests.simulated.fault_mixes import draw_faults
 from zlb.core.capacity import ONE_SLOT
 from zlb.core.limits import MS, SECOND
-from zlb.protocols.calls.alternatives import bind_batch
+from zlb.protocols.calls.session import bind_batch
 from zlb.wire.call_batches import Finished, NotRun
 from zlb.wire.call_messages import CallBatch
 

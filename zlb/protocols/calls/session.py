@@ -12,10 +12,10 @@ from zlb.core import limits
 from zlb.core.capacity import ONE_SLOT, Needs, explain_misfit
 from zlb.core.devices import DeviceAccount
 from zlb.core.ids import NodeId, find_machine
+from zlb.core.labels import match_label
 from zlb.core.limits import MS
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.admission import STALL_NS, find_needs
-from zlb.protocols.calls.alternatives import bind_batch
 from zlb.protocols.calls.attempts import History
 from zlb.protocols.calls.call_times import CallTimes
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
@@ -39,6 +39,8 @@ PREFETCHED_RTTS_MAX = 50
 NS_PER_BYTE = 2
 """Data counts as work, which bounds the memory of prefetched batches."""
 FUNCTIONS_TIMED_MAX = 256
+VACANCIES_NS = 5 * MS, 40 * MS, 300 * MS, 1000 * MS
+"""See `alternatives.py`; by the number of earlier visits. They cover the round trips of distant programs."""
 
 
 class Eligibility(NamedTuple):
@@ -353,3 +355,12 @@ class PeerSession:
             for attempt in self.attempts.values()
             for blob in (*attempt.blobs, *attempt.setup_blobs)
         }
+
+
+def bind_batch(attempt: CallAttempt, session: PeerSession) -> CallBatch:
+    """Note a visit, and return the batch for that peer. It names the peer's own labels, which any release matches."""
+    visits = attempt.visited.count(session.node)
+    if visits < len(VACANCIES_NS) - 1:
+        attempt.visited += (session.node,)
+    labels = tuple(match_label(wanted, session.status.labels) for wanted in attempt.batch.labels)
+    return replace(attempt.batch, labels=labels, vacancy_ns=VACANCIES_NS[visits])
