@@ -62,7 +62,7 @@ def test_runs_are_searched_measured_stopped_or_refused(driven):
     assert dict(driven.ask(SHORT).hits) == {n: digest for n, digest in digests.items() if not digest[-1]}
     assert driven.ask(Measure("md5", ENDLESS.params, 1, 10 * MS)).per_s > 1000
     assert driven.ask(SHORT._replace(params=values.pack({}))) == WorkFailed(
-        "give exactly one of difficulty, target, at_least and digest"
+        "give exactly one of difficulty, target, at_least, digest and digests"
     )
     driven.run(1, ENDLESS)
     driven.run(2, ENDLESS)

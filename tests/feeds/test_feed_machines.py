@@ -42,8 +42,11 @@ def machines(
 
 
 def expect_later_values(follower: Process) -> None:
-    version = json.loads(follower.next())["version"]
-    while json.loads(follower.next())["version"] < version + 5:
+    def read_version() -> int:  # stderr may report the outage in between
+        return json.loads(follower.wait_for(r"^\{.*")[0])["version"]
+
+    version = read_version()
+    while read_version() < version + 5:
         pass
 
 

@@ -105,7 +105,7 @@ def test_heartbeats_are_handed_to_the_leader_in_one_message() -> None:
         room.now += 1
         handed += [e.message for e in at_once if isinstance(getattr(e, "message", None), Heartbeats)]
         room.perform(follower, at_once)
-    assert handed == [Heartbeats((Beat("p", 1, AT, 1), Beat("q", 1, AT, 1)))]
+    assert handed == [Heartbeats(tuple(Beat(node, 1, AT, 1, runs_puzzles=True) for node in "pq"))]
 
 
 def test_heartbeats_never_enter_the_log() -> None:

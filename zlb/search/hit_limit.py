@@ -30,5 +30,3 @@ def check_hit_limit(request: SearchRequest) -> None:
     if request.target.trackers:
         remedy = "split the range, or search without trackers"
         log.warning("%s, but trackers keep %s, and then fail the job: %s", expected, limit, remedy)
-    elif request.is_detached:
-        log.warning("%s, but the dashboard keeps %s: split the range, or use zlb submit", expected, limit)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from zlb.core.errors import ZlbError
 from zlb.core.events import Event, HitFound, JobProgress
+from zlb.core.limits import HITS_PER_JOB_MAX
 from zlb.core.range_syntax import RangeError, parse_range
 from zlb.core.work import StopRule
 from zlb.drivers.stop_token import StopToken
@@ -18,6 +19,7 @@ from zlb.membership.grid_target import GridTarget
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.search.direct_search import DirectSearch
+from zlb.search.hit_limit import estimate_hits
 from zlb.search.request import DEFAULT_KERNEL, DEFAULT_MATCH, SearchRequest
 from zlb.web.job_goal import read_goal
 
@@ -54,6 +56,8 @@ class SearchForm(Struct, forbid_unknown_fields=True):
         except RangeError as error:
             raise ValueError(f"invalid range: {error.reason}") from None
         request = SearchRequest.create(target, self.kernel, params, (span,), StopRule(self.stop))
+        if estimate_hits(request) > HITS_PER_JOB_MAX:  # a warning would reach only the server's log
+            raise ValueError(f"this search would have over {HITS_PER_JOB_MAX:,} hits: use zlb submit")
         return request._replace(name=self.name, is_detached=True)
 
 
