@@ -49,6 +49,8 @@ class BackendConnection(ProxyConnection):
         self.idle_since = 0
         """When its last response ended; 0 during its first exchange."""
         self.is_open = True
+        self._unparsed = b""
+        self._loop = asyncio.get_running_loop()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -57,6 +59,17 @@ class BackendConnection(ProxyConnection):
     def data_received(self, data: bytes) -> None:
         if self.exchange is None:
             self.close()
+            return
+        self._unparsed += data
+        if len(self._unparsed) > READ_BYTES:
+            self._take_input()
+        else:
+            self._loop.call_soon(self._take_input)
+
+    def _take_input(self) -> None:
+        data = self._unparsed
+        self._unparsed = b""
+        if not data or self.exchange is None:
             return
         try:
             self.reader.feed(data)
@@ -70,6 +83,7 @@ class BackendConnection(ProxyConnection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_open = False
+        self._take_input()
         if isinstance(exc, ConnectionError) and not self.is_tls:
             self._rescue_response()
         if self.exchange is not None:
@@ -87,7 +101,8 @@ class BackendConnection(ProxyConnection):
         ):  # reading ends with an error where nothing is left
             rest.setblocking(False)
             while self.exchange is not None and (data := rest.recv(READ_BYTES)):
-                self.data_received(data)
+                self._unparsed = data
+                self._take_input()
 
     def on_congestion_change(self) -> None:
         if self.exchange is not None and not self.is_congested:

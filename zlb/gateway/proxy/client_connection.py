@@ -48,7 +48,7 @@ class ClientConnection(ProxyConnection):
         self._proxy = proxy
         self._reader = RequestReader()
         self._unparsed = b""
-        """Input that follows a request which is still being answered."""
+        """Input of this pass of the event loop, or behind a request which is still being answered."""
         self._state = SERVING
         self._exchange: HttpExchange | None = None
         self._idle_since = monotonic_ns()
@@ -63,10 +63,19 @@ class ClientConnection(ProxyConnection):
         self._proxy.admit(self, transport)
 
     def data_received(self, data: bytes) -> None:
+        if self._state is CLOSING:
+            return
+        self._unparsed += data
+        if len(self._unparsed) > GATEWAY_BUFFER_BYTES_MAX:
+            self._take_input()
+        else:
+            self._proxy.loop.call_soon(self._take_input)
+
+    def _take_input(self) -> None:
         """Parse what can be parsed, and start or feed the exchange of the first request."""
         if self._state is CLOSING:
             return
-        self._unparsed = self._reader.feed(self._unparsed + data)
+        self._unparsed = self._reader.feed(self._unparsed)
         requests = self._reader.requests
         if self._exchange is not None:
             self._exchange.on_upload()
@@ -80,6 +89,7 @@ class ClientConnection(ProxyConnection):
 
     def eof_received(self) -> None:
         """A client that half-closes counts as gone: TCP does not tell the two apart."""
+        self._take_input()
         self._abandon()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -158,7 +168,7 @@ class ClientConnection(ProxyConnection):
 
     def _continue_soon(self) -> None:
         """Take up the waiting input in a later callback, or each pipelined request would deepen the stack."""
-        self._proxy.loop.call_soon(self.data_received, b"")
+        self._proxy.loop.call_soon(self._take_input)
 
     def _skip_upload(self) -> None:
         request = self._reader.requests[0]

@@ -7,9 +7,6 @@
 `QUEUED` is skipped without slots, `CONNECTING` with an idle connection, and `STREAMING` if the response comes whole.
 Every state can lead to `ENDED`. Before `STREAMING`, a failure becomes an error response. From then on, the client's
 connection is ended instead, so that it does not take the response for complete.
-
-A request without a body, and the end of a response, are written after the event loop's current pass. Making the system
-calls of all connections back to back keeps the CPU's caches warm, and wakes the receivers less often.
 """
 
 from __future__ import annotations

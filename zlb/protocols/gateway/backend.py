@@ -350,17 +350,15 @@ class Backend:
 
     def is_healthy(self, now: int, name: str = ALL_ROUTES) -> bool:
         """Return whether it works, also for requests of the class `name`, and has enough memory left."""
-        if self.silences and self._is_silent(now, name):
-            return False
-        return not self.find_fault(now)
+        return not self.find_fault(now, name)
 
-    def find_fault(self, now: int) -> str:
-        """Return in one word why it gets no requests; empty if it works."""
+    def find_fault(self, now: int, name: str = ALL_ROUTES) -> str:
+        """Return in one word why it gets no requests of the class `name`; empty if it works."""
         if self.is_down:
             return "down"
         if now < self.ejected_until:
             return "ejected"
-        if self.silences and self._is_silent(now, ALL_ROUTES):
+        if self.silences and (self._is_silent(now, ALL_ROUTES) or self._is_silent(now, name)):
             return "silent"
         if self.memory > MEMORY_MAX and self.is_reported(now):
             return "full"

@@ -100,7 +100,7 @@ class BackendPool:
                     is_all_down = self._is_all_down()
                 if not is_all_down:
                     continue
-            elif not backend.is_healthy(now, name):
+            elif backend.find_fault(now, name):
                 if have_most_failed is None:
                     have_most_failed = self._have_most_failed(now, name, avoided)
                 if not have_most_failed:
