@@ -37,3 +37,17 @@ def test_leases_of_a_hub_that_are_late_together_are_one_failure(team, rounds):
             bench.report(A, *map(bare, bench.workers[A].leases))
             bench.pass_time(1)
     assert "did not finish 3 subjobs" in bench.workers[A].banned
+
+
+@pytest.mark.parametrize(("neighbours", "is_banned"), [((A, C), False), ((A, B, C), True)])
+def test_late_worker_is_banned_only_if_the_quorum_can_spare_it(neighbours, is_banned):
+    bench = Bench(Method.QUORUM, size=300, copies=2)
+    bench.work(B, want=3)
+    assert len(bench.lease(A, want=3)) == 3
+    assert not bench.lease(C)
+    bench.core.supervisor.neighbours = dict.fromkeys(neighbours)
+    for _ in range(5):
+        bench.report(A, *map(bare, bench.workers[A].leases))
+        bench.pass_time(1)
+    assert bench.workers[A].failures == 3
+    assert bool(bench.workers[A].banned) == is_banned

@@ -32,6 +32,7 @@ from zlb.protocols.scheduling.lease_scheduler import LeaseScheduler
 from zlb.protocols.scheduling.lease_server import LeaseServer
 from zlb.protocols.scheduling.ledger import Lease, Ledger, LedgerUpdate
 from zlb.protocols.scheduling.machine_bans import MachineBans
+from zlb.protocols.scheduling.quorum_ledger import QuorumLedger
 from zlb.protocols.scheduling.spot_checks import SpotCheckResult, SpotChecks
 from zlb.protocols.scheduling.voting_ledger import VotingLedger
 from zlb.protocols.scheduling.worker_records import WorkerRecord
@@ -195,8 +196,15 @@ class WorkerSupervisor(LeaseServer):
         record.trust = record.trust.add_timeout()
         record.add_late_lease(now, lease.granted_at)
         self._cancel(lease, silent=True)
-        if record.failures >= FAILURES_MAX:
+        if record.failures >= FAILURES_MAX and not self._is_needed_for_quorum(lease.worker):
             self._ban(record, f"did not finish {record.failures} subjobs in a row that others waited for")
+
+    def _is_needed_for_quorum(self, node: NodeId) -> bool:
+        """Return whether the job would wait for ever without this worker, which may only be compiling."""
+        if not isinstance(self.ledger, QuorumLedger):
+            return False
+        eligible = self.find_eligible()
+        return node in eligible and len(eligible) <= self.ledger.copies
 
     def _end_lease(self, lease: Lease, silent: bool, hashed: int = INTEGERS_MAX) -> int:
         """End a live lease. Return how many integers go back to the pool."""
