@@ -32,7 +32,7 @@ from zlb.core.config import Method
 from zlb.drivers.runtime import count_cores
 from zlb.kernels.hashes.kernel import SHA256
 from zlb.kernels.interface import Pattern
-from zlb.protocols.verification.samples import SHARES, CountTest, SampleChecker
+from zlb.protocols.search.verification.samples import SHARES, CountTest, SampleChecker
 from zlb.sim.engine.known_hits import samples, word
 
 SIZES = (16, 300, 4_096, 20_000)

@@ -32,8 +32,8 @@ from zlb.core.config import Method
 from zlb.core.ids import NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import LATE_LEASES_MAX
-from zlb.protocols.scheduling.ledger import Lease, Ledger, LedgerUpdate
-from zlb.protocols.verification.samples import SampleChecker
+from zlb.protocols.search.coordinator.ledger import Lease, Ledger, LedgerUpdate
+from zlb.protocols.search.verification.samples import SampleChecker
 
 Found = dict[str, float]
 FAR = 1 << 59

@@ -65,7 +65,7 @@ DRAW = """async (text) => {
 }"""
 LENIENT_SUBMIT = """
 from zlb.cli.commands.submit import main
-from zlb.protocols.verification.samples import SampleChecker
+from zlb.protocols.search.verification.samples import SampleChecker
 SampleChecker.find_fault = lambda *arguments: ""
 main()
 """

@@ -36,8 +36,8 @@ from zlb.kernels import Search, load_kernel
 from zlb.kernels.hashes.kernel import SHA256
 from zlb.nodes.local_search import LocalSearch
 from zlb.nodes.submitter import Submitter
-from zlb.protocols.scheduling.coordinator import Coordinator
-from zlb.protocols.worker.worker import Worker
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.worker.worker import Worker
 from zlb.search.result_checker import make_oracle
 from zlb.wire import values
 from zlb.wire.messages import TaskReport, TaskRequest, TaskTransfer

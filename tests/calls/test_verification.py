@@ -16,7 +16,7 @@ from zlb.cli import main
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.state_dir import State
 from zlb.membership.bans import lift_ban
-from zlb.protocols.verification.trust import PROBATION, STRANGER
+from zlb.protocols.search.verification.trust import PROBATION, STRANGER
 from zlb.search.request import parse_call_verification
 
 ME = "lab.mine.g-1"

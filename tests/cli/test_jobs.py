@@ -19,8 +19,8 @@ from zlb.core.limits import HITS_PER_REPORT_MAX, MS, SECOND
 from zlb.core.load import Load
 from zlb.core.work import StopRule
 from zlb.nodes.peer_survey import PeerSeen
+from zlb.protocols.search.verification.samples import share_pattern, share_word
 from zlb.protocols.tracker import commands
-from zlb.protocols.verification.samples import share_pattern, share_word
 from zlb.search import tracked_search
 from zlb.search.result_checker import checker
 from zlb.wire import values

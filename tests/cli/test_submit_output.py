@@ -25,7 +25,7 @@ from zlb.core.limits import MS
 from zlb.core.load import Load
 from zlb.drivers.state_dir import State
 from zlb.nodes.peer_survey import PeerSeen
-from zlb.protocols.verification.trust import STRANGER
+from zlb.protocols.search.verification.trust import STRANGER
 from zlb.wire import values
 
 Call = Callable[..., Result]

@@ -25,8 +25,8 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import JobId, NodeId
 from zlb.core.work import Row, SearchJob, StopRule
 from zlb.membership.signing_key import FILE, is_signed, own_key
-from zlb.protocols.verification.certificate import CertificateError, decode
-from zlb.protocols.verification.samples import share_pattern, share_word
+from zlb.protocols.search.verification.certificate import CertificateError, decode
+from zlb.protocols.search.verification.samples import share_pattern, share_word
 from zlb.search import certificate_writer
 from zlb.wire import values
 
@@ -327,7 +327,7 @@ def test_a_folder_that_went_away_meanwhile_is_told(tmp_path: Path) -> None:
 def test_a_certificate_that_is_too_long_is_told_in_one_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zlb.protocols.verification.certificate.CERTIFICATE_BYTES_MAX", 100)
+    monkeypatch.setattr("zlb.protocols.search.verification.certificate.CERTIFICATE_BYTES_MAX", 100)
     (tmp_path / "job.cert").write_text("former")
     with pytest.raises(ZlbError) as caught:
         written(tmp_path)

@@ -23,7 +23,7 @@ from zlb.jobs.folder import JobFolder, list_folders
 from zlb.jobs.stored.map_files import MapReader
 from zlb.membership.bans import read_bans
 from zlb.membership.signing_key import own_key
-from zlb.protocols.verification.trust import STRANGER
+from zlb.protocols.search.verification.trust import STRANGER
 from zlb.wire.call_messages import RunOpen
 
 SWEEP = """

@@ -10,8 +10,8 @@ from zlb.core.ids import JobId, NodeId, RunId
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import Hit, Oracle, Searched, SearchJob, SearchRange, StopRule
 from zlb.nodes.local_search import LocalSearch
-from zlb.protocols.scheduling.coordinator import Coordinator
-from zlb.protocols.worker.worker import Worker
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.worker.worker import Worker
 
 SIZE = 1000
 HITS = 100, 700

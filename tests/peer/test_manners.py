@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import Answer, Peer
-from zlb.protocols.verification.certificate import decode
+from zlb.protocols.search.verification.certificate import decode
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.processes import Answer, Peer, Process
-from zlb.protocols.verification.certificate import Certificate, decode
+from zlb.protocols.search.verification.certificate import Certificate, decode
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
 from zlb.membership.grid_target import GridTarget
 from zlb.peer.run_peer import PeerOptions, PeerStarted, run_peer
-from zlb.protocols.scheduling.checkpoints import ResumedState
+from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.search.direct_search import coordinate
 from zlb.search.request import SearchRequest
 from zlb.wire import values

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from tests.support.held_leases import find_lessors
 from zlb.core.limits import MS, SECOND
-from zlb.protocols.worker import lease_requests
+from zlb.protocols.search.worker import lease_requests
 from zlb.sim.engine.protocol_thread import COLD_NS_MAX, RECEIVE_NS, SEND_NS, STEP_NS, ProtocolThread
 from zlb.sim.engine.world import WorldObserver
 from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers

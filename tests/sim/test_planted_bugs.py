@@ -25,8 +25,8 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Searched
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
-from zlb.protocols.scheduling.ledger import Lease, LedgerUpdate, UnverifiedWork
-from zlb.protocols.worker.held_leases import ForwardedReport, HeldJob, StartedRun
+from zlb.protocols.search.coordinator.ledger import Lease, LedgerUpdate, UnverifiedWork
+from zlb.protocols.search.worker.held_leases import ForwardedReport, HeldJob, StartedRun
 from zlb.wire.messages import ErrorReply, LeaseReport, TaskAck, TaskReport, TaskRequest, TaskShrink, to_wire
 
 SEEDS = 300

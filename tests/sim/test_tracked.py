@@ -15,14 +15,14 @@ from tests.simulated.scenario import ScenarioFailure
 from zlb.core import ids
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
-from zlb.protocols.scheduling import assigned_jobs as coordinators_module
-from zlb.protocols.scheduling.assigned_jobs import AssignedJobs
-from zlb.protocols.scheduling.checkpoints import CheckpointBuffer
-from zlb.protocols.scheduling.coordinator import Coordinator
+from zlb.protocols.search.coordinator import assigned_jobs as coordinators_module
+from zlb.protocols.search.coordinator.assigned_jobs import AssignedJobs
+from zlb.protocols.search.coordinator.checkpoints import CheckpointBuffer
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.worker.held_leases import HeldJob
 from zlb.protocols.tracker import registry as registry_module
 from zlb.protocols.tracker.commands import Denied
 from zlb.protocols.tracker.registry import JobEntry
-from zlb.protocols.worker.held_leases import HeldJob
 from zlb.wire.tracker_messages import Roster
 
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -116,7 +116,7 @@ def an_acknowledgement_overtakes_hits(patch: pytest.MonkeyPatch) -> None:
         return take(self)._replace(reports=reports)
 
     patch.setattr(CheckpointBuffer, "take", early)
-    patch.setattr("zlb.protocols.scheduling.checkpoints.SPANS_PER_CHECKPOINT_MAX", 2)
+    patch.setattr("zlb.protocols.search.coordinator.checkpoints.SPANS_PER_CHECKPOINT_MAX", 2)
 
 
 def adverts_are_numbered_by_job(patch: pytest.MonkeyPatch) -> None:

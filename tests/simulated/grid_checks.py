@@ -20,7 +20,7 @@ from zlb.core.work import SearchJob, StopRule
 from zlb.nodes.linked_node import LinkedNode
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
-from zlb.protocols.scheduling.quorum_ledger import QuorumLedger
+from zlb.protocols.search.coordinator.quorum_ledger import QuorumLedger
 from zlb.sim.engine.faults import Faults
 from zlb.sim.engine.known_hits import KnownHits, digest
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver

@@ -11,7 +11,7 @@ from zlb.core.message import Message
 from zlb.core.work import Oracle, StopRule
 from zlb.protocols.membership.cluster_identity import ClusterIdentity
 from zlb.protocols.raft.sessions import Sessions
-from zlb.protocols.scheduling.assigned_jobs import AssignedJobs
+from zlb.protocols.search.coordinator.assigned_jobs import AssignedJobs
 from zlb.protocols.tracker import commands as c
 from zlb.protocols.tracker import queries
 from zlb.protocols.tracker.client import TrackerClient

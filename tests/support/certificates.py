@@ -5,8 +5,8 @@ from pathlib import Path
 from zlb.core.ids import JobId, NodeId
 from zlb.core.work import Hit, Row, SearchJob, StopRule
 from zlb.kernels.hashes.kernel import SHA256
-from zlb.protocols.verification.certificate import Certificate
-from zlb.protocols.verification.samples import share_pattern, share_word
+from zlb.protocols.search.verification.certificate import Certificate
+from zlb.protocols.search.verification.samples import share_pattern, share_word
 from zlb.search import certificate_writer
 from zlb.wire import values
 

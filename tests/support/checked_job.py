@@ -10,9 +10,9 @@ from zlb.core.events import HitFound, JobEnded, WorkerAccused
 from zlb.core.ids import JobId, NodeId, Span
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import Oracle, SearchJob, StopRule
-from zlb.protocols.scheduling.coordinator import Coordinator
-from zlb.protocols.scheduling.ledger import Lease
-from zlb.protocols.verification.trust import Trust
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.coordinator.ledger import Lease
+from zlb.protocols.search.verification.trust import Trust
 from zlb.wire.messages import (
     LeaseReport,
     TaskReport,

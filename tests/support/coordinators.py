@@ -8,7 +8,7 @@ from zlb.core.effects import Effect, Emit, Send
 from zlb.core.ids import JobId, NodeId, Span
 from zlb.core.limits import MS
 from zlb.core.work import Oracle, SearchJob, StopRule
-from zlb.protocols.scheduling.coordinator import Coordinator
+from zlb.protocols.search.coordinator.coordinator import Coordinator
 from zlb.wire.messages import (
     LeaseReport,
     TaskReport,

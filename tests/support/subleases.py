@@ -11,7 +11,7 @@ from zlb.core.events import Notice
 from zlb.core.ids import JobId, NodeId, RunId
 from zlb.core.limits import MS
 from zlb.core.work import Hit, Oracle, Searched, SearchRange
-from zlb.protocols.worker.worker import Worker
+from zlb.protocols.search.worker.worker import Worker
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import (
     JobAdvert,

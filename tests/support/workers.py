@@ -13,7 +13,7 @@ from zlb.core.limits import (
     MS,
 )
 from zlb.core.work import Hit, Outcome, Searched, SearchRange
-from zlb.protocols.worker.worker import Worker
+from zlb.protocols.search.worker.worker import Worker
 from zlb.wire.messages import (
     JobAdvert,
     JobSpec,

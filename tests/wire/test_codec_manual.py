@@ -19,9 +19,9 @@ from zlb.core.files import FileResult, Operation
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Advert
 from zlb.core.replica import Entry, EntryKind
+from zlb.protocols.search.worker.lease_reports import KEPT_NS
 from zlb.protocols.tracker.leader_duties import LEASE_NS
 from zlb.protocols.tracker.registration import HEARTBEAT_NS
-from zlb.protocols.worker.lease_reports import KEPT_NS
 from zlb.wire import values
 from zlb.wire.balancing_messages import SentTask, TaskResult
 from zlb.wire.codec import KINDS

@@ -206,7 +206,7 @@ class Rate(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """A record of the evidence about a peer, as `protocols.verification.trust.Trust` counts it."""
+    """A record of the evidence about a peer, as `protocols.search.verification.trust.Trust` counts it."""
 
     node: NodeId
     correct_good: float

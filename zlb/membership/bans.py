@@ -13,7 +13,7 @@ from zlb.core.limits import BANS_PER_JOB_MAX
 from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.state_dir import State
 from zlb.membership.grid_files import change_record, read_record
-from zlb.protocols.verification.trust import STRANGER, list_distrusted, read_standing
+from zlb.protocols.search.verification.trust import STRANGER, list_distrusted, read_standing
 
 FILE = "bans.json"
 LOW_TRUST = "it has failed checks of searches, or of calls before zlb 0.4.0"

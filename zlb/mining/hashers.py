@@ -41,7 +41,7 @@ from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.headers import HASHES, HeaderTemplate, Solution
 from zlb.protocols.mining.job_sequence import JobSequence, MiningJob
 from zlb.protocols.mining.window import LOCAL_WORKER
-from zlb.protocols.verification.trust import read_standing
+from zlb.protocols.search.verification.trust import read_standing
 from zlb.search.local_worker import make_local_worker
 from zlb.search.request import SearchRequest
 from zlb.wire.mining_messages import MiningAnnouncement, PayoutTerms

@@ -19,7 +19,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Outcome, Searched, SearchRange
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
-from zlb.protocols.worker.worker import Worker
+from zlb.protocols.search.worker.worker import Worker
 from zlb.wire.messages import Goodbye, JobAdvert, JobClosed, JobSpec, TaskReport, TaskRequest
 
 SLICE_NS = SECOND

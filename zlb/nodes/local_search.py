@@ -16,8 +16,8 @@ from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Outcome
-from zlb.protocols.scheduling.coordinator import Coordinator
-from zlb.protocols.worker.worker import Worker
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.worker.worker import Worker
 from zlb.wire.messages import TaskReport, TaskRequest
 
 PAUSE_NS = SECOND

@@ -17,8 +17,8 @@ from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.membership.links import Links
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.job_sequence import JobSequence, MiningJob
-from zlb.protocols.scheduling.coordinator import Coordinator
-from zlb.protocols.worker.worker import Worker
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.worker.worker import Worker
 from zlb.wire.messages import TaskReport, TaskRequest
 from zlb.wire.mining_messages import PayoutClaim
 from zlb.wire.status_messages import AccountStatus, MiningStatus, NodeStatus

@@ -23,8 +23,8 @@ from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.jobs.access import Access, find_access
 from zlb.protocols.membership.permissions import GridRole, LocalRole, Operation, permits
-from zlb.protocols.scheduling.coordinator import Coordinator
-from zlb.protocols.scheduling.job_status import describe_job
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.coordinator.job_status import describe_job
 from zlb.wire import codec
 from zlb.wire.capabilities import Capability
 from zlb.wire.messages import ErrorReply, Goodbye, JobAdvert, TaskReport, TaskRequest

@@ -63,14 +63,14 @@ from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
 from zlb.protocols.membership.partial_view import PartialView
 from zlb.protocols.membership.permissions import Operation, permits
-from zlb.protocols.scheduling.assigned_jobs import AssignedJobs
-from zlb.protocols.scheduling.coordinator import Coordinator
+from zlb.protocols.search.coordinator.assigned_jobs import AssignedJobs
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.verification.trust import Trust
+from zlb.protocols.search.worker.worker import Worker
 from zlb.protocols.tracker import commands
 from zlb.protocols.tracker.client import TrackerClient
 from zlb.protocols.tracker.registration import Registration
 from zlb.protocols.transfer.task_data import TaskData
-from zlb.protocols.verification.trust import Trust
-from zlb.protocols.worker.worker import Worker
 from zlb.wire import values
 from zlb.wire.balancing_messages import (
     TasksCancel,

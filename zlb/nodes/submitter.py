@@ -25,9 +25,9 @@ from zlb.core.message import Message
 from zlb.core.work import Oracle, SearchJob
 from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.membership.links import Links
-from zlb.protocols.scheduling.checkpoints import ResumedState
-from zlb.protocols.scheduling.coordinator import NOTHING_DONE, Coordinator
-from zlb.protocols.verification.trust import Trust
+from zlb.protocols.search.coordinator.checkpoints import ResumedState
+from zlb.protocols.search.coordinator.coordinator import NOTHING_DONE, Coordinator
+from zlb.protocols.search.verification.trust import Trust
 from zlb.wire.messages import ErrorReply, TaskReport, TaskRequest
 from zlb.wire.transport_messages import TransferProgress
 

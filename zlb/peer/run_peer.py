@@ -45,7 +45,7 @@ from zlb.peer.member_peer import apply_settings, mention_known_peers
 from zlb.peer.peer_options import PeerOptions as PeerOptions
 from zlb.protocols.calls.peer import HostEvent
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
-from zlb.protocols.verification.trust import read_standing
+from zlb.protocols.search.verification.trust import read_standing
 from zlb.search.local_worker import connect_devices
 from zlb.search.result_checker import checker
 from zlb.tracker.known_clusters import ClusterRecorder

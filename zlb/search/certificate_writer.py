@@ -19,7 +19,7 @@ from zlb.search.request import SearchRequest
 from zlb.search.result_checker import checker
 
 if TYPE_CHECKING:
-    from zlb.protocols.verification.certificate import Certificate
+    from zlb.protocols.search.verification.certificate import Certificate
 
 MODE = 0o666
 """Less what the user's umask takes away: a certificate is made to be shown."""
@@ -54,9 +54,9 @@ class CertificateWriter:
         return keep_hits
 
     def write(self, ended: JobEnded) -> None:
-        from zlb.protocols.verification.certificate import Certificate
-        from zlb.protocols.verification.coverage_rows import unify_patterns
-        from zlb.protocols.verification.samples import share_word
+        from zlb.protocols.search.verification.certificate import Certificate
+        from zlb.protocols.search.verification.coverage_rows import unify_patterns
+        from zlb.protocols.search.verification.samples import share_word
 
         job, rows = self._job, ended.rows
         if self._word is not None:
@@ -101,7 +101,7 @@ def write(path: Path, certificate: Certificate, state_dir: Path) -> None:
     Raises `ZlbError` if it cannot be signed, written, or read again.
     """
     from zlb.membership.signing_key import own_key
-    from zlb.protocols.verification.certificate import CertificateError, decode, encode
+    from zlb.protocols.search.verification.certificate import CertificateError, decode, encode
 
     key = own_key(state_dir)
     certificate = certificate._replace(

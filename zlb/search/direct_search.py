@@ -24,7 +24,7 @@ from zlb.drivers.runtime import OnEvent, count_cores, run_reactor
 from zlb.drivers.state_dir import State, new_identity
 from zlb.drivers.stop_token import StopToken
 from zlb.membership.grid_target import GridTarget
-from zlb.protocols.scheduling.checkpoints import ResumedState
+from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
 from zlb.search.run import SearchRun
@@ -120,7 +120,7 @@ def _prepare_for_peers(
     from zlb.membership.connections import open_bus
     from zlb.membership.host_routes import warn_of_down_hosts
     from zlb.nodes.submitter import Submitter
-    from zlb.protocols.verification.trust import read_standing
+    from zlb.protocols.search.verification.trust import read_standing
 
     job = request.job
     target = request.target
@@ -149,7 +149,7 @@ def _prepare_for_peers(
 def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, watch: OnEvent) -> Reactor:
     """No rate is measured first: subjobs start small and grow quickly."""
     from zlb.nodes.local_search import LocalSearch
-    from zlb.protocols.scheduling.coordinator import Coordinator
+    from zlb.protocols.search.coordinator.coordinator import Coordinator
     from zlb.search.local_worker import make_local_worker
 
     job = request.job

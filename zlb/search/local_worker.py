@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from zlb.core.config import WorkerConfig
 from zlb.core.ids import NodeId
 from zlb.membership.grid_target import GridTarget
-from zlb.protocols.worker.worker import Worker
+from zlb.protocols.search.worker.worker import Worker
 
 
 def make_local_worker(me: NodeId, incarnation: int, config: WorkerConfig, target: GridTarget) -> Worker:

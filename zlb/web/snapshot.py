@@ -32,7 +32,7 @@ from zlb.nodes.observer import PeerWatched
 from zlb.nodes.program_board import ProgramJob
 from zlb.protocols.jobs.access import hide_items
 from zlb.protocols.membership.admission import name_node
-from zlb.protocols.scheduling.range_map import DONE, FLAG_BITS, LEASED, REDONE
+from zlb.protocols.search.coordinator.range_map import DONE, FLAG_BITS, LEASED, REDONE
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.web.grid_link import ENDED_SHOWN, Hits, TrackerPoll

@@ -142,6 +142,6 @@ class JobStatus(Message, frozen=True):
     workers: Annotated[tuple[WorkerStatus, ...], Meta(max_length=limits.STATUS_WORKERS_MAX)]
     cell_size: Count
     cells: Annotated[tuple[Count, ...], Meta(max_length=limits.MAP_CELLS)]
-    """See `protocols.scheduling.range_map`."""
+    """See `protocols.search.coordinator.range_map`."""
     params: Annotated[bytes, Meta(max_length=limits.STATUS_PARAMS_BYTES_MAX)] = b""
     """The kernel's parameters; empty if they are longer."""

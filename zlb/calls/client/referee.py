@@ -20,7 +20,7 @@ from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.drivers.dns import resolve_now
 from zlb.drivers.state_dir import State
 from zlb.membership.bans import Ban, list_bans, save_ban
-from zlb.protocols.verification.trust import PROBATION, STRANGER, Trust, read_standing
+from zlb.protocols.search.verification.trust import PROBATION, STRANGER, Trust, read_standing
 
 log = logging.getLogger("zlb")
 

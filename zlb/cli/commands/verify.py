@@ -21,8 +21,8 @@ from zlb.drivers.input_files import UnreadableInput, read_chunks
 from zlb.search.result_checker import checker
 
 if TYPE_CHECKING:
-    from zlb.protocols.verification.certificate import SignedCertificate
-    from zlb.protocols.verification.certificate_check import CertificateVerdict, Tally
+    from zlb.protocols.search.verification.certificate import SignedCertificate
+    from zlb.protocols.search.verification.certificate_check import CertificateVerdict, Tally
 
 SHOWN_MAX = 20
 """Faults, and peers, that people are shown; programs get all."""
@@ -90,7 +90,7 @@ def verify(ctx: click.Context, /, **given: Any) -> None:
 
     The job's kernel must be installed.
     """
-    from zlb.protocols.verification import certificate_check
+    from zlb.protocols.search.verification import certificate_check
 
     try:
         signed = _read_certificate(given["file"])
@@ -122,7 +122,11 @@ def verify(ctx: click.Context, /, **given: Any) -> None:
 
 def _read_certificate(path: Path) -> SignedCertificate:
     """Undo what mail and editors do to a file. The signature then shows whether the result is what was signed."""
-    from zlb.protocols.verification.certificate import CERTIFICATE_BYTES_MAX, CertificateError, decode_records
+    from zlb.protocols.search.verification.certificate import (
+        CERTIFICATE_BYTES_MAX,
+        CertificateError,
+        decode_records,
+    )
 
     chunks = read_chunks(path, CERTIFICATE_BYTES_MAX)
     file_lines: list[int] = []
@@ -177,7 +181,7 @@ def _check_signature(
 
 def _describe(signed: SignedCertificate, signature: Signature, found: CertificateVerdict) -> list[str]:
     """The verdict for people."""
-    from zlb.protocols.verification.certificate import time_text
+    from zlb.protocols.search.verification.certificate import time_text
 
     certificate = signed.certificate
     started = time_text(certificate.started_unix_ns)[:19]
@@ -276,7 +280,7 @@ def _explain_verdict(found: CertificateVerdict) -> str:
 
 def _as_json(signed: SignedCertificate, signature: Signature, found: CertificateVerdict) -> str:
     """The verdict as one JSON object, see docs/reference/json.md."""
-    from zlb.protocols.verification.certificate import time_text
+    from zlb.protocols.search.verification.certificate import time_text
 
     certificate = signed.certificate
     return shared.as_json(

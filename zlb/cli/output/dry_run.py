@@ -17,7 +17,7 @@ from zlb.core.config import CoordinatorConfig, Method, Scheme
 from zlb.core.errors import ZlbError
 from zlb.core.limits import SECOND
 from zlb.nodes.peer_survey import PeerSeen
-from zlb.protocols.scheduling.chunk_size import ChunkSizer
+from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
 from zlb.search.key_space import find_left_out
 from zlb.search.puzzle_params import count_listed
 from zlb.search.request import DEFAULT_KERNEL, SearchRequest

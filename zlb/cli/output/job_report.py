@@ -34,7 +34,7 @@ from zlb.core.events import (
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.work import StopRule, is_named_task
-from zlb.protocols.verification.credit import split
+from zlb.protocols.search.verification.credit import split
 from zlb.search.key_space import find_left_out
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, SearchRun

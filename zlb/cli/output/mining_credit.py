@@ -6,7 +6,7 @@ from zlb.cli.options.command import as_json
 from zlb.core import humanize
 from zlb.mining.store import MiningReport
 from zlb.protocols.mining.addresses import POOL
-from zlb.protocols.verification.credit import split
+from zlb.protocols.search.verification.credit import split
 
 HEAD = ("CHAIN", "ADDRESS", "HASHES", "OWED (SAT)", "PAID (SAT)", "WORKERS")
 WORKERS_SHOWN = 3

@@ -15,9 +15,9 @@ from zlb.core.limits import SECOND
 from zlb.core.machine_names import name_nodes
 from zlb.nodes.observer import PeerWatched
 from zlb.nodes.peer_survey import PeerSeen
+from zlb.protocols.search.verification.credit import MILLION, split
 from zlb.protocols.tracker.commands import OPEN
 from zlb.protocols.tracker.queries import CreditLine, JobLine, PeerLine
-from zlb.protocols.verification.credit import MILLION, split
 from zlb.search.request import SearchRequest
 
 JOB_HEAD = ("JOB", "STATUS", "DONE", "HITS", "PRIORITY", "MACHINE", "SUBMITTED", "NAME")

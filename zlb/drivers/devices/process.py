@@ -6,7 +6,7 @@
                                     watchdog: kills a child that has runs and stays silent
 ```
 
-When a device has such a process is decided in `protocols.worker.device_life`.
+When a device has such a process is decided in `protocols.search.worker.device_life`.
 """
 
 from __future__ import annotations

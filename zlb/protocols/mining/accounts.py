@@ -18,7 +18,7 @@ from msgspec import Struct
 from zlb.core.limits import PAYOUT_ACCOUNTS_MAX
 from zlb.protocols.mining.payouts import plan_payouts
 from zlb.protocols.mining.window import Account, WorkWindow
-from zlb.protocols.verification.credit import split
+from zlb.protocols.search.verification.credit import split
 from zlb.wire.mining_messages import PayoutTerms, WindowRow
 
 WEIGHT_BITS = 63

@@ -27,9 +27,9 @@ from zlb.core.work import Oracle, SearchJob, Standing
 from zlb.protocols.membership.admission import Verify
 from zlb.protocols.mining.addresses import parse_address
 from zlb.protocols.mining.volunteer import claim_payload
-from zlb.protocols.scheduling.coordinator import Coordinator
-from zlb.protocols.verification.samples import CountTest
-from zlb.protocols.verification.trust import Trust, read_standing
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.verification.samples import CountTest
+from zlb.protocols.search.verification.trust import Trust, read_standing
 from zlb.wire.messages import JobClosed, TaskReport, TaskRequest
 from zlb.wire.mining_messages import PayoutClaim
 

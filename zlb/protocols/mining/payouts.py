@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from zlb.protocols.verification.credit import split
+from zlb.protocols.search.verification.credit import split
 from zlb.wire.mining_messages import PayoutTerms
 
 DUST_SATOSHIS_PER_BYTE = 3

@@ -14,7 +14,7 @@ from zlb.core.config import SearchOptions
 from zlb.core.ids import NodeId, Span
 from zlb.core.message import Count, Name, Text, Where, Word
 from zlb.core.work import Pattern, Row, StopRule
-from zlb.protocols.verification.credit import CHANGE_MAX
+from zlb.protocols.search.verification.credit import CHANGE_MAX
 from zlb.wire.feed_messages import Subscription
 
 T = TypeVar("T")

@@ -14,6 +14,8 @@ from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import CREDITED_MAX, CREDITED_TOLD_MAX, HITS_PER_REPORT_MAX, ROWS_BYTES_MAX
 from zlb.core.message import Count, Name
 from zlb.core.work import StopRule, count_fitting
+from zlb.protocols.search.verification.coverage_rows import take_page
+from zlb.protocols.search.verification.credit import OTHERS, add_changes
 from zlb.protocols.tracker.commands import (
     Accusation,
     Denied,
@@ -29,8 +31,6 @@ from zlb.protocols.tracker.commands import (
     wire_row,
 )
 from zlb.protocols.tracker.registry import JobEntry, Registry
-from zlb.protocols.verification.coverage_rows import take_page
-from zlb.protocols.verification.credit import OTHERS, add_changes
 from zlb.wire.feed_messages import Subscription
 
 T = TypeVar("T")

@@ -22,6 +22,8 @@ from zlb.core.formats import StoredFormat, Versioned
 from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import StopRule
+from zlb.protocols.search.verification.coverage_rows import CoverageRows
+from zlb.protocols.search.verification.credit import add_changes
 from zlb.protocols.tracker.commands import (
     CANCELLING,
     OPEN,
@@ -51,8 +53,6 @@ from zlb.protocols.tracker.commands import (
     wire_row,
     write_spans,
 )
-from zlb.protocols.verification.coverage_rows import CoverageRows
-from zlb.protocols.verification.credit import add_changes
 from zlb.wire.feed_messages import Subscription
 
 SNAPSHOT_FORMAT = StoredFormat("tracker snapshot", 2)

@@ -21,8 +21,8 @@ from zlb.core.events import Event, HitFound, WorkerAccused
 from zlb.core.ids import LeaseId, NodeId
 from zlb.core.limits import PATTERNS_MAX, SECOND
 from zlb.core.message import Message
-from zlb.protocols.scheduling.ledger import Lease
-from zlb.protocols.verification.authors import split_by_author
+from zlb.protocols.search.coordinator.ledger import Lease
+from zlb.protocols.search.verification.authors import split_by_author
 from zlb.sim.engine.faults import stream
 from zlb.sim.engine.world import SimulatedMachine, WorldObserver
 from zlb.sim.scenarios.cheaters import SimulatedCheat

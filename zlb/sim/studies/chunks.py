@@ -19,8 +19,8 @@ from typing import Annotated, Any, NamedTuple
 
 from zlb.core.config import CoordinatorConfig
 from zlb.core.limits import MS, SECOND
-from zlb.protocols.scheduling.chunk_size import SMOOTHING, ChunkSizer
-from zlb.protocols.scheduling.lease_scheduler import SPLIT_RTTS
+from zlb.protocols.search.coordinator.chunk_size import SMOOTHING, ChunkSizer
+from zlb.protocols.search.coordinator.lease_scheduler import SPLIT_RTTS
 from zlb.sim.engine.cpu_speed import SIGMA, CpuSpeed, DisturbedSpeed, SteadySpeed, draw_lognormal
 from zlb.sim.engine.faults import stream
 from zlb.sim.studies.plots import label_log_bars, mark_bars
@@ -132,7 +132,7 @@ def factoring(x: float, prefetches: bool = True, steals: bool = False, name: str
 
 
 def production() -> SizingRule:
-    """Return the rule of zlb's coordinators, see `protocols.scheduling.chunk_size` and `lease_scheduler`."""
+    """Return the rule of zlb's coordinators, see `protocols.search.coordinator.chunk_size` and `lease_scheduler`."""
 
     def size(one: ModelWorker, left: int, power: float, _work: TotalWork) -> float:
         return one.sizer.next_count(left, power, one.rtt_ns)

@@ -15,7 +15,7 @@ import { find, resize, show, table, tint } from "./widgets.js";
  *   submitted: ?string, uncollected: boolean}} Job
  */
 
-// As in protocols/scheduling/range_map.py.
+// As in protocols/search/coordinator/range_map.py.
 const FLAGS = ["leased", "done", "redone"];
 const LEGEND_MAX = 10;
 const EXPANDED_MAX = 3;

@@ -1,0 +1,417 @@
+"""The jobs that the tracker has assigned to this peer. It saves their progress at the tracker in checkpoints.
+
+```
+ roster names us ─► ResumeJob ─► Coordinator ─► Checkpoint (at most one a second, one at a time) ─► TASK_ACK kept
+ roster names another, STALE ─► forgotten             job ended ─► last Checkpoint ─► Finish ─► JOB_CLOSED
+```
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from zlb.core import limits
+from zlb.core.effects import Effect, Emit, Persist
+from zlb.core.events import Answered, JobEnded, JobProgress, Notice, WorkerAccused
+from zlb.core.humanize import clip
+from zlb.core.ids import JobId, NodeId
+from zlb.core.limits import MS, SECOND
+from zlb.core.message import Message
+from zlb.core.node import Core
+from zlb.core.timers import NEVER
+from zlb.core.work import Checker, Hit, SearchJob, Standing
+from zlb.protocols.search.coordinator.checkpoints import CheckpointDelta, ResumedState
+from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.verification.credit import Change, add_changes, find_changes
+from zlb.protocols.search.verification.trust import Trust, read_standing
+from zlb.protocols.tracker import commands, queries
+from zlb.protocols.tracker.client import TrackerClient
+from zlb.protocols.tracker.commands import Accusation, Checkpoint, Command, Denied, Finish, Status
+from zlb.wire.messages import JobClosed, TaskReport, TaskRequest
+from zlb.wire.tracker_messages import AskKind, AskOutcome, Roster
+from zlb.wire.transport_messages import TransferProgress
+
+CHECKPOINT_NS = 1 * SECOND
+"""The time between two checkpoints of a job. Longer: a smaller log, and workers keep results longer."""
+SHORTEST_NS_PER_WORKER = 3 * MS
+"""Unlike a submitter, a peer may be linked with a thousand volunteers. Their short first and last leases would overload
+it just when the members that serve all other volunteers need theirs."""
+
+
+@dataclass(slots=True)
+class _AssignedJob:
+    """An assigned job in one epoch. `coordinator` is None until the tracker has sent its state."""
+
+    epoch: int
+    status: str
+    priority: int
+    number: int
+    """The number of its pending ask; 0: none."""
+    coordinator: Coordinator | None = None
+    delta: CheckpointDelta | None = None
+    """The content of the pending checkpoint."""
+    credit: dict[NodeId, int] = field(default_factory=dict)
+    """The credit of workers, as saved in checkpoints."""
+    accused: list[Accusation] = field(default_factory=list)
+    """Those that no checkpoint has carried yet."""
+    checkpoint_at: int = NEVER
+    finish: Finish | None = None
+    """Once the job has ended: what remains to be said."""
+    finishing: bool = False
+    cancelling: bool = False
+
+
+class AssignedJobs(Core):
+    """A core that coordinates the jobs that `on_roster` assigns to `me` in this `incarnation`.
+
+    It asks by `tracker_client`.
+    """
+
+    def __init__(
+        self,
+        me: NodeId,
+        incarnation: int,
+        checker: Checker,
+        tracker_client: TrackerClient,
+        rng: random.Random,
+        sequence: Iterator[int] | None = None,
+        trust: dict[NodeId, Trust] | None = None,
+    ) -> None:
+        super().__init__()
+        self.me = me
+        self.incarnation = incarnation
+        self.tracker_client = tracker_client
+        self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
+        """See `LeaseServer.is_trusted_hub`."""
+        self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
+        """See `LeaseServer.runs_puzzles`."""
+        self._checker = checker
+        self._rng = rng
+        self._trust = {} if trust is None else trust
+        """The evidence about workers from jobs here."""
+        self._assigned: dict[JobId, _AssignedJob] = {}
+        self._neighbours: dict[NodeId, None] = {me: None}
+        """Nodes that may work for us, including ourselves."""
+        self._over: OrderedDict[JobId, str] = OrderedDict()
+        """The final status of our last jobs, for workers that have not heard of it."""
+        self._sequence = itertools.count(1) if sequence is None else sequence
+        """Numbers the adverts of all jobs and epochs: receivers know only which of our adverts is the newest."""
+        self._numbers = itertools.count(1)
+        """Numbers all checkpoints: a job that is assigned again in the same epoch continues with higher numbers."""
+        self._stopping = False
+
+    @property
+    def jobs(self) -> list[JobId]:
+        """The assigned jobs."""
+        return list(self._assigned)
+
+    @property
+    def drained(self) -> bool:
+        """Whether the tracker's log has everything that we know."""
+        return not any(
+            assigned.number or (assigned.coordinator is not None and assigned.coordinator.checkpoints)
+            for assigned in self._assigned.values()
+        )
+
+    def coordinator(self, job: JobId) -> Coordinator | None:
+        """Return the coordinator of a job; None if it is not assigned to us, or has not begun."""
+        assigned = self._assigned.get(job)
+        return None if assigned is None else assigned.coordinator
+
+    def deadline(self) -> int:
+        """Return the earliest deadline of all coordinators and checkpoints, in ns."""
+        at = NEVER
+        for assigned in self._assigned.values():
+            if assigned.coordinator is not None:
+                at = min(at, assigned.coordinator.deadline())
+                if not assigned.number:
+                    at = min(at, assigned.checkpoint_at)
+        return at
+
+    # -- events
+
+    def on_roster(self, now: int, roster: Roster) -> list[Effect]:
+        """Begin with newly assigned jobs, and drop those that are over or assigned to others."""
+        mine = {
+            JobId(job.job): job
+            for job in roster.jobs
+            if (job.node, job.incarnation) == (self.me, self.incarnation)
+        }
+        open_jobs = {job.job for job in roster.jobs}
+        for job, assigned in list(self._assigned.items()):
+            if job not in mine or mine[job].epoch != assigned.epoch:
+                self._drop(job, assigned, over=job not in open_jobs)
+        for job, told in mine.items():
+            known = self._assigned.get(job)
+            if known is None and self._stopping:
+                continue
+            if known is None:
+                number = self.tracker_client.ask(
+                    now, AskKind.QUERY, commands.pack(queries.ResumeJob(job, told.epoch))
+                )
+                self._assigned[job] = _AssignedJob(
+                    told.epoch, told.status, told.priority, number, cancelling=told.cancelling
+                )
+                continue
+            known.status = told.status
+            known.priority = told.priority
+            known.cancelling = told.cancelling
+            if known.coordinator is not None:
+                self._steer(now, known, known.coordinator)
+        return self.flush()
+
+    def on_answered(self, now: int, answer: Answered) -> bool:
+        """Handle an answer of the tracker. Return whether it was for us; effects come with the next `flush`."""
+        for job, assigned in self._assigned.items():
+            if assigned.number == answer.number:
+                assigned.number = 0
+                self._on_answer(now, job, assigned, answer)
+                return True
+        return False
+
+    def on_tick(self, now: int) -> list[Effect]:
+        """Do what is due."""
+        for job, assigned in list(self._assigned.items()):
+            coordinator = assigned.coordinator
+            if coordinator is None:
+                continue
+            if now >= coordinator.deadline():
+                self._absorb(now, job, assigned, coordinator.on_tick(now))
+                self._schedule(now, assigned, coordinator)
+            if now >= assigned.checkpoint_at and not assigned.number:
+                self._checkpoint(now, job, assigned, coordinator)
+        return self.flush()
+
+    def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect] | None:
+        """Handle a worker's request or report. Return None if the job was never assigned to us."""
+        assert isinstance(message, TaskRequest | TaskReport)
+        job = JobId(message.job)
+        assigned = self._assigned.get(job)
+        if assigned is None and job in self._over:
+            self._send(src, JobClosed(message.job, self._over[job]))
+            return self.flush()
+        if assigned is None or assigned.coordinator is None:
+            return None
+        self._absorb(now, job, assigned, assigned.coordinator.on_message(now, src, message))
+        self._schedule(now, assigned, assigned.coordinator)
+        return self.flush()
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        for assigned in self._assigned.values():
+            if assigned.coordinator is not None:
+                assigned.coordinator.supervisor.on_progress(now, src, progress)
+
+    def on_neighbour(self, now: int, node: NodeId) -> list[Effect]:
+        """Advertise all jobs to a new neighbour."""
+        self._neighbours[node] = None
+        for job, assigned in self._assigned.items():
+            if assigned.coordinator is not None:
+                self._absorb(now, job, assigned, assigned.coordinator.on_neighbour(now, node))
+        return self.flush()
+
+    def on_lost(self, now: int, node: NodeId, is_silent: bool = False) -> list[Effect]:
+        """End the leases of a neighbour that is gone."""
+        self._neighbours.pop(node, None)
+        for job, assigned in self._assigned.items():
+            if assigned.coordinator is not None:
+                self._absorb(now, job, assigned, assigned.coordinator.on_lost(now, node, is_silent))
+        return self.flush()
+
+    def on_stop(self, now: int) -> list[Effect]:
+        """Lease nothing more, and save what we know, and still hear, in the tracker's log."""
+        self._stopping = True
+        for assigned in self._assigned.values():
+            if assigned.coordinator is not None:
+                self._steer(now, assigned, assigned.coordinator)
+                if assigned.coordinator.checkpoints:
+                    assigned.checkpoint_at = now
+        return self.on_tick(now)
+
+    # -- asking the tracker
+
+    def _on_answer(self, now: int, job: JobId, assigned: _AssignedJob, answer: Answered) -> None:
+        if AskOutcome(answer.outcome) is not AskOutcome.DONE:
+            self._emit(
+                Notice(f"job {job}: the tracker refused an update with {AskOutcome(answer.outcome).name}")
+            )
+            del self._assigned[job]
+            return
+        if assigned.coordinator is None and not assigned.finishing:
+            resumed = queries.ResumeJob.read(answer.payload)
+            if isinstance(resumed, Denied) or resumed.status not in commands.OPEN:
+                del self._assigned[job]
+            else:
+                self._begin(now, job, assigned, resumed)
+            return
+        ok, why = commands.unpack_result(answer.payload)
+        if why in (Denied.TOO_MANY_HITS, Denied.RESULTS_TOO_LARGE):
+            assigned.finish = Finish(job, assigned.epoch, Status.FAILED, str(why))
+            assigned.finishing = True
+            assigned.number = self._tell(now, assigned.finish)
+        elif not ok:
+            self._emit(Notice(f"no longer coordinating job {job}: {why}"))
+            self._drop(job, assigned, over=why in (Denied.ENDED, Denied.NO_SUCH_JOB))
+        elif assigned.finishing:
+            self._drop(job, assigned, over=True)
+        else:
+            delta, assigned.delta = assigned.delta, None
+            coordinator = assigned.coordinator
+            has_rows = why
+            assert delta is not None and coordinator is not None
+            if not has_rows:
+                coordinator.drop_coverage()
+            self._absorb(now, job, assigned, coordinator.on_kept(delta.reports))
+            if delta.cut and coordinator.checkpoints:
+                assigned.checkpoint_at = now
+            self._schedule(now, assigned, coordinator)
+
+    def _begin(self, now: int, job: JobId, assigned: _AssignedJob, resumed: queries.Resumption) -> None:
+        spec = resumed.spec
+        spans = commands.read_spans(spec.spans)
+        oracle = self._checker(spec.kernel, spec.params, spans)
+        if isinstance(oracle, str):
+            finish = Finish(job, assigned.epoch, Status.FAILED, oracle[: limits.TEXT_BYTES_MAX])
+            assigned.finishing = True
+            assigned.number = self._tell(now, finish)
+            return
+        lowest = None if resumed.lowest is None else Hit(*resumed.lowest)
+        coordinator = Coordinator(
+            self.me,
+            self.incarnation,
+            SearchJob(job, spec.kernel, spec.params, spans, spec.rule, spec.hits_wanted),
+            oracle,
+            replace(
+                spec.coordinator,
+                progress_ns=NEVER,
+                remembers=True,
+                shortest_ns_per_worker=SHORTEST_NS_PER_WORKER,
+            ),
+            self._rng,
+            assigned.epoch,
+            ResumedState(
+                commands.read_spans(resumed.done),
+                resumed.hits,
+                lowest,
+                resumed.tested,
+                resumed.recomputed,
+                resumed.loose,
+            ),
+            self._sequence,
+            self._trust,
+        )
+        coordinator.supervisor.is_trusted_hub = self.is_trusted_hub
+        coordinator.supervisor.runs_puzzles = self.runs_puzzles
+        for accusation in resumed.accused:
+            coordinator.supervisor.bans.add(NodeId(accusation.node), accusation.is_browser)
+        assigned.coordinator = coordinator
+        self._emit(Notice(f"coordinates job {job}, epoch {assigned.epoch}"))
+        self._absorb(now, job, assigned, coordinator.on_start(now))
+        self._steer(now, assigned, coordinator)
+        for node in self._neighbours:
+            self._absorb(now, job, assigned, coordinator.on_neighbour(now, node))
+
+    def _checkpoint(self, now: int, job: JobId, assigned: _AssignedJob, coordinator: Coordinator) -> None:
+        """Save what is new in the tracker's log; the end of a job comes last."""
+        assigned.checkpoint_at = NEVER
+        assert coordinator.checkpoints is not None
+        if assigned.accused:
+            self._save_accusations(now, job, assigned)
+            return
+        credit = self._find_credit(assigned, coordinator)
+        if not (coordinator.checkpoints or (credit and assigned.finish is not None)):
+            if assigned.finish is not None:
+                assigned.finishing = True
+                assigned.number = self._tell(now, assigned.finish)
+            return
+        delta = assigned.delta = coordinator.checkpoints.take()
+        if delta.cut:  # credit is for what the log says is done, and some of that has yet to follow
+            credit = []
+        if not (delta.done or delta.hits or delta.undone or credit):  # all of it is in the log already
+            assigned.delta = None
+            self._absorb(now, job, assigned, coordinator.on_kept(delta.reports))
+            self._schedule(now, assigned, coordinator)
+            return
+        done = commands.write_spans(delta.done)
+        ledger = coordinator.ledger
+        undone = commands.write_spans(delta.undone)
+        counts = min(ledger.tested, limits.COUNT_MAX), min(ledger.recomputed, limits.COUNT_MAX)
+        rows = tuple(map(commands.wire_row, delta.rows))
+        number = next(self._numbers)
+        news = done, delta.hits, *counts, undone, number, rows, tuple(credit)
+        add_changes(assigned.credit, credit, limits.WORKERS_PER_JOB_MAX)
+        assigned.number = self._tell(now, Checkpoint(job, assigned.epoch, *news, finders=delta.finders))
+
+    def _save_accusations(self, now: int, job: JobId, assigned: _AssignedJob) -> None:
+        """They get a checkpoint of their own, because results may fill one. Those follow at once."""
+        accused = tuple(assigned.accused[: limits.BANS_PER_JOB_MAX])
+        assigned.accused.clear()
+        assigned.delta = CheckpointDelta((), (), (), cut=True)
+        checkpoint = Checkpoint(
+            job, assigned.epoch, (), (), 0, 0, number=next(self._numbers), accused=accused
+        )
+        assigned.number = self._tell(now, checkpoint)
+
+    def _find_credit(self, assigned: _AssignedJob, coordinator: Coordinator) -> list[Change]:
+        """Find out how the credit of workers has changed since the last checkpoint: for what is done, as others may
+        have to search the rest again."""
+        credit = coordinator.supervisor.workers.share_credit(coordinator.ledger.count_unconfirmed())
+        # Who was forgotten meanwhile begins anew should it come back.
+        assigned.credit = {node: count for node, count in assigned.credit.items() if node in credit}
+        count_max = limits.CREDITS_PER_CHECKPOINT_MAX if coordinator.checkpoints else limits.CREDITS_ALONE_MAX
+        return find_changes(assigned.credit, credit, count_max)
+
+    def _schedule(self, now: int, assigned: _AssignedJob, coordinator: Coordinator) -> None:
+        """Schedule the next checkpoint: at once when the job has ended, else a little later."""
+        if assigned.finish is not None or (self._stopping and coordinator.checkpoints):
+            assigned.checkpoint_at = now
+        elif coordinator.checkpoints and assigned.checkpoint_at == NEVER:
+            assigned.checkpoint_at = now + CHECKPOINT_NS
+
+    def _tell(self, now: int, command: Command) -> int:
+        return self.tracker_client.ask(now, AskKind.COMMAND, commands.pack(command))
+
+    # -- coordinators
+
+    def _steer(self, now: int, assigned: _AssignedJob, coordinator: Coordinator) -> None:
+        paused = assigned.status == Status.PAUSED or self._stopping
+        self._out += coordinator.on_steered(now, paused, assigned.priority)
+        if assigned.cancelling:
+            self._absorb(now, coordinator.job.id, assigned, coordinator.drain(now, ""))
+
+    def _drop(self, job: JobId, assigned: _AssignedJob, over: bool) -> None:
+        """Drop a job that is another peer's, or `over`: then its workers may forget it."""
+        del self._assigned[job]
+        if assigned.number:
+            self.tracker_client.give_up(assigned.number)
+        if over and assigned.coordinator is not None:
+            ended = assigned.coordinator.ended
+            self._over[job] = status = "over" if ended is None else ended.status
+            if len(self._over) > limits.ENDED_JOBS_MAX:
+                self._over.popitem(last=False)
+            self._out += assigned.coordinator.close(status)
+
+    def _absorb(self, now: int, job: JobId, assigned: _AssignedJob, effects: list[Effect]) -> None:
+        for effect in effects:
+            match effect:
+                case Emit(JobEnded(_, status, detail, elapsed_ns=elapsed_ns)):
+                    detail = detail[: limits.TEXT_BYTES_MAX]
+                    assigned.finish = Finish(job, assigned.epoch, Status(status), detail, max(0, elapsed_ns))
+                    assigned.checkpoint_at = now
+                case Emit(JobProgress()):
+                    pass
+                case Emit(WorkerAccused(_, node, why, again, is_browser)):
+                    why = clip(why, limits.ACCUSATION_BYTES_MAX)
+                    assigned.accused.append(Accusation(node, why, min(again, limits.COUNT_MAX), is_browser))
+                    assigned.checkpoint_at = now
+                    self._out.append(effect)
+                case Persist(Standing() as standing):
+                    self._trust[standing.node] = read_standing(standing)
+                    self._out.append(effect)
+                case _:
+                    self._out.append(effect)

@@ -1,0 +1,124 @@
+"""Collects what a coordinator has learned since its last checkpoint, in parts that fit the tracker's log."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import groupby
+from typing import NamedTuple
+
+from zlb.core.ids import NodeId, Span
+from zlb.core.interval_set import IntervalSet
+from zlb.core.limits import HIT_BYTES, HITS_PER_CHECKPOINT_MAX, ROWS_BYTES_MAX, SPANS_PER_CHECKPOINT_MAX
+from zlb.core.work import Hit, Row, count_room
+from zlb.protocols.search.verification.coverage_rows import ROW_BYTES_MAX, CoverageRows
+
+
+class ResumedState(NamedTuple):
+    """The state of a job after the checkpoints of earlier coordinators."""
+
+    done: tuple[Span, ...] = ()
+    hits: int = 0
+    lowest: Hit | None = None
+    """The lowest hit so far."""
+    tested: int = 0
+    recomputed: int = 0
+    loose: tuple[int, ...] = ()
+    """Hits in the log whose integers are not done: they will be found again."""
+
+
+class ReportId(NamedTuple):
+    """Identifies a report of a worker."""
+
+    worker: NodeId
+    incarnation: int
+    sequence: int
+
+
+class CheckpointDelta(NamedTuple):
+    """What one checkpoint adds. Once it is in the log, `reports` are kept."""
+
+    done: tuple[Span, ...]
+    hits: tuple[Hit, ...]
+    reports: tuple[ReportId, ...]
+    undone: tuple[Span, ...] = ()
+    """Integers that an earlier checkpoint calls done, and that are searched again."""
+    rows: tuple[Row, ...] = ()
+    """The rows of what is done, if there is to be a certificate."""
+    cut: bool = False
+    """Whether something had no room and follows in the next one."""
+    finders: tuple[tuple[NodeId, int], ...] = ()
+    """See `Checkpoint.finders`."""
+
+
+class CheckpointBuffer:
+    """Collects what is new. Hits are saved before the integers in which they lie."""
+
+    def __init__(self) -> None:
+        self.coverage: CoverageRows | None = None
+        """Rows for a certificate, which travel with their integers."""
+        self._done = IntervalSet()
+        self._undone = IntervalSet()
+        self._hits: list[tuple[NodeId, Hit]] = []
+        """Each with its finder."""
+        self._reports: dict[ReportId, None] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._done or self._undone or self._hits or self._reports)
+
+    def add(self, spans: Iterable[Span], hits: Iterable[Hit], finder: NodeId) -> None:
+        """Add integers that are done, and the hits that `finder` has reported among them."""
+        for start, stop in spans:
+            self._done.add(start, stop)
+            self._undone.remove(start, stop)
+        self._hits += ((finder, hit) for hit in hits)
+
+    def undo(self, spans: Iterable[Span]) -> None:
+        """Note that integers are not done after all."""
+        for start, stop in spans:
+            self._undone.add(start, stop)
+            self._done.remove(start, stop)
+
+    def wait(self, report: ReportId) -> None:
+        """Let a report wait until everything added so far is in the log."""
+        self._reports[report] = None
+
+    def take(self) -> CheckpointDelta:
+        """Take out what fits the next checkpoint."""
+        hits, finders, left = self._take_hits()
+        room = min(ROWS_BYTES_MAX, HIT_BYTES * left)
+        if self._hits or (self.coverage is not None and room < ROW_BYTES_MAX):
+            return CheckpointDelta((), hits, (), cut=True, finders=finders)
+        done, rows = list(self._done)[:SPANS_PER_CHECKPOINT_MAX], tuple[Row, ...]()
+        if self.coverage is not None:
+            done, rows = self.coverage.take(done, room)
+        for start, stop in done:
+            self._done.remove(start, stop)
+        reports: tuple[ReportId, ...] = ()
+        if not self._done:
+            reports = tuple(self._reports)
+            self._reports.clear()
+        undone = tuple(self._undone)[: SPANS_PER_CHECKPOINT_MAX - len(done)]
+        for start, stop in undone:
+            self._undone.remove(start, stop)
+        is_cut = bool(self._done or self._undone)
+        return CheckpointDelta(tuple(done), hits, reports, undone, rows, is_cut, finders)
+
+    def _take_hits(self) -> tuple[tuple[Hit, ...], tuple[tuple[NodeId, int], ...], int]:
+        """Return the first hits, their finders, and for how many ordinary hits there is still room.
+
+        Each change of the finder takes the room of one hit.
+        """
+        left = HITS_PER_CHECKPOINT_MAX
+        hits: list[Hit] = []
+        names: list[NodeId] = []
+        for finder, hit in self._hits:
+            is_another = bool(names) and names[-1] != finder
+            needed = count_room(hit.digest) + is_another
+            if needed > left:
+                break
+            left -= needed
+            hits.append(hit)
+            names.append(finder)
+        del self._hits[: len(hits)]
+        finders = tuple((finder, len(list(run))) for finder, run in groupby(names))
+        return tuple(hits), finders, left

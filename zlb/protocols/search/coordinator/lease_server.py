@@ -1,0 +1,153 @@
+"""Leases a job to workers that ask: for its coordinator, and for a peer that passes the job on.
+
+```
+ TASK_REQUEST ──► is the worker known, or is there room? ──► is the request new? ──► grant ──► TASK_TRANSFER
+                    │ no: ERROR_REPLY   │ banned: JOB_CLOSED       └ repeated: the same leases; older: no answer
+```
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from zlb.core.config import CoordinatorConfig
+from zlb.core.errors import ErrorCode
+from zlb.core.events import Notice
+from zlb.core.ids import JobId, LeaseId, NodeId
+from zlb.core.limits import TEAM_NAMED_MAX, TEXT_BYTES_MAX
+from zlb.core.node import Core
+from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
+from zlb.protocols.search.coordinator.worker_records import WorkerRecord, WorkerRecords
+from zlb.protocols.search.verification.trust import Trust
+from zlb.wire.messages import (
+    ErrorReply,
+    JobClosed,
+    JobSpec,
+    LeaseGrant,
+    TaskReport,
+    TaskRequest,
+    TaskTransfer,
+)
+from zlb.wire.puzzle_support import NEEDS_UPGRADE
+from zlb.wire.transport_messages import TransferProgress
+
+
+class LeaseServer(Core):
+    """Base of the cores that lease integers, to at most `workers_max` workers.
+
+    Subclasses choose the integers, and take them back.
+    """
+
+    def __init__(
+        self, job_id: JobId, config: CoordinatorConfig, workers_max: int, trust: Mapping[NodeId, Trust]
+    ) -> None:
+        super().__init__()
+        self.job_id = job_id
+        self.config = config
+        self.workers = WorkerRecords(trust)
+        self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
+        """Whether a worker is believed about its subworkers. The node that owns the links replaces this."""
+        self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
+        """Whether a worker has `Capability.PUZZLES`. That node replaces this too."""
+        self._workers_max = workers_max
+
+    def is_too_old(self, node: NodeId) -> bool:
+        """Return whether a worker's release cannot run the job. This is no ban: it may come back upgraded."""
+        return not self.runs_puzzles(node) and self._is_extended()
+
+    def find_worker(self, now: int, src: NodeId, incarnation: int) -> WorkerRecord | None:
+        """Find the record of the worker `src`, or add one; None if it is banned, or the message is of a former process.
+
+        A new incarnation ends the leases of the old one.
+        """
+        if self.is_too_old(src):
+            self._emit(Notice(f"{src} gets no work of job {self.job_id}: {NEEDS_UPGRADE}"))
+            self._send(src, JobClosed(self.job_id, NEEDS_UPGRADE))  # a dashboard takes a ban for cheating
+            return None
+        record = self.workers.get(src) or self._add_worker(src, incarnation)
+        if record is None:
+            return None
+        if incarnation > record.incarnation or (record.is_lost and incarnation != record.incarnation):
+            self.lose_worker(now, src)
+            record.restart(incarnation)
+        if record.banned:
+            self._send_ban(record)
+            return None
+        if record.incarnation != incarnation:
+            return None
+        record.heard_at = now
+        return record
+
+    def answer_request(
+        self, now: int, record: WorkerRecord, message: TaskRequest, spec: JobSpec, may_lease: bool = True
+    ) -> bool:
+        """Answer a request for leases. Return whether any were granted."""
+        if message.sequence < record.request:
+            return False
+        is_new = message.sequence > record.request
+        if is_new:
+            record.request = message.sequence
+            record.slots = message.slots
+            record.rtt_ns = message.rtt_ns
+            record.team = ()
+            if message.team and self.is_trusted_hub(record.node):
+                record.team = tuple(map(NodeId, message.team))
+            record.sizer.claim(message.rate)
+            record.granted = ()
+            if may_lease and not message.only_spec:
+                record.granted = tuple(self._grant(now, record, message.want))
+        grants = tuple(grant for lease in record.granted if (grant := self._find_grant(lease)) is not None)
+        told = None if message.knows else spec
+        self._send(record.node, TaskTransfer(self.job_id, message.sequence, grants, told))
+        return is_new and bool(grants)
+
+    def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
+        """Keep a worker's leases alive while its job parameters or a report are in transit."""
+        if progress.kind in (TaskTransfer, TaskReport) and src in self.workers:
+            for lease_id in sorted(self.workers[src].leases):
+                self._renew(now, lease_id)
+
+    def lose_worker(self, now: int, node: NodeId, is_silent: bool = False) -> None:
+        """End the leases of a worker that is gone. If it only `is_silent`, they last until their own timeout."""
+        raise NotImplementedError
+
+    def _is_extended(self) -> bool:
+        """Return whether the job needs `Capability.PUZZLES`."""
+        raise NotImplementedError
+
+    def _grant(self, now: int, record: WorkerRecord, want: int) -> Iterable[LeaseId]:
+        """Lease up to `want` subjobs to a worker."""
+        raise NotImplementedError
+
+    def _renew(self, now: int, lease_id: LeaseId) -> None:
+        """Restart the timeout of a live lease."""
+        raise NotImplementedError
+
+    def _find_grant(self, lease_id: LeaseId) -> LeaseGrant | None:
+        """Return a lease as it travels; None if it has ended."""
+        raise NotImplementedError
+
+    def _forget_absent(self) -> bool:
+        """Make room by forgetting a worker that is gone. Return whether there was one."""
+        raise NotImplementedError
+
+    def _add_worker(self, src: NodeId, incarnation: int) -> WorkerRecord | None:
+        if len(self.workers) >= self._workers_max and not self._forget_absent():
+            self._send(src, ErrorReply(ErrorCode.FULL, f"job {self.job_id} has {self._workers_max} workers"))
+            return None
+        record = self.workers.add(src, incarnation, ChunkSizer(self.config))
+        self._ban_if_distrusted(record)
+        return record
+
+    def _ban_if_distrusted(self, record: WorkerRecord) -> None:
+        """Called for each new record. A hub that subleases leaves this to the coordinator."""
+
+    def _list_excluded(self, worker: NodeId, excluded: Sequence[NodeId]) -> tuple[NodeId, ...]:
+        """Return the `excluded` of a grant. Only a hub has a choice."""
+        if excluded and self.workers[worker].team:
+            return tuple(excluded[:TEAM_NAMED_MAX])
+        return ()
+
+    def _send_ban(self, record: WorkerRecord) -> None:
+        why = f"you {record.banned}"[:TEXT_BYTES_MAX]
+        self._send(record.node, JobClosed(self.job_id, why, banned=True))

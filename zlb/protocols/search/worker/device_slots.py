@@ -1,0 +1,161 @@
+"""The GPUs of a worker, as its run queue sees them.
+
+Coordinators of every release know a worker as equal slots with one rate. A device is hundreds of times faster than a
+core, so a lease that suits one would be absurd for the other. Therefore leases belong to the whole worker: each core
+and each device takes slices of its own size from any of them, and the worker reports the mean rate per CPU slot. A GPU
+thus makes all slots look faster, and the protocol does not know about it.
+
+The CPU hashes if the user asks for that, and whenever no device can: a job never waits for a device.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING
+
+from zlb.core import humanize
+from zlb.core.config import DeviceConfig
+from zlb.core.devices import DeviceAccount
+from zlb.core.events import Notice
+from zlb.core.ids import RunId
+from zlb.core.limits import HITS_PER_REPORT_MAX, MS, SECOND
+from zlb.core.node import Core, Subcore
+from zlb.core.timers import NEVER
+from zlb.core.work import Measure, Measured, Outcome, ReleaseDevice, SearchRange
+from zlb.protocols.search.worker.device_life import DeviceLife, DevicePhase
+from zlb.protocols.search.worker.held_leases import DeviceRate, HeldJob, HeldLease
+
+if TYPE_CHECKING:
+    from zlb.wire.status_messages import DeviceState, DeviceStatus
+
+RUNS_PER_DEVICE = 2
+"""One runs, and the next waits in the driver, so that the device is never idle between them."""
+FIRST_COUNT = 1 << 20
+"""The first slice of a device whose rate is unknown."""
+AVERAGE_NS = 200 * MS
+"""A device's rate is averaged over this much of its time. The driver polls, so a short run alone says little."""
+COMPILE_S = 2
+"""About how long a driver takes to compile and prove the loop for one length of message."""
+
+
+class DeviceSlots(Subcore):
+    """The devices of a worker: which of them may hash, and how fast they are.
+
+    OpenCL and CUDA number devices differently, so none of them hashes while a call has any GPU of the machine.
+    """
+
+    def __init__(
+        self, owner: Core, config: DeviceConfig, account: DeviceAccount, run_ids: Iterator[int]
+    ) -> None:
+        super().__init__(owner)
+        self.config = config
+        self.lives = {
+            name: DeviceLife(partial(self._start_chore, ReleaseDevice(name))) for name, _ in config.models
+        }
+        self.chores: dict[RunId, Measure | SearchRange | ReleaseDevice] = {}
+        """The runs that belong to no lease: measurements, trials and releases."""
+        self.is_reserved = False
+        """As of the last `refresh`."""
+        self.is_locked: Callable[[], bool] = lambda: False
+        """Set by the driver: whether any process of this user has locked a GPU. Asking takes each lock briefly."""
+        self.count_same_length: Callable[[str, bytes, int], int | None] = lambda kernel, params, n: None
+        """Set by the driver: how many candidates of a puzzle are as long as the n-th; None if all are."""
+        self._account = account
+        self._run_ids = run_ids
+        self._rates: dict[str, dict[str, float]] = {name: {} for name, _ in config.models}
+        """The latest rate of each device, by kernel. The kernel that ran last is last."""
+
+    def deadline(self) -> int:
+        at = NEVER
+        for life in self.lives.values():
+            at = min(at, life.deadline)
+        return at
+
+    def measure(self, work: Measure) -> None:
+        for name, life in self.lives.items():
+            life.on_run()
+            self._start_chore(work._replace(device=name))
+
+    def start_trials(self, job: HeldJob, lease: HeldLease) -> None:
+        """Let each device whose delay is over search one integer. For that, it has to compile and prove a loop."""
+        assert job.spec is not None, "leases come with a spec"
+        stop = lease.span[1]
+        for name, life in self.lives.items():
+            if life.phase is DevicePhase.DUE and job.kernel in self.config.kernels:
+                life.on_run()
+                trial = SearchRange(
+                    job.kernel, job.spec.params, stop - 1, stop, HITS_PER_REPORT_MAX, lease.patterns, name
+                )
+                self._start_chore(trial)
+
+    def on_chore_done(self, now: int, run_id: RunId, outcome: Outcome) -> None:
+        work = self.chores.pop(run_id)
+        if isinstance(work, ReleaseDevice):
+            return
+        life = self.lives[work.device]
+        life.on_done(now, outcome)
+        if isinstance(outcome, Measured):
+            self.set_rate(work.device, work.kernel, outcome.per_s)
+            self._emit(Notice(f"{work.kernel}: {humanize.rate(outcome.per_s)} on {work.device}"))
+        elif isinstance(work, SearchRange) and life.is_usable:
+            self._emit(Notice(f"{work.device} works again"))
+
+    def is_worth_compiling(self, job: HeldJob, n: int, cpu_power: float) -> bool:
+        """Return whether the CPU, at `cpu_power` integers a second, needs longer for the length of candidate `n`."""
+        assert job.spec is not None, "leases come with a spec"
+        count = self.count_same_length(job.kernel, job.spec.params, n)
+        return count is None or count > (COMPILE_S * cpu_power or FIRST_COUNT)
+
+    def refresh(self, asks_others: bool = True) -> None:
+        """Without `asks_others`, notice only a new reservation by a call of this peer."""
+        if any(self._account.used.values()):
+            self.is_reserved = True
+        elif asks_others:
+            self.is_reserved = self.is_locked()
+
+    def list_usable(self, kernel: str) -> list[str]:
+        if self.is_reserved or kernel not in self.config.kernels:
+            return []
+        return [name for name, life in self.lives.items() if life.is_usable]
+
+    def needs_cpu(self, kernel: str) -> bool:
+        return self.config.uses_cpu or not self.list_usable(kernel)
+
+    def find_rate(self, name: str, kernel: str, job: HeldJob | None = None) -> float:
+        """Return the integers a second of one device; 0 if unknown."""
+        if job is not None and name in job.device_rates:
+            return job.device_rates[name].per_s
+        return self._rates[name].get(kernel, 0.0)
+
+    def find_mean_rate(self, cpu_rate: float, slots: int, kernel: str, job: HeldJob | None = None) -> float:
+        """Return the worker's integers a second for each of its `slots`, given those of a CPU slot."""
+        on_devices = sum(self.find_rate(name, kernel, job) for name in self.list_usable(kernel))
+        return on_devices / slots + (cpu_rate if self.needs_cpu(kernel) else 0.0)
+
+    def add_run(self, name: str, job: HeldJob, count: int, busy_ns: int) -> None:
+        known = job.device_rates.get(name, DeviceRate(0.0, 0))
+        total_ns = known.over_ns + busy_ns
+        per_s = (known.per_s * known.over_ns + count * SECOND) / total_ns
+        job.device_rates[name] = DeviceRate(per_s, min(total_ns, AVERAGE_NS))
+        self.set_rate(name, job.kernel, per_s)
+
+    def set_rate(self, name: str, kernel: str, rate: float) -> None:
+        self._rates[name].pop(kernel, None)
+        self._rates[name][kernel] = rate
+
+    def describe(self, name: str, model: str, is_running: bool) -> DeviceStatus:
+        from zlb.wire.status_messages import DeviceStatus  # a local search starts sooner without it
+
+        state: DeviceState = "hashing" if is_running else "idle"
+        if not self.lives[name].is_usable:
+            state = "failed"
+        elif self.is_reserved:
+            state = "reserved"
+        kernel, rate = next(reversed(self._rates[name].items()), ("", 0.0))
+        return DeviceStatus(name, model, state, kernel, rate)
+
+    def _start_chore(self, work: Measure | SearchRange | ReleaseDevice) -> None:
+        run_id = RunId(next(self._run_ids))
+        self.chores[run_id] = work
+        self._run(run_id, work)
