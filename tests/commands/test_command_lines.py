@@ -9,13 +9,13 @@ from unittest.mock import Mock
 import pytest
 
 from zlb.calls.program.common.snapshots import read_only_types
-from zlb.commands.directory_choice import DirectoryAccess, DirectoryChoice
 from zlb.commands.execution import CommandFailed
-from zlb.commands.items import STDIN, ItemFormat, ItemList, read_items
-from zlb.commands.plan import CommandLine, CommandPlan
-from zlb.commands.references import PathFinder, list_script_variables, list_scripts
-from zlb.commands.running import CommandRun, RunOptions
+from zlb.commands.line.references import PathFinder, list_script_variables, list_scripts
 from zlb.commands.settings import CommandSettings
+from zlb.commands.submitter.directory_choice import DirectoryAccess, DirectoryChoice
+from zlb.commands.submitter.items import STDIN, ItemFormat, ItemList, read_items
+from zlb.commands.submitter.plan import CommandLine, CommandPlan
+from zlb.commands.submitter.running import CommandRun, RunOptions
 from zlb.core.text_input import InputError
 from zlb.maps.halting import parse_halt
 
@@ -379,7 +379,7 @@ def test_absolute_output_that_is_not_returned_causes_a_warning(returned, warning
 def test_only_output_into_a_temporary_directory_may_stay_on_peers(
     command, is_optional, caplog, monkeypatch, tmp_path
 ):
-    monkeypatch.setattr("zlb.commands.references.TEMPORARY_FOLDERS", (f"{tmp_path}/",))
+    monkeypatch.setattr("zlb.commands.line.references.TEMPORARY_FOLDERS", (f"{tmp_path}/",))
     (tmp_path / "old").touch()
     (tmp_path / "work").mkdir()
     monkeypatch.chdir(tmp_path / "work")

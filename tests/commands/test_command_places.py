@@ -14,9 +14,9 @@ import pytest
 
 from tests.support.commands import start_machine, zlb_run
 from zlb import Grid
-from zlb.commands import placement
-from zlb.commands.references import TEMPORARY_FOLDERS
+from zlb.commands.line.references import TEMPORARY_FOLDERS
 from zlb.commands.shared_directory import DirectoryNotShared, DirectoryToken
+from zlb.commands.submitter import placement
 
 pytestmark = pytest.mark.slow
 DEADLINE_S = 60
@@ -68,7 +68,7 @@ def test_verified_commands_do_not_fall_back_to_this_machine(far):
 
 
 def test_verified_commands_leave_a_temporary_log_on_the_peer(far, user_files, monkeypatch, tmp_path):
-    monkeypatch.setattr("zlb.commands.references.TEMPORARY_FOLDERS", ("/",))
+    monkeypatch.setattr("zlb.commands.line.references.TEMPORARY_FOLDERS", ("/",))
     monkeypatch.chdir(tmp_path)
     ended = zlb_run(*far.option, "--verify", "none", f"echo {{}} 2> {user_files}/log", ":::", "a")
     assert (ended.code, ended.out) == (0, "a\n")

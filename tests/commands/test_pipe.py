@@ -13,8 +13,8 @@ from tests.support.commands import zlb_run
 from tests.support.skips import needs_programs
 from zlb.cli.options.run_spellings import BlockSizeType
 from zlb.cli.output.run_report import RunReport
-from zlb.commands import blocks
-from zlb.commands.blocks import measure_block
+from zlb.commands.submitter import blocks
+from zlb.commands.submitter.blocks import measure_block
 from zlb.jobs.stored.map_files import MapWriter
 
 pytestmark = pytest.mark.slow

@@ -22,7 +22,7 @@ from tests.support.wheels import configure_uv, make_wheel
 from zlb.calls.exchange.virtual_environment import VirtualEnvironment
 from zlb.calls.packing.requirements import read_requirements
 from zlb.calls.pool.environments import RunEnvironment
-from zlb.commands.python_packages import choose_packages
+from zlb.commands.submitter.python_packages import choose_packages
 from zlb.workspace.project.definition import add_conda_prefixes
 
 pytestmark = [pytest.mark.slow, needs_programs("micromamba")]

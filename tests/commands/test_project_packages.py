@@ -13,7 +13,7 @@ from tests.support.commands import start_machine, zlb_run
 from tests.support.virtual_environments import install_editable, make_environment
 from tests.support.wheels import configure_uv, make_wheel
 from zlb.calls.exchange.search_paths import list_search_paths
-from zlb.commands.python_packages import choose_packages
+from zlb.commands.submitter.python_packages import choose_packages
 
 PROGRAM = """
 import sys, zlb, apple

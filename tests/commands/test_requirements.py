@@ -11,12 +11,12 @@ import pytest
 from tests.support.commands import zlb_run
 from zlb import Project, pickled_names
 from zlb.calls.in_worker import CommandNotFound
-from zlb.commands import requirement_checks
+from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.path_evidence import identify, is_identical
-from zlb.commands.plan import CommandLine, CommandPlan
-from zlb.commands.requirement_checks import provide_paths
-from zlb.commands.requirement_search import RequirementSearch
-from zlb.commands.simple_commands import list_certain_programs, list_optional_programs
+from zlb.commands.submitter.plan import CommandLine, CommandPlan
+from zlb.commands.submitter.requirement_search import RequirementSearch
+from zlb.commands.worker import requirement_checks
+from zlb.commands.worker.requirement_checks import provide_paths
 from zlb.core import limits
 from zlb.workspace import warned
 from zlb.workspace.notices import Notices

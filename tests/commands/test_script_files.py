@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import zlb_run
-from zlb.commands.plan import CommandLine, CommandPlan
+from zlb.commands.submitter.plan import CommandLine, CommandPlan
 
 RUN = "--local", "--checkpoint", "c.db", "bash main.sh", ":::", "a"
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.commands import zlb_run
 from zlb import File
-from zlb.commands.plan import CommandLine, CommandPlan
+from zlb.commands.submitter.plan import CommandLine, CommandPlan
 from zlb.maps.checkpoint.own_outputs import omit_own_outputs
 from zlb.maps.checkpoint.store import NewRow, ResultStore
 from zlb.maps.checkpoint.stored_outputs import describe_output

@@ -1,6 +1,6 @@
 """The lexer for command lines."""
 
-from zlb.commands.shell_syntax import list_tokens
+from zlb.commands.line.shell_syntax import list_tokens
 
 
 def test_a_comment_begins_only_at_the_start_of_a_word():

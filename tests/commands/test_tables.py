@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.commands import zlb_run
-from zlb.commands import items
+from zlb.commands.submitter import items
 
 HEADER = "--header", ":"
 COMMAS = "--colsep", ","

@@ -11,11 +11,11 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.commands import zlb_run
-from zlb.commands.capture import MEMORY_BYTES
 from zlb.commands.execution import CommandFailed
-from zlb.commands.items import ItemFormat, ItemList, read_items
-from zlb.commands.plan import CommandLine, CommandPlan
 from zlb.commands.settings import CommandSettings
+from zlb.commands.submitter.items import ItemFormat, ItemList, read_items
+from zlb.commands.submitter.plan import CommandLine, CommandPlan
+from zlb.commands.worker.capture import MEMORY_BYTES
 
 REFUSALS = {
     "echo :::+ a": "needs a list before it",

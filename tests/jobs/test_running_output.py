@@ -13,7 +13,7 @@ import zlb
 from tests.support.waiting import wait_until
 from zlb.calls.client.tally import ProgramTallies
 from zlb.cli.output.running_output import _drop_overlap
-from zlb.commands import capture
+from zlb.commands.worker import capture
 from zlb.core.limits import RUNNING_ITEMS_MAX
 from zlb.jobs.folder import JobFolder, list_folders
 from zlb.jobs.recorder import describe_new_job

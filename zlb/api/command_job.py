@@ -27,8 +27,8 @@ from zlb.calls.submitting import (
 )
 from zlb.calls.this_process import cores_here
 from zlb.commands.endings import COMMANDS
-from zlb.commands.placeholders import Item
-from zlb.commands.running import CommandRows, CommandRun, label_item
+from zlb.commands.line.placeholders import Item
+from zlb.commands.submitter.running import CommandRows, CommandRun, label_item
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import count
 from zlb.core.labels import SEPARATOR
@@ -40,7 +40,7 @@ from zlb.membership.grid_target import GridTarget, find_target
 from zlb.workspace.outputs.spool import Spool
 
 if TYPE_CHECKING:
-    from zlb.commands.placement import DirectoryRunner
+    from zlb.commands.submitter.placement import DirectoryRunner
     from zlb.core.job_summary import Attempt
     from zlb.jobs.submitter.submission import Submission
     from zlb.maps.checkpoint.map_keys import MapCode
@@ -247,7 +247,7 @@ class CommandJob:
     def _choose_shell(self) -> None:
         path = self._run.options.checkpoint
         if path is not None and path.exists():
-            from zlb.commands.old_checkpoints import keep_shell
+            from zlb.commands.submitter.old_checkpoints import keep_shell
 
             keep_shell(self._run.plan, path, self._describe_code)
 
@@ -304,7 +304,7 @@ class CommandJob:
         target = self._find_target()
         if not (target.endpoints or target.engine):
             return self._machines.start_runner(self._calls, self._options.wait, feed, on_output)
-        from zlb.commands.placement import DirectoryRunner
+        from zlb.commands.submitter.placement import DirectoryRunner
 
         def start_local(local_feed: NextBatch) -> Runner:
             return LocalRunner(self._machines.limit or cores_here(), local_feed, on_output)

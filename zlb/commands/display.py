@@ -7,8 +7,8 @@ from functools import lru_cache
 
 from msgspec import Struct
 
-from zlb.commands.placeholders import Item, PlaceholderSyntax, Template
-from zlb.commands.template import CommandTemplate
+from zlb.commands.line.placeholders import Item, PlaceholderSyntax, Template
+from zlb.commands.line.template import CommandTemplate
 from zlb.maps.halting import HaltRule
 
 _find_template = lru_cache(maxsize=16)(CommandTemplate)

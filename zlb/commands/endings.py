@@ -12,7 +12,7 @@ from zlb.maps.journal import Ending
 from zlb.maps.work_kind import ReadTail, WorkKind
 
 if TYPE_CHECKING:
-    from zlb.commands.capture import Output
+    from zlb.commands.worker.capture import Output
 
 OLD_PEER = "it needs zlb 0.4.0 or newer there"
 

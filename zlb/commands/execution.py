@@ -21,11 +21,8 @@ from subprocess import PIPE
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zlb.calls.in_worker import KILLED_BY_SIGNAL, CommandFailed, CommandNotFound, is_at_home, read_only_types
-from zlb.commands.capture import Output, OutputCapture, OutputTooLarge, StreamRules
-from zlb.commands.clean_up import let_clean_up
 from zlb.commands.item_extras import NO_EXTRAS, ItemExtras, open_stdin
 from zlb.commands.old_peers import translate
-from zlb.commands.sent_paths import find_originals, make_absolute, needs_quotes
 from zlb.commands.settings import DISCARDED, CommandSettings
 from zlb.commands.variables import (
     adopt_environment,
@@ -33,14 +30,17 @@ from zlb.commands.variables import (
     report_differences,
     resolve_search_path,
 )
+from zlb.commands.worker.capture import Output, OutputCapture, OutputTooLarge, StreamRules
+from zlb.commands.worker.clean_up import let_clean_up
+from zlb.commands.worker.sent_paths import find_originals, make_absolute, needs_quotes
 from zlb.pickled_names import keep_name
 from zlb.workspace.directory import call_files
 from zlb.workspace.file_patterns import ROOT
 from zlb.workspace.notices import notices, report_discarded
 
 if TYPE_CHECKING:
-    from zlb.commands.missing_programs import ProgramWatch
     from zlb.commands.requirements import Requirements
+    from zlb.commands.worker.missing_programs import ProgramWatch
     from zlb.workspace.project_paths import ProjectPaths
 
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
@@ -233,7 +233,7 @@ class ShellCommand:
         except CommandNotFound as error:
             if not call.required:
                 raise
-            from zlb.commands.requirement_checks import add_path_advice
+            from zlb.commands.worker.requirement_checks import add_path_advice
 
             variables = os.environ | choose_additions(self._settings or _OLD_RULES)
             text = add_path_advice(str(error), call.required, variables)
@@ -276,7 +276,7 @@ class ShellCommand:
         finally:
             discarded = _empty_directory.clear() if is_isolated else []
         if project and ending.stderr_ends and settings.is_timed:
-            from zlb.commands.missed_paths import report_missed
+            from zlb.commands.worker.missed_paths import report_missed
 
             report_missed(ending.stderr_ends)
         result: tuple[object, ...] = ending.output
@@ -313,7 +313,7 @@ class ShellCommand:
             if launch.programs:
                 stack.enter_context(launch.programs.watching(required))
             if required and required.paths:
-                from zlb.commands.requirement_checks import provide_paths
+                from zlb.commands.worker.requirement_checks import provide_paths
 
                 attempt = stack.enter_context(
                     provide_paths(required, launch.environment or {**os.environ, **launch.additions})
@@ -368,7 +368,7 @@ class ShellCommand:
         """Raise `CommandNotFound` if only the submitter has a program that each item needs."""
         if not self.program_needs or is_at_home():
             return None
-        from zlb.commands.missing_programs import ProgramNeeds, ProgramWatch
+        from zlb.commands.worker.missing_programs import ProgramNeeds, ProgramWatch
 
         needs = ProgramNeeds(*self.program_needs[: len(ProgramNeeds._fields)])
         watch = ProgramWatch(needs, path)

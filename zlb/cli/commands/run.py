@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from zlb.api.command_job import CommandJob
     from zlb.calls.running import EarlyWorker
     from zlb.cli.output.run_report import RunReport
-    from zlb.commands.running import CommandRun
+    from zlb.commands.submitter.running import CommandRun
     from zlb.membership.grid_target import GridTarget
 
 ITEMS, COMMAND, FILES, LIMITS = "Items", "The command", "Files", "Limits"

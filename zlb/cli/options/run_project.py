@@ -14,7 +14,7 @@ from zlb.workspace import CONDA_VARIABLE, INCLUDE_VARIABLE, UNUSED_CONDA, UNUSED
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:
-    from zlb.commands.running import CommandRun
+    from zlb.commands.submitter.running import CommandRun
     from zlb.workspace.project.definition import Project
 
 OPTION = "--project"

@@ -23,10 +23,10 @@ from zlb.drivers.system.gpus import refuse_gpu_variables
 
 if TYPE_CHECKING:
     from zlb.cli.options.run_words import WordOptions
-    from zlb.commands.items import ItemFormat, ItemList
-    from zlb.commands.placeholders import Item, PlaceholderSyntax
-    from zlb.commands.plan import CommandLine
-    from zlb.commands.running import CommandRun, RunOptions
+    from zlb.commands.line.placeholders import Item, PlaceholderSyntax
+    from zlb.commands.submitter.items import ItemFormat, ItemList
+    from zlb.commands.submitter.plan import CommandLine
+    from zlb.commands.submitter.running import CommandRun, RunOptions
 
 ARGUMENTS = "zlb.run_arguments"
 """The key in `click.Context.meta` of the command line as it was typed."""
@@ -145,9 +145,9 @@ class CommandLimitType(types.TextType[CommandLimit]):
 
 def read_run(ctx: click.Context) -> CommandRun:
     """Raise `click.UsageError`, or `InputError` for a list."""
-    from zlb.commands.items import split_words
-    from zlb.commands.plan import CommandPlan
-    from zlb.commands.running import CommandRun
+    from zlb.commands.submitter.items import split_words
+    from zlb.commands.submitter.plan import CommandPlan
+    from zlb.commands.submitter.running import CommandRun
 
     flags = ctx.params
     try:
@@ -202,8 +202,8 @@ def _read_lists(
     ctx: click.Context, words: Sequence[str], lists: Sequence[ItemList]
 ) -> tuple[CommandLine, Iterable[Item]]:
     from zlb.cli.options.run_words import join_words
-    from zlb.commands.items import read_items
-    from zlb.commands.plan import CommandLine
+    from zlb.commands.submitter.items import read_items
+    from zlb.commands.submitter.plan import CommandLine
 
     flags = ctx.params
     if ctx.get_parameter_source("block") is ParameterSource.COMMANDLINE:
@@ -226,9 +226,9 @@ def _read_blocks(
     ctx: click.Context, words: Sequence[str], lists: Sequence[ItemList]
 ) -> tuple[CommandLine, Iterable[Item]]:
     from zlb.cli.options.run_words import join_words
-    from zlb.commands.blocks import BlockFormat, Blocks
-    from zlb.commands.items import STDIN
-    from zlb.commands.plan import CommandLine
+    from zlb.commands.submitter.blocks import BlockFormat, Blocks
+    from zlb.commands.submitter.items import STDIN
+    from zlb.commands.submitter.plan import CommandLine
 
     flags = ctx.params
     if not words or [source.path for source in lists] != [STDIN] or os.isatty(0):
@@ -252,7 +252,7 @@ def _was_typed(ctx: click.Context, *names: str) -> bool:
 
 def _read_word_options(ctx: click.Context, lists: Sequence[ItemList]) -> WordOptions:
     from zlb.cli.options.run_words import WordOptions
-    from zlb.commands.items import SEPARATORS
+    from zlb.commands.submitter.items import SEPARATORS
 
     flags = ctx.params
     reads_like_xargs = len(lists) == 1 and set(SEPARATORS).isdisjoint(flags["words"])
@@ -271,7 +271,7 @@ def _read_word_options(ctx: click.Context, lists: Sequence[ItemList]) -> WordOpt
 
 
 def _read_format(ctx: click.Context, text: str, may_be_xargs: bool) -> ItemFormat:
-    from zlb.commands.items import ItemFormat
+    from zlb.commands.submitter.items import ItemFormat
 
     flags = ctx.params
     delimiter = flags["delimiter"] or (b"\0" if flags["null"] else b"")
@@ -292,7 +292,7 @@ def _read_format(ctx: click.Context, text: str, may_be_xargs: bool) -> ItemForma
 def _read_syntax(
     ctx: click.Context, text: str, names: tuple[str, ...], width: int | None
 ) -> PlaceholderSyntax:
-    from zlb.commands.placeholders import PlaceholderSyntax, list_literals
+    from zlb.commands.line.placeholders import PlaceholderSyntax, list_literals
 
     flags = ctx.params
     syntax = PlaceholderSyntax(flags["placeholder"], names, flags["plus"])
@@ -319,7 +319,7 @@ def _count_values(columns: int, lists: int, is_split: bool, group_size: int | No
 
 
 def _read_options(flags: dict[str, Any]) -> RunOptions:
-    from zlb.commands.running import RunOptions
+    from zlb.commands.submitter.running import RunOptions
     from zlb.maps.halting import parse_halt
 
     if flags["if_changed"] != "error" and flags["checkpoint"] is None:
@@ -399,7 +399,7 @@ def _check_verification(flags: dict[str, Any]) -> None:
 
 
 def _check_lists(flags: dict[str, Any], lists: Sequence[ItemList]) -> None:
-    from zlb.commands.items import STDIN, read_separator
+    from zlb.commands.submitter.items import STDIN, read_separator
 
     paths = [source.path for source in lists]
     if flags["null"] and not any(paths):

@@ -17,7 +17,7 @@ from zlb.maps.checkpoint.journal_tables import has_journal, open_to_read, read_a
 
 if TYPE_CHECKING:
     from zlb.commands.endings import CommandEnding
-    from zlb.commands.placeholders import Item
+    from zlb.commands.line.placeholders import Item
     from zlb.core.job_summary import Attempt
     from zlb.maps.result_iterator import CallOutcome
 

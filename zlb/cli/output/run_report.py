@@ -25,9 +25,9 @@ from zlb.workspace.file_patterns import ROOT
 
 if TYPE_CHECKING:
     from zlb.cli.output.job_log import JobLog
-    from zlb.commands.capture import Output
     from zlb.commands.display import RunDisplay
-    from zlb.commands.placeholders import Item
+    from zlb.commands.line.placeholders import Item
+    from zlb.commands.worker.capture import Output
     from zlb.maps.result_iterator import CallOutcome
     from zlb.workspace.outputs.spool import Spool
 
@@ -122,7 +122,7 @@ class RunReport:
             deque(chain(stdout, stderr), maxlen=0)
 
     def _measure_stdin(self, item: Item) -> int:
-        from zlb.commands.blocks import measure_block
+        from zlb.commands.submitter.blocks import measure_block
 
         return measure_block(item) if self._display.is_piped else 0
 

@@ -28,7 +28,7 @@ from msgspec.structs import asdict, astuple
 from zlb.calls.describing import Expectations
 from zlb.calls.pickles import CallOnLoad, script_classes
 from zlb.commands.display import RunDisplay
-from zlb.commands.placeholders import PlaceholderSyntax
+from zlb.commands.line.placeholders import PlaceholderSyntax
 from zlb.core.job_summary import Attempt
 from zlb.core.limits import JOB_PIECE_BYTES
 from zlb.jobs.stored import formats

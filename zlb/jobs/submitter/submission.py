@@ -12,7 +12,6 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from zlb.calls.describing import ProgramTracker
-from zlb.commands.directory_choice import TO_RUN_ANYWHERE, DirectoryAccess
 from zlb.commands.display import RunDisplay
 from zlb.commands.shared_directory import (
     DirectoryNotShared,
@@ -20,6 +19,7 @@ from zlb.commands.shared_directory import (
     check_proof,
     remove_token,
 )
+from zlb.commands.submitter.directory_choice import TO_RUN_ANYWHERE, DirectoryAccess
 from zlb.core import humanize
 from zlb.core.call_progress import JobKind
 from zlb.core.errors import ExitCode, ZlbError

@@ -12,13 +12,13 @@ from functools import lru_cache
 from itertools import filterfalse, islice
 
 from zlb.calls.describing import VirtualEnvironment
-from zlb.commands.called_scripts import APPENDING, CACHED_MAX, ScriptReader
 from zlb.commands.execution import CommandCall
+from zlb.commands.line.path_words import UNKNOWN, PathWord, WordRole, list_path_words
+from zlb.commands.line.placeholders import Item
+from zlb.commands.line.references import INSTALLED, fill_word, mark_values
+from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
+from zlb.commands.line.template import CommandTemplate
 from zlb.commands.path_evidence import digest_entries, identify, list_entries
-from zlb.commands.path_words import UNKNOWN, PathWord, WordRole, list_path_words
-from zlb.commands.placeholders import Item
-from zlb.commands.plan import CommandPlan
-from zlb.commands.references import INSTALLED, fill_word, mark_values
 from zlb.commands.requirements import (
     BEFORE_REMEDY,
     EQUAL,
@@ -28,8 +28,8 @@ from zlb.commands.requirements import (
     Requirements,
     expand,
 )
-from zlb.commands.simple_commands import list_certain_programs, list_optional_programs
-from zlb.commands.template import CommandTemplate
+from zlb.commands.submitter.called_scripts import APPENDING, CACHED_MAX, ScriptReader
+from zlb.commands.submitter.plan import CommandPlan
 from zlb.core import limits
 from zlb.workspace.inputs.input_files import File
 from zlb.workspace.outside_paths import (

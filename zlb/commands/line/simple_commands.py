@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterator
 from itertools import pairwise
 from typing import NamedTuple
 
-from zlb.commands.shell_syntax import ShellToken, list_tokens
-from zlb.commands.template import BASH_WORDS
+from zlb.commands.line.shell_syntax import ShellToken, list_tokens
+from zlb.commands.line.template import BASH_WORDS
 
 WRITING = frozenset((">", ">>", "&>", "&>>", ">|"))
 BUILT_INS = frozenset(("echo", "true", "false", "kill", "printf", "pwd", "test", "["))

@@ -16,8 +16,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from zlb.calls.in_worker import WORKER_VARIABLES
 from zlb.commands.display import RunDisplay
 from zlb.commands.execution import OPTIONLESS_BUILT_INS, CommandCall, CommandCode, ShellCommand
-from zlb.commands.placeholders import SLOT, Item, PlaceholderSyntax, Template, check_groups, refuse_values
-from zlb.commands.references import (
+from zlb.commands.line.placeholders import (
+    SLOT,
+    Item,
+    PlaceholderSyntax,
+    Template,
+    check_groups,
+    refuse_values,
+)
+from zlb.commands.line.references import (
     MACHINE_VARIABLE,
     fill_word,
     join_read_words,
@@ -28,9 +35,9 @@ from zlb.commands.references import (
     list_variables,
     name_function,
 )
+from zlb.commands.line.template import BASH_WORDS, CommandTemplate
 from zlb.commands.settings import IMPLIED_VARIABLES, CommandSettings
-from zlb.commands.template import BASH_WORDS, CommandTemplate
-from zlb.commands.transfers import Transfers, is_moved, place_values
+from zlb.commands.submitter.transfers import Transfers, is_moved, place_values
 from zlb.commands.variables import resolve_search_path
 from zlb.drivers.system.private_files import read_umask
 from zlb.store.digests import SHA256, hash_file
@@ -38,7 +45,7 @@ from zlb.workspace.inputs.input_files import OutputPatterns
 
 if TYPE_CHECKING:
     from zlb.calls.describing import RunPackages
-    from zlb.commands.script_files import ScriptFiles
+    from zlb.commands.submitter.script_files import ScriptFiles
     from zlb.workspace.project.definition import Project
     from zlb.workspace.project.project_files import ProjectFiles
 
@@ -115,7 +122,7 @@ class CommandPlan:
         self._force_moved_paths()
         self.packages: RunPackages | None = None
         if self.project:
-            from zlb.commands.python_packages import choose_packages
+            from zlb.commands.submitter.python_packages import choose_packages
 
             text = f"{join_read_words(self.command)}\n{self.functions}"
             self.packages = choose_packages(
@@ -125,7 +132,7 @@ class CommandPlan:
 
     def _choose_copy(self, project: ProjectFiles) -> None:
         from zlb.commands.copy_demands import find_service, spells_with_home
-        from zlb.commands.python_packages import join_code
+        from zlb.commands.submitter.python_packages import join_code
 
         code = join_code(f"{self.line.text}\n{self.functions}", self.script_paths)
         project.service = find_service(code)
@@ -164,7 +171,7 @@ class CommandPlan:
     @cached_property
     def script_files(self) -> ScriptFiles:
         """Those that are not among the common files of `--send`. A project has all, so no text is searched."""
-        from zlb.commands.script_files import ScriptFiles, find_script_files
+        from zlb.commands.submitter.script_files import ScriptFiles, find_script_files
 
         if self.project:
             return ScriptFiles([], [])

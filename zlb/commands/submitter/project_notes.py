@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from zlb.commands.execution import CommandCall
-from zlb.commands.placeholders import Item
-from zlb.commands.plan import CommandPlan
-from zlb.commands.references import MACHINE_VARIABLE, list_variables
+from zlb.commands.line.placeholders import Item
+from zlb.commands.line.references import MACHINE_VARIABLE, list_variables
+from zlb.commands.submitter.plan import CommandPlan
 from zlb.workspace.project.project_files import ProjectFiles
 from zlb.workspace.warned import warn_once
 

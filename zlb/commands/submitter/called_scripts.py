@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
-from zlb.commands.path_words import UNKNOWN, PathWord, WordRole, list_script_words
-from zlb.commands.references import list_script_variables, read_script
+from zlb.commands.line.path_words import UNKNOWN, PathWord, WordRole, list_script_words
+from zlb.commands.line.references import list_script_variables, read_script
 from zlb.commands.requirements import expand
 from zlb.commands.variables import resolve_search_path
 from zlb.workspace.outside_paths import is_in_environment

@@ -9,7 +9,7 @@ import re
 import shlex
 from collections.abc import Sequence
 
-from zlb.commands.placeholders import Item, PlaceholderSyntax, Template
+from zlb.commands.line.placeholders import Item, PlaceholderSyntax, Template
 from zlb.core.humanize import escape_controls
 from zlb.workspace.file_patterns import ROOT, matches
 from zlb.workspace.inputs.input_files import File, open_placed

@@ -13,7 +13,7 @@ import time
 from contextlib import suppress
 
 from zlb.calls.in_worker import CLEAN_UP_S
-from zlb.commands.capture import OutputCapture, OutputTooLarge
+from zlb.commands.worker.capture import OutputCapture, OutputTooLarge
 from zlb.drivers.system.process_usage import list_processes
 
 POLL_S = 0.005

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any
 
 from zlb.calls.pickles import ask_for_data, pack_calls, pack_function
 from zlb.calls.submitting import Batch, BatchEnd, CallQueue, NextBatch, Returned, Runner
-from zlb.commands.directory_choice import DirectoryAccess, describe_access
 from zlb.commands.requirements import BEFORE_REMEDY, name_machine
 from zlb.commands.shared_directory import DirectoryProof, DirectoryToken, check_proof
+from zlb.commands.submitter.directory_choice import DirectoryAccess, describe_access
 from zlb.core import humanize, limits
 from zlb.core.call_progress import summarize_command_failure
 from zlb.core.errors import ExitCode, ZlbError

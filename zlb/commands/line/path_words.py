@@ -8,9 +8,9 @@ from collections.abc import Iterator, Set
 from enum import Enum, auto
 from typing import NamedTuple
 
-from zlb.commands.references import INTERPRETER, MACHINE_VARIABLE
-from zlb.commands.shell_syntax import ShellToken
-from zlb.commands.simple_commands import WRITING, SimpleCommand, list_optional_programs, split_commands
+from zlb.commands.line.references import INTERPRETER, MACHINE_VARIABLE
+from zlb.commands.line.shell_syntax import ShellToken
+from zlb.commands.line.simple_commands import WRITING, SimpleCommand, list_optional_programs, split_commands
 from zlb.workspace.scripts import SCRIPT_NAME, is_script
 
 UNKNOWN = "\0?\0"

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from zlb.calls.describing import SCRIPTS, RunPackages, VirtualEnvironment, describe_for_commands
-from zlb.commands.references import read_script
+from zlb.commands.line.references import read_script
 
 _BEFORE_SCRIPTS = re.compile(rf"(?<![\w./-])([\w./-]+)/{SCRIPTS}/")
 _HOME = re.compile(r'(~|\$HOME|\$\{HOME\})"?(?=/)')

@@ -10,9 +10,9 @@ from fnmatch import fnmatchcase
 from functools import lru_cache, partial
 
 from zlb.calls.in_worker import CommandNotFound, is_at_home
-from zlb.commands.missed_paths import list_missed
 from zlb.commands.path_evidence import ListedEntry, digest_entries, is_identical, list_entries
 from zlb.commands.requirements import BEFORE_REMEDY, PRESENT, SHARED, RequiredPath, Requirements, expand
+from zlb.commands.worker.missed_paths import list_missed
 from zlb.workspace.directory import call_files
 from zlb.workspace.file_patterns import PARENTS_MAX
 from zlb.workspace.notices import DISCARDED_TOPIC, notices

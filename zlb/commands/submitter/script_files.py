@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from zlb.calls.describing import IMPORT_LINE, is_installed
-from zlb.commands.references import has_interpreter, read_script
+from zlb.commands.line.references import has_interpreter, read_script
 from zlb.workspace.scripts import SCRIPT_SUFFIX
 
 _COMMENT_LINE = re.compile(rb"(?m)^[ \t]*#.*")

@@ -6,15 +6,15 @@ import os
 import re
 from typing import TYPE_CHECKING
 
-from zlb.commands.missing_programs import ProgramNeeds, list_names, pack_names
-from zlb.commands.references import mark_values
-from zlb.commands.requirement_search import advise
+from zlb.commands.line.references import mark_values
+from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.requirements import BEFORE_REMEDY
-from zlb.commands.simple_commands import list_certain_programs, list_optional_programs
+from zlb.commands.submitter.requirement_search import advise
 from zlb.commands.variables import resolve_search_path
+from zlb.commands.worker.missing_programs import ProgramNeeds, list_names, pack_names
 
 if TYPE_CHECKING:
-    from zlb.commands.plan import CommandPlan
+    from zlb.commands.submitter.plan import CommandPlan
 
 
 def describe_programs(plan: CommandPlan, lists_all: bool) -> ProgramNeeds:

@@ -17,7 +17,7 @@ from itertools import chain, islice, product
 from queue import Empty, Queue
 from typing import NamedTuple
 
-from zlb.commands.placeholders import Item
+from zlb.commands.line.placeholders import Item
 from zlb.core import humanize
 from zlb.core.text_input import InputError, split_items
 from zlb.drivers.input_files import CHUNK_BYTES

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from zlb.calls.in_worker import THREAD_VARIABLES, belongs_to_host
 from zlb.calls.shared import Shared
-from zlb.commands.placeholders import Item
-from zlb.commands.plan import CommandPlan
-from zlb.commands.references import PathFinder
+from zlb.commands.line.placeholders import Item
+from zlb.commands.line.references import PathFinder
 from zlb.commands.shared_directory import DirectoryProof, OutputProof
+from zlb.commands.submitter.plan import CommandPlan
 from zlb.workspace.outside_paths import is_temporary
 
 ANYWHERE = (

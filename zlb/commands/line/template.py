@@ -12,8 +12,8 @@ import shlex
 from collections.abc import Sequence
 from functools import cached_property
 
-from zlb.commands.placeholders import PlaceholderSyntax, Template
-from zlb.commands.shell_syntax import (
+from zlb.commands.line.placeholders import PlaceholderSyntax, Template
+from zlb.commands.line.shell_syntax import (
     ARITHMETIC,
     DOCUMENT,
     ESCAPES,

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from zlb.commands.directory_choice import CanReach, DirectoryChoice, RequireDirectory
 from zlb.commands.display import RunDisplay
 from zlb.commands.execution import NO_ITEM_SETTINGS, CommandCall, ItemSettings, ShellCommand
 from zlb.commands.item_extras import ItemExtras
-from zlb.commands.placeholders import SLOT, Item
-from zlb.commands.plan import TEMPORARY, CommandPlan
+from zlb.commands.line.placeholders import SLOT, Item
 from zlb.commands.settings import CommandSettings
+from zlb.commands.submitter.directory_choice import CanReach, DirectoryChoice, RequireDirectory
+from zlb.commands.submitter.plan import TEMPORARY, CommandPlan
 from zlb.core.humanize import clip
 from zlb.core.limits import COMMAND_OUTPUT_BYTES_MAX
 from zlb.maps.halting import HaltRule
@@ -24,9 +24,9 @@ from zlb.maps.input_reader import BlockingInput
 from zlb.maps.slot_numbers import SLOT_MARK
 
 if TYPE_CHECKING:
-    from zlb.commands.blocks import Blocks, BlockWindow
-    from zlb.commands.project_notes import ProjectNotes
-    from zlb.commands.requirement_search import RequirementSearch
+    from zlb.commands.submitter.blocks import Blocks, BlockWindow
+    from zlb.commands.submitter.project_notes import ProjectNotes
+    from zlb.commands.submitter.requirement_search import RequirementSearch
 
 
 class RunOptions(NamedTuple):
@@ -105,12 +105,12 @@ class CommandRows:
         )
         self._search: RequirementSearch | None = None
         if self._is_remote or run.plan.project:
-            from zlb.commands.requirement_search import RequirementSearch
+            from zlb.commands.submitter.requirement_search import RequirementSearch
 
             self._search = RequirementSearch(run.plan, self._is_remote, not run.options.volunteers)
         self._notes: ProjectNotes | None = None
         if run.plan.project:
-            from zlb.commands.project_notes import ProjectNotes
+            from zlb.commands.submitter.project_notes import ProjectNotes
 
             is_streamed = not isinstance(run.items, Sized)
             self._notes = ProjectNotes(
@@ -139,7 +139,7 @@ class CommandRows:
         shares_variables = not (options.volunteers and self._is_remote)
         function = plan.make_function(settings, shares_variables, self._is_remote)
         if self._is_remote:
-            from zlb.commands.home_programs import describe_programs
+            from zlb.commands.submitter.home_programs import describe_programs
 
             function.program_needs = tuple(describe_programs(plan, shares_variables))
         return function
@@ -147,7 +147,7 @@ class CommandRows:
     def limit_read_ahead(self, count_slots: Callable[[], int]) -> None:
         """Let the blocks of `--pipe` wait for `take_item`, which another thread than their reader must call."""
         if self._plan.line.is_piped:
-            from zlb.commands.blocks import BlockWindow
+            from zlb.commands.submitter.blocks import BlockWindow
 
             self._window = BlockWindow(count_slots)
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
-from zlb.commands.plan import SHELL_PART, CommandPlan
+from zlb.commands.submitter.plan import SHELL_PART, CommandPlan
 from zlb.maps.checkpoint.code_versions import CurrentCode
 from zlb.maps.checkpoint.map_keys import MapCode
 from zlb.maps.checkpoint.store import ResultStore

@@ -14,9 +14,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from zlb.commands.placeholders import Item
-from zlb.commands.shell_syntax import list_tokens
-from zlb.commands.template import CommandTemplate
+from zlb.commands.line.placeholders import Item
+from zlb.commands.line.shell_syntax import list_tokens
+from zlb.commands.line.template import CommandTemplate
 from zlb.commands.variables import resolve_search_path
 from zlb.workspace.scripts import SCRIPT_BYTES_READ, SCRIPT_NAME
 

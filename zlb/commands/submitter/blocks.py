@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from zlb.commands.placeholders import Item
+from zlb.commands.line.placeholders import Item
 from zlb.core.limits import PIPE_BLOCK_BYTES_MAX, PIPE_BLOCKS_PER_SLOT, PIPE_WINDOW_BYTES
 from zlb.core.text_input import InputError
 from zlb.drivers.input_files import CHUNK_BYTES
