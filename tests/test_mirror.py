@@ -3,7 +3,7 @@
 from pathlib import Path
 
 CROSS_CUTTING = {
-    "bench", "compat", "docs", "examples", "golden", "modes", "scenarios", "simulated", "support", "windows",
+    "bench", "compat", "docs", "examples", "golden", "modes", "scenarios", "sim_harness", "support", "windows",
 }  # fmt: skip
 """CONTRIBUTING.md says what each holds."""
 

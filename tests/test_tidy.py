@@ -17,7 +17,7 @@ import pytest
 from tests.support.source_tree import list_project_files
 
 # PURE is what must do the same in every process: the simulator and what it runs.
-PURE = ("zlb/core/", "zlb/wire/", "zlb/protocols/", "zlb/nodes/", "zlb/sim/", "tests/simulated/")
+PURE = ("zlb/core/", "zlb/wire/", "zlb/protocols/", "zlb/nodes/", "zlb/sim/", "tests/sim_harness/")
 PACKAGE = ("zlb/",)
 ALL = ("zlb/", "tests/", "examples/")
 

@@ -28,7 +28,7 @@ STARTS = {
     "zlb-sim": "zlb",
     "zlb-gateway": "zlb",
     "zlb-agent": "zlb",
-    "sweep": "tests.simulated.sweep",
+    "sweep": "tests.sim_harness.sweep",
 }
 SPEAKING = '#!/bin/sh\nprintf "%s|" "$@"\n'
 

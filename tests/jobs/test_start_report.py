@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from tests.simulated.jobs import FIRST
+from tests.sim_harness.jobs import FIRST
 from zlb.core.call_progress import TimelineRow
 from zlb.core.ids import find_machine
 from zlb.core.job_phase import Complete, Waiting

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.simulated.calls import Call
-from tests.simulated.mixed_work import RATE, MixedScenario, run
+from tests.sim_harness.calls import Call
+from tests.sim_harness.mixed_work import RATE, MixedScenario, run
 from zlb.core.capacity import Capacity
 from zlb.core.limits import MS, SECOND
 

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from tests.simulated.calls import Call, CallsScenario
+from tests.sim_harness.calls import Call, CallsScenario
 from tests.support.programs import list_jobs, make_status
 from zlb.calls.client.tally import ProgramTallies
 from zlb.core.limits import PROGRESS_PEERS_MAX, SECOND, STATUS_PROGRAMS_MAX

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from tests.simulated.fault_mixes import (
+from tests.sim_harness.fault_mixes import (
     FAULT_MIX,
 )
 from zlb.core.limits import SECOND, TASK_HOPS_MAX

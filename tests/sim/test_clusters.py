@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.simulated import two_clusters
-from tests.simulated.scenario import ScenarioFailure, ScenarioOutcome
+from tests.sim_harness import two_clusters
+from tests.sim_harness.scenario import ScenarioFailure, ScenarioOutcome
 from zlb.core.errors import ErrorCode
 from zlb.core.ids import NodeId
 from zlb.core.replica import Configuration, Snapshot

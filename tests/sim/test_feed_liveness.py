@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from tests.simulated import feeds
-from tests.simulated.scenario import ScenarioFailure
+from tests.sim_harness import feeds
+from tests.sim_harness.scenario import ScenarioFailure
 from zlb.protocols.feeds.current_value import CurrentValue
 from zlb.protocols.feeds.pull_source import FeedSource
 from zlb.protocols.feeds.push_server import PushServer

@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from tests.simulated import founders
-from tests.simulated.scenario import ScenarioFailure
+from tests.sim_harness import founders
+from tests.sim_harness.scenario import ScenarioFailure
 from zlb.protocols.tracker.founding import Founding
 
 

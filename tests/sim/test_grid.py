@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.simulated import grid
-from tests.simulated.fault_mixes import (
+from tests.sim_harness import grid
+from tests.sim_harness.fault_mixes import (
     FAULT_MIX,
 )
-from tests.simulated.grid import Topology
+from tests.sim_harness.grid import Topology
 from zlb.core.config import Method
 
 SEEDS = 50

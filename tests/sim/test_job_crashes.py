@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from tests.simulated import jobs
-from tests.simulated.scenario import ScenarioFailure
+from tests.sim_harness import jobs
+from tests.sim_harness.scenario import ScenarioFailure
 from zlb.protocols.jobs.collecting import Conclusion
 
 pytestmark = pytest.mark.slow

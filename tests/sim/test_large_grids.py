@@ -7,7 +7,7 @@ from statistics import median
 
 import pytest
 
-from tests.simulated.fault_mixes import (
+from tests.sim_harness.fault_mixes import (
     FAULT_MIX,
 )
 from tests.support.large_grid import LargeGrid

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulated.lending import rest, resume
+from tests.sim_harness.lending import rest, resume
 from tests.support.hub_grids import HubGrid
 from zlb.core.config import Method
 from zlb.core.limits import SECOND

@@ -4,8 +4,8 @@ from collections import Counter
 
 import pytest
 
-from tests.simulated import lost_disks
-from tests.simulated.scenario import ScenarioFailure
+from tests.sim_harness import lost_disks
+from tests.sim_harness.scenario import ScenarioFailure
 from zlb.nodes import tracker
 
 

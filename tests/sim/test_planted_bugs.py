@@ -11,12 +11,12 @@ import pytest
 from msgspec import structs
 from msgspec.structs import replace
 
-from tests.simulated import grid
-from tests.simulated.fault_mixes import (
+from tests.sim_harness import grid
+from tests.sim_harness.fault_mixes import (
     LEASE_FAULTS,
 )
-from tests.simulated.grid import Tamper
-from tests.simulated.scenario import ScenarioFailure
+from tests.sim_harness.grid import Tamper
+from tests.sim_harness.scenario import ScenarioFailure
 from zlb.core.effects import Effect, Send
 from zlb.core.ids import JobId, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 
-from tests.simulated import raft
+from tests.sim_harness import raft
 from zlb.core.effects import Effect, Persist
 from zlb.core.ids import NodeId
 from zlb.core.node import Core

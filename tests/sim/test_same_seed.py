@@ -5,12 +5,12 @@ import subprocess
 import sys
 
 WORLDS = """
-from tests.simulated.fault_mixes import FAULT_MIX
+from tests.sim_harness.fault_mixes import FAULT_MIX
 from tests.support.large_grid import LargeGrid
-from tests.simulated import grid
-from tests.simulated import raft
-from tests.simulated import tracker
-from tests.simulated import two_clusters
+from tests.sim_harness import grid
+from tests.sim_harness import raft
+from tests.sim_harness import tracker
+from tests.sim_harness import two_clusters
 from zlb.sim.scenarios.churn import SETI
 from zlb.sim.scenarios.volunteers import Fleet, Volunteers
 

@@ -2,7 +2,7 @@
 is how it sees broken promises that recovery would mend.
 """
 
-from tests.simulated.fault_mixes import (
+from tests.sim_harness.fault_mixes import (
     draw_faults,
     need_no_recovery,
 )

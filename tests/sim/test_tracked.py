@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from tests.simulated import tracker
-from tests.simulated.scenario import ScenarioFailure
+from tests.sim_harness import tracker
+from tests.sim_harness.scenario import ScenarioFailure
 from zlb.core import ids
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from tests.simulated import grid, raft
+from tests.sim_harness import grid, raft
 from zlb.core.effects import Effect
 from zlb.core.ids import Address, Endpoint, NodeId, RunId
 from zlb.core.limits import SOCKETS_MAX

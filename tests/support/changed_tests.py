@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-SHARED_FOLDERS = "support", "simulated"
+SHARED_FOLDERS = "support", "sim_harness"
 """They hold no tests, only modules that tests import."""
 
 

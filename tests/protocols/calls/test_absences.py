@@ -4,8 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.simulated import night
-from tests.simulated.calls import Call, CallsScenario
+from tests.sim_harness import night
+from tests.sim_harness.calls import Call, CallsScenario
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.simulated.calls import Call, CallsScenario
-from tests.simulated.fault_mixes import draw_faults
+from tests.sim_harness.calls import Call, CallsScenario
+from tests.sim_harness.fault_mixes import draw_faults
 from zlb.core.capacity import ONE_SLOT
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.session import bind_batch

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulated.calls import Call, CallsScenario
+from tests.sim_harness.calls import Call, CallsScenario
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.devices import WHOLE_DEVICE, to_amount
 from zlb.core.limits import MS, SECOND

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from tests.simulated.calls import Call, CallsScenario, Data
+from tests.sim_harness.calls import Call, CallsScenario, Data
 from zlb.core.disk_room import LEAVING_NS, ROOM_TAKEN, DiskAccount, DiskNeed, NeedEstimator, NeverFits
 from zlb.core.limits import SECOND
 from zlb.protocols.calls.peer import UpdateBlobs

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from tests.simulated.calls import SLOTS, Call, CallsScenario, Data
-from tests.simulated.fault_mixes import draw_faults
+from tests.sim_harness.calls import SLOTS, Call, CallsScenario, Data
+from tests.sim_harness.fault_mixes import draw_faults
 from zlb.core import limits
 from zlb.core.events import DataFetched
 from zlb.core.limits import FILE_PIECE_BYTES, MS, SECOND

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulated.calls import MEMORY, Call, CallsScenario
+from tests.sim_harness.calls import MEMORY, Call, CallsScenario
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.call_times import STALE_CALLS, CallTimes
 from zlb.protocols.calls.placement import AVOID_NS

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulated.calls import MEMORY, Call, CallsScenario
+from tests.sim_harness.calls import MEMORY, Call, CallsScenario
 from zlb.core.limits import MS, SECOND
 from zlb.nodes.peer import Peer
 from zlb.protocols.calls.quarantine import HOLD_NS, SUSPECT_FAILURES, TRIALS

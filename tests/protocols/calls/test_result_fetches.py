@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.simulated.calls import SIGNER, Call, CallsScenario, Data
-from tests.simulated.stores import FileData, StoresScenario
+from tests.sim_harness.calls import SIGNER, Call, CallsScenario, Data
+from tests.sim_harness.stores import FileData, StoresScenario
 from zlb.core.limits import FILE_SEGMENT_BYTES, MS, SECOND
 from zlb.protocols.calls.events import FetchFailed, SegmentFetched
 from zlb.wire.call_batches import Finished
@@ -88,7 +88,7 @@ def test_a_fetch_fails_when_its_session_has_ended():
 @pytest.mark.parametrize(("machine", "can_link"), [(b"shared", True), (b"shared", False), (b"other", True)])
 def test_a_peer_hands_files_only_to_a_keeper_on_its_machine(monkeypatch, machine, can_link):
     monkeypatch.setattr(Data, "is_streamed", True)
-    monkeypatch.setattr("tests.simulated.calls.SIGNER", SIGNER._replace(machine=machine))
+    monkeypatch.setattr("tests.sim_harness.calls.SIGNER", SIGNER._replace(machine=machine))
     call = Call(SECOND, 0)
     call.result_bytes = 100_000
     scenario = CallsScenario(1, [], peers=1, siblings=1)

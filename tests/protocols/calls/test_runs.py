@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from tests.simulated.calls import SLOTS, Call, CallsScenario, Data, run
+from tests.sim_harness.calls import SLOTS, Call, CallsScenario, Data, run
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.core.capacity import Capacity
 from zlb.core.effects import Emit

@@ -4,7 +4,7 @@ import weakref
 
 import pytest
 
-from tests.simulated.calls import Data
+from tests.sim_harness.calls import Data
 from zlb.core import limits
 from zlb.protocols.calls.result_part import ResultPart
 from zlb.protocols.calls.session import PeerSession

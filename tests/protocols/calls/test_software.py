@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from tests.simulated.calls import Call, CallsScenario, Data, draw_calls
-from tests.simulated.fault_mixes import draw_faults
+from tests.sim_harness.calls import Call, CallsScenario, Data, draw_calls
+from tests.sim_harness.fault_mixes import draw_faults
 from zlb.core import limits
 from zlb.core.capacity import Capacity
 from zlb.core.limits import MS, SECOND

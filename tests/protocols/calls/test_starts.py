@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulated.calls import Call, CallsScenario
+from tests.sim_harness.calls import Call, CallsScenario
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.events import AttemptEnded
 from zlb.protocols.calls.peer import StopBatches

@@ -5,7 +5,7 @@ from collections import deque
 
 import pytest
 
-from tests.simulated.calls import Data
+from tests.sim_harness.calls import Data
 from zlb.core import limits
 from zlb.core.effects import Emit, Send
 from zlb.core.limits import SECOND

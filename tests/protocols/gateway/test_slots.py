@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from tests.simulated import gateways
+from tests.sim_harness import gateways
 from zlb.core.events import GatewayHeard, GatewayMet
 from zlb.core.limits import GATEWAY_QUEUE_MAX, MS, SECOND
 from zlb.protocols.gateway.router import Router

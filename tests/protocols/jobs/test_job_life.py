@@ -1,10 +1,10 @@
-"""The rules of a detached job's life. `tests/simulated/jobs.py` runs them together, with crashes."""
+"""The rules of a detached job's life. `tests/sim_harness/jobs.py` runs them together, with crashes."""
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tests.simulated.jobs import FIRST, GRANT, TOTAL
+from tests.sim_harness.jobs import FIRST, GRANT, TOTAL
 from zlb.core.job_phase import (
     Cancelled,
     Complete,

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from tests.simulated.calls import Call
-from tests.simulated.fault_mixes import draw_faults
-from tests.simulated.stores import FileData, StoresScenario
+from tests.sim_harness.calls import Call
+from tests.sim_harness.fault_mixes import draw_faults
+from tests.sim_harness.stores import FileData, StoresScenario
 from zlb.core import limits
 from zlb.core.limits import MS, SECOND
 from zlb.nodes.call_submitter import CallSubmitter

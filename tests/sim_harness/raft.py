@@ -12,13 +12,13 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from tests.simulated.fault_mixes import (
+from tests.sim_harness.fault_mixes import (
     draw_replica_faults,
 )
-from tests.simulated.partitions import Partitions
-from tests.simulated.raft_invariants import Invariants
-from tests.simulated.raft_member import Clock, ListStore, RaftMember, endpoint_of
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.partitions import Partitions
+from tests.sim_harness.raft_invariants import Invariants
+from tests.sim_harness.raft_member import Clock, ListStore, RaftMember, endpoint_of
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from tests.support.replica_records import fold
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect

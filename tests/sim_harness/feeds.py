@@ -9,8 +9,8 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
-from tests.simulated.fault_mixes import draw_faults
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.fault_mixes import draw_faults
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import FeedConfig, Polling
 from zlb.core.events import Event, FeedUpdated
 from zlb.core.ids import NodeId

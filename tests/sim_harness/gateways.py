@@ -6,7 +6,7 @@ excuse nothing. While gateways are cut off or paused for long, only those on the
 
 import random
 
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.sim.engine.faults import Faults, stream

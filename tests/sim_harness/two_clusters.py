@@ -13,10 +13,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import reduce
 
-from tests.simulated.fault_mixes import (
+from tests.sim_harness.fault_mixes import (
     draw_replica_faults,
 )
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from tests.support.replica_records import fold
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect

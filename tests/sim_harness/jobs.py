@@ -20,9 +20,9 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from tests.simulated.fault_mixes import draw_faults
-from tests.simulated.job_disks import LOG, Died, JobDisks, store_attempt
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.fault_mixes import draw_faults
+from tests.sim_harness.job_disks import LOG, Died, JobDisks, store_attempt
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.call_progress import CallProgress
 from zlb.core.effects import Effect, Emit
 from zlb.core.events import CallEvent, Event

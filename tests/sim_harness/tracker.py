@@ -10,15 +10,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from tests.simulated.fault_mixes import (
+from tests.sim_harness.fault_mixes import (
     draw_faults,
     need_no_recovery,
 )
-from tests.simulated.partitions import Partitions
-from tests.simulated.scenario import ScenarioOutcome, report_failure
-from tests.simulated.tracker_checks import ObservedPeer, TrackerChecks
-from tests.simulated.tracker_clients import TrackerUser, WatchedJob
-from tests.simulated.tracker_jobs import DrawnJob, draw_job
+from tests.sim_harness.partitions import Partitions
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.tracker_checks import ObservedPeer, TrackerChecks
+from tests.sim_harness.tracker_clients import TrackerUser, WatchedJob
+from tests.sim_harness.tracker_jobs import DrawnJob, draw_job
 from tests.support.replica_records import fold
 from zlb.core.config import Method, PeerConfig, RaftConfig, WorkerConfig
 from zlb.core.effects import Effect

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter, defaultdict
 
-from tests.simulated.calls import SLOTS, Call, CallsScenario, Data
+from tests.sim_harness.calls import SLOTS, Call, CallsScenario, Data
 from zlb.core import limits
 from zlb.core.limits import SECOND
 from zlb.protocols.transfer.file_fetches import FileMissing, FileSegment

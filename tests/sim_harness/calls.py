@@ -9,8 +9,8 @@ from collections.abc import Container
 from dataclasses import dataclass, field
 from functools import partial
 
-from tests.simulated.fault_mixes import draw_faults
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.fault_mixes import draw_faults
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import PeerConfig, WorkerConfig
 from zlb.core.labels import has_alternatives
 from zlb.core.limits import MS, NO_PEER_NS_MAX, SECOND

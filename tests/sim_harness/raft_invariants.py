@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
-from tests.simulated.raft_member import RaftMember
+from tests.sim_harness.raft_member import RaftMember
 from tests.support.replica_records import fold
 from zlb.core.effects import Effect, Emit, Persist, Send
 from zlb.core.events import CommandApplied, Event, ReadConfirmed, RoleChanged

@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from tests.simulated import (
+from tests.sim_harness import (
     calls,
     feeds,
     founders,
@@ -20,11 +20,11 @@ from tests.simulated import (
     tracker,
     two_clusters,
 )
-from tests.simulated.fault_mixes import (
+from tests.sim_harness.fault_mixes import (
     FAULT_MIX,
     LEASE_FAULTS,
 )
-from tests.simulated.scenario import ScenarioFailure
+from tests.sim_harness.scenario import ScenarioFailure
 
 SCENARIOS = {
     "grid": grid,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from tests.simulated.tracker_jobs import DrawnJob
+from tests.sim_harness.tracker_jobs import DrawnJob
 from zlb.core.effects import Effect
 from zlb.core.events import Answered
 from zlb.core.ids import JobId, NodeId

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from tests.simulated.tracker_jobs import DrawnJob
+from tests.sim_harness.tracker_jobs import DrawnJob
 from zlb.core.effects import Effect, Persist, Run, Send
 from zlb.core.ids import JobId, LeaseId, NodeId, RunId, Span
 from zlb.core.interval_set import IntervalSet

@@ -20,7 +20,7 @@ from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from tests.simulated.scenario import ScenarioFailure, ScenarioOutcome
+from tests.sim_harness.scenario import ScenarioFailure, ScenarioOutcome
 from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.options import Options
 from zlb.calls.client.single_call import SingleCall

@@ -11,10 +11,10 @@ import random
 from dataclasses import replace
 from functools import partial, reduce
 
-from tests.simulated.fault_mixes import draw_replica_faults
-from tests.simulated.founders import submit_if_leading
-from tests.simulated.partitions import Partitions
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.fault_mixes import draw_replica_faults
+from tests.sim_harness.founders import submit_if_leading
+from tests.sim_harness.partitions import Partitions
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from tests.support.replica_records import fold
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect

@@ -11,15 +11,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from tests.simulated.fault_mixes import (
+from tests.sim_harness.fault_mixes import (
     FAULT_MIX,
     draw_faults,
     need_no_recovery,
 )
-from tests.simulated.grid_checks import GridChecks, JobChecker, RecoveryChecks
-from tests.simulated.lease_faults import LeaseFaults
-from tests.simulated.lending import FULLY, draw_lendings
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.grid_checks import GridChecks, JobChecker, RecoveryChecks
+from tests.sim_harness.lease_faults import LeaseFaults
+from tests.sim_harness.lending import FULLY, draw_lendings
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig, WorkerConfig
 from zlb.core.effects import Effect
 from zlb.core.events import Event

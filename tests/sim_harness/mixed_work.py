@@ -8,9 +8,9 @@ from __future__ import annotations
 import random
 from collections import Counter, deque
 
-from tests.simulated.calls import MEMORY, CallsScenario, draw_calls
-from tests.simulated.fault_mixes import draw_faults
-from tests.simulated.scenario import ScenarioOutcome, report_failure
+from tests.sim_harness.calls import MEMORY, CallsScenario, draw_calls
+from tests.sim_harness.fault_mixes import draw_faults
+from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import CoordinatorConfig, SubmitterConfig
 from zlb.core.devices import WHOLE_DEVICE, to_amount
 from zlb.core.events import JobEnded, TaskEnded
