@@ -34,7 +34,7 @@ from zlb.jobs import runner
 from zlb.jobs.control import control_job
 from zlb.jobs.folder import list_folders
 from zlb.jobs.stored.replay import Replay
-from zlb.maps.checkpoint.store import ResultStore
+from zlb.maps.checkpoint.store import CheckpointDatabase
 from zlb.maps.journal import Journal
 from zlb.workspace.directory import call_files
 from zlb.workspace.outputs import expected_outputs
@@ -380,7 +380,7 @@ def test_checkpoint_that_is_disturbed_between_commits_goes_on_with_a_warning(
 ):
     path = tmp_path / "runs/run.db"
     path.parent.mkdir()
-    with closing(ResultStore(path)) as store:
+    with closing(CheckpointDatabase(path)) as store:
         store.commit()
         disturb(path)
         with store.writing() as db:

@@ -10,7 +10,7 @@ from tests.support.commands import zlb_run
 from zlb import File
 from zlb.commands.submitter.plan import CommandLine, CommandPlan
 from zlb.maps.checkpoint.own_outputs import omit_own_outputs
-from zlb.maps.checkpoint.store import NewRow, ResultStore
+from zlb.maps.checkpoint.store import CheckpointDatabase, NewRow
 from zlb.maps.checkpoint.stored_outputs import describe_output
 
 
@@ -80,11 +80,11 @@ def test_only_stored_outputs_that_are_unchanged_and_match_are_omitted(pattern, o
     written = "same.txt", "touched.txt", "edited.txt", "earlier-stage.csv"
     for name in (*written, "params.txt"):
         Path(name).touch()
-    with closing(ResultStore("c.db")) as store:
+    with closing(CheckpointDatabase("c.db")) as store:
         store.add([NewRow(0, b"key", b"result", ())], [describe_output(".", name) for name in written])
         store.commit()
     os.utime("touched.txt", (1, 1))
     Path("edited.txt").write_text("edited")
-    with closing(ResultStore("c.db", is_read_only=True)) as store:
+    with closing(CheckpointDatabase("c.db", is_read_only=True)) as store:
         (directory,) = omit_own_outputs([File(".")], [pattern], store)
     assert {*written, "params.txt"} - dict(directory.snapshot().signature).keys() == omitted

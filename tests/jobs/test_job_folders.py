@@ -66,7 +66,7 @@ def folder(tmp_path):
 
 def test_failed_item_runs_again_in_a_retry_but_not_after_a_crash(folder):
     def find_ended(round_number):
-        store = result_store.KeptResultStore(folder.path, round_number, FUNCTIONS, lambda: 1)
+        store = result_store.PageWriter(folder.path, round_number, FUNCTIONS, lambda: 1)
         ended = store.find_ended([0, 1, 2])
         store.discard()
         return ended

@@ -168,7 +168,7 @@ def test_crash_that_was_repeated_is_recorded(desk):
 
 def test_reader_that_holds_the_checkpoint_only_postpones_commits(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(store, "BUSY_S", 0.01)
-    with closing(store.ResultStore(tmp_path / "c.db")) as results:
+    with closing(store.CheckpointDatabase(tmp_path / "c.db")) as results:
         results.commit()
         with closing(sqlite3.connect(tmp_path / "c.db")) as reader:
             reader.execute("BEGIN")
@@ -217,7 +217,7 @@ def test_other_file_is_not_read_as_a_checkpoint(desk, content):
 
 
 def test_end_is_not_published_before_the_results_are_committed(desk, monkeypatch):
-    commit, states = store.ResultStore.commit, []
+    commit, states = store.CheckpointDatabase.commit, []
 
     def commit_slowly(self, is_last=False):
         if is_last:
@@ -231,7 +231,7 @@ def test_end_is_not_published_before_the_results_are_committed(desk, monkeypatch
         recorder.JobRecorder, "_save", lambda self, **how: (save(self, **how), saves.append(1))
     )
     monkeypatch.setattr(recorder, "TICK_S", 0.01)
-    monkeypatch.setattr(store.ResultStore, "commit", commit_slowly)
+    monkeypatch.setattr(store.CheckpointDatabase, "commit", commit_slowly)
     with zlb.Grid(1) as grid:
         assert list(grid.map(abs, [-1], checkpoint="c.db")) == [1]
     assert states == ["running"] and list_folders(desk.state_dir)[0].read_summary().state == "complete"

@@ -29,7 +29,7 @@ from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.keeper_choice import choose_keeper
 from zlb.jobs.submitter.start_report import JobStart, follow_start
 from zlb.jobs.views.local_run import CheckpointRunView
-from zlb.jobs.views.lookup import KeptRunView, ProgramRunView, RunFinder
+from zlb.jobs.views.lookup import JobFinder, KeptRunView, ProgramRunView
 from zlb.maps.checkpoint.journal_tables import is_being_written, open_journal_file
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import GridTarget
@@ -164,14 +164,14 @@ def test_job_that_fails_at_its_start_says_why(folder, caplog):
 )
 def test_unlisted_job_has_failed_only_if_its_keeper_denies_it(copy, peers, answer, phase):
     peers.ask.side_effect = [answer]
-    (run,) = RunFinder(copy.state_dir).list_jobs()
+    (run,) = JobFinder(copy.state_dir).list_jobs()
     assert run.summary.phase == phase
 
 
 def test_list_names_a_damaged_job_and_skips_one_that_is_being_stored(folder, caplog):
     JobFolder.locate(folder.state_dir, "r-222222").make()
     (folder.path / "control.json").write_text("[")
-    assert RunFinder(folder.state_dir).list_jobs() == []
+    assert JobFinder(folder.state_dir).list_jobs() == []
     (message,) = caplog.messages
     assert folder.job in message and "control.json is damaged" in message
 
@@ -179,7 +179,7 @@ def test_list_names_a_damaged_job_and_skips_one_that_is_being_stored(folder, cap
 @pytest.mark.parametrize("error", [Unreachable("silence"), ZlbError(NO_SUCH_JOB, ExitCode.FAILED)])
 def test_job_of_a_lost_keeper_can_be_forgotten(copy, peers, error):
     peers.ask.side_effect = error
-    RunFinder(copy.state_dir).find(copy.job).control("forget")
+    JobFinder(copy.state_dir).find(copy.job).control("forget")
     assert not copy.exists()
     assert bool(list_dismissals(copy.state_dir)) == isinstance(error, Unreachable)
 
@@ -187,7 +187,7 @@ def test_job_of_a_lost_keeper_can_be_forgotten(copy, peers, error):
 def test_copy_stays_if_the_keeper_refuses_to_forget(copy, peers):
     peers.ask.side_effect = ZlbError("it is running", ExitCode.FAILED)
     with pytest.raises(ZlbError, match="it is running"):
-        RunFinder(copy.state_dir).find(copy.job).control("forget")
+        JobFinder(copy.state_dir).find(copy.job).control("forget")
     assert copy.exists()
 
 
@@ -288,7 +288,7 @@ def test_upload_stops_when_the_disk_fills_up(folder, monkeypatch):
 def test_store_tells_a_full_disk_from_a_broken_one(folder, monkeypatch, number, is_full):
     monkeypatch.setattr(result_store, "open_journal_file", Mock(side_effect=OSError(number, "the cause")))
     with pytest.raises(ZlbError, match="cannot be written: the cause") as raised:
-        result_store.KeptResultStore(folder.path, 0, FUNCTIONS, lambda: 1)
+        result_store.PageWriter(folder.path, 0, FUNCTIONS, lambda: 1)
     assert isinstance(raised.value, result_store.DiskFull) == is_full
 
 

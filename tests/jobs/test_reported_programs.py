@@ -10,12 +10,12 @@ from zlb.calls.client.tally import CallTally
 from zlb.core.call_progress import ProgramProgress
 from zlb.core.errors import ZlbError
 from zlb.jobs.recorder import describe_new_job
-from zlb.jobs.views.lookup import RunFinder
+from zlb.jobs.views.lookup import JobFinder
 from zlb.wire.job_messages import JobReply, OrderProgram
 
 
 def find_run(tmp_path, status):
-    finder, reply = RunFinder(tmp_path), JobReply(1, programs=(status,))
+    finder, reply = JobFinder(tmp_path), JobReply(1, programs=(status,))
     finder.peers = Mock(**{"ask.return_value": reply, "ask_each.return_value": {"p-1": reply}})
     (run,) = finder.list_jobs()
     return finder.find(run.summary.job), finder.peers

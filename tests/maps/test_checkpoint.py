@@ -249,14 +249,14 @@ def test_a_reordered_dict_among_the_arguments_is_reported(grid, caplog):
 
 
 def test_output_files_are_synced_before_the_commit_and_made_again_if_lost(grid, monkeypatch, caplog):
-    synced, commits, commit = [], [], store.ResultStore.commit
+    synced, commits, commit = [], [], store.CheckpointDatabase.commit
 
     def count_and_commit(self, *arguments, **options):
         commits.append((self._db.execute("SELECT count(*) FROM results").fetchone()[0], len(synced)))
         commit(self, *arguments, **options)
 
     monkeypatch.setattr(map_checkpoint, "sync_outputs", lambda _, names: synced.extend(names))
-    monkeypatch.setattr(store.ResultStore, "commit", count_and_commit)
+    monkeypatch.setattr(store.CheckpointDatabase, "commit", count_and_commit)
     grid, paths = grid.options(outputs="*.txt"), [Path("a.txt"), Path("b.txt")]
     run(grid, Path.touch, paths)
     assert commits[-1] == (2, 2) and all(results == files for results, files in commits)

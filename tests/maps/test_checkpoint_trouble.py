@@ -42,7 +42,7 @@ def look_up(row, key=None):
 def store_with_legacy_key(row, value):
     salt = bytes.fromhex(CurrentCode({}, None, "run.db").parts[CONTENTS])
     digest = LegacyWalk.digest_row(row, Cache(), salt)
-    with closing(store.ResultStore("run.db")) as results:
+    with closing(store.CheckpointDatabase("run.db")) as results:
         results.write_version(CodeVersion.from_format_1({CONTENTS: salt}, []))
         results.use_version(1)
         results.add([store.NewRow(0, digest.key + digest.order, dump_result(value, {}), ())], ())
@@ -79,10 +79,10 @@ def test_key_that_cannot_be_compared_causes_a_warning(caplog):
 @pytest.mark.parametrize("is_read_only", [False, True])
 def test_checkpoint_that_another_map_does_not_release_is_refused(is_read_only):
     with (
-        closing(store.ResultStore("run.db")),
+        closing(store.CheckpointDatabase("run.db")),
         pytest.raises(ZlbError, match="in use by another map of this program"),
     ):
-        store.ResultStore("run.db", is_read_only)
+        store.CheckpointDatabase("run.db", is_read_only)
 
 
 def test_output_that_was_moved_before_it_was_recorded_matches_no_later_file():
@@ -114,7 +114,7 @@ def test_a_value_too_deep_to_inspect_triggers_warnings_for_other_variables(monke
 def test_export_that_cannot_begin_releases_the_checkpoint():
     with pytest.raises(ValueError, match="Expecting value"):
         CheckpointFeed("run.db", "r-222222", Mock(destination=Mock(version="[")), ())
-    with closing(store.ResultStore("run.db")) as results:
+    with closing(store.CheckpointDatabase("run.db")) as results:
         assert not results.counts
 
 

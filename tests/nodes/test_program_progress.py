@@ -13,7 +13,7 @@ from zlb.nodes.dashboard import DashboardNode, ReportedNode
 from zlb.nodes.program_board import ProgramBoard
 from zlb.protocols.calls import submitter
 from zlb.protocols.calls.events import OrderReceived
-from zlb.protocols.calls.progress import ProgressStore
+from zlb.protocols.calls.progress import ProgressTable
 from zlb.protocols.membership.permissions import GridRole, LocalRole, Operation
 from zlb.web.totals import GridTotals
 from zlb.wire.call_messages import RunOrder
@@ -163,7 +163,7 @@ def test_an_older_report_does_not_replace_a_newer_one():
 
 
 def test_a_peer_keeps_running_programs_and_the_last_ended_ones():
-    store = ProgressStore()
+    store = ProgressTable()
     for number in range(20):
         store.keep(0, f"g-{number}", make_status().report)
     store.forget_old(["g-0"])

@@ -1,4 +1,4 @@
-"""The disks of a simulated job, which the real `KeptResultStore` and `Collection` write.
+"""The disks of a simulated job, which the real `PageWriter` and `Collection` write.
 
 They are directories. Within `run_process`, each flush, rename, deletion and commit is a point at which the process may
 die. Nothing is really flushed: `fail_power` takes back what a file has gained since its last flush.
@@ -23,7 +23,7 @@ from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.folder import JobFolder, JobRecord
 from zlb.jobs.stored.formats import Destination, KeptResults, SubmissionNote, SubmittedItem
-from zlb.jobs.stored.result_store import KeptResultStore
+from zlb.jobs.stored.result_store import PageWriter
 from zlb.jobs.submitter.collected import Collected
 from zlb.maps.result_writer import FinishedCalls
 from zlb.protocols.jobs.moving import restart_summary
@@ -154,7 +154,7 @@ class JobDisks:
             return [collected.find_delivery(arrival).kept for arrival in arrivals]
 
 
-def store_attempt(store: KeptResultStore, number: int, name: str, outcome: str) -> str:
+def store_attempt(store: PageWriter, number: int, name: str, outcome: str) -> str:
     """Do what the runner's threads do with an attempt that has "succeeded", "failed" or is "retried".
 
     Return the name under which the keeper holds its files.

@@ -1,6 +1,6 @@
 """A detached job while keeper, runner and collector crash, its disk fills or is restored or lost, and orders come.
 
-The keeper is its core. The runner stores attempts with the real `KeptResultStore`, and the collector is the real
+The keeper is its core. The runner stores attempts with the real `PageWriter`, and the collector is the real
 `Collection`, so the order of their writes is the product's (`job_disks.py`). A process can die between any two, with or
 without a power failure. No result or appended line may be delivered twice, no item may run without a grant, and once
 the faults have ended every result has to arrive.
@@ -32,7 +32,7 @@ from zlb.core.job_phase import Complete, Failed, Paused, Running
 from zlb.core.job_summary import JobAction, JobSummary
 from zlb.core.limits import MS, SECOND
 from zlb.jobs.stored.formats import decode_page
-from zlb.jobs.stored.result_store import KeptResultStore, read_pages
+from zlb.jobs.stored.result_store import PageWriter, read_pages
 from zlb.jobs.submitter.collection import Collection
 from zlb.jobs.submitter.keeper_link import KeeperLink, KeptPage, LocalCalls, PageReply
 from zlb.maps.journal import Journal
@@ -114,7 +114,7 @@ class RunnerNode(PollingNode):
     def step(self) -> list[Event]:
         if not self._world.has_room:
             return []
-        store = KeptResultStore(self._world.disks.kept.path, self._round, FUNCTIONS, lambda: 1 << 40)
+        store = PageWriter(self._world.disks.kept.path, self._round, FUNCTIONS, lambda: 1 << 40)
         store.journal = Journal(FIRST)
         store.keeps_retried = True
         store.embeds_files = self._rng.random() < 0.5
@@ -123,7 +123,7 @@ class RunnerNode(PollingNode):
         finally:
             store.discard()
 
-    def _run_items(self, store: KeptResultStore) -> list[Event]:
+    def _run_items(self, store: PageWriter) -> list[Event]:
         folder = self._world.folder
         left = sorted(set(range(TOTAL)).difference(store.find_ended(range(TOTAL)), self._world.left_out))
         done, failed = store.count_ended()

@@ -34,7 +34,7 @@ from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.jobs.control import explain_revocation
 from zlb.jobs.folder import JOB_ID, JobFolder, list_jobs_of
 from zlb.jobs.views.local_run import CheckpointRunView
-from zlb.jobs.views.lookup import KeptRunView, ListedRun, RunFinder
+from zlb.jobs.views.lookup import JobFinder, KeptRunView, ListedRun
 from zlb.search.search_notes import SearchNotes
 from zlb.tracker.lookup import Endpoints
 from zlb.wire.job_messages import NO_SUCH_JOB
@@ -64,7 +64,7 @@ class Catalog:
         self._state_dir = state_dir
         self._notes = SearchNotes(state_dir)
         self.trackers = TrackerSource(state_dir, trackers, finds_trackers, on_delay)
-        self.finder = RunFinder(state_dir, peers + trackers, self.trackers.find_running)
+        self.finder = JobFinder(state_dir, peers + trackers, self.trackers.find_running)
 
     def __enter__(self) -> Self:
         return self

@@ -10,7 +10,7 @@ from pathlib import Path
 from zlb.commands.submitter.plan import SHELL_PART, CommandPlan
 from zlb.maps.checkpoint.code_versions import CurrentCode
 from zlb.maps.checkpoint.map_keys import MapCode
-from zlb.maps.checkpoint.store import ResultStore
+from zlb.maps.checkpoint.store import CheckpointDatabase
 
 log = logging.getLogger("zlb")
 
@@ -19,7 +19,7 @@ def keep_shell(plan: CommandPlan, checkpoint: Path, describe_code: Callable[[], 
     """Set the plan's shell if it continues such a run. Raise `ZlbError`."""
     if plan.shell or plan.command.words:
         return
-    with closing(ResultStore(checkpoint, is_read_only=True)) as store:
+    with closing(CheckpointDatabase(checkpoint, is_read_only=True)) as store:
         versions = [version for version in store.versions if version.is_from_format_1]
     if not versions:
         return

@@ -18,7 +18,7 @@ from zlb.maps.checkpoint.code_versions import BASELINE, CodeVersion
 from zlb.maps.checkpoint.journal_tables import JournalWriter, NewAttempt
 from zlb.maps.checkpoint.result_keys import make_rows
 from zlb.maps.checkpoint.saved_deliveries import add_delivery
-from zlb.maps.checkpoint.store import NewRow, ResultStore
+from zlb.maps.checkpoint.store import CheckpointDatabase, NewRow
 from zlb.maps.checkpoint.stored_outputs import StoredOutput
 from zlb.maps.checkpoint.watched_inputs import (
     DIFFERED,
@@ -47,7 +47,7 @@ class CheckpointFeed:
         self._journal = JournalWriter(job)
         self._written: set[str] = set()
         """The names of the outputs since the last commit."""
-        self._store = ResultStore(path)
+        self._store = CheckpointDatabase(path)
         try:
             self._version = self._find_version(CodeVersion.decode(0, reader.destination.version))
             self._store.use_version(self._version.number)

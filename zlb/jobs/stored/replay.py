@@ -31,7 +31,7 @@ from zlb.core.timers import Backoff
 from zlb.jobs.stored.file_names import BLAKE3_FORMAT
 from zlb.jobs.stored.formats import KeptBan, KeptNotice, StoredItem
 from zlb.jobs.stored.map_files import MapReader
-from zlb.jobs.stored.result_store import KeptResultStore
+from zlb.jobs.stored.result_store import PageWriter
 from zlb.maps.entry import MapSink, open_map
 from zlb.maps.input_reader import PackedInput, Row
 from zlb.maps.journal import ItemNote, Journal, read_exception
@@ -105,7 +105,7 @@ class Replay:
         self._splits_files = store_format >= BLAKE3_FORMAT
         grant = supervisor.read_grant()
         key = grant.submitter if grant and self._splits_files else b""
-        self._store = KeptResultStore(folder, round_number, self._kind, supervisor.measure_room, key)
+        self._store = PageWriter(folder, round_number, self._kind, supervisor.measure_room, key)
         self._store.lists_pins = self._splits_files
         self._store.embeds_files = self._rules.embeds_files
         self._store.keeps_retried = self._rules.keeps_retried
@@ -268,7 +268,7 @@ class Replay:
 class _NoticeHandler(logging.Handler):
     """A handler that keeps the warnings which an attached run would have printed, for whoever collects the job."""
 
-    def __init__(self, store: KeptResultStore) -> None:
+    def __init__(self, store: PageWriter) -> None:
         super().__init__(logging.WARNING)
         self._store = store
         self._first_times: dict[str, str] = {}

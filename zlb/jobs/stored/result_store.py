@@ -96,7 +96,7 @@ def _list_pages(folder: Path, after: int) -> list[tuple[int, str]]:
         return db.execute(query, [after]).fetchall()
 
 
-class KeptResultStore(ResultWriter):
+class PageWriter(ResultWriter):
     """The writer of one round of a job: its first run, or a retry. Set `journal` before it starts.
 
     `measure_room` returns how many more bytes may be stored. Results of calls that have started are stored even beyond

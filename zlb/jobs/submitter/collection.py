@@ -230,9 +230,9 @@ class Collection:
             return
         self._start_runner_at = time.monotonic() + RUNNER_START_S
         if self._record.keeper:
-            from zlb.jobs.views.lookup import KeptRunView, RunFinder
+            from zlb.jobs.views.lookup import JobFinder, KeptRunView
 
-            with closing(RunFinder(self._folder.state_dir, self._list_endpoints())) as finder:
+            with closing(JobFinder(self._folder.state_dir, self._list_endpoints())) as finder:
                 KeptRunView(finder, self._folder).wake()
             return
         if self._runner_starts >= RUNNER_CRASHES_MAX:

@@ -193,11 +193,11 @@ class Submission:
         """Start the job on its keeper, and log what keeps it from running."""
         if not self.keeper.node:
             return follow_start(self.folder.read_summary)
-        from zlb.jobs.views.lookup import KeptRunView, RunFinder
+        from zlb.jobs.views.lookup import JobFinder, KeptRunView
 
         job = self.folder.job
         try:
-            with closing(RunFinder(self._target.state_dir, self._target.endpoints)) as finder:
+            with closing(JobFinder(self._target.state_dir, self._target.endpoints)) as finder:
                 run = KeptRunView(finder, self.folder)
                 run.wake()
                 return follow_start(run.read_summary, self.keeper.submitter)

@@ -56,7 +56,7 @@ class ListedRun(NamedTuple):
     """Whether the summary is only this machine's copy, because the job's keeper has not answered."""
 
 
-class RunFinder:
+class JobFinder:
     """A finder of maps and `zlb run` jobs.
 
     It asks the peers at `endpoints`, else those of this machine's grid, else those that `find_fallback` returns.
@@ -226,7 +226,7 @@ class PeerRunView:
 
     folder: JobFolder | None = None
 
-    def __init__(self, finder: RunFinder, job: str, node: NodeId | None) -> None:
+    def __init__(self, finder: JobFinder, job: str, node: NodeId | None) -> None:
         self._finder = finder
         self._job = job
         self._node = node
@@ -250,7 +250,7 @@ class PeerRunView:
 class KeptRunView(PeerRunView):
     """A job that this machine has submitted to another."""
 
-    def __init__(self, finder: RunFinder, folder: JobFolder) -> None:
+    def __init__(self, finder: JobFinder, folder: JobFolder) -> None:
         super().__init__(finder, folder.job, None)
         self.folder = self._folder = folder
 

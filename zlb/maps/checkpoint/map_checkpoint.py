@@ -22,7 +22,7 @@ from zlb.maps.checkpoint.map_keys import COMMON_FILES, MapCode, MapKeys, Row
 from zlb.maps.checkpoint.own_outputs import omit_own_outputs, select_patterns
 from zlb.maps.checkpoint.result_keys import make_rows
 from zlb.maps.checkpoint.saved_deliveries import add_delivery, add_job
-from zlb.maps.checkpoint.store import ResultStore, StoredRow
+from zlb.maps.checkpoint.store import CheckpointDatabase, StoredRow
 from zlb.maps.checkpoint.stored_outputs import check_output, describe_output
 from zlb.maps.checkpoint.stored_values import load_result
 from zlb.maps.checkpoint.watched_inputs import describe_files, find_changed_file
@@ -50,7 +50,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
         note_opened(self, path, has_spool=code.hooks is not None)
         try:
             MapKeys.__init__(self, code, path)
-            store = self._store = ResultStore(path, is_read_only)
+            store = self._store = CheckpointDatabase(path, is_read_only)
         except BaseException:
             note_closed(self)
             raise

@@ -10,7 +10,7 @@ import os
 from collections import defaultdict
 from collections.abc import Sequence
 
-from zlb.maps.checkpoint.store import ResultStore
+from zlb.maps.checkpoint.store import CheckpointDatabase
 from zlb.maps.checkpoint.stored_outputs import StoredOutput
 from zlb.store.digests import SHA256, hash_file
 from zlb.workspace.file_patterns import matches
@@ -24,7 +24,7 @@ def select_patterns(file: File, patterns: Sequence[str]) -> list[str]:
     return [pattern for pattern in patterns if not matches(any_entry, [pattern])]
 
 
-def omit_own_outputs(files: Sequence[File], patterns: Sequence[str], store: ResultStore) -> list[File]:
+def omit_own_outputs(files: Sequence[File], patterns: Sequence[str], store: CheckpointDatabase) -> list[File]:
     """Return the common files without the stored outputs that match. Raise `ZlbError` or `OSError`."""
     written: defaultdict[str, list[StoredOutput]] = defaultdict(list)
     for output in store.list_outputs():

@@ -21,7 +21,7 @@ from contextlib import suppress
 
 from zlb.core import humanize
 from zlb.maps.checkpoint.code_versions import BASELINE, NAMED_MAX, RESTARTED, CodeVersion
-from zlb.maps.checkpoint.store import ResultStore, StoredRow
+from zlb.maps.checkpoint.store import CheckpointDatabase, StoredRow
 from zlb.maps.checkpoint.stored_outputs import StoredOutput, describe_output
 from zlb.workspace.outputs.written_files import Written
 from zlb.workspace.parts import ProjectParts, name_from, show_name
@@ -78,7 +78,7 @@ class ProjectState:
         digest, _ = _split_row(row)
         return bool(digest) and self.digests.get(name, digest) != digest
 
-    def select_unchanged(self, store: ResultStore) -> list[CodeVersion]:
+    def select_unchanged(self, store: CheckpointDatabase) -> list[CodeVersion]:
         """Return the versions that a restart may continue: at most the files of their stored items have changed."""
         changes = [self._list_common_changes(store, version) for version in store.versions]
         unchanged = [version for version, names in zip(store.versions, changes, strict=True) if not names]
@@ -87,7 +87,7 @@ class ProjectState:
             log.warning(RESTARTED, store.name, names, f"{store.counts[store.versions[0].number]:,}")
         return unchanged
 
-    def _list_common_changes(self, store: ResultStore, version: CodeVersion) -> set[str]:
+    def _list_common_changes(self, store: CheckpointDatabase, version: CodeVersion) -> set[str]:
         with store.reading() as db:
             if db is None or not (known := _read_rows(db, version)):
                 return set()
@@ -142,7 +142,7 @@ class ProjectBaseline:
     def __init__(
         self,
         state: ProjectState,
-        store: ResultStore,
+        store: CheckpointDatabase,
         version: CodeVersion,
         accepts: bool,
     ) -> None:
@@ -240,7 +240,7 @@ class ProjectBaseline:
 
 
 def note_own_changes(
-    store: ResultStore,
+    store: CheckpointDatabase,
     version: CodeVersion,
     root: str,
     directory: str,
@@ -270,7 +270,7 @@ def _name_delivered(root: str, path: str) -> str:
     return find_name(root, path) or name_from(root, os.path.abspath(path))
 
 
-def note_restored(store: ResultStore, root: str, paths: Iterable[str]) -> None:
+def note_restored(store: CheckpointDatabase, root: str, paths: Iterable[str]) -> None:
     """Record what undoing has left of the files that the job had changed. The other rows are right again."""
     names = {name for path in paths if (name := name_from(root, path))}
     for version in store.versions:
@@ -290,7 +290,7 @@ def note_restored(store: ResultStore, root: str, paths: Iterable[str]) -> None:
         note_own_changes(store, version, root, root, Written(files, deleted=deleted, others=others), ())
 
 
-def _is_first_change(store: ResultStore, version: CodeVersion, name: str | None) -> bool:
+def _is_first_change(store: CheckpointDatabase, version: CodeVersion, name: str | None) -> bool:
     """Return whether the baseline still has a file as the user left it. It may be one item's own, and not a log."""
     if not (name and BASELINE in version.inputs):
         return False
@@ -310,7 +310,7 @@ def _read_rows(db: sqlite3.Connection, version: CodeVersion) -> dict[str, str]:
     return known if "" in known else {}
 
 
-def _write_rows(store: ResultStore, version: CodeVersion, digests: Mapping[str, str]) -> None:
+def _write_rows(store: CheckpointDatabase, version: CodeVersion, digests: Mapping[str, str]) -> None:
     if store.is_read_only or not (digests and BASELINE in version.inputs):
         return
     (baseline,) = version.inputs[BASELINE]

@@ -22,7 +22,7 @@ from zlb.maps.checkpoint import saved_deliveries
 from zlb.maps.checkpoint.moved_checkpoint import follow_project, list_other_markers
 from zlb.maps.checkpoint.project_baseline import note_restored
 from zlb.maps.checkpoint.saved_deliveries import AFTER_UNDO, ListLabels, locate_markers
-from zlb.maps.checkpoint.store import ResultStore
+from zlb.maps.checkpoint.store import CheckpointDatabase
 from zlb.protocols.undo.steps import Kind
 from zlb.workspace import is_undo_wanted
 from zlb.workspace.outputs.output_files import sync_outputs
@@ -41,7 +41,7 @@ def undo_job(record: UndoRecord, recorder: Recorder) -> Reversal:
     checkpoint = origin.read_history().header.checkpoint
     if not os.path.exists(checkpoint):
         return _undo_all(record, recorder, None)
-    with closing(ResultStore(checkpoint)) as store:
+    with closing(CheckpointDatabase(checkpoint)) as store:
         marker = locate_markers(record.state_dir, checkpoint) / origin.job
         if origin is not record:
             return _redo(record, recorder, store, marker.with_suffix(AFTER_UNDO))
@@ -54,7 +54,7 @@ def undo_job(record: UndoRecord, recorder: Recorder) -> Reversal:
     return reversal
 
 
-def _redo(record: UndoRecord, recorder: Recorder, store: ResultStore, marker: Path) -> Reversal:
+def _redo(record: UndoRecord, recorder: Recorder, store: CheckpointDatabase, marker: Path) -> Reversal:
     """Take back an undo. The results that it has removed stay removed."""
     write_marker(marker)
     reversal = _undo_all(record, recorder, store)
@@ -64,7 +64,7 @@ def _redo(record: UndoRecord, recorder: Recorder, store: ResultStore, marker: Pa
 
 
 def _undo_all(
-    record: UndoRecord, recorder: Recorder, store: ResultStore | None, marker: Path | None = None
+    record: UndoRecord, recorder: Recorder, store: CheckpointDatabase | None, marker: Path | None = None
 ) -> Reversal:
     with OpenRecord(record) as opened:
         history = record.read_history()
@@ -95,7 +95,7 @@ def undo_unsaved(state_dir: Path, checkpoint: Path, list_labels: ListLabels) -> 
         _claim_markers(state_dir, checkpoint, list_labels)
         if not folder.is_dir():
             return
-        with closing(ResultStore(checkpoint)) as store:  # its lock shows that no run is alive
+        with closing(CheckpointDatabase(checkpoint)) as store:  # its lock shows that no run is alive
             for marker in _list_markers(folder):
                 record = UndoRecord(state_dir, marker.stem)
                 if record.exists():
@@ -117,7 +117,7 @@ def _claim_markers(state_dir: Path, checkpoint: Path, list_labels: ListLabels) -
     if not (others := list_other_markers(folder)):
         return
     try:
-        store = ResultStore(checkpoint)
+        store = CheckpointDatabase(checkpoint)
     except ZlbError:  # the run is about to open it, and then waits or reports this
         return
     with closing(store):
@@ -159,7 +159,7 @@ def _finish(record: UndoRecord, marker: Path) -> None:
 
 
 def _settle(
-    record: UndoRecord, store: ResultStore, marker: Path, checkpoint: Path, list_labels: ListLabels
+    record: UndoRecord, store: CheckpointDatabase, marker: Path, checkpoint: Path, list_labels: ListLabels
 ) -> None:
     history = record.read_history()
     keeps_versions = is_undo_wanted() and not history.header.is_temporary
@@ -201,7 +201,7 @@ def _list_left(reversal: Reversal) -> list[str]:
 
 
 def _select_unsaved(
-    history: History, store: ResultStore, marker: Path, list_labels: ListLabels
+    history: History, store: CheckpointDatabase, marker: Path, list_labels: ListLabels
 ) -> list[RecordedDelivery]:
     """In `gzip ::: *.txt`, the pattern no longer finds an item that is done. Nothing would repeat its delivery."""
     list_labels = cache(list_labels)
@@ -228,7 +228,7 @@ def _has_consumed_its_item(delivery: RecordedDelivery) -> bool:
     return delivery.is_complete and any(os.path.basename(path) in delivery.line.label for path in deleted)
 
 
-def _commit(store: ResultStore, deliveries: Sequence[RecordedDelivery], reversal: Reversal) -> None:
+def _commit(store: CheckpointDatabase, deliveries: Sequence[RecordedDelivery], reversal: Reversal) -> None:
     """Flush the restored files, and make them part of the project that the checkpoint expects."""
     sync_outputs(os.sep, reversal.restored)
     for root in {delivery.line.place for delivery in deliveries if delivery.line.is_project}:

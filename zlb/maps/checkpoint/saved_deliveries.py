@@ -18,7 +18,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from zlb.core import humanize
-from zlb.maps.checkpoint.store import NewRow, ResultStore
+from zlb.maps.checkpoint.store import CheckpointDatabase, NewRow
 from zlb.workspace import UNDO_FOLDER
 
 AFTER_UNDO = ".undone"
@@ -50,7 +50,7 @@ def warn_of_repetition(checkpoint: Path, names: Sequence[str]) -> None:
 
 
 def add_delivery(
-    store: ResultStore, job: str, position: int, item: int, version: int, results: Sequence[NewRow]
+    store: CheckpointDatabase, job: str, position: int, item: int, version: int, results: Sequence[NewRow]
 ) -> None:
     """A failed attempt has no results. Only an attached job needs the `position` in its record."""
     keys: list[bytes | None] = [result.key for result in results]
@@ -60,17 +60,17 @@ def add_delivery(
         db.executemany("INSERT INTO deliveries VALUES (?, ?, ?, ?, ?)", rows)
 
 
-def add_job(store: ResultStore, job: str) -> None:
+def add_job(store: CheckpointDatabase, job: str) -> None:
     """Let the checkpoint name a job before its first delivery, so that its marker is found wherever the file goes."""
     add_delivery(store, job, position=0, item=-1, version=0, results=())
 
 
-def forget_job(store: ResultStore, job: str) -> None:
+def forget_job(store: CheckpointDatabase, job: str) -> None:
     with store.writing() as db:
         db.execute("DELETE FROM deliveries WHERE job = ?", [job])
 
 
-def list_done(store: ResultStore, job: str) -> set[int]:
+def list_done(store: CheckpointDatabase, job: str) -> set[int]:
     """Return the items of a job that have delivered files, and have a result."""
     with store.writing() as db:
         db.execute(_SCHEMA)
@@ -80,7 +80,7 @@ def list_done(store: ResultStore, job: str) -> set[int]:
         }
 
 
-def list_saved(store: ResultStore, job: str) -> set[int]:
+def list_saved(store: CheckpointDatabase, job: str) -> set[int]:
     """Return the positions of a job's deliveries."""
     with store.writing() as db:
         db.execute(_SCHEMA)
@@ -89,7 +89,7 @@ def list_saved(store: ResultStore, job: str) -> set[int]:
         }
 
 
-def remove_results(store: ResultStore, job: str, items: Collection[int]) -> None:
+def remove_results(store: CheckpointDatabase, job: str, items: Collection[int]) -> None:
     """Make these items of a job run again."""
     with store.writing() as db:
         db.execute(_SCHEMA)

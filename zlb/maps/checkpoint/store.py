@@ -101,13 +101,13 @@ class NewRow(NamedTuple):
     """The files that plain paths among the arguments named, as `watched_inputs.describe_files` returns them."""
 
 
-_open_stores: dict[Path, ResultStore] = {}
+_open_stores: dict[Path, CheckpointDatabase] = {}
 """SQLite's locks belong to the process, and are lost when any descriptor of the file is closed. So a file that this
 process has open must be closed before its header is read."""
 _closed = threading.Condition()
 
 
-class ResultStore:
+class CheckpointDatabase:
     """An open checkpoint file.
 
     All methods raise `ZlbError`. Changes take effect at `commit`. Several threads may use it.

@@ -42,7 +42,7 @@ from zlb.protocols.calls.admission import STALL_NS, RunAdmission
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.protocols.calls.kept_results import ResultCache
 from zlb.protocols.calls.latest_grants import LatestGrants
-from zlb.protocols.calls.progress import ProgressStore
+from zlb.protocols.calls.progress import ProgressTable
 from zlb.protocols.calls.run_room import RunRoom
 from zlb.protocols.calls.run_software import HostedSoftware
 from zlb.protocols.calls.start_reports import StartReports
@@ -291,7 +291,7 @@ class CallHost(Core):
         """Calls done, calls failed and the last error, for the most recent submitters."""
         self.totals = 0, 0
         """Calls done and failed, for all submitters."""
-        self._progress = ProgressStore()
+        self._progress = ProgressTable()
         self.results = ResultCache(capacity)
         self.read_file: Callable[[int, int, int, int], bytes] = lambda run, blob, offset, size: b""
         """Reads what the driver has of a blob with a secret."""

@@ -2,7 +2,7 @@
 
 ```
  submitter ── item, when it has changed ──► a few peers ── in NODE_STATUS ──► dashboard
- ProgressSender                             ProgressStore                     nodes.program_board
+ ProgressSender                             ProgressTable                     nodes.program_board
 ```
 
 Each report is complete, so any one peer suffices and none needs the earlier reports.
@@ -50,7 +50,7 @@ class ProgressSender:
                 session.channel.put(RunProgress(report), len(msgspec.msgpack.encode(report)))
 
 
-class ProgressStore:
+class ProgressTable:
     """A peer's latest report of each program that runs there, and of a few that have ended."""
 
     def __init__(self) -> None:

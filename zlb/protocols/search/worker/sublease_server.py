@@ -43,7 +43,7 @@ from zlb.protocols.search.coordinator.worker_supervisor import FAILURES_MAX
 from zlb.protocols.search.verification.authors import split_by_author
 from zlb.protocols.search.verification.samples import CountTest, SampleChecker, SampleRequest, verify_hits
 from zlb.protocols.search.worker.held_leases import ForwardedReport, HeldJob, HeldLease, Piece
-from zlb.protocols.search.worker.run_queue import RunQueue
+from zlb.protocols.search.worker.work_queue import WorkQueue
 from zlb.wire.messages import (
     JobClosed,
     LeaseGrant,
@@ -99,7 +99,7 @@ class SubleaseServer(LeaseServer):
         self,
         job: HeldJob,
         config: WorkerConfig,
-        queue: RunQueue,
+        queue: WorkQueue,
         checker: Checker,
         rng: random.Random,
         lease_ids: Iterator[int],

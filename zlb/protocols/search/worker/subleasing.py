@@ -26,8 +26,8 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker
 from zlb.protocols.search.worker.held_leases import ForwardedReport, HeldJob, HeldLease
-from zlb.protocols.search.worker.run_queue import RunQueue
 from zlb.protocols.search.worker.sublease_server import HUB_SLOTS, SubleaseServer
+from zlb.protocols.search.worker.work_queue import WorkQueue
 from zlb.wire.messages import JobAdvert, SubworkerBan, TaskReport, TaskRequest
 from zlb.wire.transport_messages import TransferProgress
 
@@ -46,7 +46,7 @@ class Subleasing(Core):
         me: NodeId,
         incarnation: int,
         config: WorkerConfig,
-        queue: RunQueue,
+        queue: WorkQueue,
         jobs: Mapping[JobId, HeldJob],
         sequence: Iterator[int],
         checker: Checker,

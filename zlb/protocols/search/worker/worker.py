@@ -33,8 +33,8 @@ from zlb.core.work import Checker, Measure, Outcome, cannot_check, is_named_task
 from zlb.protocols.search.worker.held_leases import HeldJob, HeldLease
 from zlb.protocols.search.worker.lease_reports import LeaseReporter
 from zlb.protocols.search.worker.lease_requests import LeaseRequester
-from zlb.protocols.search.worker.run_queue import RunQueue
 from zlb.protocols.search.worker.subleasing import Subleasing
+from zlb.protocols.search.worker.work_queue import WorkQueue
 from zlb.wire.messages import (
     JobAdvert,
     JobClosed,
@@ -90,7 +90,7 @@ class Worker(Core):
         """Whether to ask for leases. Adverts are remembered in any case."""
         self._jobs: dict[JobId, HeldJob] = {}
         self._capacity = capacity or Capacity(config.slots)
-        self._queue = RunQueue(config, run_ids, self.rates, self._capacity, me)
+        self._queue = WorkQueue(config, run_ids, self.rates, self._capacity, me)
         self.devices = self._queue.devices
         sequence = sequence or itertools.count(1)
         rng = rng or random.Random(incarnation)

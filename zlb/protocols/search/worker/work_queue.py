@@ -51,7 +51,7 @@ USUAL = 4.0
 """The rate of a job says something about its kernel unless the two differ by more than this factor."""
 
 
-class RunQueue(Core):
+class WorkQueue(Core):
     """The part of a worker that keeps the slots that it gets of `capacity` busy.
 
     `rates` are integers a second and slot, by kernel.
