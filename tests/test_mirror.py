@@ -22,5 +22,6 @@ def test_each_folder_mirrors_a_package(project_files):
 
 def test_each_package_and_protocol_has_tests(project_files):
     packages = list_folders(project_files, "zlb", "__init__.py")
-    expected = {package for package in packages if package.parent in (Path(), Path("protocols"))}
-    assert expected - list_folders(project_files, "tests", "test_*.py") == {Path("protocols")}
+    groups = {Path("protocols"), Path("protocols/search")}
+    expected = {package for package in packages if package.parent in (Path(), *groups)}
+    assert expected - list_folders(project_files, "tests", "test_*.py") == groups

@@ -6,7 +6,7 @@
 import sys
 
 from zlb import pickled_names as _pickled_names
-from zlb.calls import this_process as _this_process
+from zlb.calls.program.common import import_hooks as _import_hooks
 from zlb.version import __version__ as __version__
 
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load
@@ -76,7 +76,7 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    with _this_process.FastImports():
+    with _import_hooks.FastImports():
         value = globals()[name] = getattr(import_module(_HOMES[name]), name)
     return value
 
@@ -87,8 +87,10 @@ def __dir__() -> list[str]:
 
 
 _pickled_names.register_modules()
-_this_process.record_earlier_imports()
-_this_process.baseline_finder.install()
+_import_hooks.record_earlier_imports()
+_import_hooks.baseline_finder.install()
 
 if getattr(sys, "frozen", False):
-    _this_process.become_child()
+    from zlb.calls.pool.packaged_program import become_child as _become_child
+
+    _become_child()

@@ -500,12 +500,10 @@ def test_importing_zlb_loads_nothing_but_its_import_hook():
         "zlb.calls.files",
         "zlb.calls.files.project",
         "zlb.calls.files.project.definition",
-        "zlb.calls.forwarding",
         "zlb.calls.input_files",
         "zlb.calls.program",
         "zlb.calls.program.common",
         "zlb.calls.program.common.import_hooks",
-        "zlb.calls.this_process",
         "zlb.pickled_names",
         "zlb.version",
     ]

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.commands import zlb_run
 from zlb import Project, pickled_names
-from zlb.calls.in_worker import CommandNotFound
+from zlb.calls.exchange.command_errors import CommandNotFound
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.path_evidence import identify, is_identical
 from zlb.commands.submitter.plan import CommandLine, CommandPlan

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.commands import zlb_run
-from zlb.calls.in_worker import CommandFailed
+from zlb.calls.exchange.command_errors import CommandFailed
 from zlb.calls.packing.resources import CORES_VARIABLE
 from zlb.commands.item_extras import ItemExtras
 from zlb.maps.slot_numbers import SLOT_MARK

@@ -11,8 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from zlb.calls.runners.fetched_files import FetchedFiles
-from zlb.calls.running import NotInStore
+from zlb.calls.runners.fetched_files import FetchedFiles, NotInStore
 from zlb.core import limits
 from zlb.core.grid_errors import Unreachable
 from zlb.jobs.folder import JobFolder

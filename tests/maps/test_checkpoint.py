@@ -25,7 +25,7 @@ import pytest
 
 import zlb
 from tests.support.waiting import wait_until
-from zlb.calls.describing import RunPackages
+from zlb.calls.packing.run_packages import RunPackages
 from zlb.calls.program.submitter.digests import FUNCTION, Cache, ValueWalk
 from zlb.calls.program.submitter.legacy_digests import LegacyWalk
 from zlb.maps.checkpoint import map_checkpoint, store

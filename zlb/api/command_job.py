@@ -15,17 +15,14 @@ from typing import TYPE_CHECKING
 
 from zlb.api.grid_queues import plan_tracking
 from zlb.api.machines import GridMachines
-from zlb.calls.running import EarlyWorker, LocalRunner, fits_here
-from zlb.calls.submitting import (
-    DEFAULT_OPTIONS,
-    AttemptLog,
-    CallQueue,
-    NamedVariables,
-    NextBatch,
-    OnOutput,
-    Runner,
-)
-from zlb.calls.this_process import cores_here
+from zlb.calls.client.attempt_log import AttemptLog
+from zlb.calls.client.call_queue import CallQueue, Runner
+from zlb.calls.client.options import DEFAULT_OPTIONS
+from zlb.calls.packing.call_batch import NextBatch, OnOutput
+from zlb.calls.packing.resources import cores_here
+from zlb.calls.pool.worker_launch import EarlyWorker
+from zlb.calls.program.submitter.environment import NamedVariables
+from zlb.calls.runners.local_runner import LocalRunner, fits_here
 from zlb.commands.endings import COMMANDS
 from zlb.commands.line.placeholders import Item
 from zlb.commands.submitter.running import CommandRows, CommandRun, label_item

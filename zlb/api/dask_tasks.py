@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from zlb.calls.future import Future
-from zlb.calls.pickles import pack
+from zlb.calls.packing.pickled_calls import pack
 from zlb.workspace.warned import warn_once
 
 

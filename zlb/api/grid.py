@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 
 from zlb.api.grid_queues import GridQueues, choose_call_packages, open_project, plan_tracking
 from zlb.api.machines import GridMachines
-from zlb.calls.submitting import DEFAULT_OPTIONS, EnvArgument, NamedVariables, Options, report_counts
-from zlb.calls.this_process import call_depth
+from zlb.calls.client.options import DEFAULT_OPTIONS, Options
+from zlb.calls.packing.resources import call_depth
+from zlb.calls.program.submitter.environment import EnvArgument, NamedVariables
+from zlb.calls.unread_failures import report_counts
 from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import parse_endpoint
@@ -25,9 +27,9 @@ from zlb.tasks.named_calls import find_name, start_task
 if TYPE_CHECKING:  # methods import what they need: see `grid_queues.py`
     from zlb.api.detached_job import DetachedJob
     from zlb.api.map_arguments import IfChanged, MapArguments
+    from zlb.calls.client.call_queue import CallQueue
     from zlb.calls.future import Future
     from zlb.calls.named_tasks import NamedTask
-    from zlb.calls.submitting import CallQueue
     from zlb.feeds.feed import Feed
     from zlb.kernels import Kernel
     from zlb.maps.checkpoint.map_keys import MapCode
@@ -334,7 +336,7 @@ class Grid(Executor):
         return job
 
     def _describe_code(self, function: object, given: MapArguments) -> MapCode:
-        from zlb.calls.describing import force_large_checks
+        from zlb.calls.program.submitter.watched_modules import force_large_checks
         from zlb.maps.checkpoint.map_keys import MapCode, list_code
 
         program = self._calls.program
@@ -452,7 +454,7 @@ class Grid(Executor):
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
         Raise `ValueError` for invalid arguments.
         """
-        from zlb.calls.pickles import name_of
+        from zlb.calls.packing.pickled_calls import name_of
         from zlb.search.grid_search import choose_rule, make_request, start_job
         from zlb.search.job import Job
 

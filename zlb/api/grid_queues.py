@@ -14,14 +14,20 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from zlb.calls.this_process import FastImports, call_depth, check_not_exiting
+from zlb.calls.client.program_exit import check_not_exiting
+from zlb.calls.packing.resources import call_depth
+from zlb.calls.program.common.import_hooks import FastImports
 from zlb.workspace import CONDA_VARIABLE, INCLUDE_VARIABLE, PROJECT_VARIABLE, UNUSED_CONDA, UNUSED_INCLUDES
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:
     from zlb.api.machines import GridMachines
-    from zlb.calls.describing import ProgramTracker, RunPackages
-    from zlb.calls.submitting import CallQueue, NamedVariables, NextBatch, OnOutput, Runner, SingleCall
+    from zlb.calls.client.call_queue import CallQueue, Runner
+    from zlb.calls.client.single_call import SingleCall
+    from zlb.calls.packing.call_batch import NextBatch, OnOutput
+    from zlb.calls.packing.run_packages import RunPackages
+    from zlb.calls.program.submitter.environment import NamedVariables
+    from zlb.calls.program.submitter.program_tracker import ProgramTracker
     from zlb.tasks.task_queue import NamedCallQueue
     from zlb.workspace.project.definition import ProjectArgument
     from zlb.workspace.project.project_files import ProjectFiles
@@ -58,7 +64,7 @@ class GridQueues:
         with self._lock:
             is_first = self.calls is None and not self._is_shut
             if is_first and (slots := self._machines.count_local_slots()):
-                from zlb.calls.running import EarlyWorker
+                from zlb.calls.pool.worker_launch import EarlyWorker
 
                 is_sent_by_value = getattr(function, "__module__", None) == "__main__"
                 self._machines.early_worker = EarlyWorker(slots, ("cloudpickle",) if is_sent_by_value else ())
@@ -68,7 +74,8 @@ class GridQueues:
         with self._lock:
             if self.calls is None:
                 with FastImports():
-                    from zlb.calls.submitting import CallQueue, SingleCall
+                    from zlb.calls.client.call_queue import CallQueue
+                    from zlb.calls.client.single_call import SingleCall
 
                 calls = CallQueue(self._start_runner, self._track_program(), self._machines.state_dir)
                 calls.program.away_notice = self.away_notice
@@ -135,13 +142,13 @@ def choose_call_packages(
     """Check this argument of `Grid`."""
     if requirements is None and project is None:
         return None
-    from zlb.calls.describing import describe_for_calls
+    from zlb.calls.packing.run_packages import describe_for_calls
 
     if project is None:
         packages = describe_for_calls(requirements, "")
         return packages.by_name() if has_volunteers else packages
     if any(project.conda):
-        from zlb.calls.describing import describe_conda_calls
+        from zlb.calls.packing.conda_packages import describe_conda_calls
 
         return describe_conda_calls(requirements, [project.root, *project.parts.paths], *project.conda)
     return describe_for_calls(requirements, project.root, project.parts.paths)
@@ -168,7 +175,7 @@ def plan_tracking(
     tasks_max = min(max_tasks_per_child or 0, sys.maxsize)
 
     def track() -> ProgramTracker:
-        from zlb.calls.describing import ProgramTracker
+        from zlb.calls.program.submitter.program_tracker import ProgramTracker
         from zlb.wire.call_batches import RunSetup
         from zlb.workspace.inputs.input_files import CommonFiles
 

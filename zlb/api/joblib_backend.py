@@ -14,7 +14,8 @@ from typing import Any
 from joblib._parallel_backends import AutoBatchingMixin  # what all backends of joblib are made of
 from joblib.parallel import ParallelBackendBase
 
-from zlb.calls.pickles import CallOnLoad, pack_value
+from zlb.calls.exchange.pickling import CallOnLoad
+from zlb.calls.packing.pickled_calls import pack_value
 from zlb.store.buffers import BUFFER_BYTES_MIN
 from zlb.workspace.warned import warn_once
 

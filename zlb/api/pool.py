@@ -23,8 +23,8 @@ from typing import Any, Literal, NamedTuple, NoReturn, TypeVar
 from zlb.api.grid import Grid
 from zlb.api.pool_results import AsyncResult, IMapIterator, PoolOutcome, watch_failures
 from zlb.api.process_pool import ProcessPoolExecutor
-from zlb.calls.pickles import name_of
-from zlb.calls.submitting import FutureFailure, MapFailures
+from zlb.calls.packing.pickled_calls import name_of
+from zlb.calls.unread_failures import FutureFailure, MapFailures
 from zlb.drivers.step_thread import StepThread
 from zlb.drivers.system.signals import limit_wait
 from zlb.maps.input_reader import BlockingInput

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from zlb.calls.submitting import FutureFailure, MapFailures
+from zlb.calls.unread_failures import FutureFailure, MapFailures
 from zlb.drivers.system.signals import wait_interruptibly
 
 T = TypeVar("T")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zlb.calls.in_worker import CommandFailed
+from zlb.calls.exchange.command_errors import CommandFailed
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.limits import SECOND
 from zlb.maps.journal import Ending

@@ -20,7 +20,9 @@ from contextlib import ExitStack
 from subprocess import PIPE
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zlb.calls.in_worker import KILLED_BY_SIGNAL, CommandFailed, CommandNotFound, is_at_home, read_only_types
+from zlb.calls.exchange.command_errors import KILLED_BY_SIGNAL, CommandFailed, CommandNotFound
+from zlb.calls.exchange.host_variables import is_at_home
+from zlb.calls.program.common.snapshots import read_only_types
 from zlb.commands.item_extras import NO_EXTRAS, ItemExtras, open_stdin
 from zlb.commands.old_peers import translate
 from zlb.commands.settings import DISCARDED, CommandSettings

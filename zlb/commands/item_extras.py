@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from subprocess import DEVNULL
 from typing import Any, NamedTuple
 
-from zlb.calls.in_worker import CommandFailed
+from zlb.calls.exchange.command_errors import CommandFailed
 from zlb.drivers.system.errors import is_closed_pipe
 
 WRITER_EXIT_S = 1.0

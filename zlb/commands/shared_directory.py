@@ -18,7 +18,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.in_worker import is_at_home
+from zlb.calls.exchange.host_variables import is_at_home
 from zlb.pickled_names import keep_name
 
 TOKEN_PREFIX = ".zlb-run-"

@@ -12,7 +12,7 @@ import os
 import sys
 from collections.abc import Mapping
 
-from zlb.calls.in_worker import LABELS_VARIABLE
+from zlb.calls.exchange.host_variables import LABELS_VARIABLE
 from zlb.commands.settings import IMPLIED_VARIABLES, CommandSettings
 from zlb.drivers.system.gpus import list_assigned_variables
 from zlb.workspace.directory.git_ceilings import CEILINGS_VARIABLE, add_ceilings

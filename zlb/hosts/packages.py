@@ -20,7 +20,7 @@ import msgspec
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from zlb.calls.describing import read_requirements
+from zlb.calls.packing.requirements import read_requirements
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.software import Platform
 from zlb.core.text_input import InputError

@@ -11,7 +11,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from zlb.calls.submitting import CallQueue
+from zlb.calls.client.call_queue import CallQueue
 from zlb.maps.entry import MapSink, open_map, pack_map
 from zlb.maps.input_reader import MapInput
 from zlb.maps.plan import MapRequest

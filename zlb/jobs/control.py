@@ -16,7 +16,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from zlb.calls.running import SubmitterEnvironment
+from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobAction

@@ -6,8 +6,12 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zlb.calls.pickles import IS_MAP
-from zlb.calls.submitting import CallPacking, CallQueue, CallSpec, CallTally, MapFailures, Options, pack_spec
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.lifecycle import CallPacking, CallSpec, pack_spec
+from zlb.calls.client.options import Options
+from zlb.calls.client.tally import CallTally
+from zlb.calls.exchange.unpickling import IS_MAP
+from zlb.calls.unread_failures import MapFailures
 from zlb.maps.input_reader import MapInput
 from zlb.maps.map_calls import MapCalls
 from zlb.maps.plan import MapPlan

@@ -20,7 +20,10 @@ from functools import partial
 from itertools import chain, compress, islice, repeat
 from typing import Any, NamedTuple
 
-from zlb.calls.pickles import SCALARS, CallOnLoad, PackedArguments, pack_calls, take_fingerprint
+from zlb.calls.exchange.pickling import CallOnLoad
+from zlb.calls.exchange.results import SCALARS
+from zlb.calls.packing.pickled_calls import PackedArguments, pack_calls
+from zlb.calls.program.common.snapshots import take_fingerprint
 from zlb.calls.shared import Shared
 from zlb.store.buffers import BUFFER_BYTES_MIN
 from zlb.workspace.inputs.input_files import CallFiles, collect_files

@@ -20,8 +20,10 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from zlb.calls.pickles import SCALARS
-from zlb.calls.submitting import Batch, CallTally, MapDelivery, Unpacked, format_error
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.client.tally import CallTally, format_error
+from zlb.calls.exchange.results import SCALARS
+from zlb.calls.packing.call_batch import Batch
 from zlb.core.call_progress import summarize_traceback
 from zlb.core.grid_errors import RemoteTraceback
 from zlb.core.humanize import clip

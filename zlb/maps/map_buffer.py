@@ -22,7 +22,9 @@ from dataclasses import dataclass
 from itertools import groupby, repeat, starmap
 from typing import Any, Literal, NamedTuple
 
-from zlb.calls.submitting import CallTally, MapDelivery, MapFailures, Unpacked, format_error
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.client.tally import CallTally, format_error
+from zlb.calls.unread_failures import MapFailures
 from zlb.core.ids import find_machine
 from zlb.core.limits import MAP_INPUT_BYTES_MAX, MAP_READ_AHEAD, MS
 from zlb.drivers.system.memory import memory_here

@@ -9,18 +9,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING
 
-from zlb.calls.submitting import (
-    Batch,
-    Call,
-    CallQueue,
-    CallSpec,
-    DiskFull,
-    MapDelivery,
-    Returned,
-    Unpacked,
-    format_error,
-    may_prefetch,
-)
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.lifecycle import Call, CallSpec, DiskFull, may_prefetch
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.client.tally import format_error
+from zlb.calls.packing.call_batch import Batch, Returned
 from zlb.core import humanize
 from zlb.drivers.system.this_process import DirectoryReader
 from zlb.maps.input_reader import MapInput, PackedRow, pack_rows
@@ -34,7 +27,7 @@ from zlb.workspace.outputs.expected_outputs import ExpectedOutputs
 from zlb.workspace.outputs.written_files import Written
 
 if TYPE_CHECKING:
-    from zlb.calls.submitting import PeerAnswer
+    from zlb.calls.client.answer_comparison import PeerAnswer
     from zlb.maps.halting import HaltCounter
     from zlb.maps.journal import Journal
     from zlb.maps.result_writer import ResultWriter

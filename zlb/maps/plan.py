@@ -12,7 +12,7 @@ from zlb.workspace import is_undo_wanted
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from zlb.calls.submitting import Options
+    from zlb.calls.client.options import Options
     from zlb.maps.checkpoint.map_keys import MapCode
     from zlb.maps.halting import HaltRule
     from zlb.maps.journal import NoteItem

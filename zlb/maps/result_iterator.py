@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from concurrent.futures import CancelledError
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
-from zlb.calls.submitting import MapDelivery
+from zlb.calls.client.map_delivery import MapDelivery
 from zlb.maps.map_buffer import MapBuffer
 
 if TYPE_CHECKING:

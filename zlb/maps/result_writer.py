@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Sequence
 from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
-from zlb.calls.submitting import MapDelivery
+from zlb.calls.client.map_delivery import MapDelivery
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.maps.journal import Journal
 from zlb.workspace.outputs.written_files import Written

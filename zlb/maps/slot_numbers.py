@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Container
 from itertools import count
 
-from zlb.calls.pickles import PackedArguments
+from zlb.calls.packing.pickled_calls import PackedArguments
 from zlb.store.blobs import intern
 
 _MARK_FORMAT = b"zlb\0slot=%08d"

@@ -51,7 +51,7 @@ from zlb.search.result_checker import checker
 from zlb.tracker.known_clusters import ClusterRecorder
 
 if TYPE_CHECKING:
-    from zlb.calls.hosting import FunctionOwners
+    from zlb.calls.host.function_owners import FunctionOwners
     from zlb.drivers.system.sandbox.bubblewrap import Sandbox
     from zlb.kernels.opencl.description import DeviceInfo
 
@@ -117,7 +117,9 @@ def make_peer_reactor(
     The peer is called `bus.me`. It dials `endpoints`, and `hints` if no tracker answers. It runs Python functions of
     `owners`. Raise `ZlbError` (USAGE) if the environment asks for a kernel variant that this CPU lacks.
     """
-    from zlb.calls.hosting import FunctionOwners, FunctionRuns, HostedRuns
+    from zlb.calls.host.function_owners import FunctionOwners
+    from zlb.calls.host.function_runs import FunctionRuns
+    from zlb.calls.host.hosted_runs import HostedRuns
     from zlb.drivers.kernel_threads import Workers
     from zlb.peer.usage_meter import UsageMeter
     from zlb.store.used_spaces import note_space
@@ -403,7 +405,8 @@ def open_sandbox(options: PeerOptions, state_dir: Path) -> Sandbox | None:
 
 def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None, bus: Bus) -> FunctionOwners:
     """Say whose Python functions run here."""
-    from zlb.calls.hosting import Confinement, FunctionOwners
+    from zlb.calls.host.function_owners import FunctionOwners
+    from zlb.calls.pool.confinement import Confinement
 
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
@@ -461,7 +464,7 @@ def _rest_when_due(
     """Meanwhile the peer of that reactor rests in quiet hours, and while its owner uses the machine."""
     if not (lending.idle_only or lending.quiet):
         return nullcontext()
-    from zlb.calls.hosting import FunctionRuns
+    from zlb.calls.host.function_runs import FunctionRuns
 
     peer = reactor.node
     workers = reactor.workers

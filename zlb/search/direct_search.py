@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from zlb.calls.this_process import job_depth
+from zlb.calls.packing.resources import job_depth
 from zlb.core import endpoints
 from zlb.core.config import SubmitterConfig, WorkerConfig
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
@@ -175,7 +175,7 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
         return Reactor(
             node, None, watch, _choose_executor(config.slots, target, is_named_task(job.kernel)), state.save
         )
-    from zlb.calls.clusters import EngineRuns
+    from zlb.calls.engines.engine_runner import EngineRuns
 
     reactor = Reactor(node, None, watch, runs := EngineRuns(target.engine), state.save)
     runs.follow_size(lambda slots: reactor.call(lambda now: node.on_resize(now, target.slots or slots)))
@@ -186,7 +186,7 @@ def count_slots(target: GridTarget) -> int:
     """Return how many slices run at once in a search without peers."""
     if target.slots or target.engine is None:
         return target.slots or count_cores()
-    from zlb.calls.clusters import count_workers
+    from zlb.calls.engines.engine_runner import count_workers
 
     return count_workers(target.engine)
 
@@ -198,7 +198,7 @@ def _choose_executor(slots: int, target: GridTarget, runs_tasks: bool) -> RunExe
     workers = Workers(slots, devices=target.devices)
     if not runs_tasks:
         return workers
-    from zlb.calls.hosting import FunctionRuns
+    from zlb.calls.host.function_runs import FunctionRuns
 
     return FunctionRuns(workers, slots)
 

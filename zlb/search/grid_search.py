@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack, closing
 from typing import TypeVar
 
-from zlb.calls.submitting import Options
+from zlb.calls.client.options import Options
 from zlb.core.errors import ZlbError
 from zlb.core.events import JobEnded
 from zlb.core.ids import JobId

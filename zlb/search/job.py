@@ -11,7 +11,7 @@ from concurrent.futures import CancelledError
 from functools import partial
 from typing import Any, NamedTuple
 
-from zlb.calls.this_process import was_interrupted
+from zlb.calls.client.program_exit import was_interrupted
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, CallsState
 from zlb.core.errors import ExitCode, ZlbError

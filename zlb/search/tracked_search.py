@@ -8,7 +8,7 @@ from queue import Empty, SimpleQueue
 
 from msgspec.structs import asdict, replace
 
-from zlb.calls.this_process import job_depth
+from zlb.calls.packing.resources import job_depth
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import (

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from zlb.calls.submitting import DEFAULT_OPTIONS, Options
+from zlb.calls.client.options import DEFAULT_OPTIONS, Options
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
 from zlb.membership.grid_target import GridTarget

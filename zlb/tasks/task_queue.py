@@ -20,10 +20,10 @@ from concurrent.futures import CancelledError
 from functools import partial
 from typing import Any, NamedTuple
 
+from zlb.calls.client.options import Options
+from zlb.calls.client.program_exit import was_interrupted
 from zlb.calls.future import Future
 from zlb.calls.named_tasks import pack_iterables, read_result
-from zlb.calls.submitting import Options
-from zlb.calls.this_process import was_interrupted
 from zlb.core.grid_errors import JobFailed
 from zlb.core.limits import PARAMS_BYTES_MAX
 from zlb.drivers.system.cores import count_cores

@@ -24,7 +24,7 @@ from zlb.drivers.system.signals import list_stop_signals
 
 if TYPE_CHECKING:
     from zlb.api.command_job import CommandJob
-    from zlb.calls.running import EarlyWorker
+    from zlb.calls.pool.worker_launch import EarlyWorker
     from zlb.cli.output.run_report import RunReport
     from zlb.commands.submitter.running import CommandRun
     from zlb.membership.grid_target import GridTarget
@@ -361,8 +361,8 @@ def run(ctx: click.Context, /, **flags: Any) -> None:
 
 def _start_early_worker(flags: dict[str, Any]) -> EarlyWorker | None:
     """Return None unless the commands are going to run on this machine alone."""
-    from zlb.calls.running import EarlyWorker
-    from zlb.calls.this_process import cores_here
+    from zlb.calls.packing.resources import cores_here
+    from zlb.calls.pool.worker_launch import EarlyWorker
     from zlb.membership.grid_target import may_find_grid
 
     if any(flags[name] for name in ("dry_run", "detach", "engine", "peer", "tracker")):
@@ -373,7 +373,7 @@ def _start_early_worker(flags: dict[str, Any]) -> EarlyWorker | None:
 
 
 def _show_commands(request: CommandRun, report: RunReport) -> None:
-    from zlb.calls.this_process import cores_here
+    from zlb.calls.packing.resources import cores_here
     from zlb.membership.grid_target import GridTarget
 
     slots = request.options.jobs or cores_here()
@@ -475,7 +475,7 @@ def _explain_change(checkpoint: Path | None) -> Iterator[None]:
     try:
         yield
     except ZlbError as error:
-        from zlb.calls.describing import FUNCTION
+        from zlb.calls.program.submitter.digests import FUNCTION
         from zlb.maps.checkpoint.code_versions import CodeChanged
 
         if not isinstance(error, CodeChanged):

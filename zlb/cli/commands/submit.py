@@ -294,7 +294,7 @@ def _settle_checkpoint(
 def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCode:
     """A word list is searched by Python calls rather than leases, but is rendered like any other job."""
     from zlb.api.grid import Grid
-    from zlb.calls.this_process import cores_here
+    from zlb.calls.packing.resources import cores_here
     from zlb.cli.output.job_report import exit_code, open_report
     from zlb.search.word_search import start_word_search
 

@@ -11,7 +11,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from zlb.calls.clusters import ClusterConnection, connect
+from zlb.calls.engines.connection import ClusterConnection, connect
 from zlb.cli.options import command as shared
 
 _OTHER_TARGETS = dict.fromkeys(("local", "peer", "tracker"), "the work runs on the engine")

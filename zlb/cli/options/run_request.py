@@ -125,7 +125,7 @@ class CommandLimitType(types.TextType[CommandLimit]):
         return super().convert(value, param, ctx)
 
     def parse(self, text: str) -> CommandLimit:
-        from zlb.calls.this_process import cores_here
+        from zlb.calls.packing.resources import cores_here
 
         text = text.strip()
         if text in ("+0", "-0", "100%"):

@@ -93,7 +93,7 @@ class EngineType(TextType[object]):
     name = "address"
 
     def parse(self, text: str) -> object:
-        from zlb.calls.clusters import parse_engine
+        from zlb.calls.engines.address import parse_engine
 
         return parse_engine(text)
 

@@ -23,7 +23,7 @@ from zlb.search.puzzle_params import count_listed
 from zlb.search.request import DEFAULT_KERNEL, SearchRequest
 
 if TYPE_CHECKING:
-    from zlb.calls.clusters import ClusterConnection
+    from zlb.calls.engines.connection import ClusterConnection
 
 PEERS_SHOWN_MAX = 16
 """A plan is to fit a screen."""

@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from zlb.calls.in_worker import KILLED_BY_SIGNAL
+from zlb.calls.exchange.command_errors import KILLED_BY_SIGNAL
 from zlb.core.humanize import clip
 from zlb.core.limits import SECOND
 from zlb.maps.checkpoint.journal_tables import has_journal, open_to_read, read_attempts

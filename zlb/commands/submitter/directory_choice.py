@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from zlb.calls.in_worker import THREAD_VARIABLES, belongs_to_host
+from zlb.calls.exchange.host_variables import THREAD_VARIABLES, belongs_to_host
 from zlb.calls.shared import Shared
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.references import PathFinder

@@ -17,8 +17,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from zlb.calls.pickles import ask_for_data, pack_calls, pack_function
-from zlb.calls.submitting import Batch, BatchEnd, CallQueue, NextBatch, Returned, Runner
+from zlb.calls.client.call_queue import CallQueue, Runner
+from zlb.calls.packing.call_batch import Batch, BatchEnd, NextBatch, Returned
+from zlb.calls.packing.pickled_calls import pack_calls, pack_function
+from zlb.calls.packing.volunteer_setup import ask_for_data
 from zlb.commands.requirements import BEFORE_REMEDY, name_machine
 from zlb.commands.shared_directory import DirectoryProof, DirectoryToken, check_proof
 from zlb.commands.submitter.directory_choice import DirectoryAccess, describe_access
@@ -31,7 +33,7 @@ from zlb.wire.call_batches import Recalled
 from zlb.workspace.warned import warn_on_stderr
 
 if TYPE_CHECKING:
-    from zlb.calls.submitting import Referee
+    from zlb.calls.client.referee import Referee
     from zlb.core.capacity import Needs
     from zlb.protocols.calls.session import PeerSession
 

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zlb.calls.in_worker import WORKER_VARIABLES
+from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.commands.display import RunDisplay
 from zlb.commands.execution import OPTIONLESS_BUILT_INS, CommandCall, CommandCode, ShellCommand
 from zlb.commands.line.placeholders import (
@@ -44,7 +44,7 @@ from zlb.store.digests import SHA256, hash_file
 from zlb.workspace.inputs.input_files import OutputPatterns
 
 if TYPE_CHECKING:
-    from zlb.calls.describing import RunPackages
+    from zlb.calls.packing.run_packages import RunPackages
     from zlb.commands.submitter.script_files import ScriptFiles
     from zlb.workspace.project.definition import Project
     from zlb.workspace.project.project_files import ProjectFiles

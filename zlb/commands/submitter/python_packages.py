@@ -8,7 +8,8 @@ import shutil
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from zlb.calls.describing import SCRIPTS, RunPackages, VirtualEnvironment, describe_for_commands
+from zlb.calls.exchange.virtual_environment import SCRIPTS, VirtualEnvironment
+from zlb.calls.packing.run_packages import RunPackages, describe_for_commands
 from zlb.commands.line.references import read_script
 
 _BEFORE_SCRIPTS = re.compile(rf"(?<![\w./-])([\w./-]+)/{SCRIPTS}/")
@@ -53,7 +54,7 @@ def choose_packages(
     if chosen:
         packages = describe_for_commands(chosen, root, is_active=chosen is active, parts=parts)
     if conda or inactive_conda:
-        from zlb.calls.describing import describe_conda_commands
+        from zlb.calls.packing.conda_packages import describe_conda_commands
 
         packages = describe_conda_commands(packages, [root, *parts], conda, inactive_conda)
     return packages._replace(staying=[*packages.staying, *staying])

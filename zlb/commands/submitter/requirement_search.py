@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import lru_cache
 from itertools import filterfalse, islice
 
-from zlb.calls.describing import VirtualEnvironment
+from zlb.calls.exchange.virtual_environment import VirtualEnvironment
 from zlb.commands.execution import CommandCall
 from zlb.commands.line.path_words import UNKNOWN, PathWord, WordRole, list_path_words
 from zlb.commands.line.placeholders import Item

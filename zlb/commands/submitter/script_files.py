@@ -17,7 +17,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from zlb.calls.describing import IMPORT_LINE, is_installed
+from zlb.calls.exchange.installed import is_installed
+from zlb.calls.packing.own_modules import IMPORT_LINE
 from zlb.commands.line.references import has_interpreter, read_script
 from zlb.workspace.scripts import SCRIPT_SUFFIX
 

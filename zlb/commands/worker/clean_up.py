@@ -12,7 +12,7 @@ import subprocess
 import time
 from contextlib import suppress
 
-from zlb.calls.in_worker import CLEAN_UP_S
+from zlb.calls.exchange.messages import CLEAN_UP_S
 from zlb.commands.worker.capture import OutputCapture, OutputTooLarge
 from zlb.drivers.system.process_usage import list_processes
 

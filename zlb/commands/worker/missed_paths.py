@@ -7,7 +7,8 @@ import re
 import time
 from pathlib import Path
 
-from zlb.calls.in_worker import REPORT_MARK, is_at_home
+from zlb.calls.exchange.host_variables import is_at_home
+from zlb.calls.exchange.results import REPORT_MARK
 from zlb.core.limits import OUTSIDE_PATHS_MAX
 from zlb.workspace.directory.call_files import running
 from zlb.workspace.notices import notices

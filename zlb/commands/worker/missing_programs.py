@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import NamedTuple
 
-from zlb.calls.in_worker import CommandNotFound
+from zlb.calls.exchange.command_errors import CommandNotFound
 from zlb.commands.requirements import Requirements
 from zlb.drivers.system.process_usage import list_processes
 from zlb.workspace.directory import call_files

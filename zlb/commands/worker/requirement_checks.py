@@ -9,7 +9,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from fnmatch import fnmatchcase
 from functools import lru_cache, partial
 
-from zlb.calls.in_worker import CommandNotFound, is_at_home
+from zlb.calls.exchange.command_errors import CommandNotFound
+from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.path_evidence import ListedEntry, digest_entries, is_identical, list_entries
 from zlb.commands.requirements import BEFORE_REMEDY, PRESENT, SHARED, RequiredPath, Requirements, expand
 from zlb.commands.worker.missed_paths import list_missed

@@ -15,7 +15,7 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import IO
 
-from zlb.calls.hosting import FunctionOwners
+from zlb.calls.host.function_owners import FunctionOwners
 from zlb.core import humanize
 from zlb.core.effects import Effect, Send
 from zlb.core.endpoints import is_relayed

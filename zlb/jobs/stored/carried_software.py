@@ -9,8 +9,8 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from zlb.calls.describing import VirtualEnvironment
-from zlb.calls.running import OwnSoftware
+from zlb.calls.exchange.virtual_environment import VirtualEnvironment
+from zlb.calls.runners.software_answers import OwnSoftware
 from zlb.core.grid_errors import InstallFailed
 from zlb.core.software import Platform, Wanted
 from zlb.jobs.stored.formats import SOFTWARE, BlobPlace, StoredPlan

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Sequence
 
-from zlb.calls.pickles import script_classes
+from zlb.calls.packing import script_classes
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.stored.formats import DeliveredFiles, KeptResults, SubmittedItem
 from zlb.jobs.stored.result_reader import KeptResultReader

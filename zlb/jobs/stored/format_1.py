@@ -25,8 +25,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict, astuple
 
-from zlb.calls.describing import Expectations
-from zlb.calls.pickles import CallOnLoad, script_classes
+from zlb.calls.exchange.pickling import CallOnLoad
+from zlb.calls.packing import script_classes
+from zlb.calls.program.submitter.worker_reports import Expectations
 from zlb.commands.display import RunDisplay
 from zlb.commands.line.placeholders import PlaceholderSyntax
 from zlb.core.job_summary import Attempt

@@ -14,8 +14,8 @@ import msgpack
 import msgspec
 from msgspec import Struct
 
-from zlb.calls.describing import Expectations, ExpectedVariable
-from zlb.calls.submitting import CheckRule
+from zlb.calls.client.check_rule import CheckRule
+from zlb.calls.program.submitter.worker_reports import Expectations, ExpectedVariable
 from zlb.commands.display import RunDisplay
 from zlb.core.job_summary import Attempt
 from zlb.core.software import Wanted

@@ -18,9 +18,11 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from msgspec.structs import asdict, replace
 
-from zlb.calls.hosting import PYTHON
-from zlb.calls.pickles import PackedArguments, PackedFunction, Program
-from zlb.calls.submitting import CallSpec, Options
+from zlb.calls.client.lifecycle import CallSpec
+from zlb.calls.client.options import Options
+from zlb.calls.host.function_owners import PYTHON
+from zlb.calls.packing.call_batch import Program
+from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.core.limits import READ_FILE_BYTES_MAX, STORED_FILE_BYTES_MIN
 from zlb.core.software import Wanted
 from zlb.jobs.stored.blob_layout import BlobLayout, Format2Layout, JobFiles

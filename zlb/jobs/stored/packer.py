@@ -11,18 +11,13 @@ from weakref import WeakSet
 
 from msgspec.structs import replace
 
-from zlb.calls.describing import ProgramTracker
-from zlb.calls.pickles import (
-    FunctionCache,
-    PackedArguments,
-    PackedFunction,
-    Program,
-    name_of,
-    pack,
-    script_classes,
-)
+from zlb.calls.client.lifecycle import CallSpec
+from zlb.calls.packing import script_classes
+from zlb.calls.packing.call_batch import Program
+from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction, name_of, pack
+from zlb.calls.program.submitter.function_cache import FunctionCache
+from zlb.calls.program.submitter.program_tracker import ProgramTracker
 from zlb.calls.shared import Shared
-from zlb.calls.submitting import CallSpec
 from zlb.core.grid_errors import JobFailed
 from zlb.core.software import Wanted
 from zlb.jobs.stored.blob_layout import JobFiles

@@ -15,11 +15,15 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from zlb.calls.describing import KeeperReports
-from zlb.calls.hosting import PYTHON
-from zlb.calls.running import LocalRunner, end_earlier_runs
-from zlb.calls.submitting import CallQueue, DiskFull, NextBatch, OnOutput, Options, Runner
-from zlb.calls.this_process import cores_here
+from zlb.calls.client.call_queue import CallQueue, Runner
+from zlb.calls.client.lifecycle import DiskFull
+from zlb.calls.client.options import Options
+from zlb.calls.host.function_owners import PYTHON
+from zlb.calls.packing.call_batch import NextBatch, OnOutput
+from zlb.calls.packing.resources import cores_here
+from zlb.calls.program.submitter.worker_reports import KeeperReports
+from zlb.calls.runners.local_runner import LocalRunner
+from zlb.calls.runners.run_records import end_earlier_runs
 from zlb.commands.endings import COMMANDS
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
@@ -43,7 +47,7 @@ from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_grant import JobGrant
 
 if TYPE_CHECKING:
-    from zlb.calls.running import FindSoftware
+    from zlb.calls.runners.software_answers import FindSoftware
 
 RECONNECT_S_MIN = 2.0
 RECONNECT_S_MAX = 16.0
@@ -232,7 +236,7 @@ class Replay:
         return CarriedSoftware(self._reader.plan, self._reader.open_blob).find
 
     def _connect(self, feed: NextBatch) -> Runner:
-        from zlb.calls.running import Delegation, PeerRunner
+        from zlb.calls.runners.peer_runner import Delegation, PeerRunner
 
         rules = self._rules
         supervisor = self._supervisor

@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.describing import LateReports
-from zlb.calls.pickles import relay_notices, report_receivers, script_classes, unpickle_own
-from zlb.calls.submitting import MapDelivery, Unpacked
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.packing import script_classes
+from zlb.calls.packing.pickled_calls import relay_notices, report_receivers, unpickle_own
+from zlb.calls.program.submitter.worker_reports import LateReports
 from zlb.core.grid_errors import JobFailed
 from zlb.jobs.stored.formats import DeliveredFiles, Destination, KeptResults, SubmittedItem
 from zlb.jobs.stored.inert_pickles import peek_results

@@ -20,8 +20,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.pickles import relay_notices
-from zlb.calls.submitting import DiskFull, MapDelivery, Unpacked
+from zlb.calls.client.lifecycle import DiskFull
+from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.packing.pickled_calls import relay_notices
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, JOURNAL_TEXT_BYTES_MAX

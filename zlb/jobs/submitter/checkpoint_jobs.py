@@ -7,7 +7,7 @@ import os
 from contextlib import closing, suppress
 from pathlib import Path
 
-from zlb.calls.running import end_earlier_runs
+from zlb.calls.runners.run_records import end_earlier_runs
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_phase import Stopping
 from zlb.core.job_summary import JobSummary

@@ -115,7 +115,7 @@ class Download:
     # -- from the keeper's store
 
     def _fetch(self, file: KeptPin) -> None:
-        from zlb.calls.running import NotInStore
+        from zlb.calls.runners.fetched_files import NotInStore
 
         self._ask_ahead()
         incoming, future = self._fetching[file.name]

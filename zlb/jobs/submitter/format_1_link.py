@@ -10,7 +10,7 @@ from zlb.jobs.submitter.keeper_link import KeeperLink, KeptPage, LocalCalls, Pag
 from zlb.protocols.jobs.life import JobControl
 
 if TYPE_CHECKING:
-    from zlb.calls.running import MachineCalls
+    from zlb.calls.runners.machine_calls import MachineCalls
 
 
 class Format1Link(KeeperLink):

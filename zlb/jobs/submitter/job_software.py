@@ -10,7 +10,8 @@ import logging
 import threading
 from contextlib import closing
 
-from zlb.calls.running import FindSoftware, SoftwareSurvey, SurveyOutcome
+from zlb.calls.runners.software_answers import FindSoftware
+from zlb.calls.runners.software_survey import SoftwareSurvey, SurveyOutcome
 from zlb.core.capacity import Needs
 from zlb.core.grid_errors import InstallFailed, Refused, Unreachable
 from zlb.core.software import PACKAGE_LIST, Wanted

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, NamedTuple
 
-from zlb.calls.hosting import PYTHON
+from zlb.calls.host.function_owners import PYTHON
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Refused, Unreachable

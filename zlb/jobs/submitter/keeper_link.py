@@ -24,7 +24,7 @@ from zlb.jobs.stored.formats import Delivery, KeptPin, decode_page
 from zlb.protocols.jobs.life import JobControl
 
 if TYPE_CHECKING:
-    from zlb.calls.running import MachineCalls
+    from zlb.calls.runners.machine_calls import MachineCalls
     from zlb.store.blobs import Blob
 
 PIECES_IN_FLIGHT = 4
@@ -47,7 +47,7 @@ class LocalCalls:
 
 def open_calls(machine: str, endpoints: Sequence[Endpoint], state_dir: Path) -> MachineCalls:
     """Calls to another machine have a nesting depth of their own, so they never wait behind the job's."""
-    from zlb.calls.running import MachineCalls
+    from zlb.calls.runners.machine_calls import MachineCalls
 
     return MachineCalls(machine, endpoints, state_dir, KEEPER_CALL_DEPTH)
 

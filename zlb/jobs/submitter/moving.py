@@ -17,7 +17,7 @@ from functools import partial
 
 from msgspec.structs import asdict, replace
 
-from zlb.calls.submitting import Options
+from zlb.calls.client.options import Options
 from zlb.commands.endings import COMMANDS
 from zlb.commands.shared_directory import DirectoryNotShared, check_proof, prove_token
 from zlb.core.errors import ExitCode, ZlbError

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from zlb.calls.describing import ProgramTracker
+from zlb.calls.program.submitter.program_tracker import ProgramTracker
 from zlb.commands.display import RunDisplay
 from zlb.commands.shared_directory import (
     DirectoryNotShared,
@@ -268,7 +268,7 @@ class Submission:
             if PACKAGE_LIST in providers and program.setup.requirements:
                 log.warning("each peer %s: upgrade zlb on the keeper, %s", BY_NAME, self.keeper.host)
             return {}
-        from zlb.calls.running import OwnSoftware
+        from zlb.calls.runners.software_answers import OwnSoftware
         from zlb.jobs.submitter.job_software import JobSoftware
         from zlb.software.conda.providers import offer_python
 

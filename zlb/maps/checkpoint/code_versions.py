@@ -20,21 +20,19 @@ from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.describing import (
+from zlb.calls.exchange.installed import is_installed
+from zlb.calls.program.submitter.digests import (
     FUNCTION,
     MODULE,
-    AnnotatedWalk,
     ArgumentWalk,
     Cache,
-    LegacyWalk,
     Move,
     RowDigest,
     ValueWalk,
-    digest_code,
     digest_files,
-    digest_sources,
-    is_installed,
 )
+from zlb.calls.program.submitter.legacy_digests import AnnotatedWalk, LegacyWalk
+from zlb.calls.program.submitter.own_code import digest_code, digest_sources
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import list_some
 from zlb.drivers.system.this_process import DirectoryReader
@@ -191,7 +189,7 @@ class CurrentCode:
             parts = walk.parts | {ORDER: walk.order.digest()}
             # Only one of two runs may have imported such a module, and set its variables.
             for module in walk.late_imports:
-                from zlb.calls.describing import list_changed_variables
+                from zlb.calls.program.submitter.module_state import list_changed_variables
 
                 changed = sorted(walk.parts.keys() & list_changed_variables(module))
                 parts[f"the variables of {module}"] = " ".join(changed).encode()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 
-from zlb.calls.describing import ArgumentWalk, Cache, ValueWalk
+from zlb.calls.program.submitter.digests import ArgumentWalk, Cache, ValueWalk
 
 KEY = "key="
 """The name of the function among the parts of the code. It also sets keys apart from equal arguments."""

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from zlb.calls.describing import RowDigest
+from zlb.calls.program.submitter.digests import RowDigest
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
 from zlb.core.job_summary import JobSummary

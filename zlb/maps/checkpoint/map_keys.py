@@ -8,8 +8,10 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import filterfalse
 from typing import TYPE_CHECKING, NamedTuple
 
-from zlb.calls.describing import FUNCTION, ProgramTracker, RowDigest, affects_results, capture_settings
-from zlb.calls.submitting import Options
+from zlb.calls.client.options import Options
+from zlb.calls.program.common.numeric_settings import affects_results, capture_settings
+from zlb.calls.program.submitter.digests import FUNCTION, RowDigest
+from zlb.calls.program.submitter.program_tracker import ProgramTracker
 from zlb.drivers.system.this_process import DirectoryReader
 from zlb.maps.checkpoint.code_versions import INCLUDES, CodeVersion, CurrentCode, RowKeys
 from zlb.maps.checkpoint.item_keys import KEY, ItemKeys

@@ -7,8 +7,8 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec import Struct
 
-from zlb.calls.describing import RowDigest, combine_key
-from zlb.calls.submitting import Unpacked
+from zlb.calls.client.map_delivery import Unpacked
+from zlb.calls.program.submitter.digests import RowDigest, combine_key
 from zlb.maps.checkpoint.store import NewRow
 from zlb.maps.checkpoint.stored_values import dump_result
 from zlb.maps.checkpoint.watched_inputs import describe_files

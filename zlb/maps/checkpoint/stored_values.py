@@ -8,7 +8,7 @@ import pkgutil
 from collections.abc import Mapping
 from typing import Any
 
-from zlb.calls.pickles import dump_by_name, load_value_pickler
+from zlb.calls.exchange.pickling import dump_by_name, load_value_pickler
 
 
 def dump_result(value: object, classes: Mapping[str, type]) -> bytes:

@@ -13,18 +13,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 
-from zlb.calls.describing import (
-    WORKER_PACKAGES,
-    ValueWalk,
-    WorkerReports,
-    digest_text,
-    find_files,
-    find_module,
-    is_own,
-    list_modules,
-    list_own_names,
-    list_packages,
-)
+from zlb.calls.packing.own_modules import list_own_names
+from zlb.calls.packing.package_files import find_files
+from zlb.calls.program.common.imports import WORKER_PACKAGES, list_modules, list_packages
+from zlb.calls.program.common.reports import digest_text
+from zlb.calls.program.submitter.digests import ValueWalk
+from zlb.calls.program.submitter.own_code import find_module, is_own
+from zlb.calls.program.submitter.worker_reports import WorkerReports
 from zlb.core.humanize import escape_controls, list_some
 from zlb.core.limits import READ_FILE_BYTES_MAX
 from zlb.maps.checkpoint.code_versions import NAMED_MAX

@@ -12,7 +12,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.describing import ImportedFile, digest_bytes, digest_code, find_module, find_own_file, is_own
+from zlb.calls.program.common.source_reports import ImportedFile, digest_bytes, find_own_file
+from zlb.calls.program.submitter.own_code import digest_code, find_module, is_own
 
 SOURCE = "the source of "
 """Followed by a module, it is the name of a record."""

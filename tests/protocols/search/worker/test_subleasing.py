@@ -1,4 +1,4 @@
-"""Passing leases on: each promise of protocols/search/worker/subleasing.py is one test, in a worker as peers have it."""
+"""Passing leases on: each promise of subleasing.py is one test, in a worker as peers have it."""
 
 from __future__ import annotations
 
