@@ -22,6 +22,7 @@ from zlb.calls.program.common.plot_settings import PlotSettingsWriter
 from zlb.calls.worker import full_disk, loop, program
 from zlb.calls.worker.module_changes import ModuleVariables
 from zlb.commands import execution
+from zlb.commands.worker import attempt
 from zlb.workspace.directory import call_files, file_tree, stray_files, work_directory
 from zlb.workspace.file_patterns import PARENTS_MAX
 from zlb.workspace.manifest import FileEntry, UserFile
@@ -228,7 +229,7 @@ def test_next_call_does_not_find_a_file_that_could_not_be_deleted(monkeypatch):
 
 
 def test_command_that_removes_its_directory_does_not_harm_the_next():
-    directory = execution._EmptyDirectory()
+    directory = attempt._EmptyDirectory()
     os.rmdir(directory.open())
     assert directory.clear() == []
     assert os.path.isdir(directory.open())

@@ -8,9 +8,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from zlb.calls.exchange.command_errors import CommandFailed
 from zlb.calls.program.common.snapshots import read_only_types
-from zlb.commands.execution import CommandFailed
 from zlb.commands.line.references import PathFinder, list_script_variables, list_scripts
+from zlb.commands.released_forms import encode_row
 from zlb.commands.settings import CommandSettings
 from zlb.commands.submitter.directory_choice import DirectoryAccess, DirectoryChoice
 from zlb.commands.submitter.items import STDIN, ItemFormat, ItemList, read_items
@@ -46,7 +47,7 @@ def run_here(command, *item, **options):
     """Run one command without a grid, and return its output."""
     plan = CommandPlan(CommandLine(command, len(item), **options))
     function = pickle.loads(pickle.dumps(plan.make_function(CommandSettings())))
-    return function(plan.make_call(item, 1).to_row())[0].decode()
+    return function(encode_row(plan.make_call(item, 1)))[0].decode()
 
 
 @pytest.mark.slow
@@ -326,9 +327,9 @@ def test_linked_lists_of_unequal_lengths_cause_a_warning(second, links_all, pair
 def test_running_a_command_leaves_its_function_unchanged_as_workers_assume(command):
     plan = CommandPlan(CommandLine(command, 1))
     function = pickle.loads(pickle.dumps(plan.make_function(CommandSettings())))
-    function(plan.make_call(("first",), 1).to_row())  # which finds the programs
+    function(encode_row(plan.make_call(("first",), 1)))  # which finds the programs
     before = pickle.dumps(vars(function))
-    assert function(plan.make_call(("a",), 2).to_row())[0] == b"a\n"
+    assert function(encode_row(plan.make_call(("a",), 2)))[0] == b"a\n"
     assert type(function) in read_only_types and pickle.dumps(vars(function)) == before
 
 

@@ -11,7 +11,8 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.commands import zlb_run
-from zlb.commands.execution import CommandFailed
+from zlb.calls.exchange.command_errors import CommandFailed
+from zlb.commands.released_forms import encode_row
 from zlb.commands.settings import CommandSettings
 from zlb.commands.submitter.items import ItemFormat, ItemList, read_items
 from zlb.commands.submitter.plan import CommandLine, CommandPlan
@@ -57,7 +58,7 @@ def test_surprising_list_causes_a_warning(caplog, values, items, warning):
 def run_here(command):
     plan = CommandPlan(CommandLine(command, 1))
     function = plan.make_function(CommandSettings(output_bytes_max=2 * MEMORY_BYTES))
-    return function(plan.make_call(("a",), 1).to_row())[0]
+    return function(encode_row(plan.make_call(("a",), 1)))[0]
 
 
 def test_column_zero_stays_text_with_a_warning(caplog):
@@ -74,7 +75,7 @@ def test_command_that_cannot_start_has_the_exit_code_of_a_shell(monkeypatch, num
     function = plan.make_function(CommandSettings())
     monkeypatch.setattr(subprocess, "Popen", Mock(side_effect=OSError(number, os.strerror(number), "cat")))
     with pytest.raises(CommandFailed, match=cause) as raised:
-        function(plan.make_call(("a",), 1).to_row())
+        function(encode_row(plan.make_call(("a",), 1)))
     assert raised.value.args[1] == code
 
 

@@ -2,8 +2,8 @@
 
     line/         reads the command line
     submitter/    turns items into calls, and places them. Read `submitter/running.py` first.
-    worker/       checks a machine, captures output and cleans up. `execution.py` drives it.
+    worker/       prepares, runs and judges a command. Read `execution.py` first.
 
-The modules at this level serve several processes. Pickles name `execution`, `item_extras`, `requirements` and
-`shared_directory`: see `zlb/pickled_names.py` before you move one.
+The modules at this level serve several processes. Pickles name `item_extras`, and parts of several others:
+see `zlb/pickled_names.py` before you move one.
 """

@@ -6,6 +6,8 @@ import re
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zlb.calls.exchange.command_errors import CommandFailed
+from zlb.commands.command_call import CommandResult
+from zlb.commands.released_forms import decode_failure, decode_result
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.limits import SECOND
 from zlb.maps.journal import Ending
@@ -29,23 +31,23 @@ class CommandEnding(NamedTuple):
     """The value of `{%}`, if it has run with one."""
 
 
+def _make_ending(error: str, exit_code: int | None, result: CommandResult) -> CommandEnding:
+    return CommandEnding(error, exit_code, result.stdout, result.stderr, result.duration_s, result.slot or 1)
+
+
 def read_ending(value: Any, error: BaseException | None) -> CommandEnding:
     if error is None:
-        match value:
-            case bytes() | str() as stdout, bytes() | str() as stderr:
-                return CommandEnding("", 0, stdout, stderr)
-            case bytes() | str() as stdout, bytes() | str() as stderr, float(seconds) if 0 <= seconds < 1e9:
-                return CommandEnding("", 0, stdout, stderr, seconds)
-            case bytes() | str(), bytes() | str(), float() | None as timed, int(slot) if (
-                0 <= (timed or 0) < 1e9 and 0 < slot < 1e9
-            ):
-                return CommandEnding("", 0, *value)
-        return CommandEnding("its result is not the output of a command", None)
+        result = decode_result(value)
+        if result is None:
+            return CommandEnding("its result is not the output of a command", None)
+        return _make_ending("", 0, result)
     if isinstance(error, CommandFailed):
-        return CommandEnding(*error.args)
+        return _make_ending(*decode_failure(error))
     if isinstance(error, TimeoutError):
-        output = error.__cause__.args[2:] if isinstance(error.__cause__, CommandFailed) else ()
-        return CommandEnding("killed by --timeout", None, *output)
+        result = CommandResult()
+        if isinstance(error.__cause__, CommandFailed):
+            _, _, result = decode_failure(error.__cause__)
+        return _make_ending("killed by --timeout", None, result)
     if isinstance(error, ModuleNotFoundError | AttributeError) and "zlb.calls" in str(error):
         return CommandEnding(OLD_PEER, None)
     if isinstance(error, ModuleNotFoundError) and "named 'zlb.commands" in str(error):

@@ -57,7 +57,7 @@ class RequiredPath(NamedTuple):
     """For messages, if `shown` is only one match of it."""
 
 
-class Requirements(NamedTuple):
+class ItemNeeds(NamedTuple):
     """All that one item needs. A worker before release 0.7.0 checks only that the paths exist, and loads None."""
 
     paths: tuple[RequiredPath, ...]
@@ -89,12 +89,12 @@ class _Called:
 
 
 @keep_name
-def load_requirements(old_check: str, fields: Mapping[str, Any]) -> Requirements:
+def load_requirements(old_check: str, fields: Mapping[str, Any]) -> ItemNeeds:
     """It has the arguments of `exec`, which older workers call in its place."""
     width = len(RequiredPath._fields)
     paths = tuple(RequiredPath(*row[:width]) for row in fields["paths"])
-    known = {name: fields[name] for name in Requirements._fields if name in fields}
-    return Requirements(**known)._replace(paths=paths)
+    known = {name: fields[name] for name in ItemNeeds._fields if name in fields}
+    return ItemNeeds(**known)._replace(paths=paths)
 
 
 def expand(spelling: str, variables: Mapping[str, str], quote: Callable[[str], str] = str) -> str:

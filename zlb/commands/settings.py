@@ -26,6 +26,7 @@ class CommandSettings(NamedTuple):
     output_bytes_max: int = 0
     """For each stream. With 0 there is no limit, and all of it is returned as bytes."""
     is_timed: bool = False
+    """Whether results have their duration. See `may_be_verified`."""
     is_live: bool = False
     """Whether lines are printed as they come."""
     returns_output: bool = True
@@ -33,6 +34,14 @@ class CommandSettings(NamedTuple):
     """With -1 it is the worker's."""
     language: str = ""
     """The submitter's LANG."""
+
+    @property
+    def may_be_verified(self) -> bool:
+        """Whether the results of two machines may be compared, so that nothing in them may depend on the machine.
+
+        No field could be added for that. But only runs with `--verify`, and those of release 0.3.0, are not timed.
+        """
+        return not self.is_timed
 
     def list_offered(self) -> dict[str, str]:
         """Return the variables that a peer gets if it lacks them."""

@@ -4,6 +4,8 @@ from zlb.pickled_names import keep_name
 
 KILLED_BY_SIGNAL = "killed by signal"
 """Begins the text of such a failure in every release. Nothing else tells it from `exit 137`."""
+NOT_EXECUTABLE, NOT_FOUND = 126, 127
+"""The exit codes of a shell."""
 
 
 @keep_name
@@ -17,3 +19,8 @@ class CommandFailed(Exception):
 @keep_name
 class CommandNotFound(CommandFailed, ImportError):
     """This machine lacks a program or a path. The worker discards the attempt, and the submitter tries another peer."""
+
+
+def decline(reason: str) -> CommandNotFound:
+    """Return the error with which a machine passes an item on."""
+    return CommandNotFound(reason, NOT_FOUND, b"", b"")

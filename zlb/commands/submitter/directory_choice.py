@@ -85,7 +85,7 @@ class DirectoryChoice:
         """By the width of the item."""
 
     def choose(self, item: Item, values: Sequence[str]) -> DirectoryProof | OutputProof | str:
-        """Return what the worker unpickles as `ItemSettings.directory`."""
+        """Return what the worker unpickles as `CommandCall.directory`."""
         plan = self._plan
         if self._require_directory is None:
             return plan.directory if plan.line.workdir and plan.may_use_directory else ""

@@ -14,8 +14,9 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zlb.calls.packing.resources import WORKER_VARIABLES
+from zlb.commands.command_call import CommandCall, CommandCode
 from zlb.commands.display import RunDisplay
-from zlb.commands.execution import OPTIONLESS_BUILT_INS, CommandCall, CommandCode, ShellCommand
+from zlb.commands.execution import ShellCommand
 from zlb.commands.line.placeholders import (
     SLOT,
     Item,
@@ -36,9 +37,11 @@ from zlb.commands.line.references import (
     name_function,
 )
 from zlb.commands.line.template import BASH_WORDS, CommandTemplate
+from zlb.commands.released_forms import encode_old_key
 from zlb.commands.settings import IMPLIED_VARIABLES, CommandSettings
 from zlb.commands.submitter.transfers import Transfers, is_moved, place_values
 from zlb.commands.variables import resolve_search_path
+from zlb.commands.worker.process import OPTIONLESS_BUILT_INS
 from zlb.drivers.system.private_files import read_umask
 from zlb.store.digests import SHA256, hash_file
 from zlb.workspace.inputs.input_files import OutputPatterns
@@ -388,8 +391,7 @@ class CommandPlan:
             digest = hashlib.sha256(call.extras.stdin).digest()
             return [("block", digest, known, *call.files) for known in numbers[: 1 + reuses]]
         keys: list[tuple[Any, ...]] = [("item", item, known, *call.files) for known in numbers[: 1 + reuses]]
-        released_call = CommandCall(call.values, call.problem, call.returns, call.files)
-        keys.append((released_call.to_row(),))  # that of release 0.3.0
+        keys.append(encode_old_key(call))
         return keys
 
 

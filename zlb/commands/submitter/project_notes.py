@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zlb.commands.execution import CommandCall
+from zlb.commands.command_call import CommandCall
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.references import MACHINE_VARIABLE, list_variables
 from zlb.commands.submitter.plan import CommandPlan

@@ -12,7 +12,7 @@ from functools import lru_cache
 from itertools import filterfalse, islice
 
 from zlb.calls.exchange.virtual_environment import VirtualEnvironment
-from zlb.commands.execution import CommandCall
+from zlb.commands.command_call import CommandCall
 from zlb.commands.line.path_words import UNKNOWN, PathWord, WordRole, list_path_words
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.references import INSTALLED, fill_word, mark_values
@@ -24,8 +24,8 @@ from zlb.commands.requirements import (
     EQUAL,
     PRESENT,
     SHARED,
+    ItemNeeds,
     RequiredPath,
-    Requirements,
     expand,
 )
 from zlb.commands.submitter.called_scripts import APPENDING, CACHED_MAX, ScriptReader
@@ -65,9 +65,7 @@ class RequirementSearch:
         self._own_scripts = list(map(os.path.abspath, filterfalse(self._is_outside, plan.script_paths)))
         self._advised: deque[str] = deque(maxlen=limits.OUTSIDE_WARNINGS_MAX)
 
-    def find(
-        self, item: Item, call: CommandCall, is_line: bool, is_in_directory: bool
-    ) -> Requirements | None:
+    def find(self, item: Item, call: CommandCall, is_line: bool, is_in_directory: bool) -> ItemNeeds | None:
         """With `is_line`, the item is a command line. With `is_in_directory`, a `DirectoryProof` covers its data."""
         line = " ".join(item) if is_line else ""
         words = list(list_path_words(line, self._variables.keys())) if is_line else self._list_words(item)
@@ -89,11 +87,11 @@ class RequirementSearch:
         appends = of_scripts.appends or APPENDING.search(line or self._plan.line.text)
         certain = list_certain_programs(line, self._plan.function_names)
         optional = sorted(list_optional_programs(line))
-        return Requirements(
+        return ItemNeeds(
             paths, self._advise(paths), bool(appends), tuple(certain), tuple(optional), of_scripts.variables
         )
 
-    def _read_scripts(self, scripts: tuple[str, ...]) -> Requirements:
+    def _read_scripts(self, scripts: tuple[str, ...]) -> ItemNeeds:
         found: list[RequiredPath] = []
         variables: dict[str, str] = {}
         appends = False
@@ -109,7 +107,7 @@ class RequirementSearch:
                     found += (path._replace(script=os.path.basename(file)) for path in paths)
         first = tuple(dict.fromkeys(found))[: limits.SCRIPT_PATHS_MAX]
         unsent = tuple(pair for pair in variables.items() if not self._plan.sends_variable(pair[0]))
-        return Requirements(first, "", appends, variables=unsent if self._is_remote else ())
+        return ItemNeeds(first, "", appends, variables=unsent if self._is_remote else ())
 
     def _resolve_in_script(self, word: PathWord, is_translatable: bool) -> Iterator[RequiredPath]:
         project = self._plan.project

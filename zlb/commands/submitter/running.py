@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from zlb.commands.command_call import CommandCall
 from zlb.commands.display import RunDisplay
-from zlb.commands.execution import NO_ITEM_SETTINGS, CommandCall, ItemSettings, ShellCommand
+from zlb.commands.execution import ShellCommand
 from zlb.commands.item_extras import ItemExtras
 from zlb.commands.line.placeholders import SLOT, Item
+from zlb.commands.released_forms import Row, decode_row, encode_row
 from zlb.commands.settings import CommandSettings
 from zlb.commands.submitter.directory_choice import CanReach, DirectoryChoice, RequireDirectory
 from zlb.commands.submitter.plan import TEMPORARY, CommandPlan
@@ -157,7 +159,7 @@ class CommandRows:
             self._window.remove(item)
         return item
 
-    def open(self) -> Iterable[tuple[Any, ...]]:
+    def open(self) -> Iterable[Row]:
         if self._plan.line.is_piped:
             return BlockingInput(self._list_block_rows(), has_large_items=True)
         if isinstance(self._items, Sized):
@@ -166,7 +168,7 @@ class CommandRows:
 
     def list_keys(self, number: int, row: Sequence[Any]) -> list[tuple[Any, ...]]:
         """For the checkpoint."""
-        call = CommandCall.from_row(row[0])
+        call = decode_row(row[0])
         return self._plan.list_keys(
             self.pending[number], number + 1, call, self._options.if_changed == "reuse"
         )
@@ -187,12 +189,12 @@ class CommandRows:
             return []
         return [os.path.join(self._plan.line.workdir, word) for word in words]
 
-    def _list_rows(self) -> Iterator[tuple[Any, ...]]:
+    def _list_rows(self) -> Iterator[Row]:
         for index, item in enumerate(self._items):
             self.pending[index] = item
             yield self._make_row(item, index + 1)
 
-    def _list_block_rows(self) -> Iterator[tuple[Any, ...]]:
+    def _list_block_rows(self) -> Iterator[Row]:
         for index, (item, data) in enumerate(cast("Blocks", self._items).read()):
             self.pending[index] = item
             if self._window:
@@ -201,7 +203,7 @@ class CommandRows:
             if self._window:
                 self._window.wait_for_room()
 
-    def _make_row(self, item: Item, number: int, stdin: pickle.PickleBuffer | None = None) -> tuple[Any, ...]:
+    def _make_row(self, item: Item, number: int, stdin: pickle.PickleBuffer | None = None) -> Row:
         call = self._make_call(item, number)
         if self._plan.uses_slots and not call.problem:
             fields = self._plan.find_template(item).fields
@@ -210,7 +212,7 @@ class CommandRows:
             call = call._replace(extras=ItemExtras(SLOT_MARK, positions, tag_pieces, stdin))
         elif stdin is not None:
             call = call._replace(extras=ItemExtras(stdin=stdin))
-        return call.to_row()
+        return encode_row(call)
 
     def _make_call(self, item: Item, number: int) -> CommandCall:
         call = self._plan.make_call(item, number)
@@ -220,16 +222,18 @@ class CommandRows:
             return call
         if self._notes:
             self._notes.check(item, call)
-        directory: Any = self._directories.choose(item, call.values)
+        directory = self._directories.choose(item, call.values)
+        if directory:
+            call = call._replace(directory=directory, environment=self._directories.environment)
         if self._search:
             is_line = self._options.items_are_commands
-            if required := self._search.find(item, call, is_line, bool(directory)):
-                call = call._replace(required=required)
-        tag = self._live_display.make_tag(item, number) if self._live_display else b""
-        settings = ItemSettings(directory, self._plan.find_own_code(item), tag)
-        if settings == NO_ITEM_SETTINGS:
-            return call
-        return call._replace(settings=settings, environment=self._directories.environment)
+            if needs := self._search.find(item, call, is_line, bool(directory)):
+                call = call._replace(needs=needs)
+        if self._live_display:
+            call = call._replace(tag=self._live_display.make_tag(item, number))
+        if code := self._plan.find_own_code(item):
+            call = call._replace(code=code)
+        return call
 
 
 def label_item(item: Item) -> str:
@@ -244,11 +248,11 @@ def _shorten(path: str) -> str:
 class _Counted:
     """Rows whose number is known before they are made."""
 
-    def __init__(self, rows: Iterator[tuple[Any, ...]], size: int) -> None:
+    def __init__(self, rows: Iterator[Row], size: int) -> None:
         self._rows = rows
         self._size = size
 
-    def __iter__(self) -> Iterator[tuple[Any, ...]]:
+    def __iter__(self) -> Iterator[Row]:
         return self._rows
 
     def __len__(self) -> int:

@@ -1,1 +1,1 @@
-"""What runs in the worker process around a command: it checks the machine, captures the output, and cleans up."""
+"""What runs in the worker process around a command. `../execution.py` lists the steps."""

@@ -19,8 +19,8 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import NamedTuple
 
-from zlb.calls.exchange.command_errors import CommandNotFound
-from zlb.commands.requirements import Requirements
+from zlb.calls.exchange.command_errors import decline
+from zlb.commands.requirements import ItemNeeds
 from zlb.drivers.system.process_usage import list_processes
 from zlb.workspace.directory import call_files
 
@@ -86,7 +86,7 @@ class ProgramWatch:
 
     def require(self, names: Sequence[str]) -> None:
         if error := self.explain(names):
-            raise CommandNotFound(error, 127, b"", b"")
+            raise decline(error)
 
     @cached_property
     def _folder(self) -> str:
@@ -103,7 +103,7 @@ class ProgramWatch:
         return {HOOK_VARIABLE: _HOOK.format(folder=shlex.quote(self._folder), worker=os.getpid())}
 
     @contextmanager
-    def watching(self, required: Requirements | None) -> Iterator[None]:
+    def watching(self, required: ItemNeeds | None) -> Iterator[None]:
         """Surround an item's command. Raise `CommandNotFound`."""
         optional = set(self._needs.optional)
         if required:

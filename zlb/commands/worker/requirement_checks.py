@@ -9,10 +9,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from fnmatch import fnmatchcase
 from functools import lru_cache, partial
 
-from zlb.calls.exchange.command_errors import CommandNotFound
+from zlb.calls.exchange.command_errors import CommandNotFound, decline
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.path_evidence import ListedEntry, digest_entries, is_identical, list_entries
-from zlb.commands.requirements import BEFORE_REMEDY, PRESENT, SHARED, RequiredPath, Requirements, expand
+from zlb.commands.requirements import BEFORE_REMEDY, PRESENT, SHARED, ItemNeeds, RequiredPath, expand
 from zlb.commands.worker.missed_paths import list_missed
 from zlb.workspace.directory import call_files
 from zlb.workspace.file_patterns import PARENTS_MAX
@@ -35,7 +35,7 @@ class PathAttempt:
 
 
 @contextmanager
-def provide_paths(required: Requirements, variables: Mapping[str, str]) -> Iterator[PathAttempt]:
+def provide_paths(required: ItemNeeds, variables: Mapping[str, str]) -> Iterator[PathAttempt]:
     """Surround the item's command. Raise `CommandNotFound`, also afterwards if it has used what is not the user's."""
     with ExitStack() as links:
         checks = [_PathCheck(path, variables, required.advice) for path in required.paths]
@@ -51,12 +51,12 @@ def provide_paths(required: Requirements, variables: Mapping[str, str]) -> Itera
         missed = list_missed(attempt.stderr) if unmet else []
         for check, before in unmet.items():
             if any(map(check.covers, missed)) or check.list_written() != before:
-                raise CommandNotFound(check.problem, 127, b"", b"")
+                raise decline(check.problem)
     for check in checks:
         check.conclude()
 
 
-def add_path_advice(error: str, required: Requirements, variables: Mapping[str, str]) -> str:
+def add_path_advice(error: str, required: ItemNeeds, variables: Mapping[str, str]) -> str:
     """Extend the remedy for a missing program by that for the item's paths, if this machine lacks those too."""
     adding = f"{BEFORE_REMEDY}add"
     if f"command not found{adding} --include" not in error or not required.advice.startswith(adding):
@@ -137,7 +137,7 @@ class _PathCheck:
 
     def _refuse(self, problem: str) -> CommandNotFound:
         shown = self._required.shown_pattern or self._required.shown
-        return CommandNotFound(f"{shown} {problem}{self._advice}", 127, b"", b"")
+        return decline(f"{shown} {problem}{self._advice}")
 
     def compare(self) -> None:
         required = self._required

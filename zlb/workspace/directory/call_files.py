@@ -111,7 +111,7 @@ class RunningCall:
         self.note_mentioned: Callable[[Sequence[object]], None] | None = None
         """Likewise: see `PathObserver.note_mentioned`."""
         self.announce_commands: Callable[[], None] = lambda: None
-        """See `commands/worker/clean_up.py`."""
+        """See `commands/worker/process.py`."""
         self._has_hook = False
 
     def find_opened(self, path: str) -> Opened:

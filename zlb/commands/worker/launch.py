@@ -1,0 +1,135 @@
+"""Finds the shell, the program and the variables with which this machine starts the commands of a run."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from zlb.calls.exchange.command_errors import CommandNotFound, decline
+from zlb.calls.exchange.host_variables import is_at_home
+from zlb.commands.settings import CommandSettings
+from zlb.commands.variables import (
+    adopt_environment,
+    choose_additions,
+    report_differences,
+    resolve_search_path,
+)
+from zlb.workspace.directory import call_files
+from zlb.workspace.notices import notices
+
+if TYPE_CHECKING:
+    from zlb.commands.worker.missing_programs import ProgramWatch
+
+BASH = "sh" if sys.platform == "win32" else "bash"
+"""On Windows, sh is Git's bash, while the name bash would start WSL."""
+FAILED_WITHOUT_PROJECT = (
+    "a command has failed for want of a file or package: "
+    "--project sends your directory and the packages of your virtual environment"
+)
+
+
+class Launch(NamedTuple):
+    """What starting a command takes on this machine."""
+
+    shell: str = "sh"
+    executable: str = ""
+    """The file of the first word, if that is fixed."""
+    additions: Mapping[str, str] = {}
+    environment: Mapping[str, str] | None = None
+    """Replaces the worker's variables. Otherwise `additions` are set on top of those."""
+    programs: ProgramWatch | None = None
+    """None on the submitter's machine."""
+    sets_variables: bool = True
+    """False for a submitter of release 0.3.0, whose commands get the worker's variables as they are."""
+
+    def read_variable(self, name: str) -> str:
+        """Return the value that the command sees."""
+        if self.environment is not None:
+            return self.environment.get(name, "")
+        if name in self.additions:
+            return self.additions[name]
+        return os.environ.get(name, "")
+
+
+class Launcher:
+    """The search for a run's programs. See `ShellCommand` for the arguments. The methods raise `CommandNotFound`."""
+
+    def __init__(
+        self,
+        settings: CommandSettings,
+        words: Sequence[Sequence[str]],
+        program: str,
+        program_needs: tuple[Any, ...],
+    ) -> None:
+        self._settings = settings
+        self._words = words
+        self._program = program
+        self._program_needs = program_needs
+
+    def check_machine(self, submitter_path: str) -> None:
+        """Raise if no item could run here, even one that brings the submitter's PATH."""
+        path = resolve_search_path(os.environ | choose_additions(self._settings), "")
+        if submitter_path:
+            path += os.pathsep + submitter_path
+        try:
+            self._watch_programs(path)
+        except CommandNotFound as error:
+            if call_files.running.project and "--include" in str(error):
+                return  # each item is declined instead, so that the remedy names its paths too
+            raise
+        self._find_programs(path)
+
+    def make_launch(self, submitted: Mapping[str, str] | None, directory: str) -> Launch:
+        """The arguments are an item's `environment` and `directory`."""
+        settings = self._settings
+        if submitted is None or is_at_home():
+            additions = choose_additions(settings)
+            report_differences(settings, os.environ)
+            path = resolve_search_path(os.environ | additions, directory)
+            if programs := self._watch_programs(path):
+                additions |= programs.list_variables()
+            return Launch(*self._find_programs(path), additions, programs=programs)
+        environment = adopt_environment(settings, submitted)
+        report_differences(settings, environment)
+        path = resolve_search_path(environment, directory)
+        if programs := self._watch_programs(path):
+            environment |= programs.list_variables()
+        return Launch(*self._find_programs(path), environment=environment, programs=programs)
+
+    def _watch_programs(self, path: str) -> ProgramWatch | None:
+        """Raise `CommandNotFound` if only the submitter has a program that each item needs."""
+        if not self._program_needs or is_at_home():
+            return None
+        from zlb.commands.worker.missing_programs import ProgramNeeds, ProgramWatch
+
+        needs = ProgramNeeds(*self._program_needs[: len(ProgramNeeds._fields)])
+        watch = ProgramWatch(needs, path)
+        watch.require([self._program, *needs.certain])
+        return watch
+
+    def _find_programs(self, path: str) -> tuple[str, str]:
+        """Return `Launch.shell` and `Launch.executable`. Raise `CommandNotFound`."""
+        if self._program:
+            find_program(self._program, path)
+        words = self._words
+        shell = self._settings.shell or BASH
+        if not words:
+            return find_program(shell, path), ""
+        shell = shutil.which(shell, path=path) or shell
+        name, *after_values = words[0]
+        if after_values:
+            return shell, ""
+        if os.path.dirname(name):
+            return shell, name
+        return shell, shutil.which(name, path=path) or ""
+
+
+def find_program(name: str, path: str | None = None) -> str:
+    if (found := shutil.which(name, path=path)) is None:
+        if name.startswith("python") and not (call_files.running.project or is_at_home()):
+            notices.add(FAILED_WITHOUT_PROJECT)
+        raise decline(f"{name}: command not found")
+    return os.path.abspath(found)

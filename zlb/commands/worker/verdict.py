@@ -1,0 +1,117 @@
+"""The last step of a command: decides whether an attempt has succeeded, has failed, or is repeated elsewhere."""
+
+from __future__ import annotations
+
+import glob
+import os
+from collections.abc import Sequence
+
+from zlb.calls.exchange.command_errors import NOT_FOUND, decline
+from zlb.calls.exchange.host_variables import is_at_home
+from zlb.commands.command_call import CommandResult
+from zlb.commands.released_forms import encode_failure
+from zlb.commands.settings import DISCARDED
+from zlb.commands.worker.attempt import CommandAttempt
+from zlb.commands.worker.capture import Output
+from zlb.commands.worker.launch import FAILED_WITHOUT_PROJECT
+from zlb.commands.worker.preparation import PreparedCommand, Workplace
+from zlb.workspace.directory import call_files
+from zlb.workspace.notices import notices, report_discarded
+
+FAILED_WITHOUT_FILES = (
+    "a command has failed in an empty directory: "
+    "if it needs your files, pass --project or --workdir ., or name them in --send"
+)
+
+
+def judge(command: PreparedCommand, attempt: CommandAttempt) -> CommandResult:
+    """Return the result of a success. Raise `CommandNotFound` to pass the item on, and else `CommandFailed`."""
+    ending = attempt.ending
+    failure = ending.failure
+    exit_code = ending.exit_code
+    was_stopped = exit_code is None
+    if attempt.unmet_need and not was_stopped:
+        if _can_repeat(command, attempt):
+            raise decline(attempt.unmet_need)
+        failure = attempt.unmet_need
+        exit_code = NOT_FOUND
+
+    if ending.stderr_ends:
+        _report_missed_paths(command, ending.stderr_ends)
+    if exit_code:
+        _suggest_sending_files(command, ending.stderr)
+    if not failure:
+        failure = _check_files(command, attempt)
+
+    duration_s = attempt.duration_s if command.settings.is_timed else None
+    result = CommandResult(ending.stdout, ending.stderr, duration_s, command.slot)
+    if failure:
+        raise encode_failure(_add_advice(failure, ending.stderr), exit_code, result)
+    return result
+
+
+def _can_repeat(command: PreparedCommand, attempt: CommandAttempt) -> bool:
+    """Return False if the user would see some effect twice."""
+    if command.workplace is Workplace.SUBMITTERS:
+        return False
+    if attempt.may_have_appended:
+        return False
+    return not (command.settings.is_live and attempt.ending.has_printed)
+
+
+def _report_missed_paths(command: PreparedCommand, stderr: bytes) -> None:
+    if call_files.running.project and not command.settings.may_be_verified:
+        from zlb.commands.worker.missed_paths import report_missed
+
+        report_missed(stderr)
+
+
+def _suggest_sending_files(command: PreparedCommand, stderr: Output) -> None:
+    # With `keeps_files`, the user has not asked for the empty directory.
+    if command.workplace is Workplace.EMPTY and command.settings.keeps_files:
+        notices.add(FAILED_WITHOUT_FILES)
+    elif _may_lack_project(stderr):
+        notices.add(FAILED_WITHOUT_PROJECT)
+
+
+def _may_lack_project(stderr: Output) -> bool:
+    if call_files.running.project or not isinstance(stderr, bytes):
+        return False
+    if b"No module named" in stderr and not is_at_home():
+        return True
+    is_private = os.getcwd().startswith(os.path.realpath(call_files.running.work_path))
+    return is_private and b"No such file" in stderr
+
+
+def _check_files(command: PreparedCommand, attempt: CommandAttempt) -> str:
+    """Return why a command with exit code 0 has not succeeded; nothing if it has."""
+    if command.call.returns:
+        return _check_returns(command.call.returns)
+    if command.settings.keeps_files:
+        discarded = attempt.discarded or call_files.list_discarded()
+        return _check_discarded(discarded, attempt.ending.has_printed)
+    return ""
+
+
+def _check_returns(returns: Sequence[str]) -> str:
+    for pattern in returns:
+        if not any(glob.iglob(pattern, recursive=True, include_hidden=True)):
+            return f"exit code 0, but it did not write {pattern}"
+    return ""
+
+
+def _check_discarded(names: Sequence[str], has_printed: bool) -> str:
+    """Return why a command without `--return` has not succeeded. Beside a printed answer, files may be scratch."""
+    if not names:
+        return ""
+    if has_printed:
+        report_discarded(min(names))
+        return ""
+    return f"exit code 0, but the files that it wrote, such as {min(names)}, were discarded: {DISCARDED}"
+
+
+def _add_advice(failure: str, stderr: Output) -> str:
+    explain = call_files.running.explain_failure
+    if explain and isinstance(stderr, bytes) and (advice := explain(stderr.decode(errors="replace"))):
+        return f"{failure} ({advice})"
+    return failure
