@@ -36,7 +36,8 @@ from zlb.jobs.folder import list_folders
 from zlb.jobs.stored.replay import Replay
 from zlb.maps.checkpoint.store import CheckpointDatabase
 from zlb.maps.journal import Journal
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import check_data_size
+from zlb.workspace.notices import result_format
 from zlb.workspace.outputs import expected_outputs
 
 pytestmark = pytest.mark.slow
@@ -234,9 +235,9 @@ def test_requirements_beyond_the_limit_are_refused():
 
 
 def test_volunteer_does_not_send_more_files_than_the_submitter_takes(monkeypatch):
-    monkeypatch.setattr(call_files.result_format, "is_data", True)
+    monkeypatch.setattr(result_format, "is_data", True)
     with pytest.raises(OSError, match="output files may have"):
-        call_files.check_data_size(limits.DATA_RESULT_BYTES_MAX + 1)
+        check_data_size(limits.DATA_RESULT_BYTES_MAX + 1)
 
 
 def test_result_that_does_not_fit_the_disk_fails_with_advice():

@@ -23,7 +23,9 @@ from zlb.calls.worker import full_disk, loop, program
 from zlb.calls.worker.module_changes import ModuleVariables
 from zlb.commands import execution
 from zlb.commands.worker import attempt
-from zlb.workspace.directory import call_files, file_tree, stray_files, work_directory
+from zlb.workspace.directory import file_tree, stray_files, work_directory
+from zlb.workspace.directory.call_files import Writing
+from zlb.workspace.directory.running_call import RunningCall, WorkerContext, running
 from zlb.workspace.file_patterns import PARENTS_MAX
 from zlb.workspace.manifest import FileEntry, UserFile
 from zlb.workspace.notices import Notices, notices
@@ -37,8 +39,8 @@ def worker_state(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
     monkeypatch.setattr(program, "baseline_finder", Mock())
     monkeypatch.setattr(notices, "__dict__", vars(Notices()))
-    monkeypatch.setattr(call_files.running, "__dict__", vars(call_files.RunningCall()))
-    call_files.running.work_path = str(tmp_path)
+    monkeypatch.setattr(running, "__dict__", vars(WorkerContext()))
+    running.work_path = str(tmp_path)
 
 
 @pytest.fixture
@@ -185,9 +187,9 @@ def test_temporary_file_beside_the_modules_is_not_reported(tmp_path, monkeypatch
 
 
 def test_invalid_path_raises_nothing_in_the_audit_hook():
-    call_files.running.opened = {}
-    call_files._audit("open", (None, "w", os.O_TRUNC))
-    assert call_files.running.opened == {}
+    running.call = RunningCall(is_followed=True)
+    running.call.note(None, Writing.REPLACED)
+    assert running.call.opened == {}
 
 
 def enter_with(entry, source):

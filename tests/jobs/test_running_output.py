@@ -15,13 +15,14 @@ from zlb.calls.client.tally import ProgramTallies
 from zlb.cli.output.running_output import _drop_overlap
 from zlb.commands.worker import capture
 from zlb.core.limits import RUNNING_ITEMS_MAX
+from zlb.drivers.system.peak_memory import PeakMeter
 from zlb.jobs.folder import JobFolder, list_folders
 from zlb.jobs.recorder import describe_new_job
 from zlb.maps.journal import Journal
 from zlb.protocols.calls.volunteer import VolunteerFilter
 from zlb.protocols.jobs.access import hide_items
 from zlb.wire.call_messages import CallOutput
-from zlb.workspace.directory.call_files import running
+from zlb.workspace.directory.running_call import RunningBatch, running
 
 
 def list_printed(desk):
@@ -100,7 +101,8 @@ def test_a_chatty_command_sends_few_bytes_and_a_silent_one_none(monkeypatch):
             return [(index, b"%d" % len(pauses) * 9000) for index in (0, 1) if len(pauses) <= 10]
 
     monkeypatch.setattr(capture, "ChildPipes", lambda process: Pipes())
-    monkeypatch.setattr(running, "send_tail", lambda stream, tail: sent.append(tail))
+    monkeypatch.setattr(running, "pool", SimpleNamespace(send_tail=lambda stream, tail: sent.append(tail)))
+    monkeypatch.setattr(running, "batch", RunningBatch(PeakMeter()))
     capture.OutputCapture(None, capture.StreamRules(0, None, False)).read(None)
     assert len(sent) == 20 and pauses[0] >= 1
     assert sum(map(len, sent)) / sum(pauses[:11]) < 500

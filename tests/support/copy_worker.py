@@ -9,8 +9,8 @@ from pathlib import Path
 
 from zlb.workspace.change_rows import Change
 from zlb.workspace.directory import portable_copy, sent_entries
-from zlb.workspace.directory.call_files import running
 from zlb.workspace.directory.leftovers import remove_leftovers
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.directory.work_directory import WorkDirectory
 from zlb.workspace.manifest import FileEntry, ManifestRules, pack_manifest
 from zlb.workspace.notices import notices
@@ -85,7 +85,7 @@ class _Server:
         self._held[-1].write(b"more")
 
     def unshare(self, name):
-        running.unshare(name, False)
+        running.copy.unshare(name, False)
 
     def finish(self):
         try:
@@ -112,7 +112,7 @@ class _Server:
         self._directory.leave()
 
     def explain(self, text):
-        return running.explain_failure(text)
+        return running.copy.explain_failure(text)
 
     def read_notices(self):
         notices.note_failure()

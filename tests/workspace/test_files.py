@@ -22,8 +22,9 @@ from zlb.store import versions
 from zlb.store.buffers import OUTPUTS_MARK, join_parts
 from zlb.store.versions import sign_file
 from zlb.workspace.directory import declared_outputs, work_directory
-from zlb.workspace.directory.call_files import SPOOL, note_opened, running
+from zlb.workspace.directory.call_files import SPOOL
 from zlb.workspace.directory.placed_files import FilePlacer
+from zlb.workspace.directory.running_call import note_opened
 from zlb.workspace.file_patterns import matches
 from zlb.workspace.inputs import input_files
 from zlb.workspace.outputs.output_files import digest_outputs, write_outputs
@@ -400,7 +401,9 @@ def test_an_undeclared_file_beside_the_script_is_reported_unless_the_directory_i
         project.mkdir()
     reported = []
     monkeypatch.setattr(declared_outputs, "report_discarded", reported.append)
-    monkeypatch.setattr(running, "_has_hook", True)  # it would stay in this process
+    monkeypatch.setattr(
+        "zlb.workspace.directory.running_call._install_audit_hook", lambda: None
+    )  # it would stay in this process
     private = work_directory.WorkDirectory(str(tmp_path / "run/w1"))
     private.enter([manifest.to_bytes()])
     try:

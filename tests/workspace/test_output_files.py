@@ -16,7 +16,7 @@ from tests.support.nodes import RunningNode
 from tests.support.waiting import wait_until
 from zlb.calls.program.submitter import program_tracker
 from zlb.maps.map_calls import MapCalls
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory import running_call
 from zlb.workspace.inputs.input_files import OutputPatterns, open_placed
 from zlb.workspace.outputs import expected_outputs
 from zlb.workspace.outputs.spool import Spool
@@ -118,7 +118,7 @@ def read_then_overwrite():
     [
         (overwrite_then_append, False),
         (append_then_rename, False),
-        (lambda: (shell("echo new > log"), call_files.note_opened("log", appends=False)), False),
+        (lambda: (shell("echo new > log"), running_call.note_opened("log", appends=False)), False),
         (lambda: shell("echo new >> log"), True),
         (read_then_overwrite, True),
     ],
@@ -271,8 +271,8 @@ def test_a_command_that_times_out_returns_its_log(grid):
 
 def print_much(letter):
     with tempfile.TemporaryFile() as file:
-        file.write(letter * (call_files.SPOOLED_BYTES_MIN + 1))
-        return call_files.spool(file)
+        file.write(letter * (running_call.SPOOLED_BYTES_MIN + 1))
+        return running_call.spool(file)
 
 
 def test_spooled_output_is_deleted_once_all_results_with_it_were_read(grid):
@@ -281,7 +281,7 @@ def test_spooled_output_is_deleted_once_all_results_with_it_were_read(grid):
     values = list(with_options(grid, spool=spool).map(print_much, letters, chunksize=4))
     assert [type(value) for value in values] == [str, str, bytes, str]
     for letter, value in zip(letters, values, strict=True):
-        assert b"".join(spool.read(value, keep=False)) == letter * (call_files.SPOOLED_BYTES_MIN + 1)
+        assert b"".join(spool.read(value, keep=False)) == letter * (running_call.SPOOLED_BYTES_MIN + 1)
     assert not os.listdir(spool.directory)
 
 

@@ -32,7 +32,7 @@ from zlb.commands.worker.launch import Launch, Launcher, find_program
 from zlb.commands.worker.preparation import prepare
 from zlb.commands.worker.verdict import judge
 from zlb.pickled_names import keep_name
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import notices
 
 _OLD_RULES = CommandSettings()
@@ -112,7 +112,8 @@ class ShellCommand:
         """Raise `CommandNotFound`."""
         if call.directory in self._launches:
             return self._launches[call.directory]
-        call_files.running.announce_commands()
+        if running.pool:
+            running.pool.announce_commands()
         if self._settings is None:
             launch = Launch(sets_variables=False)
         else:

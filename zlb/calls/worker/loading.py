@@ -37,7 +37,7 @@ from zlb.calls.program.common.snapshots import (
 from zlb.calls.worker.initializer import InitializedState
 from zlb.private_interfaces import MAKE_CLASS, MAKE_ENUM, MAKE_FUNCTION, SET_CLASS_STATE, SET_FUNCTION_STATE
 from zlb.store.buffers import SHARED_MARK, MappedFile, Source, open_source
-from zlb.workspace.directory.call_files import running
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import notices
 
 FUNCTIONS_MAX = 32
@@ -279,10 +279,10 @@ class CallLoader:
         """If one call could affect the next, the function is a guard that prevents it."""
         assert self._current is not None
         rows, keywords, snapshot = self._load_arguments(arguments)
-        if running.note_mentioned:
+        if running.observer:
             function = self._current.value
             bound = (function.args, function.keywords) if type(function) is partial else ()
-            running.note_mentioned([*rows[0], keywords, *bound, rows[1:]])
+            running.observer.note_mentioned([*rows[0], keywords, *bound, rows[1:]])
         if len(rows) == 1 or not (snapshot or self._current.snapshot.may_change):
             return self._current.value, rows, keywords
 

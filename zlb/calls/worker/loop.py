@@ -51,7 +51,8 @@ from zlb.drivers.system.workers.child import ParentLink
 from zlb.store.buffers import BUFFER_BYTES_MIN, Source, join_parts, remove_container
 from zlb.store.digests import installation
 from zlb.version import __version__
-from zlb.workspace.directory.call_files import OutputFile, pack_small_container, running, write_container
+from zlb.workspace.directory.call_files import OutputFile, pack_small_container, write_container
+from zlb.workspace.directory.running_call import RunningBatch, running
 from zlb.workspace.directory.stray_files import StrayFiles
 from zlb.workspace.notices import notices
 
@@ -74,7 +75,7 @@ class WorkerLoop:
         lower_process_priority(nice)
         running.work_path = work_path(self._scratch, os.getpid())
         self._program = WorkerProgram(self._scratch, generation, is_confined)
-        running.announce_commands = partial(parent.write, pack_interim_reply(ReplyKind.COMMANDS))
+        running.pool = self
         self._loader = CallLoader()
         self._setup: tuple[Source, list[Source], list[Source], list[Source]] | None = None
         """Settings, modules, initializer and common files that have not been applied yet."""
@@ -97,8 +98,7 @@ class WorkerLoop:
             if claimed < ticket:
                 claimed = self._parent.claim_ticket()
             if claimed == ticket:
-                running.meter = PeakMeter() if measures_memory else None
-                running.send_tail = self._send_tail if measures_memory else None
+                running.batch = RunningBatch(PeakMeter() if measures_memory else None)
                 self._answer(ticket, batch)
 
     def _receive(self) -> Any:
@@ -124,7 +124,7 @@ class WorkerLoop:
         size = len(results)
         if errors and not (self._directory and self._directory.keeps_failed):
             self._outputs = []
-        outputs, self._outputs = self._outputs + running.spooled, []
+        outputs, self._outputs = self._outputs + running.batch.spooled, []
         is_large = large is not None and bool(large or outputs or size >= BUFFER_BYTES_MIN)
         piped: list[bytes | memoryview] = []
         is_plain_success = large == [] and not (flags or errors)
@@ -148,7 +148,7 @@ class WorkerLoop:
                 flags, results = flags | STORE_FAILED, pack_values([], {-1: describe_error(error)})
                 size = len(results)
         if outputs:
-            running.drop_spooled()
+            running.batch.drop_spooled()
         self._leave_directory()
         spent = time.perf_counter_ns() - self._began
         if began > self._check_memory_at:
@@ -161,8 +161,10 @@ class WorkerLoop:
             except (ValueError, AttributeError):  # a call has closed or replaced it
                 continue
         header = REPLY.pack(END, flags, spent, size, done, len(errors), len(summary))
-        if running.meter:
-            header = _pack_peak(running.meter) + header  # a write of its own would wake the parent twice
+        if running.batch.meter:
+            header = (
+                _pack_peak(running.batch.meter) + header
+            )  # a write of its own would wake the parent twice
         self._parent.wait_until_output_is_read()
         self._parent.write(header + summary + results)
         for part in piped:
@@ -214,7 +216,7 @@ class WorkerLoop:
             flags, self._running = LOAD_FAILED if self._running else INTERRUPTED, False
             errors[-1] = self._describe_failure(error)
             if function is not None and isinstance(error, CommandNotFound):  # see `Finished.is_declined`
-                running.drop_spooled()
+                running.batch.drop_spooled()
                 # The submitter may never read these results, so warnings wait for the next ones.
                 return flags | IMPORT_FAILED, pack_values([], errors, takes_notices=False), 0, errors
             if flags == INTERRUPTED and self._directory and self._directory.keeps_failed:
@@ -278,7 +280,10 @@ class WorkerLoop:
             call = limit_calls(call, memory, self._send_limit_note)
         return call
 
-    def _send_tail(self, stream: int, tail: bytes) -> None:
+    def announce_commands(self) -> None:
+        self._parent.write(pack_interim_reply(ReplyKind.COMMANDS))
+
+    def send_tail(self, stream: int, tail: bytes) -> None:
         self._parent.write(pack_interim_reply(ReplyKind.TAIL, stream, data=tail))
 
     def _send_limit_note(self, note: bytes) -> None:
@@ -351,11 +356,7 @@ def _pack_peak(meter: PeakMeter) -> bytes:
 
 def _add_advice(error: BaseException) -> BaseException:
     """Say if the kind of a project's copy may have caused an error."""
-    if (
-        isinstance(error, OSError)
-        and running.explain_failure
-        and (advice := running.explain_failure(str(error)))
-    ):
+    if isinstance(error, OSError) and running.copy and (advice := running.copy.explain_failure(str(error))):
         error.add_note(advice)
     return error
 

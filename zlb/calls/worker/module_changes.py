@@ -23,7 +23,7 @@ from zlb.calls.program.common.module_variables import (
     shared_objects,
 )
 from zlb.calls.program.common.snapshots import UNDEFINED
-from zlb.workspace.directory.call_files import running
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import notices
 
 

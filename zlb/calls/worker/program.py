@@ -27,8 +27,8 @@ from zlb.calls.program.common.reports import ValueReporter
 from zlb.calls.worker.module_changes import ModuleVariables
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.store.buffers import Source, open_source
-from zlb.workspace.directory.call_files import running
 from zlb.workspace.directory.git_ceilings import apply_ceilings, stop_search_below
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.directory.stray_files import SHIPPED_TIMES
 from zlb.workspace.notices import notices, report_discarded, result_format
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from zlb.calls.exchange.command_errors import CommandNotFound
 from zlb.commands.worker.preparation import PreparedCommand, Workplace
 from zlb.commands.worker.process import ProcessEnding, run_process
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import make_directory
 
 
 class CommandAttempt:
@@ -76,7 +76,7 @@ class _EmptyDirectory:
         self._path = ""
 
     def open(self) -> str:
-        self._path = self._path or call_files.make_directory()
+        self._path = self._path or make_directory()
         return self._path
 
     def clear(self) -> list[str]:

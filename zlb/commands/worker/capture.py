@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import IO, TYPE_CHECKING, NamedTuple
 
 from zlb.drivers.system.child_pipes import ChildPipes
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import running, spool
 
 if TYPE_CHECKING:
     from zlb.workspace.project_paths import StreamReplacer
@@ -30,7 +30,7 @@ TAIL_PAUSE_S_MIN = 1.0
 TAIL_BYTES_PER_S = 400
 
 Output = bytes | str
-"""A `str` names a file: see `call_files.spool`."""
+"""A `str` names a file: see `running_call.spool`."""
 
 
 class OutputTooLarge(Exception):
@@ -120,7 +120,7 @@ class _Stream:
 
     def finish(self) -> Output:
         self._print_unfinished()
-        return bytes(self.start) if self.file is None else call_files.spool(self.file)
+        return bytes(self.start) if self.file is None else spool(self.file)
 
     def _print_unfinished(self) -> None:
         self._print(self._unfinished)
@@ -145,13 +145,13 @@ class OutputCapture:
 
     def read(self, timeout_s: float | None) -> None:
         """Read until both pipes are closed. Raise `OutputTooLarge`."""
-        send = call_files.running.send_tail
-        if timeout_s is not None or send is None:
+        pool = running.pool
+        if timeout_s is not None or pool is None or not running.batch.has_journal:
             self._read_for(timeout_s)
             return
         self._read_for(TAIL_PAUSE_S_MIN)
         while self._pipes.is_open:
-            sent_bytes = sum(stream.send_tail(send) for stream in self._streams)
+            sent_bytes = sum(stream.send_tail(pool.send_tail) for stream in self._streams)
             self._read_for(max(TAIL_PAUSE_S_MIN, sent_bytes / TAIL_BYTES_PER_S))
 
     def _read_for(self, timeout_s: float | None) -> None:

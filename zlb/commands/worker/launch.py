@@ -17,7 +17,7 @@ from zlb.commands.variables import (
     report_differences,
     resolve_search_path,
 )
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import notices
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class Launcher:
         try:
             self._watch_programs(path)
         except CommandNotFound as error:
-            if call_files.running.project and "--include" in str(error):
+            if running.project and "--include" in str(error):
                 return  # each item is declined instead, so that the remedy names its paths too
             raise
         self._find_programs(path)
@@ -129,7 +129,7 @@ class Launcher:
 
 def find_program(name: str, path: str | None = None) -> str:
     if (found := shutil.which(name, path=path)) is None:
-        if name.startswith("python") and not (call_files.running.project or is_at_home()):
+        if name.startswith("python") and not (running.project or is_at_home()):
             notices.add(FAILED_WITHOUT_PROJECT)
         raise decline(f"{name}: command not found")
     return os.path.abspath(found)

@@ -10,7 +10,7 @@ from pathlib import Path
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.calls.exchange.results import REPORT_MARK
 from zlb.core.limits import OUTSIDE_PATHS_MAX
-from zlb.workspace.directory.call_files import running
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import notices
 from zlb.workspace.path_facts import COMMANDS_ADDRESS, PathFact
 
@@ -35,8 +35,8 @@ def list_missed(stderr: bytes) -> list[str]:
 
 def report_missed(stderr: bytes) -> None:
     """The submitter warns of those that it has."""
-    project = running.project
-    assert project is not None
+    assert running.copy is not None
+    project = running.copy.paths
     for path in list_missed(stderr):
         copied = project.to_copy(path)
         if project.contains(copied) and not os.path.exists(copied):  # the project itself lacks it
@@ -47,8 +47,8 @@ def report_missed(stderr: bytes) -> None:
                 inode = parent.stat().st_ino
             except OSError:
                 continue
-            original = running.find_original(str(real))
-            home = running.find_original(os.path.expanduser("~"))
+            original = running.copy.find_original(str(real))
+            home = running.copy.find_original(os.path.expanduser("~"))
             fact = PathFact("missed", original, 0, time.time_ns(), depth, inode, home, is_at_home())
             notices.add_report(f"{REPORT_MARK} {COMMANDS_ADDRESS} fact={fact.encode()}")
             break

@@ -22,7 +22,7 @@ from typing import NamedTuple
 from zlb.calls.exchange.command_errors import decline
 from zlb.commands.requirements import ItemNeeds
 from zlb.drivers.system.process_usage import list_processes
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import make_directory
 
 HOOK_VARIABLE = "BASH_FUNC_command_not_found_handle%%"
 _HOOK = """() {{
@@ -90,7 +90,7 @@ class ProgramWatch:
 
     @cached_property
     def _folder(self) -> str:
-        return call_files.make_directory()
+        return make_directory()
 
     @property
     def _has_hook(self) -> bool:

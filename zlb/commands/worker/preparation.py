@@ -17,7 +17,7 @@ from zlb.commands.command_call import CommandCall, CommandCode
 from zlb.commands.settings import CommandSettings
 from zlb.commands.variables import choose_additions, report_differences
 from zlb.commands.worker.launch import Launch
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import note_opened, running
 from zlb.workspace.file_patterns import ROOT
 from zlb.workspace.notices import notices, restore_text
 
@@ -69,7 +69,7 @@ def prepare(
 ) -> PreparedCommand:
     """`code` and `settings` are those of the whole run. Raise `CommandFailed`."""
     command = PreparedCommand(call, code, settings, launch)
-    project = call_files.running.project
+    project = running.project
     if call.extras.slot_mark:
         _fill_slot(command)
     if call.needs and call.needs.variables:
@@ -99,7 +99,6 @@ def _add_variables(command: PreparedCommand, variables: tuple[tuple[str, str], .
 
 
 def _adapt_to_project(command: PreparedCommand, project: ProjectPaths) -> None:
-    running = call_files.running
     if command.code.evaluates_item:
         from zlb.commands.copy_demands import adapt_line
 
@@ -108,14 +107,14 @@ def _adapt_to_project(command: PreparedCommand, project: ProjectPaths) -> None:
         from zlb.workspace.directory.untranslated_data import check_block
 
         check_block(command.call.extras.stdin, project)
-    if running.unshare:
+    if running.copy:
         for value in command.values:
-            running.unshare(value, False)
+            running.copy.unshare(value, is_written=False)
     if project.to_home.replacements:
         command.code = _correct_translation(command.code, project)
         command.originals.update(project.to_home.replacements)
-    running.item_values = command.values
-    running.item_script = command.code.script
+    running.call.item_values = command.values
+    running.call.item_script = command.code.script
 
 
 def _correct_translation(code: CommandCode, project: ProjectPaths) -> CommandCode:
@@ -140,7 +139,7 @@ def _correct_translation(code: CommandCode, project: ProjectPaths) -> CommandCod
 def _note_redirections(code: CommandCode, values: Sequence[str]) -> None:
     for target, appends in code.redirections:
         path = re.sub(r"\0(\d+)\0", lambda found: values[int(found[1])], target)
-        call_files.note_opened(path, appends)
+        note_opened(path, appends)
 
 
 def _needs_absolute_paths(command: PreparedCommand) -> bool:

@@ -23,7 +23,7 @@ from zlb.commands.worker.capture import Output, OutputCapture, OutputTooLarge, S
 from zlb.commands.worker.launch import Launch
 from zlb.commands.worker.preparation import PreparedCommand
 from zlb.drivers.system.process_usage import list_processes
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import running
 
 DRAIN_S = 0.1
 """How long to read from a killed command, whose children may keep its pipes open."""
@@ -132,7 +132,7 @@ def _wait(process: subprocess.Popen[bytes], command: PreparedCommand) -> Process
     with OutputCapture(process, rules) as capture:
         try:
             capture.read(None)
-            meter = call_files.running.meter
+            meter = running.batch.meter
             code = meter.wait(process) if meter else process.wait()
         except KeyboardInterrupt:  # after a timeout, the output so far may tell the user why it hung
             _let_clean_up(process, capture)

@@ -14,7 +14,7 @@ from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.path_evidence import ListedEntry, digest_entries, is_identical, list_entries
 from zlb.commands.requirements import BEFORE_REMEDY, PRESENT, SHARED, ItemNeeds, RequiredPath, expand
 from zlb.commands.worker.missed_paths import list_missed
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.file_patterns import PARENTS_MAX
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 from zlb.workspace.project_paths import is_within
@@ -45,7 +45,7 @@ def provide_paths(required: ItemNeeds, variables: Mapping[str, str]) -> Iterator
         for check in checks:
             check.run(partial(check.link, links))
         unmet = {check: check.list_written() for check in checks if check.problem}
-        call_files.running.may_lose_output |= bool(unmet)
+        running.call.may_lose_output |= bool(unmet)
         attempt = PathAttempt(required.appends and any(check.is_shared_output for check in checks))
         yield attempt
         missed = list_missed(attempt.stderr) if unmet else []
@@ -117,7 +117,7 @@ class _PathCheck:
 
     def list_written(self) -> tuple[ListedEntry, ...]:
         """Return what differs after a write. A directory with the worker's own files changes anyway."""
-        if any(map(self._contains, (os.getcwd(), call_files.running.work_path))):
+        if any(map(self._contains, (os.getcwd(), running.work_path))):
             return ()
         return list_entries(os.path.normpath(self._named))
 
@@ -141,7 +141,7 @@ class _PathCheck:
 
     def compare(self) -> None:
         required = self._required
-        project = call_files.running.project
+        project = running.project
         if required.script and project and project.contains(self._path):  # in an overlay
             return
         if not os.path.exists(self._path):
@@ -184,7 +184,7 @@ class _PathCheck:
 
     def link(self, links: ExitStack) -> None:
         """Put links among the private parents of a portable copy, for as long as `links` is open."""
-        project = call_files.running.project
+        project = running.project
         if not (self._start and project):
             return
         required = self._required
@@ -214,7 +214,7 @@ class _PathCheck:
 
 def _find_original_directory(path: str) -> str:
     """Return the submitter's working directory if a path leaves a portable copy by `..`; otherwise nothing."""
-    project = call_files.running.project
+    project = running.project
     if project is None or os.path.isabs(path) or project.copy == os.path.realpath(project.root):
         return ""
     if os.path.relpath(path, project.copy).split(os.sep)[0] != os.pardir:

@@ -15,7 +15,7 @@ from zlb.commands.worker.attempt import CommandAttempt
 from zlb.commands.worker.capture import Output
 from zlb.commands.worker.launch import FAILED_WITHOUT_PROJECT
 from zlb.commands.worker.preparation import PreparedCommand, Workplace
-from zlb.workspace.directory import call_files
+from zlb.workspace.directory.running_call import list_discarded, running
 from zlb.workspace.notices import notices, report_discarded
 
 FAILED_WITHOUT_FILES = (
@@ -60,7 +60,7 @@ def _can_repeat(command: PreparedCommand, attempt: CommandAttempt) -> bool:
 
 
 def _report_missed_paths(command: PreparedCommand, stderr: bytes) -> None:
-    if call_files.running.project and not command.settings.may_be_verified:
+    if running.project and not command.settings.may_be_verified:
         from zlb.commands.worker.missed_paths import report_missed
 
         report_missed(stderr)
@@ -75,11 +75,11 @@ def _suggest_sending_files(command: PreparedCommand, stderr: Output) -> None:
 
 
 def _may_lack_project(stderr: Output) -> bool:
-    if call_files.running.project or not isinstance(stderr, bytes):
+    if running.project or not isinstance(stderr, bytes):
         return False
     if b"No module named" in stderr and not is_at_home():
         return True
-    is_private = os.getcwd().startswith(os.path.realpath(call_files.running.work_path))
+    is_private = os.getcwd().startswith(os.path.realpath(running.work_path))
     return is_private and b"No such file" in stderr
 
 
@@ -88,7 +88,7 @@ def _check_files(command: PreparedCommand, attempt: CommandAttempt) -> str:
     if command.call.returns:
         return _check_returns(command.call.returns)
     if command.settings.keeps_files:
-        discarded = attempt.discarded or call_files.list_discarded()
+        discarded = attempt.discarded or list_discarded()
         return _check_discarded(discarded, attempt.ending.has_printed)
     return ""
 
@@ -111,7 +111,8 @@ def _check_discarded(names: Sequence[str], has_printed: bool) -> str:
 
 
 def _add_advice(failure: str, stderr: Output) -> str:
-    explain = call_files.running.explain_failure
-    if explain and isinstance(stderr, bytes) and (advice := explain(stderr.decode(errors="replace"))):
+    if running.copy is None or not isinstance(stderr, bytes):
+        return failure
+    if advice := running.copy.explain_failure(stderr.decode(errors="replace")):
         return f"{failure} ({advice})"
     return failure

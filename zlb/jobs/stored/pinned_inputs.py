@@ -20,7 +20,7 @@ from zlb.store.digests import find_function, has_digest, hash_bytes, hash_file
 from zlb.store.place import SPACE_LINK
 from zlb.store.seals import is_sealed, seal
 from zlb.store.space import Space
-from zlb.workspace.directory.call_files import running
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.inputs.file_blobs import FileBlob
 from zlb.workspace.outputs.output_files import sync_outputs
 

@@ -12,8 +12,9 @@ from contextlib import suppress
 
 from zlb.drivers.system.raw_files import file_type
 from zlb.store.versions import sign_copy
-from zlb.workspace.directory.call_files import Opened, OutputFile, Writing, running
+from zlb.workspace.directory.call_files import OutputFile, Writing
 from zlb.workspace.directory.file_tree import FileTree, TreeSurvey
+from zlb.workspace.directory.running_call import Opened, running
 from zlb.workspace.directory.sent_entries import SentEntry, parent_of
 from zlb.workspace.directory.stray_files import name_stray
 from zlb.workspace.file_patterns import matches
@@ -90,7 +91,7 @@ class DeclaredOutputs:
         directory = self._rules.directory
         if not directory or directory == self._home:
             return
-        for path, opened in list((running.opened or {}).items()):
+        for path, opened in list(running.call.opened.items()):
             if not opened.is_written or path.startswith(self._top + os.sep) or not os.path.isfile(path):
                 continue
             name = name_stray(self._scratch, path)
@@ -132,7 +133,7 @@ class DeclaredOutputs:
 
 def find_writing(seen_at: str, path: str, status: os.stat_result, sent: SentEntry | None) -> Writing:
     """Return how a call has written the file at `path`, which it knows as `seen_at`."""
-    writing = running.find_opened(seen_at).writing
+    writing = running.call.find_opened(seen_at).writing
     if sent is None or writing is Writing.REPLACED:
         return writing
     may_have_grown = writing is Writing.APPENDED or 0 < sent.entry.size < status.st_size

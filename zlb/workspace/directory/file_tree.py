@@ -30,7 +30,7 @@ from zlb.drivers.system.whole_files import remove_entry
 from zlb.store.place import SPACE_LINK, explain_full
 from zlb.store.tree_usage import Overhead
 from zlb.store.versions import TICK_NS, Signature, is_settled_at, read_clock, sign_copy, sign_file
-from zlb.workspace.directory.call_files import running
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.directory.sent_entries import SentEntry, list_parents, parent_of
 
 COMPARED_BYTES_MAX = 8 << 20
@@ -346,7 +346,7 @@ class FileTree:
         path = self.locate(name)
         if name in self.linked:
             # The links of other workers change its ctime too, so that counts only if this call could write.
-            if not (running.find_opened(path).is_written and os.access(path, os.W_OK)):
+            if not (running.call.find_opened(path).is_written and os.access(path, os.W_OK)):
                 return True
             return sent.original is not None and sent.is_start_of(path)
         if is_equal := sent.is_start_of(path):

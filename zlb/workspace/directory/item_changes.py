@@ -9,10 +9,11 @@ from pathlib import PurePath
 
 from zlb.drivers.system.raw_files import file_type
 from zlb.workspace import change_rows
-from zlb.workspace.directory.call_files import OutputFile, Writing, running
+from zlb.workspace.directory.call_files import OutputFile, Writing
 from zlb.workspace.directory.declared_outputs import find_writing
 from zlb.workspace.directory.file_tree import TreeSurvey
 from zlb.workspace.directory.project_copy import ProjectCopy
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.directory.sent_entries import SentEntry
 from zlb.workspace.directory.untranslated_outputs import check_contents, check_name
 from zlb.workspace.file_patterns import OUTSIDE, ROOT
@@ -23,7 +24,7 @@ from zlb.workspace.parts import is_outside
 def list_changes(project: ProjectCopy, survey: TreeSurvey, still_open: Collection[str]) -> list[OutputFile]:
     """Raise `OSError`."""
     rows = []
-    has_dropped = running.may_lose_output
+    has_dropped = running.call.may_lose_output
     caches = set(project.keep_caches(survey.changed))
     spellings = _list_spellings(project)
     for name in sorted(survey.missing.union(survey.changed, project.list_written_beside())):
@@ -52,8 +53,7 @@ def _list_spellings(project: ProjectCopy) -> dict[str | None, str]:
     """Return the path by which the call has written each file of a mirror, in which a name has several."""
     if not project.rules.spellings:
         return {}
-    written = [path for path, opened in list((running.opened or {}).items()) if opened.is_written]
-    return {project.find_name(path): path for path in written}
+    return {project.find_name(path): path for path in running.call.list_written()}
 
 
 def _is_still_directory(sent: SentEntry | None, status: os.stat_result | None) -> bool:
@@ -129,10 +129,10 @@ def _describe_file(
 
 def _is_log(project: ProjectCopy, path: str) -> bool:
     """A file that has merely grown may have been rewritten, and an item's own file must stay fit for a retry."""
-    if running.find_opened(path).writing is not Writing.APPENDED:
+    if running.call.find_opened(path).writing is not Writing.APPENDED:
         return False
     directory = os.path.join(project.files.path, project.rules.workdir)
-    return all(os.path.normpath(os.path.join(directory, value)) != path for value in running.item_values)
+    return all(os.path.normpath(os.path.join(directory, value)) != path for value in running.call.item_values)
 
 
 def _find_kind(sent: SentEntry) -> int:
@@ -154,8 +154,8 @@ def _report_outside(project: ProjectCopy, name: str, is_deleted: bool) -> None:
     import shlex
 
     text = f"changes outside the project, such as {name}, are not returned"
-    if is_outside(name) and not is_deleted and running.note_outside:
-        running.note_outside(project.locate(name))
+    if is_outside(name) and not is_deleted and running.observer:
+        running.observer.note_created(project.locate(name))
     elif is_outside(name) and notices.are_for_commands:
         entry = project.parts.locate(name)
         parent = PurePath(entry).parent

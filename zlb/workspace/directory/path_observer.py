@@ -22,7 +22,6 @@ from types import FrameType, ModuleType
 from typing import Any, Literal
 
 from zlb.core.limits import OUTSIDE_PATHS_MAX, OUTSIDE_READS_MAX
-from zlb.workspace.directory.call_files import running
 from zlb.workspace.directory.mentions import (
     list_paths_in_error,
     list_programs,
@@ -31,6 +30,7 @@ from zlb.workspace.directory.mentions import (
     may_lead_outside,
 )
 from zlb.workspace.directory.project_copy import ProjectCopy
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.outside_paths import SYSTEM_DIRECTORIES, advise_on_own_path
 from zlb.workspace.path_facts import Access, PathFact, summarize_contents
 
@@ -99,12 +99,11 @@ class PathObserver:
 
     def install(self) -> None:
         def audit(event: str, arguments: tuple[Any, ...]) -> None:  # a bound method is much slower as a hook
-            if event in _EVENTS and running.opened is not None:
+            if event in _EVENTS and running.call.is_followed:
                 self._on_event(event, arguments)
 
         sys.addaudithook(audit)
-        running.note_outside = self.note_created
-        running.note_mentioned = self.note_mentioned
+        running.observer = self
         abilities = os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks, os.supports_effective_ids
         for name in ("stat", "lstat", "access"):
             original = getattr(os, name)
@@ -146,7 +145,7 @@ class PathObserver:
         """Raise `OSError` if the calls have gone without a file of the project, having looked for the original."""
         for path in list(self._missed):
             copied = self._project.paths.to_copy(path)
-            if copied != path and os.path.isfile(copied) and copied not in (running.opened or ()):
+            if copied != path and os.path.isfile(copied) and copied not in running.call.opened:
                 advice = advise_on_own_path(self._project.rules.root, bool(self._project.rules.spellings))
                 text = f"a call has missed a file of the project ({advice})"
                 raise FileNotFoundError(errno.ENOENT, text, path)
@@ -212,7 +211,7 @@ class PathObserver:
                 self._note_lacking("program", name)
 
     def _note(self, given: Any, use: Use) -> None:
-        if running.opened is None:
+        if not running.call.is_followed:
             return
         try:
             path = os.path.abspath(os.fsdecode(given))

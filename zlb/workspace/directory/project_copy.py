@@ -12,13 +12,13 @@ from collections.abc import Iterable, Sequence
 from zlb import version
 from zlb.drivers.process_setup import restore_numba_default
 from zlb.workspace import OVERLAY_VARIABLE
-from zlb.workspace.directory.call_files import running
 from zlb.workspace.directory.git_ceilings import stop_search_below
 from zlb.workspace.directory.leftovers import TOKEN_NOTE
 from zlb.workspace.directory.mirror import Mirror, to_place
 from zlb.workspace.directory.numba_cache import NumbaCache
 from zlb.workspace.directory.portable_copy import PrivateCopy, SlotCopy, name_copy, nest_copy
 from zlb.workspace.directory.project_trees import ProjectTrees
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.directory.sent_entries import Entries, SentEntry, find_stranger, parent_of
 from zlb.workspace.directory.translated_scripts import ScriptTranslator
 from zlb.workspace.directory.untranslated_data import DataCheck
@@ -74,6 +74,8 @@ class ProjectCopy:
         self.scripts = ScriptTranslator(self.paths) if self.why_portable and self._mirror else None
         self.data_check = DataCheck(self.files, self.paths, rules.workdir) if self.why_portable else None
         self._is_announced = False
+        self.has_shared_files = False
+        """Whether any common file has been a hard link that other workers use too."""
         self._unsharing = threading.Lock()
 
     def _find_obstacle(self, rows: Iterable[FileEntry], is_confined: bool) -> str:
@@ -226,15 +228,13 @@ class ProjectCopy:
 
     def unshare(self, path: str, is_written: bool) -> None:
         """Give the running call a file of its own, if `path` leads to a shared one."""
+        if not self.has_shared_files:
+            return
         name = self.find_name(path) or ""
         sent = self.files.common.get(name)
         if sent and sent.entry.is_shared and (is_written or sent.entry.size <= UNSHARED_BYTES_MAX):
-            with self._unsharing:
-                opened, running.opened = running.opened, None  # making the copy is not the call's writing
-                try:
-                    self.files.unshare(name, is_written)
-                finally:
-                    running.opened = opened
+            with self._unsharing, running.call.unfollowed():
+                self.files.unshare(name, is_written)
 
     def list_written_beside(self) -> list[str]:
         """Return the files that the call is known to have left beside a mount point which zlb has made.
@@ -243,10 +243,10 @@ class ProjectCopy:
         """
         parent = os.path.dirname(self.files.path)
         names = []
-        for path, opened in list((running.opened or {}).items()):
+        for path in running.call.list_written():
             if is_within(path, self._private):  # the worker's own, such as its view of an environment
                 continue
-            if opened.is_written and is_within(path, parent) and not self.paths.contains(path):
+            if is_within(path, parent) and not self.paths.contains(path):
                 name = os.path.relpath(path, self.files.path)
                 if "/." not in name and "__pycache__" not in name and os.path.isfile(path):
                     names.append(name)

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from zlb.store.buffers import Source
-from zlb.workspace.directory.call_files import running
 from zlb.workspace.directory.mentions import list_words
 from zlb.workspace.directory.portable_copy import PrivateCopy
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.directory.sent_entries import SentEntry, open_bytes
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 from zlb.workspace.parts import show_name
@@ -47,10 +47,10 @@ class DataCheck:
 
     def _list_read_paths(self) -> Iterator[str]:
         """Yield what a Python call has opened, and what a command names."""
-        opened = list(running.opened or ())
-        for word in (*opened, *running.item_values, *list_words(running.item_script)):
+        opened = list(running.call.opened)
+        for word in (*opened, *running.call.item_values, *list_words(running.call.item_script)):
             path = os.path.normpath(os.path.join(self._directory, word))
-            if not running.find_opened(path).is_written:
+            if not running.call.find_opened(path).is_written:
                 yield path
 
     def _has_paths(self, sent: SentEntry) -> bool:

@@ -18,13 +18,14 @@ from typing import Any
 from zlb.drivers.system.whole_files import list_open_for_writing
 from zlb.store.buffers import Source
 from zlb.store.moves import give_back
-from zlb.workspace.directory.call_files import OutputFile, check_data_size, running
+from zlb.workspace.directory.call_files import OutputFile
 from zlb.workspace.directory.declared_outputs import DeclaredOutputs
 from zlb.workspace.directory.file_tree import SCANNED_MAX, TreeSurvey
 from zlb.workspace.directory.item_changes import list_changes
 from zlb.workspace.directory.placed_files import FilePlacer
 from zlb.workspace.directory.portable_copy import PortableCopy, PrivateCopy
 from zlb.workspace.directory.project_copy import ProjectCopy, advise_on_sharing, count_parents
+from zlb.workspace.directory.running_call import check_data_size, running
 from zlb.workspace.directory.sent_entries import (
     Entries,
     add_parents,
@@ -83,16 +84,14 @@ class WorkDirectory:
             own = rebase(read_manifest(first_own), rules, {}).entries
             self.project = ProjectCopy(self._top, rules, entries, own, self._is_confined)
             self._files = self.project.files
-            running.project = self.project.paths
-            running.explain_failure = self.project.explain_failure
-            running.find_original = self.project.find_original
+            running.copy = self.project
             result_format.to_home = self.project.paths.to_home
         if self.project:
             entries = self.project.aim_paths(entries)
             self.project.numba_cache.set_common(entries)
         self._files.set_common(add_parents(entries, {}), rules)
         if self.project and any(sent.entry.is_shared for sent in self._files.common.values()):
-            running.unshare = self.project.unshare
+            self.project.has_shared_files = True
 
     def enter(self, sources: Sequence[Source]) -> None:
         """Put the files in place and change into the directory."""
@@ -137,8 +136,12 @@ class WorkDirectory:
         if own and self.patterns and self.project is None and not self._placer.can_clone:
             own |= take_movable(own)
         self._open()
-        if self.project is None:
-            running.list_discarded = lambda: self._declare(self._files.survey()).list_lost()
+        running.batch.directory = self
+
+    def list_discarded(self) -> list[str]:
+        if self.project:  # all its changes are returned
+            return []
+        return self._declare(self._files.survey()).list_lost()
 
     def _list_own(self) -> Entries:
         common = self._files.common
@@ -159,11 +162,11 @@ class WorkDirectory:
         return own
 
     def _open(self) -> None:
-        running.opened = None
+        running.end_call()
         self._files.open(self._own)
         os.chdir(os.path.join(self._files.path, self._common_rules.workdir))
         if self.project or self.patterns or self._files.tree.linked:
-            running.follow_opened()
+            running.begin_call()
 
     def isolate(self, call: Callable[..., Any]) -> Callable[..., Any]:
         """Return `call` for a batch of several, each of which must find the directory as the first one does."""
@@ -247,8 +250,8 @@ class WorkDirectory:
             if sent.taken:
                 give_back(self._files.tree.locate(name), os.fsdecode(sent.source), sent.taken)
         self._restore(self._repeated)
-        running.opened = None
-        running.list_discarded = list
+        running.end_call()
+        running.batch.directory = None
 
     def _restore(self, kept_own: Entries) -> None:
         try:

@@ -1,6 +1,6 @@
 """Where the submitter keeps the parts of results that are too large for its memory, such as a command's output.
 
-Such data travels like an output file, and the result holds only its name: see `directory/call_files.py`. The name is
+Such data travels like an output file, and the result holds only its name: see `directory/running_call.py`. The name is
 the data's digest, so the answers of two machines can be compared, and no peer can replace another's data."""
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from zlb.calls.exchange.installed import is_installed
 from zlb.calls.program.common.module_variables import Keys, Variable, can_change_in_place, find_owner
 from zlb.calls.program.common.snapshots import cache_by_type
 from zlb.calls.program.common.value_encoder import SCALARS, ValueEncoder, join
-from zlb.workspace.directory.call_files import running
+from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import restore_text
 
 FIELDS_MAX = 256
@@ -248,9 +248,9 @@ class VariableEncoder(ValueEncoder):
     def _see_text(self, text: str) -> str:
         """A path into the program's code is the same wherever that has been put."""
         self._bytes += len(text)
-        if running.project and running.note_mentioned and text.startswith(running.project.root):
+        if running.project and running.observer and text.startswith(running.project.root):
             # If a portable copy has left it untranslated, the value is the submitter's, but may lead nowhere.
-            running.note_mentioned([text])
+            running.observer.note_mentioned([text])
             text = running.project.to_copy(text)
         for root in self._roots:
             if text.startswith(root) and text[len(root) : len(root) + 1] in ("", os.sep):
