@@ -26,7 +26,7 @@ from zlb.core.work import Searched
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
 from zlb.protocols.search.coordinator.ledger import Lease, LedgerUpdate, UnverifiedWork
-from zlb.protocols.search.worker.held_leases import ForwardedReport, HeldJob, StartedRun
+from zlb.protocols.search.worker.held_leases import ForwardedReport, HeldJob, StartedSlice
 from zlb.wire.messages import ErrorReply, LeaseReport, TaskAck, TaskReport, TaskRequest, TaskShrink, to_wire
 
 SEEDS = 300
@@ -212,7 +212,7 @@ def requests_are_not_repeated(node: Node) -> None:
 
 @bug
 def a_run_that_was_cut_short_counts_whole(node: Node) -> None:
-    def searched(run: StartedRun, outcome: Searched) -> None:
+    def searched(run: StartedSlice, outcome: Searched) -> None:
         honest(run, outcome._replace(stopped_at=run.span[1]))
 
     if isinstance(node, Peer):
@@ -245,7 +245,7 @@ def done_is_reported_before_it_is_searched(node: Node) -> None:
 def hits_are_lost_on_the_way(node: Node) -> None:
     """Every second hit of a run is left out."""
 
-    def searched(run: StartedRun, outcome: Searched) -> None:
+    def searched(run: StartedSlice, outcome: Searched) -> None:
         honest(run, outcome._replace(hits=outcome.hits[::2]))
 
     if isinstance(node, Peer):
@@ -364,7 +364,7 @@ def the_twin_of_a_backup_is_never_cancelled(node: Node) -> None:
 def a_peer_that_cheats(node: Node) -> None:
     """It tells of no hits, and after a while of no samples either."""
 
-    def searched(run: StartedRun, outcome: Searched) -> None:
+    def searched(run: StartedSlice, outcome: Searched) -> None:
         count[0] += 1
         samples = outcome.samples if count[0] < 6 else tuple(() for _ in outcome.samples)
         honest(run, outcome._replace(hits=(), samples=samples))

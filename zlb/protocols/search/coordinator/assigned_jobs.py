@@ -52,7 +52,7 @@ class _AssignedJob:
     status: str
     priority: int
     number: int
-    """The number of its pending ask; 0: none."""
+    """The number of its pending ask, or 0. There is at most one, so the log gets its checkpoints in order."""
     coordinator: Coordinator | None = None
     delta: CheckpointDelta | None = None
     """The content of the pending checkpoint."""
@@ -62,9 +62,11 @@ class _AssignedJob:
     """Those that no checkpoint has carried yet."""
     checkpoint_at: int = NEVER
     finish: Finish | None = None
-    """Once the job has ended: what remains to be said."""
+    """Once the job has ended: the command that follows its last checkpoint."""
     finishing: bool = False
+    """Whether the pending ask is a `Finish`."""
     cancelling: bool = False
+    """Whether a user has cancelled it, so that its coordinator has to drain."""
 
 
 class AssignedJobs(Core):
@@ -114,10 +116,12 @@ class AssignedJobs(Core):
     @property
     def drained(self) -> bool:
         """Whether the tracker's log has everything that we know."""
-        return not any(
-            assigned.number or (assigned.coordinator is not None and assigned.coordinator.checkpoints)
-            for assigned in self._assigned.values()
-        )
+        for assigned in self._assigned.values():
+            if assigned.number:
+                return False
+            if assigned.coordinator is not None and assigned.coordinator.checkpoints:
+                return False
+        return True
 
     def coordinator(self, job: JobId) -> Coordinator | None:
         """Return the coordinator of a job; None if it is not assigned to us, or has not begun."""
@@ -176,7 +180,6 @@ class AssignedJobs(Core):
         return False
 
     def on_tick(self, now: int) -> list[Effect]:
-        """Do what is due."""
         for job, assigned in list(self._assigned.items()):
             coordinator = assigned.coordinator
             if coordinator is None:
@@ -224,7 +227,7 @@ class AssignedJobs(Core):
         return self.flush()
 
     def on_stop(self, now: int) -> list[Effect]:
-        """Lease nothing more, and save what we know, and still hear, in the tracker's log."""
+        """Lease nothing more. From now on, save all progress in the tracker's log without delay."""
         self._stopping = True
         for assigned in self._assigned.values():
             if assigned.coordinator is not None:
@@ -251,25 +254,32 @@ class AssignedJobs(Core):
             return
         ok, why = commands.unpack_result(answer.payload)
         if why in (Denied.TOO_MANY_HITS, Denied.RESULTS_TOO_LARGE):
-            assigned.finish = Finish(job, assigned.epoch, Status.FAILED, str(why))
-            assigned.finishing = True
-            assigned.number = self._tell(now, assigned.finish)
+            self._send_finish(now, assigned, Finish(job, assigned.epoch, Status.FAILED, str(why)))
         elif not ok:
             self._emit(Notice(f"no longer coordinating job {job}: {why}"))
             self._drop(job, assigned, over=why in (Denied.ENDED, Denied.NO_SUCH_JOB))
         elif assigned.finishing:
             self._drop(job, assigned, over=True)
         else:
-            delta, assigned.delta = assigned.delta, None
-            coordinator = assigned.coordinator
-            has_rows = why
-            assert delta is not None and coordinator is not None
-            if not has_rows:
-                coordinator.drop_coverage()
-            self._absorb(now, job, assigned, coordinator.on_kept(delta.reports))
-            if delta.cut and coordinator.checkpoints:
-                assigned.checkpoint_at = now
-            self._schedule(now, assigned, coordinator)
+            self._on_checkpoint_saved(now, job, assigned, keeps_rows=bool(why))
+
+    def _on_checkpoint_saved(self, now: int, job: JobId, assigned: _AssignedJob, keeps_rows: bool) -> None:
+        """Acknowledge its reports. `keeps_rows` is whether the tracker still collects rows for a certificate."""
+        delta = assigned.delta
+        coordinator = assigned.coordinator
+        assert delta is not None and coordinator is not None
+        assigned.delta = None
+        if not keeps_rows:
+            coordinator.drop_coverage()
+        self._absorb(now, job, assigned, coordinator.on_kept(delta.reports))
+        if delta.cut and coordinator.checkpoints:
+            assigned.checkpoint_at = now
+        self._schedule(now, assigned, coordinator)
+
+    def _send_finish(self, now: int, assigned: _AssignedJob, finish: Finish) -> None:
+        assigned.finish = finish
+        assigned.finishing = True
+        assigned.number = self._tell(now, finish)
 
     def _begin(self, now: int, job: JobId, assigned: _AssignedJob, resumed: queries.Resumption) -> None:
         spec = resumed.spec
@@ -277,8 +287,7 @@ class AssignedJobs(Core):
         oracle = self._checker(spec.kernel, spec.params, spans)
         if isinstance(oracle, str):
             finish = Finish(job, assigned.epoch, Status.FAILED, oracle[: limits.TEXT_BYTES_MAX])
-            assigned.finishing = True
-            assigned.number = self._tell(now, finish)
+            self._send_finish(now, assigned, finish)
             return
         lowest = None if resumed.lowest is None else Hit(*resumed.lowest)
         coordinator = Coordinator(
@@ -324,11 +333,12 @@ class AssignedJobs(Core):
             self._save_accusations(now, job, assigned)
             return
         credit = self._find_credit(assigned, coordinator)
-        if not (coordinator.checkpoints or (credit and assigned.finish is not None)):
-            if assigned.finish is not None:
-                assigned.finishing = True
-                assigned.number = self._tell(now, assigned.finish)
-            return
+        if not coordinator.checkpoints:
+            if assigned.finish is None:  # a change of credit alone can wait for the next results
+                return
+            if not credit:
+                self._send_finish(now, assigned, assigned.finish)
+                return
         delta = assigned.delta = coordinator.checkpoints.take()
         if delta.cut:  # credit is for what the log says is done, and some of that has yet to follow
             credit = []
@@ -337,18 +347,24 @@ class AssignedJobs(Core):
             self._absorb(now, job, assigned, coordinator.on_kept(delta.reports))
             self._schedule(now, assigned, coordinator)
             return
-        done = commands.write_spans(delta.done)
-        ledger = coordinator.ledger
-        undone = commands.write_spans(delta.undone)
-        counts = min(ledger.tested, limits.COUNT_MAX), min(ledger.recomputed, limits.COUNT_MAX)
-        rows = tuple(map(commands.wire_row, delta.rows))
-        number = next(self._numbers)
-        news = done, delta.hits, *counts, undone, number, rows, tuple(credit)
+        checkpoint = Checkpoint(
+            job,
+            assigned.epoch,
+            done=commands.write_spans(delta.done),
+            hits=delta.hits,
+            tested=min(coordinator.ledger.tested, limits.COUNT_MAX),
+            recomputed=min(coordinator.ledger.recomputed, limits.COUNT_MAX),
+            undone=commands.write_spans(delta.undone),
+            number=next(self._numbers),
+            rows=tuple(map(commands.wire_row, delta.rows)),
+            credit=tuple(credit),
+            finders=delta.finders,
+        )
         add_changes(assigned.credit, credit, limits.WORKERS_PER_JOB_MAX)
-        assigned.number = self._tell(now, Checkpoint(job, assigned.epoch, *news, finders=delta.finders))
+        assigned.number = self._tell(now, checkpoint)
 
     def _save_accusations(self, now: int, job: JobId, assigned: _AssignedJob) -> None:
-        """They get a checkpoint of their own, because results may fill one. Those follow at once."""
+        """Send accusations in a checkpoint of their own, because results may fill one. The results follow at once."""
         accused = tuple(assigned.accused[: limits.BANS_PER_JOB_MAX])
         assigned.accused.clear()
         assigned.delta = CheckpointDelta((), (), (), cut=True)
@@ -358,17 +374,17 @@ class AssignedJobs(Core):
         assigned.number = self._tell(now, checkpoint)
 
     def _find_credit(self, assigned: _AssignedJob, coordinator: Coordinator) -> list[Change]:
-        """Find out how the credit of workers has changed since the last checkpoint: for what is done, as others may
-        have to search the rest again."""
+        """Return the changes of credit since the last checkpoint. Integers that still lack their quorum earn none."""
         credit = coordinator.supervisor.workers.share_credit(coordinator.ledger.count_unconfirmed())
-        # Who was forgotten meanwhile begins anew should it come back.
+        # A worker whose record was evicted counts from zero if it returns.
         assigned.credit = {node: count for node, count in assigned.credit.items() if node in credit}
         count_max = limits.CREDITS_PER_CHECKPOINT_MAX if coordinator.checkpoints else limits.CREDITS_ALONE_MAX
         return find_changes(assigned.credit, credit, count_max)
 
     def _schedule(self, now: int, assigned: _AssignedJob, coordinator: Coordinator) -> None:
         """Schedule the next checkpoint: at once when the job has ended, else a little later."""
-        if assigned.finish is not None or (self._stopping and coordinator.checkpoints):
+        must_flush = self._stopping and coordinator.checkpoints
+        if assigned.finish is not None or must_flush:
             assigned.checkpoint_at = now
         elif coordinator.checkpoints and assigned.checkpoint_at == NEVER:
             assigned.checkpoint_at = now + CHECKPOINT_NS

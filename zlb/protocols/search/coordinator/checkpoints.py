@@ -51,7 +51,11 @@ class CheckpointDelta(NamedTuple):
 
 
 class CheckpointBuffer:
-    """Collects what is new. Hits are saved before the integers in which they lie."""
+    """The progress that is not in the tracker's log yet.
+
+    A coordinator may die between any two checkpoints. So a hit is never saved later than its integer, which nobody
+    would search again, and a report counts as kept only with the last of its integers.
+    """
 
     def __init__(self) -> None:
         self.coverage: CoverageRows | None = None
@@ -86,9 +90,11 @@ class CheckpointBuffer:
         """Take out what fits the next checkpoint."""
         hits, finders, left = self._take_hits()
         room = min(ROWS_BYTES_MAX, HIT_BYTES * left)
-        if self._hits or (self.coverage is not None and room < ROW_BYTES_MAX):
+        lacks_room_for_row = self.coverage is not None and room < ROW_BYTES_MAX
+        if self._hits or lacks_room_for_row:
             return CheckpointDelta((), hits, (), cut=True, finders=finders)
-        done, rows = list(self._done)[:SPANS_PER_CHECKPOINT_MAX], tuple[Row, ...]()
+        done = list(self._done)[:SPANS_PER_CHECKPOINT_MAX]
+        rows: tuple[Row, ...] = ()
         if self.coverage is not None:
             done, rows = self.coverage.take(done, room)
         for start, stop in done:

@@ -56,7 +56,9 @@ class ChunkSizer(Struct):
         floor = self.rate * max(FLOOR_RTTS * rtt_ns, config.tail_ns) / SECOND
         share = left * self.rate / max(power, self.rate) / config.batches
         longest = self.rate * config.chunk_ns / SECOND
-        return max(1, int(min(max(share, floor), longest, self._count_max, COUNT_MAX)))
+        ceiling = min(longest, self._count_max, COUNT_MAX)
+        count = min(max(share, floor), ceiling)
+        return max(1, int(count))
 
     def claim(self, rate: float) -> None:
         """Take the rate that the worker claims, until a run of this job shows its own.
@@ -94,6 +96,7 @@ class ChunkSizer(Struct):
 def update_rate(rate: float, count: int, busy_ns: int) -> float:
     """Move `rate`, integers a second, towards that of a run of `count` integers; 0 if nothing was known."""
     newest = count * SECOND / busy_ns
-    if not rate or (newest > rate and busy_ns < SHORT_NS):
+    was_underestimated = newest > rate and busy_ns < SHORT_NS
+    if not rate or was_underestimated:
         return newest
     return (1 - SMOOTHING) * rate + SMOOTHING * newest

@@ -2,7 +2,14 @@
 
 ```
  open ──stop rule reached | range done | cancelled | failed──► ended ──the tracker has it, if there is one──► closed
+   └──drain──► draining ──all leases are reported, or time is up──┘
 ```
+
+Invariants:
+
+* Each hit is emitted once, even if its integer is searched again.
+* A job ends as complete or exhausted only when every integer is done, and with a lowest hit only when all below it are.
+* Nothing is leased while the job is paused or draining, and no report counts once it has ended.
 
 Workers may die: a lease that no report mentions expires, and only its unreported part is leased again. Workers may lie:
 a hit counts once our own hash confirms it, and the `supervisor` checks the rest.
@@ -126,15 +133,25 @@ class Coordinator(Core):
         )
         self.ended: JobEnded | None = None
         self.last_hits: deque[Hit] = deque(maxlen=STATUS_HITS_MAX)
-        self.hits = 0 if resumed.lowest is not None and job.rule is StopRule.LOWEST else resumed.hits
-        self._lowest: tuple[int, bytes, NodeId] | None = None
+        self.hits = resumed.hits
+        """The number of hits that were emitted."""
+        self._lowest: HitFound | None = None
+        """Under `StopRule.LOWEST`: the best hit so far. It is held back until all integers below it are done."""
         if resumed.lowest is not None and job.rule is StopRule.LOWEST:
-            self._lowest = *resumed.lowest, me
+            self.hits = 0
+            self._lowest = HitFound(job.id, resumed.lowest.n, resumed.lowest.digest, me)
             self.ledger.truncate(resumed.lowest.n + 1)
         self._sequence = itertools.count(1) if sequence is None else sequence
         self._advert_at = self._progress_at = self._sweep_at = NEVER
-        self._checks_until = self._banned_since = NEVER
-        self._started_at = self._lease_from = self._busy_at = self._snapshot_at = 0
+        self._started_at = self._snapshot_at = 0
+        self._lease_from = 0
+        """A coordinator that takes over leases nothing until then, so that workers first report what they have."""
+        self._checks_until = NEVER
+        """Once every integer is done: when to stop waiting for the last spot checks."""
+        self._banned_since = NEVER
+        """Since when no neighbour has been eligible."""
+        self._busy_at = 0
+        """The last time at which the job did not lack workers; see `IDLE_NS`."""
         self._advertised_returned = 0
         """`ledger.returned` as of the last advert that was sent because of it."""
         self._waits = ""
@@ -144,7 +161,11 @@ class Coordinator(Core):
     @property
     def has_work(self) -> bool:
         """Whether integers are left to lease."""
-        return self.ended is None and self._drain_until == NEVER and bool(self.ledger.open)
+        return self.ended is None and not self._is_draining and bool(self.ledger.open)
+
+    @property
+    def _is_draining(self) -> bool:
+        return self._drain_until != NEVER
 
     # -- events
 
@@ -158,7 +179,9 @@ class Coordinator(Core):
     def on_start(self, now: int) -> list[Effect]:
         """Advertise the job."""
         self._started_at = now
-        self._lease_from = now + self.config.adopt_ns if self.epoch > 1 else now
+        self._lease_from = now
+        if self.epoch > 1:
+            self._lease_from += self.config.adopt_ns
         self._advert_at = self._progress_at = self._busy_at = now
         self._sweep_at = now + self.config.silence_ns // SWEEPS
         if self.job.rule in (StopRule.FIRST, StopRule.COUNT) and self.hits >= self.job.hits_wanted:
@@ -213,10 +236,12 @@ class Coordinator(Core):
         if not self._accept(now, src, message):
             return self.flush()
         record = self.supervisor.find_worker(now, src, message.incarnation)
-        if record is not None and self.supervisor.answer_request(
-            now, record, message, self._spec(), self._may_lease(now)
-        ):
-            self._busy_at = now
+        if record is not None:
+            has_granted = self.supervisor.answer_request(
+                now, record, message, self._spec(), self._may_lease(now)
+            )
+            if has_granted:
+                self._busy_at = now
         return self._end_step(now)
 
     def on_task_report(self, now: int, src: NodeId, message: TaskReport) -> list[Effect]:
@@ -280,13 +305,13 @@ class Coordinator(Core):
         """End the job before it is done."""
         if self.ended is None:
             if self._lowest is not None:
-                self._emit(Notice(f"lowest hit so far, not proven to be the lowest: {self._lowest[0]}"))
+                self._emit(Notice(f"lowest hit so far, not proven to be the lowest: {self._lowest.n}"))
             self._end(now, "cancelled", reason)
         return self.flush()
 
     def drain(self, now: int, reason: str) -> list[Effect]:
         """Stop the workers, and cancel the job once they have reported what they searched."""
-        if self.ended is None and self._drain_until == NEVER:
+        if self.ended is None and not self._is_draining:
             self._drain_until = now + DRAIN_NS_MAX
             self._drain_reason = reason
             self._halt_leases()
@@ -295,7 +320,7 @@ class Coordinator(Core):
 
     def _halt_leases(self) -> None:
         """Repeated while the job drains, since the message may be lost or overtake its lease."""
-        if self._drain_until != NEVER:
+        if self._is_draining:
             for lease in self.ledger.leases.values():
                 self._send(lease.worker, TaskShrink(self.job.id, lease.id, 0, halt=True))
 
@@ -319,8 +344,9 @@ class Coordinator(Core):
     # -- requests
 
     def _spec(self) -> JobSpec:
-        wanted = 0 if self.job.rule is StopRule.ALL else self.job.hits_wanted
-        hits_max = wanted if wanted <= HITS_PER_REPORT_MAX else 0
+        hits_max = self.job.hits_wanted
+        if self.job.rule is StopRule.ALL or hits_max > HITS_PER_REPORT_MAX:
+            hits_max = 0  # workers search each lease to its end
         return JobSpec(self.job.kernel, self.job.params, hits_max, self.mining, self.config.depth)
 
     def _accept(self, now: int, src: NodeId, message: TaskRequest | TaskReport) -> bool:
@@ -331,12 +357,14 @@ class Coordinator(Core):
             self._send(src, ErrorReply(ErrorCode.STALE_EPOCH, f"{self.epoch} of job {self.job.id}"))
         elif message.epoch < self.epoch:
             self._send(src, self._advert(now))  # which tells our epoch
-        elif self.ended is not None and self.checkpoints is None:
+        elif self.ended is None:
+            return True
+        elif self.checkpoints is None:  # with a tracker, `close` says so once the end is in its log
             self._send(src, JobClosed(self.job.id, self.ended.status))
-        return (message.job, message.epoch) == (self.job.id, self.epoch) and self.ended is None
+        return False
 
     def _may_lease(self, now: int) -> bool:
-        return now >= self._lease_from and not self.paused and self._drain_until == NEVER
+        return now >= self._lease_from and not self.paused and not self._is_draining
 
     # -- results
 
@@ -353,22 +381,28 @@ class Coordinator(Core):
                 self._add_hit(now, src, n, digest)
 
     def _acknowledge(self, src: NodeId, report: TaskReport) -> None:
-        kept = self.checkpoints is None or not any(part.done for part in report.parts)
-        if self.checkpoints is not None and not kept:
+        """With a tracker, the worker must keep its results until `on_kept` acknowledges them a second time."""
+        kept = True
+        if self.checkpoints is not None and any(part.done for part in report.parts):
+            kept = False
             self.checkpoints.wait(ReportId(src, report.incarnation, report.sequence))
         self._send(src, TaskAck(self.job.id, report.sequence, kept, self.supervisor.list_bans(report)))
 
     def _add_hit(self, now: int, src: NodeId, n: int, digest: bytes) -> None:
+        found = HitFound(self.job.id, n, digest, src)
         if self.job.rule is StopRule.LOWEST:
-            self._lowest = n, digest, src
+            self._lowest = found
             self.supervisor.truncate(n + 1)
             self._out += self.supervisor.flush()
             return
-        self.hits += 1
-        self.last_hits.append(Hit(n, digest))
-        self._emit(HitFound(self.job.id, n, digest, src))
+        self._emit_hit(found)
         if self.job.rule is not StopRule.ALL and self.hits >= self.job.hits_wanted:
             self._end(now, "found", "")
+
+    def _emit_hit(self, found: HitFound) -> None:
+        self.hits += 1
+        self.last_hits.append(Hit(found.n, found.digest))
+        self._emit(found)
 
     def _emit_snapshot(self, now: int) -> None:
         if not self.emits_snapshots:
@@ -379,7 +413,7 @@ class Coordinator(Core):
             for leases in self.ledger.unverified.values():
                 if NO_LEASE in leases:
                     done.take_out(leases[NO_LEASE].spans)
-        lowest = None if self._lowest is None else Hit(*self._lowest[:2])
+        lowest = None if self._lowest is None else Hit(self._lowest.n, self._lowest.digest)
         self._emit(JobSnapshot(self.job.id, tuple(done), lowest))
         self._snapshot_at = now + SNAPSHOT_NS
 
@@ -414,16 +448,17 @@ class Coordinator(Core):
             self._end(now, "failed", supervisor.job_failure)
         if self.ended is not None:
             return
-        if self.ledger.returned > self._advertised_returned and not supervisor.scheduler.shortest_ns:
+        has_returns = self.ledger.returned > self._advertised_returned
+        if has_returns and not supervisor.scheduler.is_crowded:
             self._advertised_returned = self.ledger.returned
             self._advert_at = now
         if self._may_lease(now):
             for node in supervisor.scheduler.take_underserved(now):
                 self._send(node, self._advert(now))
         self._end_if_done(now)
-        if self.ended is None and self._drain_until != NEVER:
-            # orphaned results arrive until then
-            is_drained = not self.ledger.leases and now >= self._lease_from
+        if self.ended is None and self._is_draining:
+            awaits_orphans = now < self._lease_from
+            is_drained = not self.ledger.leases and not awaits_orphans
             if is_drained or now >= self._drain_until:
                 self._end(now, "cancelled", self._drain_reason)
 
@@ -435,23 +470,21 @@ class Coordinator(Core):
         if self.ended is not None or not self.ledger.is_complete:
             self._checks_until = NEVER
             return
-        if len(self.supervisor.spot_checks) and self.supervisor.spot_checks.can_finish(
-            self.supervisor.find_eligible()
-        ):
+        spot_checks = self.supervisor.spot_checks
+        if spot_checks and spot_checks.can_finish(self.supervisor.find_eligible()):
             self._checks_until = min(self._checks_until, now + SPOT_NS)
             if now < self._checks_until:
                 return
         if self.supervisor.reject_unproven_orphans():
             return
         if self._lowest is not None:
-            n, digest, src = self._lowest
-            self.hits = 1
+            self._emit_hit(self._lowest)
             self._lowest = None
-            self.last_hits.append(Hit(n, digest))
-            self._emit(HitFound(self.job.id, n, digest, src))
             self._end(now, "found", "")
+        elif self.job.rule is StopRule.ALL:
+            self._end(now, "complete", "")
         else:
-            self._end(now, "complete" if self.job.rule is StopRule.ALL else "exhausted", "")
+            self._end(now, "exhausted", "")
 
     def _end(self, now: int, status: str, detail: str) -> None:
         coverage = self.supervisor.coverage
@@ -495,8 +528,12 @@ class Coordinator(Core):
             if waits:
                 self._emit(JobWaits(self.job.id, waits))
         self._publish(self._advert(now))
-        periods = CROWD_ADVERT_PERIODS if self.supervisor.scheduler.shortest_ns else 1
-        self._advert_at = now + periods * self.config.period_ns if self.ended is None else NEVER
+        if self.ended is not None:
+            self._advert_at = NEVER
+        elif self.supervisor.scheduler.is_crowded:
+            self._advert_at = now + CROWD_ADVERT_PERIODS * self.config.period_ns
+        else:
+            self._advert_at = now + self.config.period_ns
         if now < self._lease_from:
             self._advert_at = min(self._advert_at, self._lease_from)
 
@@ -507,7 +544,8 @@ class Coordinator(Core):
         eligible = self.supervisor.find_eligible()
         if why := self.ledger.explain_wait(eligible):
             return why
-        if self.ledger.leases or not (self.ledger.open and self._may_lease(now)):
+        offers_work = self.ledger.open and self._may_lease(now)
+        if self.ledger.leases or not offers_work:
             self._busy_at = now
         if now - self._busy_at < IDLE_NS:
             return ""
@@ -521,14 +559,16 @@ class Coordinator(Core):
         return "all peers are paused, busy or too far away: waiting for one"
 
     def _advert(self, now: int) -> JobAdvert:
-        unleased = min(self.supervisor.scheduler.count_available(), COUNT_MAX)
+        unleased = 0
+        if self.ended is None and self._may_lease(now):
+            unleased = min(self.supervisor.scheduler.count_available(), COUNT_MAX)
         return JobAdvert(
             self.me,
             self.incarnation,
             next(self._sequence),
             self.job.id,
             self.job.kernel,
-            unleased if self.ended is None and self._may_lease(now) else 0,
+            unleased,
             self.epoch,
             self.priority,
         )

@@ -66,8 +66,12 @@ class LeaseScheduler(Core):
         spot_checks: SpotChecks,
     ) -> None:
         super().__init__()
-        self.job, self.config, self.ledger, self.workers = job, config, ledger, workers
-        self.sample_checker, self.spot_checks = sample_checker, spot_checks
+        self.job = job
+        self.config = config
+        self.ledger = ledger
+        self.workers = workers
+        self.sample_checker = sample_checker
+        self.spot_checks = spot_checks
         self._underserved: dict[NodeId, int] = {}
         """Workers that got less than they asked for, and until when they need no advert."""
         self._to_back_up: LeaseId | None = None
@@ -85,6 +89,11 @@ class LeaseScheduler(Core):
         busy = min(len(self.workers), max(len(self.ledger.leases), CROWD))
         return min(busy * self.config.shortest_ns_per_worker, self.config.chunk_ns)
 
+    @property
+    def is_crowded(self) -> bool:
+        """Whether there are so many workers that the coordinator has to save messages; see `CROWD`."""
+        return self.shortest_ns > 0
+
     def deadline(self) -> int:
         """Return the time in ns of the next look for stragglers."""
         return self._look_at if self._underserved else NEVER
@@ -101,8 +110,11 @@ class LeaseScheduler(Core):
         new: list[Lease] = []
         room = (1 + LEASES_AHEAD_MAX) * record.slots - len(record.leases)
         size = 0
-        power = self.workers.power(now) + (0.0 if record.leases else record.power)
-        for _ in range(min(want, room, LEASES_PER_MESSAGE_MAX, LEASES_OF_ONE_MAX - len(record.leases))):
+        power = self.workers.power(now)
+        if not record.leases:  # so the total lacks it
+            power += record.power
+        leases_max = min(want, room, LEASES_PER_MESSAGE_MAX, LEASES_OF_ONE_MAX - len(record.leases))
+        for _ in range(leases_max):
             lease = self._recheck(now, record, power)
             if lease is None:
                 count = self._choose_count(record, power)
@@ -133,15 +145,15 @@ class LeaseScheduler(Core):
             return []
         served = [node for node, quiet_until in self._underserved.items() if now >= quiet_until]
         served = [node for node in served if self.count_available(node)]
-        if self.shortest_ns:  # most of a crowd would ask in vain
+        if self.is_crowded:  # most workers would ask in vain
             served = sorted(served, key=self._underserved.__getitem__)[:RECALLED_MAX]
             self._recall_at = now + self.config.split_ns
         for node in served:
             self._underserved[node] = now + ASK_AGAIN_NS
         return served
 
-    def relieve_stragglers(self, now: int, leases: bool = True) -> list[Lease]:
-        """Ask stragglers to give back what idle workers could do, or have it searched twice, if `leases` are granted.
+    def relieve_stragglers(self, now: int, may_lease: bool = True) -> list[Lease]:
+        """Ask stragglers to give back what idle workers could do, or have it searched twice.
 
         Return leases that are late and cannot be searched twice, as under a quorum: others should get them.
         """
@@ -150,7 +162,7 @@ class LeaseScheduler(Core):
             record = self.workers.get(node)
             if record is None or record.banned:
                 del self._underserved[node]
-        if self.ledger.unleased or not leases:
+        if self.ledger.unleased or not may_lease:
             return []
         busy = [
             (self._estimate_busy_ns(now, record), record.node) for record in self.workers if record.leases
@@ -160,10 +172,12 @@ class LeaseScheduler(Core):
         busiest = [node for _, node in busy[:VICTIMS]]
         late: list[Lease] = []
         for node in sorted(self._underserved, key=lambda node: max(busy_ns.get(node, 0), 0)):
-            if not busiest or not self._split(now, self.workers[node], busy_ns, busiest):
-                late += self._choose_backup(now, node)
-                if self.workers[node].power:
-                    break  # the others are less idle, and no help either
+            idle = self.workers[node]
+            if self._split(now, idle, busy_ns, busiest):
+                continue
+            late += self._choose_backup(now, node)
+            if idle.power:
+                break  # the remaining workers are busier, so they cannot help either
         return late
 
     def on_lost(self, node: NodeId) -> None:
@@ -183,14 +197,17 @@ class LeaseScheduler(Core):
             return count
         if record.slots > CROWD and power:
             share_ns = self.ledger.unleased.measure * SECOND / power / config.batches
-            lasts_ns = min(max(HUB_FACTOR * lasts_ns, min(share_ns, HUB_LEASE_NS)), config.chunk_ns)
+            hub_ns = max(HUB_FACTOR * lasts_ns, min(share_ns, HUB_LEASE_NS))
+            lasts_ns = min(hub_ns, config.chunk_ns)
         # Until it has reported, its rate is a claim about the kernel, and this job may be much slower.
         rate = min(record.sizer.rate, self._measured_rate)
         return max(count, int(rate * lasts_ns / SECOND))
 
     def _is_plenty(self, record: WorkerRecord, size: int) -> bool:
         """Whether `size` integers are enough for one request, whatever was asked for: leases may have grown since."""
-        return len(record.leases) >= 2 * record.slots and size * SECOND > record.power * PLENTY_NS > 0
+        if not record.power or len(record.leases) < 2 * record.slots:
+            return False
+        return size * SECOND > record.power * PLENTY_NS
 
     def _request_samples(self, record: WorkerRecord, leases: list[Lease]) -> None:
         """Draw the samples to request. Leases so short that they share a run have the same ones."""
@@ -229,8 +246,12 @@ class LeaseScheduler(Core):
 
     def _find_to_back_up(self) -> Lease | None:
         """Return the live lease that needs a backup, if there is one."""
-        lease = None if self._to_back_up is None else self.ledger.leases.get(self._to_back_up)
-        return lease if lease is not None and lease.twin is None else None
+        if self._to_back_up is None:
+            return None
+        lease = self.ledger.leases.get(self._to_back_up)
+        if lease is None or lease.twin is not None:
+            return None
+        return lease
 
     def _back_up(self, now: int, record: WorkerRecord) -> Lease | None:
         lease = self._find_to_back_up()
@@ -279,15 +300,15 @@ class LeaseScheduler(Core):
         pause_ns = max(ASK_AGAIN_NS, SPLIT_RTTS * straggler.rtt_ns)
         for lease_id in sorted(straggler.leases, reverse=True):
             lease = self.ledger.leases[lease_id]
-            asked = lease.split_at >= 0 and now - lease.split_at < pause_ns
-            if lease.remaining.measure > 1 and lease.twin is None and not (lease.recheck or asked):
+            was_just_asked = lease.split_at >= 0 and now - lease.split_at < pause_ns
+            if lease.is_exclusive and lease.remaining.measure > 1 and not was_just_asked:
                 return lease
         return None
 
     def _choose_backup(self, now: int, idle: NodeId) -> list[Lease]:
         """Choose a lease for `idle` to search, too: its worker is silent or far behind. One at a time.
 
-        Return the first late lease that cannot be searched twice, if it comes first.
+        A quorum has no backups. There, return the late lease instead, so that the caller revokes it.
         """
         if self._to_back_up in self.ledger.leases:
             return []
@@ -298,7 +319,9 @@ class LeaseScheduler(Core):
         for lease in leases:
             is_silent = now - lease.heard_at > self.config.silence_ns // 2
             is_late = now - lease.granted_at > self._find_patience_ns(lease, usual_ns, idle)
-            if not (is_silent or is_late) or idle in (lease.worker, *lease.failed):
+            if not (is_silent or is_late):
+                continue
+            if idle == lease.worker or idle in lease.failed:
                 continue
             if self.ledger.can_back_up(lease):
                 self._to_back_up = lease.id
@@ -308,7 +331,7 @@ class LeaseScheduler(Core):
         return []
 
     def _find_patience_ns(self, lease: Lease, usual_ns: float, idle: NodeId) -> int:
-        """Return after how long a lease is late: by its worker's rate, unless `idle` had finished it long ago."""
+        """Return the age at which a lease is late. Its worker's own rate counts, up to `SLOWER_MAX`."""
         worker, other = self.workers[lease.worker], self.workers[idle]
         patience_ns = max(2 * self._expect_ns(lease, worker), 2 * lease.queue_ns, usual_ns)
         if other.sizer.rate:

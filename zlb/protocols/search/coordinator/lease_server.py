@@ -67,7 +67,9 @@ class LeaseServer(Core):
         record = self.workers.get(src) or self._add_worker(src, incarnation)
         if record is None:
             return None
-        if incarnation > record.incarnation or (record.is_lost and incarnation != record.incarnation):
+        has_restarted = incarnation > record.incarnation
+        replaces_lost = record.is_lost and incarnation != record.incarnation
+        if has_restarted or replaces_lost:
             self.lose_worker(now, src)
             record.restart(incarnation)
         if record.banned:

@@ -68,6 +68,11 @@ class Lease(Struct):
         """Integers in it."""
         return self.span[1] - self.span[0]
 
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether the job depends on this lease alone for what remains of it: it has no twin and is no spot check."""
+        return self.twin is None and not self.recheck
+
 
 class LedgerUpdate(NamedTuple):
     """What a report has changed."""
@@ -178,14 +183,14 @@ class Ledger:
         late = [n for n in hits if n in self.done and n not in self._unverified_hits]
         if not late:
             return []
-        others = ((node, work) for node, leases in self.unverified.items() for work in leases.values())
-        return [
-            (node, n)
-            for node, work in others
-            if node != worker and work.spans.stop > late[0]
-            for n in late
-            if n in work.spans
-        ]
+        withheld = []
+        for node, leases in self.unverified.items():
+            if node == worker:
+                continue
+            for work in leases.values():
+                if work.spans.stop > late[0]:
+                    withheld += [(node, n) for n in late if n in work.spans]
+        return withheld
 
     def may_search(self, node: NodeId, lease: Lease) -> bool:
         """Return whether what remains of `lease` can be given to `node` after its worker has failed on it."""
@@ -193,7 +198,7 @@ class Ledger:
 
     def can_back_up(self, lease: Lease) -> bool:
         """Return whether another worker may search what remains of `lease`, too: once."""
-        return bool(lease.remaining) and lease.twin is None and not lease.recheck
+        return bool(lease.remaining) and lease.is_exclusive
 
     # -- leases
 
@@ -244,18 +249,17 @@ class Ledger:
         if len(self.past) > LATE_LEASES_MAX:
             self.past.popitem(last=False)
         twin = self._part_twins(lease)
-        returned = 0
-        if twin is None and not lease.recheck and lease.remaining:
-            returned = lease.remaining.measure
-            if silent:
-                self.range_map.add_redone(lease.remaining)
-            for start, stop in lease.remaining:
-                self._put_back(lease, start, stop)
+        remaining = lease.remaining
         lease.remaining = IntervalSet()
-        if silent and twin is None and not lease.recheck:
-            lease.vanished = min(returned, hashed)
+        if twin is not None or lease.recheck:  # its integers are still leased, or done
+            return 0
+        for start, stop in remaining:
+            self._put_back(lease, start, stop)
+        if silent:
+            self.range_map.add_redone(remaining)
+            lease.vanished = min(remaining.measure, hashed)
             self.recomputed += lease.vanished
-        return returned
+        return remaining.measure
 
     def abandon(self, lease: Lease) -> None:
         """Note that the worker of a live lease has vanished: peers below it may have searched what remains."""
@@ -268,7 +272,7 @@ class Ledger:
 
     def give_back(self, lease: Lease, spans: Iterable[Span]) -> None:
         """Put what remains of `spans` back into the pool: the worker of a live lease will not search them."""
-        if lease.id not in self.leases or lease.twin is not None or lease.recheck:
+        if lease.id not in self.leases or not lease.is_exclusive:
             return
         for start, stop in spans:
             lease.gave_back |= bool(lease.unreported.remove(start, stop))
@@ -277,7 +281,7 @@ class Ledger:
 
     def discard(self, lease: Lease, spans: Sequence[Span]) -> None:
         """Have `spans` of a lease searched again: a banned subworker has searched them, and the lease goes on."""
-        if lease.id in self.leases and lease.twin is None and not lease.recheck:
+        if lease.id in self.leases and lease.is_exclusive:
             lost = [piece for span in spans for piece in lease.remaining.overlap(*span)]
             self.recomputed += count_integers(lost)
             self.range_map.add_redone(IntervalSet(lost))
@@ -287,7 +291,7 @@ class Ledger:
         """End a live lease whose worker has failed on what remains. Return all workers that have failed on that."""
         workers = (*lease.failed, lease.worker)
         remaining = IntervalSet(lease.remaining)
-        if lease.twin is None and not lease.recheck and remaining:
+        if lease.is_exclusive and remaining:
             lease.remaining = IntervalSet()
             self.suspects.append(SuspectIntervals(remaining, workers))
             self.recomputed += remaining.measure
@@ -392,11 +396,11 @@ class Ledger:
     # -- helpers
 
     def _list_states(self) -> list[IntervalSet]:
-        held = [
-            lease.remaining
-            for lease in self.leases.values()
-            if not lease.recheck and (lease.twin is None or lease.id < lease.twin)
-        ]
+        held = []
+        for lease in self.leases.values():
+            is_backup = lease.twin is not None and lease.twin < lease.id
+            if not (is_backup or lease.recheck):
+                held.append(lease.remaining)
         return [self.unleased, self.done, *held, *(suspect.spans for suspect in self.suspects)]
 
     def _add_lease(self, worker: NodeId, span: Span, now: int, failed: tuple[NodeId, ...] = ()) -> Lease:
@@ -462,8 +466,10 @@ class Ledger:
         for start, stop in spans:
             for low, high in self.wanted.overlap(start, stop):
                 new = self.done.add(low, high)
-                if self.abandoned and self.abandoned.remove(low, high) and not self.abandoned:
-                    self._abandoned_by.clear()
+                if self.abandoned:
+                    self.abandoned.remove(low, high)
+                    if not self.abandoned:
+                        self._abandoned_by.clear()
                 finished += new
                 for a, b in new:
                     if not self._take_open(lease, a, b):
@@ -481,7 +487,10 @@ class Ledger:
         return count_integers(self.unleased.remove(start, stop)) == stop - start
 
     def _take_from_others(self, done: IntervalSet, counted: bool) -> None:
-        """Take integers that were reported late from the workers that hold them by now."""
+        """Take integers that were reported late from the workers that hold them by now.
+
+        If `counted`, they add to `recomputed`. Those of an expired lease were added when it expired.
+        """
         for suspect in self.suspects:
             suspect.spans.take_out(done)
         self.suspects = [suspect for suspect in self.suspects if suspect.spans]
@@ -492,4 +501,5 @@ class Ledger:
         for other in near:
             if not other.recheck:
                 gone = other.remaining.take_out(done)
-                self.recomputed += gone if counted else 0
+                if counted:
+                    self.recomputed += gone

@@ -38,6 +38,10 @@ class PendingQuorum(NamedTuple):
     hits: tuple[int, ...]
     failed: tuple[NodeId, ...] = ()
 
+    def continues(self, before: PendingQuorum) -> bool:
+        """Return whether it begins where `before` ends, and the same workers have searched or failed on both."""
+        return before.stop == self.start and (before.workers, before.failed) == (self.workers, self.failed)
+
 
 class QuorumLedger(Ledger):
     """An integer is done when `copies` workers have searched it. Until then it is `pending`."""
@@ -201,16 +205,22 @@ class QuorumLedger(Ledger):
     def _compare(self, earlier: PendingQuorum | None, piece: PendingQuorum, update: LedgerUpdate) -> None:
         """Take in `piece`, which one more worker has searched; `earlier` is what those before it have reported."""
         start, stop, (worker,), found, failed = piece
-        before = () if earlier is None else tuple(n for n in earlier.hits if start <= n < stop)
-        others = () if earlier is None else earlier.workers
+        before: tuple[int, ...] = ()
+        others: tuple[NodeId, ...] = ()
+        if earlier is not None:
+            before = tuple(n for n in earlier.hits if start <= n < stop)
+            others = earlier.workers
         withheld = [(worker, n) for n in before if n not in found]
         withheld += [(node, n) for n in found if n not in before for node in others]
         update.withheld.extend(withheld)
         update.hits.extend(n for n in found if n not in before)
         cheats = {node for node, _ in withheld}
-        if others and others[0] in cheats:
+        # The credit belongs to the first worker, unless that one has cheated.
+        is_credited = bool(others)
+        if is_credited and others[0] in cheats:
             update.discredited.append((others[0], (start, stop)))
-        if worker not in cheats and (not others or others[0] in cheats):
+            is_credited = False
+        if not is_credited and worker not in cheats:
             update.first.append((start, stop))
         honest = tuple(node for node in (*others, worker) if node not in cheats)
         quorum = PendingQuorum(start, stop, honest, tuple(sorted({*before, *found})), failed)
@@ -224,7 +234,7 @@ class QuorumLedger(Ledger):
         """Let it wait for another worker; merge it with the one before it if the same workers have searched both."""
         at = self._find_place(quorum.start)
         before = self.pending[at - 1] if at else None
-        if before is not None and before.stop == quorum.start and before[2::2] == quorum[2::2]:
+        if before is not None and quorum.continues(before):
             self.pending[at - 1] = quorum._replace(start=before.start, hits=before.hits + quorum.hits)
         else:
             self.pending.insert(at, quorum)

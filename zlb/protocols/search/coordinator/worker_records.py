@@ -79,7 +79,9 @@ class WorkerRecord(Struct):
 
         Reports leave out the slices that are being searched.
         """
-        return int(self.power * (until_ns + SLICE_NS) / 2 / SECOND) if self.sizer.rate else INTEGERS_MAX
+        if not self.sizer.rate:
+            return INTEGERS_MAX
+        return int(self.power * (until_ns + SLICE_NS) / 2 / SECOND)
 
     def list_team(self) -> tuple[NodeId, ...]:
         """List peers that could search its next leases."""
@@ -101,14 +103,15 @@ class WorkerRecord(Struct):
         return True
 
     def restart(self, incarnation: int) -> None:
-        """Note that a new process has taken its place. It may have mended what the old one failed on."""
+        """Note that the worker has restarted. That may have fixed its failures, but does not excuse cheating."""
         self.incarnation = incarnation
         self.request = -1
         self.granted = ()
         self.orphan_reports = set()
         self.is_lost = False
         self.failures = 0
-        self.banned = self.banned if self.accused else ""
+        if not self.accused:
+            self.banned = ""
 
 
 class WorkerRecords:
@@ -190,8 +193,10 @@ class WorkerRecords:
         unclaimed = IntervalSet(spans)
         for interval in subworkers:
             node = NodeId(interval.node)
+            if node in (record.node, OTHERS):
+                continue
             is_new = node not in record.subworkers
-            if node in (record.node, OTHERS) or (is_new and self._subworker_count >= SUBWORKERS_CREDITED_MAX):
+            if is_new and self._subworker_count >= SUBWORKERS_CREDITED_MAX:
                 continue
             if claimed := sum(stop - start for start, stop in unclaimed.remove(*interval.span)):
                 self._subworker_count += is_new
@@ -210,11 +215,10 @@ class WorkerRecords:
         return shares
 
     def forget_absent(self, present: Collection[NodeId]) -> NodeId | None:
-        """Forget a worker that is gone and that nothing may be held against yet; return its name. Its counts stay."""
+        """Forget one worker that has left and whose record is not needed; return its name. The totals keep its work."""
         for record in self:
-            if record.node not in present and not (
-                record.leases or record.banned or record.orphan_reports or record.subworkers
-            ):
+            is_needed = record.leases or record.banned or record.orphan_reports or record.subworkers
+            if record.node not in present and not is_needed:
                 del self._records[record.node]
                 self._forgotten_tested += record.tested - record.passed_on
                 self._forgotten_credit += record.credit

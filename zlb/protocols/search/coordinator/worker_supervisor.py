@@ -47,7 +47,7 @@ FAILURES_MAX = 3
 """The job fails after this many workers have failed on the same integers. A worker is banned after this many successive
 failures."""
 REPORTS = 3
-"""Reports of a worker that lives within `silence_ns`."""
+"""A healthy worker reports this many times within `silence_ns`."""
 
 
 class AcceptedReport(NamedTuple):
@@ -112,10 +112,9 @@ class WorkerSupervisor(LeaseServer):
         """Return the time in ns of the next look for stragglers."""
         return self.scheduler.deadline()
 
-    def on_tick(self, now: int, leases: bool) -> None:
-        """Look for stragglers, if any `leases` are granted now."""
+    def on_tick(self, now: int, may_lease: bool) -> None:
         if now >= self.scheduler.deadline():
-            for lease in self.scheduler.relieve_stragglers(now, leases):
+            for lease in self.scheduler.relieve_stragglers(now, may_lease):
                 if lease.id in self.ledger.leases:
                     self._revoke(now, lease)
 
@@ -183,7 +182,7 @@ class WorkerSupervisor(LeaseServer):
             record = self.workers[lease.worker]
             record.trust = record.trust.add_timeout()
             self.ledger.abandon(lease)
-            count = self._end_lease(lease, True, unreported[lease.worker])
+            count = self._end_lease(lease, silent=True, hashed=unreported[lease.worker])
             unreported[lease.worker] -= max(lease.vanished, 0)
             returned[lease.worker] = returned.get(lease.worker, 0) + count
         for worker, count in returned.items():
@@ -252,7 +251,8 @@ class WorkerSupervisor(LeaseServer):
         """
         if lease is not None:
             new = count_integers(_find_unreported(lease, _read_done(part)))
-            record.reported_at = record.heard_at if new else record.reported_at
+            if new:
+                record.reported_at = record.heard_at
             record.sizer.add_run(new, part.busy_ns)
         by_author = {record.node: part}
         if part.subworkers and self.is_trusted_hub(record.node):
@@ -282,7 +282,7 @@ class WorkerSupervisor(LeaseServer):
             self.ledger.discard(lease, new)
             return NOTHING
         hits = [hit.n for hit in found]
-        # a worker that searched them first and withheld a hit has reported nothing: these are new
+        # Accuse first. That rejects a withholder's integers, so that this report counts as the first about them.
         if hits and not lease.recheck:
             self._accuse_withholders(self.ledger.find_withheld(author.node, hits))
         if isinstance(self.ledger, VotingLedger):
@@ -376,7 +376,8 @@ class WorkerSupervisor(LeaseServer):
         elif part.error:
             self._handle_failure(record, lease, part.error)
         elif part.ended:
-            if not (lease.unreported or lease.gave_back or lease.recheck):
+            is_fully_searched = not (lease.unreported or lease.gave_back)
+            if is_fully_searched and not lease.recheck:
                 record.sizer.allow_double(lease.size)
                 record.failures = 0
                 if not self._draw_check(record, lease):
@@ -462,7 +463,7 @@ class WorkerSupervisor(LeaseServer):
     def _fail_if_stuck(self) -> None:
         """Fail the job if all workers that are left have failed on the same integers.
 
-        It is called now and then only: when a job begins, a peer that can do it may come just after one that cannot.
+        Only the periodic sweep calls this, because a capable peer may connect just after the first one has failed.
         """
         eligible = self.find_eligible()
         stuck = self.ledger.find_stuck(eligible) if eligible else None
@@ -480,20 +481,23 @@ class WorkerSupervisor(LeaseServer):
         """
         if self.sample_checker.method is Method.NONE:
             return False
-        unproven = [
-            record
-            for record in self.workers.list_authors()
-            if (adopted := self.ledger.count_adopted(record.node))
-            and (record.trust.in_a_row < PROBATION or 2 * adopted > record.credit)
-        ]
+        unproven = list(filter(self._has_unproven_orphans, self.workers.list_authors()))
         for record in unproven:
-            record.orphans_rejected, again = True, self._reject_work(record, NO_LEASE)
+            record.orphans_rejected = True
+            again = self._reject_work(record, NO_LEASE)
             why = f"has not passed enough checks to be trusted: {again} integers are searched again"
             self._emit(Notice(f"{record.node} {why}"))
         return bool(unproven)
 
+    def _has_unproven_orphans(self, record: WorkerRecord) -> bool:
+        adopted = self.ledger.count_adopted(record.node)
+        if not adopted:
+            return False
+        checked = record.credit - adopted
+        return record.trust.in_a_row < PROBATION or checked < adopted
+
     def _finish_check(self, result: SpotCheckResult | None) -> None:
-        """Accuse the worker that a spot check has found out, or trust the checked one more."""
+        """Accuse the worker that a spot check has caught, or trust the checked one more."""
         if result is None:
             return
         if result.accused is not None:
@@ -532,11 +536,13 @@ class WorkerSupervisor(LeaseServer):
         """Accuse workers that claim to have searched these integers, and did not report that they are hits."""
         for node, n in withheld:
             for author in self._find_unaccused([node]):
-                why = f"disagreed with other peers on the result of call {n}" if self._oracle.by_vote else ""
-                self._accuse(author, why or f"did not report the hit {n}")
+                if self._oracle.by_vote:
+                    self._accuse(author, f"disagreed with other peers on the result of call {n}")
+                else:
+                    self._accuse(author, f"did not report the hit {n}")
 
     def _reject_work(self, record: WorkerRecord, lease: LeaseId | None = None) -> int:
-        """Have searched again what the worker alone has searched, under `lease` or any. Return how many integers."""
+        """Return the worker's unverified integers to the pool, those of `lease` or all. Return how many they are."""
         lost = self.ledger.reject(record.node, lease)
         self._announced.update(lost.hits)
         record.credit -= lost.spans.measure

@@ -1,4 +1,4 @@
-"""The GPUs of a worker, as its run queue sees them.
+"""The GPUs of a worker, as its work queue sees them.
 
 Coordinators of every release know a worker as equal slots with one rate. A device is hundreds of times faster than a
 core, so a lease that suits one would be absurd for the other. Therefore leases belong to the whole worker: each core
@@ -105,7 +105,11 @@ class DeviceSlots(Subcore):
         """Return whether the CPU, at `cpu_power` integers a second, needs longer for the length of candidate `n`."""
         assert job.spec is not None, "leases come with a spec"
         count = self.count_same_length(job.kernel, job.spec.params, n)
-        return count is None or count > (COMPILE_S * cpu_power or FIRST_COUNT)
+        if count is None:  # one loop serves the whole job
+            return True
+        if not cpu_power:
+            return count > FIRST_COUNT
+        return count > COMPILE_S * cpu_power
 
     def refresh(self, asks_others: bool = True) -> None:
         """Without `asks_others`, notice only a new reservation by a call of this peer."""

@@ -42,7 +42,8 @@ SETTLED_MAX = 256
 SAMPLES_PER_HIT = 8
 """Samples that take as much room in a report as one hit."""
 GUESS_SLICES = 4
-"""A run waits behind another one, so this is twice what a right guess takes."""
+"""A slice whose size is a guess is stopped after this many times `slice_ns`. With a right guess it needs two: one in
+the slot's queue, and one to run."""
 M = TypeVar("M", TaskRequest, TaskReport)
 
 
@@ -122,7 +123,7 @@ class HeldLease(Struct):
     def samples_expected(self) -> int:
         """Expected samples of the pattern with most of them."""
         count = self.span[1] - self.span[0]
-        return max([count >> pattern.mask.bit_count() for pattern in self.patterns]) if self.patterns else 0
+        return max([count >> pattern.mask.bit_count() for pattern in self.patterns], default=0)
 
     def admits(self, team: Iterable[NodeId]) -> bool:
         """Return whether one of these peers may search it."""
@@ -243,29 +244,49 @@ class HeldJob(Struct):
         """Reports that may not have arrived."""
         return sum(not report.arrived for report in self.reports.values())
 
+    @property
+    def has_unsent_results(self) -> bool:
+        return bool(self.unreported or self.orphans)
+
+    @property
+    def may_ask(self) -> bool:
+        """Whether a request for leases can be sent now."""
+        if self.silent or self.declined:
+            return False
+        if self.orphans:  # they are reported first, or the coordinator would lease the same integers again
+            return False
+        return self.unleased and self.request is None
+
+    def holds(self, lease: HeldLease) -> bool:
+        """Return whether a lease is still ours. Its id does not tell, because a new coordinator reuses ids."""
+        return self.leases.get(lease.id) is lease
+
     # -- whom we work for
 
     def on_advert(self, now: int, advert: JobAdvert) -> bool:
         """Note what the coordinator advertises. Return whether there is a new reason to ask for leases."""
-        before = self.unleased, self.silent, self.priority
+        was_open = self.unleased and not self.silent
+        is_news = not was_open or advert.priority != self.priority
         self.heard_at = now
         self.silent = False
         self.priority = advert.priority
         self.unleased = advert.unleased > 0 and now >= self.closer_until
         self.is_open_above = self.unleased
         self.ancestors = tuple(map(NodeId, advert.ancestors))
-        return self.unleased and before != (True, False, advert.priority)
+        return self.unleased and is_news
 
     def should_turn_to(self, me: NodeId, advert: JobAdvert) -> bool:
         """Return whether to work for the sender of this advert instead."""
         if me in advert.ancestors or advert.epoch < self.epoch:
             return False
-        if advert.epoch > self.epoch > 0:
-            return True
-        if advert.epoch != self.epoch or advert.node == self.coordinator:
+        if advert.epoch > self.epoch:
+            return self.epoch > 0  # only a tracker replaces coordinators
+        if advert.node == self.coordinator:
             return False
-        idle = not (self.leases or self.reports or self.request)
-        return self.silent or (idle and self.is_farther_than(me, advert))
+        if self.silent:
+            return True
+        is_idle = not (self.leases or self.reports or self.request)
+        return is_idle and self.is_farther_than(me, advert)
 
     def is_farther_than(self, me: NodeId, advert: JobAdvert) -> bool:
         """Return whether the sender of this advert is closer to the job's owner than our coordinator is."""
@@ -348,8 +369,9 @@ class HeldJob(Struct):
             room -= sum(count_room(hit.digest) for hit in parts[0].hits)
             names -= len(parts[0].subworkers)
         for lease in self._choose_named():
-            if not (everything or lease.pieces or lease.returned or lease.finished):
-                continue  # as most are, if leases are short
+            has_news = lease.pieces or lease.returned or lease.finished
+            if not (everything or has_news):
+                continue
             pieces = self._take_pieces(lease, room, names) if room > 0 else []
             for piece in pieces:
                 room -= piece.room
@@ -360,10 +382,12 @@ class HeldJob(Struct):
             returned = lease.returned[: limits.SPANS_PER_PART_MAX]
             del lease.returned[: len(returned)]
             is_new = bool(pieces or returned)
-            ended = lease.finished and not (lease.pieces or lease.returned or lease.unacknowledged)
+            is_all_sent = not (lease.pieces or lease.returned)
+            ended = lease.finished and is_all_sent and not lease.unacknowledged
             if ended:
                 del self.leases[lease.id]
-            lease.unacknowledged += is_new
+            if is_new:
+                lease.unacknowledged += 1
             if is_new or ended or everything:
                 parts.append(_describe(lease, pieces, returned, ended, self.width))
             if room <= 0 and not everything:
@@ -379,7 +403,8 @@ class HeldJob(Struct):
             lease = self.leases.get(LeaseId(part.lease))
             if lease is not None and (part.done or part.returned):
                 lease.unacknowledged -= 1
-                may_end |= lease.finished and not lease.unacknowledged
+                if lease.finished and not lease.unacknowledged:
+                    may_end = True
         return may_end
 
     # -- reports of subworkers
@@ -402,7 +427,7 @@ class HeldJob(Struct):
             else:
                 settled.append(receipt.report)
                 del self.receipts[receipt.report]
-        if not (self.reports or self.unreported or self.orphans):
+        if not (self.reports or self.has_unsent_results):
             for report in self.waiting:
                 settled.append(report)
                 del self.receipts[report]
@@ -417,14 +442,12 @@ class HeldJob(Struct):
     def _choose_named(self) -> list[HeldLease]:
         """Choose as many leases as one report may name. If there are more, the others come with the next one."""
         leases = list(self.leases.values())
-        if len(leases) > limits.LEASES_PER_MESSAGE_MAX:
-            self.newest_next = not self.newest_next
-            return (
-                leases[-limits.LEASES_PER_MESSAGE_MAX :]
-                if self.newest_next
-                else leases[: limits.LEASES_PER_MESSAGE_MAX]
-            )
-        return leases
+        if len(leases) <= limits.LEASES_PER_MESSAGE_MAX:
+            return leases
+        self.newest_next = not self.newest_next
+        if self.newest_next:
+            return leases[-limits.LEASES_PER_MESSAGE_MAX :]
+        return leases[: limits.LEASES_PER_MESSAGE_MAX]
 
     def _take_orphans(self, room: int) -> LeaseReport:
         """Take out the lowest orphaned results that fit into `room`, as a part of no lease."""
@@ -466,22 +489,22 @@ class HeldJob(Struct):
         return taken
 
 
-class RunPart(NamedTuple):
-    """The part of a run that belongs to one lease."""
+class SlicePart(NamedTuple):
+    """The part of a slice that belongs to one lease."""
 
     lease: HeldLease
     span: Span
 
 
-class StartedRun(NamedTuple):
-    """A run and the job it is for. Its parts follow each other: a slice of one lease, or several short leases."""
+class StartedSlice(NamedTuple):
+    """The integers that one `Run` effect searches: a part of one lease, or several short leases without a gap."""
 
     job: HeldJob
-    parts: tuple[RunPart, ...]
+    parts: tuple[SlicePart, ...]
     device: str
     started_at: int
     guess_slices: int
-    """That of the job at the time."""
+    """`HeldJob.guess_slices` when it started."""
 
     @property
     def span(self) -> Span:

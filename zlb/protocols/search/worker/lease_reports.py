@@ -43,7 +43,9 @@ class LeaseReporter(Subcore):
     def send(self, now: int, job: HeldJob) -> bool:
         """Report what is new, and that we are alive. Return whether a report was sent."""
         job.report_at = NEVER
-        if not (job.leases or job.orphans) or job.unacknowledged >= limits.REPORTS_UNACKED_MAX:
+        if not (job.leases or job.orphans):
+            return False
+        if job.unacknowledged >= limits.REPORTS_UNACKED_MAX:
             return False
         everything = now >= job.beat_at
         if everything:
@@ -59,7 +61,7 @@ class LeaseReporter(Subcore):
         job.reports[number] = waiting = self._requester.send_until_answered(now, job, report)
         waiting.receipts = receipts
         if job.leases or job.orphans:
-            job.report_at = now if job.unreported or job.orphans else job.beat_at
+            job.report_at = now if job.has_unsent_results else job.beat_at
         return True
 
     def on_ack(self, now: int, job: HeldJob, sequence: int, kept: bool) -> None:
@@ -67,20 +69,23 @@ class LeaseReporter(Subcore):
         report = job.reports.get(sequence)
         if report is None:
             return
-        known, report.arrived = report.arrived, True
+        had_arrived = report.arrived
+        report.arrived = True
         if kept:
             del job.reports[sequence]
             self._subleasing.on_kept(job, report.receipts)
         else:
             report.resend_at = now + KEPT_NS
             report.wait_ns = KEPT_NS // 2  # doubled when it is sent again
-        if known:
+        if had_arrived:
             return
         job.answer_ns = now - report.sent_at
         for later, waiting in job.reports.items():
             if later > sequence and not waiting.arrived:  # under way: links are in order
                 waiting.resend_at = max(waiting.resend_at, now + waiting.wait_ns)
-        if job.acknowledge(report.message) or (was_full and (job.unreported or job.orphans)):
+        may_end_lease = job.acknowledge(report.message)
+        was_held_back = was_full and job.has_unsent_results
+        if may_end_lease or was_held_back:
             self.schedule(now, job)
         elif job.report_at == NEVER and job.leases:
             job.report_at = job.beat_at

@@ -73,25 +73,23 @@ class LeaseRequester(Core):
             if job.request is not None and not job.request.is_repeated:
                 room -= job.request.message.want
         room = min(room, LEASES_PER_MESSAGE_MAX)
-        wanted = [
-            job
-            for job in jobs
-            if job.unleased and job.request is None and not (job.silent or job.orphans or job.declined)
-        ]
-        first = max((job.priority for job in wanted), default=0)
-        wanted = [job for job in wanted if job.priority == first]
+        wanted = [job for job in jobs if job.may_ask]
+        top_priority = max((job.priority for job in wanted), default=0)
+        wanted = [job for job in wanted if job.priority == top_priority]
         wanted.sort(key=lambda job: unfinished[job.id])  # stable: of equal ones, the oldest comes first
         begun = sum(unfinished[job.id] > 0 or job.request is not None for job in jobs)
-        for left, job in zip(range(len(wanted), 0, -1), wanted, strict=True):
-            want = -(-room // left)
+        for place, job in enumerate(wanted):
+            jobs_left = len(wanted) - place
+            want = -(-room // jobs_left)  # an equal share, rounded up
             held = unfinished[job.id]
             if want <= 0 and not held and begun < AT_ONCE:
                 want = min(max(self.slots, 1), LEASES_PER_MESSAGE_MAX)
             if want <= 0:
                 return
             if room < self.count_batch(job) and held > self.slots:
-                continue
-            begun += not held
+                continue  # it has enough work until there is room for a whole batch
+            if not held:
+                begun += 1
             room -= want
             yield job, want
 
@@ -144,7 +142,10 @@ class LeaseRequester(Core):
 
     def is_worth_asking(self, unfinished: int) -> bool:
         """Whether to ask now: for long leases one by one, for short ones when half of those in advance are gone."""
-        return self._ahead == 1 or 2 * (unfinished - self.slots) <= self._ahead * self.slots
+        if self._ahead == 1:
+            return True
+        prefetched = unfinished - self.slots
+        return 2 * prefetched <= self._ahead * self.slots
 
     def send_until_answered(self, now: int, job: HeldJob, message: M) -> PendingMessage[M]:
         """Send a message, and return what is needed to repeat it."""

@@ -184,7 +184,7 @@ class SubleaseServer(LeaseServer):
         """Take back late subleases and own runs that an idle peer could search. Return whether a sublease was.
 
         A stalled subworker still reports, and the coordinator cannot go around us. The subworker is not told, because
-        with free hands it would ask for the same integers again.
+        it would then be idle, and ask for the same integers again.
         """
         idle = list(islice(self._list_idle(me), TEAM_NAMED_MAX))
         if not idle:
@@ -207,10 +207,10 @@ class SubleaseServer(LeaseServer):
 
     def on_task_request(self, now: int, src: NodeId, message: TaskRequest) -> None:
         """Lease parts of what we hold to `src`, unless we get the job from there."""
-        known = src in self.workers
-        if self.job.spec is None or (
-            not known and (src == self.job.coordinator or src in self.job.ancestors)
-        ):
+        if self.job.spec is None:
+            return
+        is_above_us = src == self.job.coordinator or src in self.job.ancestors
+        if is_above_us and src not in self.workers:
             return
         record = self.find_worker(now, src, message.incarnation)
         if record is None:
@@ -335,8 +335,11 @@ class SubleaseServer(LeaseServer):
         slots = min(self._slots_below, SLOTS_COUNTED_MAX)
         left_ns = left * SECOND / power
         # Idle slots send no messages, so the last integers of a job can be spread over many.
-        shortest_ns = min(slots * SHORTEST_NS_PER_SLOT, max(len(self) * SHORTEST_NS_PER_SLOT, left_ns))
-        lasts_ns = min(max(left_ns / self.config.batches, shortest_ns), slots * LONGEST_NS_PER_SLOT)
+        spread_ns = max(len(self) * SHORTEST_NS_PER_SLOT, left_ns)
+        shortest_ns = min(slots * SHORTEST_NS_PER_SLOT, spread_ns)
+        longest_ns = slots * LONGEST_NS_PER_SLOT
+        share_ns = left_ns / self.config.batches
+        lasts_ns = min(max(share_ns, shortest_ns), longest_ns)
         return max(count, int(rate * lasts_ns / SECOND))
 
     def _list_idle(self, me: NodeId) -> Iterator[NodeId]:
@@ -356,10 +359,9 @@ class SubleaseServer(LeaseServer):
         start, stop = sublease.span
         expected_ns = int(2 * (stop - start) * SECOND / rate)  # it waits behind another one
         patience_ns = BACKUP_FACTOR * max(expected_ns, self.config.chunk_ns)
-        patience_ns += (
-            self._renewals.silence_ns
-        )  # which covers the way there and back, through further hubs too
-        return now - sublease.granted_at > patience_ns << sublease.lease.stalls
+        patience_ns += self._renewals.silence_ns  # for the round trip, also through further hubs
+        patience_ns <<= sublease.lease.stalls
+        return now - sublease.granted_at > patience_ns
 
     def _recount(self, record: WorkerRecord) -> None:
         """Update the totals after a subworker's slots or rate have changed."""
@@ -393,7 +395,7 @@ class SubleaseServer(LeaseServer):
         """End a sublease. What was not reported of it is ours again."""
         self._forget(sublease)
         lease = sublease.lease
-        if self.job.leases.get(lease.id) is lease and not lease.error:
+        if self.job.holds(lease) and not lease.error:
             for span in sublease.unreported:
                 self._queue.put_back(self.job, lease, span)
 
@@ -430,7 +432,8 @@ class SubleaseServer(LeaseServer):
         """Take in what was searched of a sublease. What is late counts if nobody has begun it again."""
         lease = sublease.lease
         is_live = sublease.id in self._subleases
-        if is_live and not (part.done or part.ended or part.error):  # it waits for a slot
+        has_news = part.done or part.ended or part.error
+        if is_live and not has_news:  # it waits for a slot
             self._renewals.hear(now, sublease.id)
             return ""
         spans = [done.span for done in part.done]
@@ -474,7 +477,7 @@ class SubleaseServer(LeaseServer):
         return {src: part}
 
     def _add_piece(self, lease: HeldLease, piece: Piece, receipt: ForwardedReport) -> None:
-        if self.job.leases.get(lease.id) is lease:
+        if self.job.holds(lease):
             self.job.add_piece(lease, piece)
             receipt.pieces += 1
         elif lease.orphaned:
@@ -486,9 +489,11 @@ class SubleaseServer(LeaseServer):
         lease = sublease.lease
         if part.error and is_live:
             self._note_failure(sublease, part.error)
-        if not lease.todo and (part.error or not is_live):  # else this part has not touched `todo`
+        may_have_emptied_lease = part.error or not is_live
+        if may_have_emptied_lease and not lease.todo:
             self._queue.remove(lease)
-        if is_live and (part.ended or part.error or not sublease.unreported):
+        is_over = part.ended or part.error or not sublease.unreported
+        if is_live and is_over:
             self._end(sublease)
         self._queue.end_if_enough(self.job, lease)
         record = self.workers.get(sublease.worker)

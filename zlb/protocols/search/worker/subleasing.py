@@ -252,8 +252,9 @@ class Subleasing(Core):
 
     def _passes_on(self, job: HeldJob) -> bool:
         """Return whether we serve subworkers of the job: its coordinator is there, is not us, and is not too far up."""
-        is_ours = job.coordinator == self.me
-        return self.config.subleases and not (is_ours or job.silent) and len(job.ancestors) < ANCESTORS_MAX
+        if job.silent or job.coordinator == self.me:
+            return False
+        return self.config.subleases and len(job.ancestors) < ANCESTORS_MAX
 
     def _is_heard(self, job: HeldJob) -> bool:
         """Return whether we have a neighbour that the job has not come through."""
@@ -269,19 +270,20 @@ class Subleasing(Core):
         advert = self._advert(job)
         news = advert.unleased > 0, advert.epoch, advert.priority, advert.ancestors
         said, repeat_at = self._published.get(job.id, ((), 0))
-        if (
-            news != said
-            or now >= repeat_at
-            or not self.is_hub(job.id)
-            or self._servers[job.id].has_underserved
-        ):
-            self._published[job.id] = news, now + HUB_ADVERT_PERIODS * self.config.offer_period_ns
-            self._publish(advert)
+        is_repetition = news == said and now < repeat_at
+        is_quiet_hub = self.is_hub(job.id) and not self._servers[job.id].has_underserved
+        if is_repetition and is_quiet_hub:
+            return
+        self._published[job.id] = news, now + HUB_ADVERT_PERIODS * self.config.offer_period_ns
+        self._publish(advert)
 
     def _advert(self, job: HeldJob) -> JobAdvert:
         # A quorum may be waiting for a peer that is not in our team yet, and that joins it by asking.
-        may_get_more = job.unleased or (job.is_open_above and not job.leases)
-        unleased = min(job.left, COUNT_MAX) or int(may_get_more)
+        may_await_quorum = job.is_open_above and not job.leases
+        may_get_more = job.unleased or may_await_quorum
+        unleased = min(job.left, COUNT_MAX)
+        if may_get_more:
+            unleased = max(unleased, 1)  # subworkers ask only if it is positive
         return JobAdvert(
             self.me,
             self.incarnation,

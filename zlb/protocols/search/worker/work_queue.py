@@ -37,7 +37,7 @@ from zlb.core.work import (
 )
 from zlb.protocols.search.coordinator.chunk_size import SMOOTHING, update_rate
 from zlb.protocols.search.worker.device_slots import FIRST_COUNT, RUNS_PER_DEVICE, DeviceSlots
-from zlb.protocols.search.worker.held_leases import HeldJob, HeldLease, Piece, RunPart, StartedRun
+from zlb.protocols.search.worker.held_leases import HeldJob, HeldLease, Piece, SlicePart, StartedSlice
 
 if TYPE_CHECKING:
     from zlb.wire.status_messages import DeviceStatus
@@ -70,7 +70,7 @@ class WorkQueue(Core):
         self.rates = rates
         self.queue: list[tuple[HeldJob, HeldLease]] = []
         """Leases with something to start, oldest first."""
-        self.running: dict[RunId, StartedRun] = {}
+        self.running: dict[RunId, StartedSlice] = {}
         self.tested = 0
         self.halted = False
         """Whether no run is started, and the rest of a stopped one is not kept for later."""
@@ -81,8 +81,9 @@ class WorkQueue(Core):
         self._capacity = capacity
         self._me = me
         self._needs: dict[RunId, Needs] = {}
-        """Of the runs on CPU slots."""
+        """What each run on a CPU slot has acquired from `capacity`."""
         self._awaited_levels: set[int] = set()
+        """The nesting depths of the jobs that wait for a slot."""
 
     @property
     def unfinished(self) -> int:
@@ -105,9 +106,11 @@ class WorkQueue(Core):
 
     def has_idle_slot(self, job: HeldJob) -> bool:
         """Return whether a run of this job would start now."""
+        if self.halted:
+            return False
         if usable := self.devices.list_usable(job.kernel):
-            return not (self.halted or all(map(self._count_runs, usable)))
-        return len(self._needs) < self.config.slots and not (self.halted or self.is_blocked(job))
+            return any(self._count_runs(device) == 0 for device in usable)
+        return len(self._needs) < self.config.slots and not self.is_blocked(job)
 
     def find_rate(self, job: HeldJob) -> float:
         """Return integers a second and slot, with those of the devices; 0 if nothing is known."""
@@ -152,16 +155,20 @@ class WorkQueue(Core):
         if self.config.devices.models:
             self._start_on_devices(now)
         refused: set[int] = set()
-        while self.queue and not self.halted and (acquired := self._acquire_next(refused)):
+        while self.queue and not self.halted:
+            acquired = self._acquire_next(refused)
+            if acquired is None:
+                break
             job, lease, needs = acquired
             rate = self._find_cpu_rate(job)
             # Without a rate, as many as this lease has finished: an integer may take minutes, or a microsecond.
-            self._needs[self._start_run(now, job, lease, rate, lease.searched)] = needs
+            run_id = self._start_run(now, job, lease, rate, first_count=lease.searched)
+            self._needs[run_id] = needs
         for level in self._awaited_levels - refused:
             self._capacity.withdraw(self, level)
         self._awaited_levels = refused
 
-    def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> StartedRun:
+    def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> StartedSlice:
         """Give each lease its part of a run that has ended. Return the run."""
         run = self.running.pop(run_id)
         busy_ns = outcome.busy_ns if isinstance(outcome, Searched) else 0
@@ -246,7 +253,7 @@ class WorkQueue(Core):
         """A named task would be called again."""
         return self.config.interrupts_runs and not is_named_task(job.kernel)
 
-    def _is_late(self, now: int, run: StartedRun, helper_rate: float) -> bool:
+    def _is_late(self, now: int, run: StartedSlice, helper_rate: float) -> bool:
         if helper_rate <= 0 or not self._may_interrupt(run.job):
             return False
         start, stop = run.span
@@ -308,13 +315,13 @@ class WorkQueue(Core):
         self._take_neighbours(job, parts, int(rate * self.config.run_ns / SECOND))
         hits_max = max(spec.hits_max - lease.hits, 1) if spec.hits_max else HITS_PER_REPORT_MAX
         run_id = RunId(next(self._run_ids))
-        self.running[run_id] = run = StartedRun(job, tuple(parts), device, now, job.guess_slices)
+        self.running[run_id] = run = StartedSlice(job, tuple(parts), device, now, job.guess_slices)
         if self._is_guess(run, rate) and self._may_interrupt(job):
             self._guesses[run_id] = now + run.guess_slices * self.config.slice_ns
         self._run(run_id, SearchRange(spec.kernel, spec.params, *run.span, hits_max, lease.patterns, device))
         return run_id
 
-    def _is_guess(self, run: StartedRun, rate: float) -> bool:
+    def _is_guess(self, run: StartedSlice, rate: float) -> bool:
         """Return whether a run was sized without a measurement of its job. Slots without any rate start small."""
         start, stop = run.span
         if stop - start == 1:
@@ -323,7 +330,7 @@ class WorkQueue(Core):
             return run.device not in run.job.device_rates
         return rate > 0 and not run.job.rate
 
-    def _present_busy_ns(self, run: StartedRun, count: int, busy_ns: int) -> int:
+    def _present_busy_ns(self, run: StartedSlice, count: int, busy_ns: int) -> int:
         """Return how long a run would have taken one of the equal slots that the coordinator knows."""
         if not (run.device or self.devices.list_usable(run.job.kernel)):
             return busy_ns
@@ -365,30 +372,34 @@ class WorkQueue(Core):
         candidates.sort(key=lambda pair: (-pair[0].priority, runs[pair[0].id], pair[1].running))
         return candidates
 
-    def _take(self, job: HeldJob, lease: HeldLease, count: int) -> RunPart:
+    def _take(self, job: HeldJob, lease: HeldLease, count: int) -> SlicePart:
         """Take the next at most `count` integers of a queued lease."""
         span = lease.todo.take_lowest(count)
         assert span is not None, "a queued lease has something to do"
         if not lease.todo:
             self.queue.remove((job, lease))
         lease.running += 1
-        return RunPart(lease, span)
+        return SlicePart(lease, span)
 
-    def _take_neighbours(self, job: HeldJob, parts: list[RunPart], count: int) -> None:
+    def _take_neighbours(self, job: HeldJob, parts: list[SlicePart], count: int) -> None:
         """Let short leases that follow each other share a run of about `count` integers: each run costs 0.3 ms."""
         first, (start, stop) = parts[0]
         count -= stop - start
+        if first.alone:
+            return
         for other, lease in list(self.queue):
+            if other is not job or lease.span[0] != parts[-1].span[1]:
+                return
+            if lease.alone or lease.excluded or lease.patterns != first.patterns:
+                return
             size = lease.todo.measure
-            untouched = size == lease.span[1] - lease.span[0]
-            follows = other is job and untouched and lease.span[0] == parts[-1].span[1]
-            alike = lease.patterns == first.patterns
-            if count < size or not follows or not alike or lease.alone or first.alone or lease.excluded:
+            has_begun = size < lease.span[1] - lease.span[0]
+            if has_begun or size > count:
                 return
             count -= size
             parts.append(self._take(job, lease, size))
 
-    def _add_results(self, run: StartedRun, outcome: Searched) -> None:
+    def _add_results(self, run: StartedSlice, outcome: Searched) -> None:
         """Give each lease what was searched of it; what was not is started again."""
         job = run.job
         hits = outcome.hits
@@ -399,7 +410,7 @@ class WorkQueue(Core):
             found = tuple(hit for hit in hits if start <= hit.n < end) if hits else ()
             if lease.orphaned and start < end:
                 job.add_orphans([(start, end)], found)
-            if job.leases.get(lease.id) is not lease:
+            if not job.holds(lease):
                 continue
             if start < end:
                 samples: tuple[tuple[int, ...], ...] = ((),) * len(outcome.samples or lease.patterns)
@@ -409,18 +420,20 @@ class WorkQueue(Core):
                     )
                 busy_ns = outcome.busy_ns * (end - start) // tested
                 job.add_piece(lease, Piece((start, end), found, busy_ns, samples))
-            goes_on = not (self.end_if_enough(job, lease) or self.halted or lease.error)
-            if goes_on and end < stop:
+            has_enough_hits = self.end_if_enough(job, lease)
+            if has_enough_hits or self.halted or lease.error:
+                continue
+            if end < stop:
                 self.put_back(job, lease, (end, stop))
 
-    def _handle_failure(self, run: StartedRun, detail: str) -> None:
+    def _handle_failure(self, run: StartedSlice, detail: str) -> None:
         """Fail the lease, and give back what it has not begun.
 
         Of several leases that shared the run each is run alone first, to find out which one was at fault.
         """
         job = run.job
         for lease, span in run.parts:
-            if job.leases.get(lease.id) is not lease:
+            if not job.holds(lease):
                 continue
             if len(run.parts) > 1 and not self.halted:
                 lease.alone = True
@@ -431,12 +444,14 @@ class WorkQueue(Core):
             lease.give_back(0)
             self._emit(Notice(f"job {job.id}: {detail}"))
 
-    def _measure(self, run: StartedRun, count: int, busy_ns: int) -> None:
+    def _measure(self, run: StartedSlice, count: int, busy_ns: int) -> None:
         """Learn the job's rate, and the kernel's, unless this job is an unusual one."""
         job = run.job
-        if run.device and count and busy_ns:
-            self.devices.add_run(run.device, job, count, busy_ns)
-        if run.device or not count:
+        if not count:
+            return
+        if run.device:
+            if busy_ns:
+                self.devices.add_run(run.device, job, count, busy_ns)
             return
         if busy_ns < MEASURED_NS_MIN:
             # The rate may be that of a run that was stopped after compiling, and would keep all runs this short.
@@ -448,7 +463,7 @@ class WorkQueue(Core):
         known = self.rates.get(job.kernel)
         if job.spec is not None and job.spec.mining:  # the next job is alike, and must start at full speed
             self.rates[job.kernel] = job.rate
-        elif known is not None and known < USUAL * rate < USUAL * USUAL * known:
+        elif known is not None and known / USUAL < rate < known * USUAL:
             self.rates[job.kernel] = (1 - SMOOTHING) * known + SMOOTHING * rate
 
 

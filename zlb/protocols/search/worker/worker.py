@@ -6,6 +6,14 @@
 ```
 
 Reports and requests wait for the next tick, so that everything that happened in one wake-up shares a message.
+
+Invariants:
+
+* A result is resent until it is acknowledged as kept. If the coordinator is replaced first, the result is *orphaned*,
+  and goes to the new one before any request.
+* A lease is reported as ended only after all earlier reports about it have arrived. The coordinator leases the
+  unreported rest of an ended lease again.
+* Each job has at most one unanswered request, and only its answer can add leases.
 """
 
 from __future__ import annotations
@@ -39,6 +47,7 @@ from zlb.wire.messages import (
     JobAdvert,
     JobClosed,
     JobSpec,
+    LeaseGrant,
     TaskAck,
     TaskCancel,
     TaskReport,
@@ -96,6 +105,7 @@ class Worker(Core):
         rng = rng or random.Random(incarnation)
         self.subleasing = Subleasing(me, incarnation, config, self._queue, self._jobs, sequence, checker, rng)
         self._ended: OrderedDict[tuple[NodeId, JobId], None] = OrderedDict()
+        """Jobs whose adverts we ignore, each with its coordinator or the parent that has closed it."""
         self._sequence = itertools.count(1)
         """Numbers requests and reports together. It never restarts in this incarnation, not even for a new job."""
         self._requester = LeaseRequester(
@@ -140,9 +150,9 @@ class Worker(Core):
             return "measuring its speed"
         if not jobs:
             return "waiting for a coordinator" if self._jobs else "no job for it"
-        return (
-            "too far from the coordinator" if all(job.declined for job in jobs) else "nothing left to lease"
-        )
+        if all(job.declined for job in jobs):
+            return "too far from the coordinator"
+        return "nothing left to lease"
 
     @property
     def drained(self) -> bool:
@@ -156,10 +166,13 @@ class Worker(Core):
         rate = self.devices.find_mean_rate(rate, self.config.slots, kernel)
         if self.resting and not self._queue.running:
             return Load(0, rate, 0, self.config.slots)
-        runs = [run.span for run in self._queue.running.values()]
-        left = sum(job.left / (self._requester.find_rate(job) or rate or 1.0) for job in self._jobs.values())
-        left += sum((stop - start) / (rate or 1.0) for start, stop in runs)
-        left_ns = min(int(left * SECOND / self.config.slots), limits.LOAD_NS_MAX)
+        usual_rate = rate or 1.0
+        queued_s = sum(
+            job.left / (self._requester.find_rate(job) or usual_rate) for job in self._jobs.values()
+        )
+        spans = [run.span for run in self._queue.running.values()]
+        running_s = sum((stop - start) / usual_rate for start, stop in spans)
+        left_ns = min(int((queued_s + running_s) * SECOND / self.config.slots), limits.LOAD_NS_MAX)
         leases = sum(job.unfinished for job in self._jobs.values())
         return Load(left_ns, rate, leases, self.config.slots)
 
@@ -193,9 +206,11 @@ class Worker(Core):
     def on_tick(self, now: int) -> list[Effect]:
         """Send reports and requests that are due, and drop jobs whose coordinator is silent."""
         for job in list(self._jobs.values()):
-            if now - job.heard_at >= self.config.silence_ns and not job.silent:
-                self._handle_silence(job, f"no response from {job.coordinator}")
-            elif job.silent and not job.epoch and now - job.heard_at >= self._patience_ns:
+            silent_ns = now - job.heard_at
+            if not job.silent:
+                if silent_ns >= self.config.silence_ns:
+                    self._handle_silence(job, f"no response from {job.coordinator}")
+            elif not job.epoch and silent_ns >= self._patience_ns:  # no tracker will name a successor
                 self._drop_job(job, f"{job.coordinator} is gone, and no other peer passes it on")
             if job.id not in self._jobs:
                 continue
@@ -240,12 +255,7 @@ class Worker(Core):
         if message.ancestors and message.node == self.me:  # our own advert
             return self.flush()
         if job is None:
-            owners = message.node, *message.ancestors[:1]
-            ended = (
-                any((NodeId(node), job_id) in self._ended for node in owners) or self.me in message.ancestors
-            )
-            full = len(self._jobs) >= limits.JOBS_PER_WORKER_MAX
-            if self._stopping or ended or full or not self.knows_kernel(message.kernel):
+            if not self._may_join(message):
                 return self.flush()
             job = HeldJob(job_id, NodeId(message.node), message.kernel, now, NEVER, message.epoch)
             if is_named_task(job.kernel):
@@ -285,17 +295,12 @@ class Worker(Core):
     def on_task_transfer(self, now: int, src: NodeId, message: TaskTransfer) -> list[Effect]:
         """Take in leases. Answers to anything but the latest request are ignored."""
         job = self._find_job(now, src, message.job)
-        if job is None or job.request is None or job.request.message.sequence != message.sequence:
+        if job is None or job.request is None:
             return self.flush()
-        # The kernel may differ from the advertised one.
-        if message.spec is not None and self.knows_kernel(message.spec.kernel):
-            job.spec = message.spec
-            job.kernel = job.spec.kernel
-            if job.spec.mining and self.review_mining is not None:
-                accepted, effects = self.review_mining(src, job.id, job.spec)
-                job.declined |= not accepted
-                job.claims = [effect for effect in effects if isinstance(effect, Send)]
-                self._out += effects
+        if message.sequence != job.request.message.sequence:
+            return self.flush()
+        if message.spec is not None:
+            self._learn_spec(job, message.spec)
         if job.spec is None:  # a faulty coordinator: ask once more
             return self.flush()
         job.answer_ns = now - job.request.sent_at
@@ -304,37 +309,19 @@ class Worker(Core):
         if not job.request.message.only_spec:
             job.unleased = bool(message.leases) and now >= job.closer_until
         job.request = None
-        for lease in job.add_leases(message.leases):
-            if lease.samples_expected > SAMPLES_MAX:
-                lease.todo.clear()
-                lease.error = "more samples are asked for than a report holds"
-                self._reporter.schedule(now, job)
-            else:
-                self._queue.queue.append((job, lease))
         if message.leases:
-            rivals = (other for other in self._jobs.values() if other.priority >= job.priority)
-            self._requester.look_ahead(rivals)
-            if job.report_at == NEVER:
-                job.report_at = job.beat_at = now + self.config.report_ns
-        limit_ns = self.config.rtt_ns_max
-        if limit_ns is not None and not job.declined and job.rtt_ns > limit_ns:
-            job.declined = True
-            self._emit(Notice(f"{src} takes {job.rtt_ns // MS} ms to answer: too far away to work for"))
+            self._queue_leases(now, job, message.leases)
+        self._decline_if_far(job)
         if self._stopping or job.declined:
             self._give_back(now, [job])
         elif self.resting:
             if not self.subleasing.list_team(now, job):
                 self._give_back(now, [job])
         elif message.leases and not job.has_begun:
-            job.has_begun = True
-            self.jobs_begun += 1
-            self._emit(WorkBegan(job.id, src))
-            if self.config.devices.models and job.kernel not in self.config.devices.kernels:
-                self._emit(
-                    Notice(f"kernel {job.kernel} runs on the CPU: devices run only the built-in hashes")
-                )
+            self._announce_begin(job)
         self._start_runs(now)
-        if (message.leases or self.resting) and not self._stopping:
+        can_offer = message.leases or self.resting  # a resting peer gets leases only once it has subworkers
+        if can_offer and not self._stopping:
             self.subleasing.on_leases(now, job)
         if self._requester.is_worth_asking(self._queue.unfinished):
             self._ask_at = now
@@ -370,7 +357,8 @@ class Worker(Core):
         """Take back the leases of a neighbour that is gone. If a job came from it, another peer may pass it on."""
         self.subleasing.on_lost(now, node, is_silent)
         for job in self._jobs.values():
-            job.silent |= job.coordinator == node and bool(job.ancestors)
+            if job.coordinator == node and job.ancestors:
+                job.silent = True
         self._start_runs(now)
         self._collect_effects()
         return self.flush()
@@ -419,13 +407,12 @@ class Worker(Core):
         """Drop a job that is over, or that we are banned from, and ignore its adverts from now on."""
         job = self._find_job(now, src, message.job)
         if job is not None:
-            over = not message.banned
-            owner = job.ancestors[0] if job.ancestors and over else job.coordinator
-            for node in (job.coordinator, owner):  # others may still pass it on
-                self._ended[node, job.id] = None
+            self._ended[job.coordinator, job.id] = None
+            if job.ancestors and not message.banned:  # also ignore other peers that still pass it on
+                self._ended[job.ancestors[0], job.id] = None
             while len(self._ended) > limits.ENDED_JOBS_MAX:
                 self._ended.popitem(last=False)
-            self._drop_job(job, "" if over else f"{src} has banned us: {message.reason}")
+            self._drop_job(job, f"{src} has banned us: {message.reason}" if message.banned else "")
             self._start_runs(now)
             self._ask_at = now
         return self.flush()
@@ -463,17 +450,22 @@ class Worker(Core):
             self._give_back(now, [job])  # its leases were sized for the device
             self._ask_at = now
         self._start_runs(now)
-        leases = [part.lease for part in run.parts if job.leases.get(part.lease.id) is part.lease]
+        leases = [part.lease for part in run.parts if job.holds(part.lease)]
         if any(part.lease.orphaned for part in run.parts) and job.orphans:
             self._reporter.schedule(now, job)
-        hit = any(lease.pieces and lease.pieces[-1].hits for lease in leases)
-        if hit or any(lease.finished for lease in leases):
-            urgent = hit or not self._queue.queue or any(lease.error for lease in leases)
-            wait_ns = BATCH_NS if self._requester.count_batch(job) == 1 else self.config.report_ns
-            self._reporter.schedule(now if urgent else now + wait_ns, job)  # or with the next request
-            has_run_dry = all(lease.finished for lease in job.leases.values())  # whatever other jobs hold
-            if has_run_dry or self._requester.is_worth_asking(self._queue.unfinished):
-                self._ask_at = now
+        has_hit = any(lease.pieces and lease.pieces[-1].hits for lease in leases)
+        if not has_hit and not any(lease.finished for lease in leases):
+            return self.flush()
+        has_error = any(lease.error for lease in leases)
+        if has_hit or has_error or not self._queue.queue:
+            self._reporter.schedule(now, job)
+        elif self._requester.count_batch(job) == 1:
+            self._reporter.schedule(now + BATCH_NS, job)
+        else:  # usually the next request takes the report along sooner
+            self._reporter.schedule(now + self.config.report_ns, job)
+        has_run_dry = all(lease.finished for lease in job.leases.values())  # whatever other jobs hold
+        if has_run_dry or self._requester.is_worth_asking(self._queue.unfinished):
+            self._ask_at = now
         return self.flush()
 
     def on_stop(self, now: int) -> list[Effect]:
@@ -498,13 +490,70 @@ class Worker(Core):
         self._ask_at = now
         return self.flush()
 
+    # -- new jobs and leases
+
+    def _may_join(self, advert: JobAdvert) -> bool:
+        """Return whether to take on a job that we do not hold yet."""
+        if self._stopping or len(self._jobs) >= limits.JOBS_PER_WORKER_MAX:
+            return False
+        if self.me in advert.ancestors:  # its sender got it from us, before we dropped it
+            return False
+        sender_and_coordinator = advert.node, *advert.ancestors[:1]
+        if any((node, advert.job) in self._ended for node in sender_and_coordinator):
+            return False
+        return self.knows_kernel(advert.kernel)
+
+    def _learn_spec(self, job: HeldJob, spec: JobSpec) -> None:
+        if not self.knows_kernel(spec.kernel):  # it may differ from the advertised one
+            return
+        job.spec = spec
+        job.kernel = spec.kernel
+        if spec.mining and self.review_mining is not None:
+            is_accepted, effects = self.review_mining(job.coordinator, job.id, spec)
+            if not is_accepted:
+                job.declined = True
+            job.claims = [effect for effect in effects if isinstance(effect, Send)]
+            self._out += effects
+
+    def _queue_leases(self, now: int, job: HeldJob, grants: tuple[LeaseGrant, ...]) -> None:
+        for lease in job.add_leases(grants):
+            if lease.samples_expected > SAMPLES_MAX:
+                lease.todo.clear()
+                lease.error = "more samples are asked for than a report holds"
+                self._reporter.schedule(now, job)
+            else:
+                self._queue.queue.append((job, lease))
+        rivals = (other for other in self._jobs.values() if other.priority >= job.priority)
+        self._requester.look_ahead(rivals)
+        if job.report_at == NEVER:
+            job.report_at = job.beat_at = now + self.config.report_ns
+
+    def _decline_if_far(self, job: HeldJob) -> None:
+        limit_ns = self.config.rtt_ns_max
+        if limit_ns is None or job.declined:
+            return
+        if job.rtt_ns > limit_ns:
+            job.declined = True
+            self._emit(
+                Notice(f"{job.coordinator} takes {job.rtt_ns // MS} ms to answer: too far away to work for")
+            )
+
+    def _announce_begin(self, job: HeldJob) -> None:
+        job.has_begun = True
+        self.jobs_begun += 1
+        self._emit(WorkBegan(job.id, job.coordinator))
+        devices = self.config.devices
+        if devices.models and job.kernel not in devices.kernels:
+            self._emit(Notice(f"kernel {job.kernel} runs on the CPU: devices run only the built-in hashes"))
+
     # -- helpers
 
     def _find_job(self, now: int, src: NodeId, job_id: str) -> HeldJob | None:
         job = self._jobs.get(JobId(job_id))
         if job is None or job.coordinator != src:
             return None
-        if not job.ancestors:  # else only its adverts count: they end when its own coordinator does
+        # A subleasing parent still answers after it has lost the coordinator, so only its adverts prove the job alive.
+        if not job.ancestors:
             job.heard_at = now
         return job
 
@@ -516,7 +565,9 @@ class Worker(Core):
                 jobs.remove(job)
                 self._ask_at = min(self._ask_at, job.yields_until)
         for job, want in self._requester.choose_jobs(jobs):
-            if job.report_at < job.beat_at or (job.unreported and self._requester.count_batch(job) > 1):
+            has_news = job.report_at < job.beat_at
+            has_batched_results = job.unreported and self._requester.count_batch(job) > 1
+            if has_news or has_batched_results:
                 if job.ancestors:  # by naming all leases, it saves a busy parent the periodic report
                     job.beat_at = now
                 self._report(now, job)
@@ -566,6 +617,7 @@ class Worker(Core):
         job.report_at = now if job.orphans else NEVER  # before it leases the same integers again
 
     def _drop_job(self, job: HeldJob, why: str) -> None:
+        """Forget a job. Without a reason `why`, it has ended normally, and subworkers are told so."""
         del self._jobs[job.id]
         self.subleasing.drop(job, over=not why)
         for lease in job.leases.values():
