@@ -46,7 +46,7 @@ from zlb.nodes.tracker import Tracker
 from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
-from zlb.tracker.raft_store import Store
+from zlb.tracker.raft_store import RaftStorage
 from zlb.wire import codec
 from zlb.wire.messages import Hello
 from zlb.wire.tracker_messages import AskKind, AskOutcome, Heartbeat, HeartbeatAck
@@ -70,7 +70,7 @@ def member(number: int, endpoints: list[str], directory: Path | None) -> None:
     first = make_first_snapshot(Configuration(tuple(names)))
     saved, save = fold(Saved(), first), lambda records: None
     if directory is not None:
-        store = Store(directory, "bench", names[number])
+        store = RaftStorage(directory, "bench", names[number])
         store.save([first])
         saved, save = store.load(), store.save
     raft = RaftConfig(election_ns_min=ELECTION_MS * MS, heartbeat_ns=HEARTBEAT_MS * MS)

@@ -29,7 +29,7 @@ from zlb.protocols.membership.invitation_text import read_invitation
 from zlb.protocols.raft.sessions import Sessions
 from zlb.protocols.tracker.registry import Registry
 from zlb.sim.scenarios.recorded_run import read_run
-from zlb.tracker.raft_store import Store
+from zlb.tracker.raft_store import RaftStorage
 from zlb.wire.membership_messages import JoinRequest
 
 RELEASES = Path(__file__).with_name("releases")
@@ -65,7 +65,7 @@ def read_tree(root: Path) -> dict[Path, bytes]:
 
 
 def assert_tracker_is_whole(data: Path, adopt: bool) -> None:
-    with closing(Store(data / "tracker", CLUSTER, "a", adopt=adopt)) as store:
+    with closing(RaftStorage(data / "tracker", CLUSTER, "a", adopt=adopt)) as store:
         saved = store.load()
     sessions = Sessions(registry := Registry())
     sessions.restore(saved.snapshot.data)
@@ -90,7 +90,7 @@ def test_a_tracker_keeps_its_jobs_and_hits(data: Path) -> None:
 KILLED_AT_STATEMENT = """
 import os, signal, sqlite3, sys
 from pathlib import Path
-from zlb.tracker.raft_store import Store
+from zlb.tracker.raft_store import RaftStorage
 
 statements, connect = [], sqlite3.connect
 def trace(statement):
@@ -103,7 +103,7 @@ def connect_traced(*args, **kwargs):
     db.set_trace_callback(trace)
     return db
 sqlite3.connect = connect_traced
-Store(Path("tracker"), sys.argv[1], "a").close()
+RaftStorage(Path("tracker"), sys.argv[1], "a").close()
 """
 
 
@@ -250,7 +250,7 @@ def test_a_newer_tracker_directory_keeps_even_its_wal(data: Path) -> None:
         file.write((99).to_bytes(4))
     before = read_tree(data)
     with pytest.raises(NewerFormat, match="tracker directory format 99"):
-        Store(data / "tracker", CLUSTER, "a", adopt=True)
+        RaftStorage(data / "tracker", CLUSTER, "a", adopt=True)
     assert read_tree(data) == before
 
 

@@ -32,11 +32,11 @@ from zlb.core.replica import (
 from zlb.tracker import raft_store as module
 from zlb.tracker import raft_tables, write_ahead_log
 from zlb.tracker.file_identity import FileIdentity
-from zlb.tracker.raft_store import Store, StoreFailed
+from zlb.tracker.raft_store import RaftStorage, RaftStorageFailed
 
 NODE = NodeId("t-1")
 CONFIGURATION = Configuration((NodeId("t-1"), NodeId("t-2")), (NodeId("t-3"),))
-Open = Callable[..., Store]
+Open = Callable[..., RaftStorage]
 
 
 def entries(count: int, term: int = 1, size: int = 20) -> tuple[Entry, ...]:
@@ -51,8 +51,10 @@ def snapshot(index: int, trimmed: int, data: bytes = b"state", *, replaces_log: 
 def opened() -> Iterator[Open]:
     stores = []
 
-    def open_store(path: Path, cluster: str = "c", node: NodeId = NODE, *, adopt: bool = False) -> Store:
-        stores.append(Store(path, cluster, node, adopt=adopt))
+    def open_store(
+        path: Path, cluster: str = "c", node: NodeId = NODE, *, adopt: bool = False
+    ) -> RaftStorage:
+        stores.append(RaftStorage(path, cluster, node, adopt=adopt))
         return stores[-1]
 
     yield open_store
@@ -68,7 +70,7 @@ def data(tmp_path: Path) -> Path:
 @pytest.fixture
 def filled(data: Path) -> Path:
     """A closed store with all there can be in it."""
-    store = Store(data, "c", NODE)
+    store = RaftStorage(data, "c", NODE)
     store.save([Append(1, entries(9)), Vote(3, NODE), snapshot(5, 4)])
     store.close()
     return data
@@ -121,7 +123,7 @@ def test_loads_what_fold_says_also_when_opened_again(found: list[list[ReplicaRec
     with tempfile.TemporaryDirectory() as folder:
         saved = Saved()
         for group in found:
-            store = Store(Path(folder), "c", NODE)
+            store = RaftStorage(Path(folder), "c", NODE)
             try:
                 assert store.load() == saved
                 store.save(group)
@@ -147,7 +149,7 @@ def test_a_gap_is_a_mistake_and_nothing_of_its_group_is_kept(data: Path, opened:
     store = opened(data)
     with pytest.raises(AssertionError):
         store.save([Vote(1, None), Append(2, entries(1))])
-    with pytest.raises(StoreFailed):
+    with pytest.raises(RaftStorageFailed):
         store.save([Vote(1, None)])
     assert opened(data).load() == Saved()
 
@@ -336,7 +338,7 @@ def test_after_damage_the_store_is_closed(filled: Path, opened: Open) -> None:
     change(filled, "DELETE FROM entry WHERE idx = 7")
     store = opened(filled)
     refusal(store.load)
-    with pytest.raises(StoreFailed, match="entry 7 is missing"):
+    with pytest.raises(RaftStorageFailed, match="entry 7 is missing"):
         store.save([Vote(9, None)])
 
 
@@ -447,9 +449,9 @@ def test_sums_of_the_wal_are_those_of_its_definition(words: list[int], seed: byt
 # ---- saves that fail
 
 
-def used_no_more(store: Store, path: Path, opened: Open, saved: Saved) -> None:
+def used_no_more(store: RaftStorage, path: Path, opened: Open, saved: Saved) -> None:
     for run in (store.load, lambda: store.save([Vote(9, None)]), lambda: store.save([])):
-        with pytest.raises(StoreFailed, match="a save failed"):
+        with pytest.raises(RaftStorageFailed, match="a save failed"):
             run()
     store.close()
     again = opened(path)
@@ -464,7 +466,7 @@ def test_a_full_disk_ends_it(data: Path, opened: Open) -> None:
     assert store._db is not None
     store._db.execute("PRAGMA max_page_count = 1").fetchone()  # SQLite takes what there is already
     error = refusal(lambda: store.save([Vote(4, NODE), Append(3, entries(500))]))
-    assert isinstance(error, StoreFailed) and "disk is full" in str(error)
+    assert isinstance(error, RaftStorageFailed) and "disk is full" in str(error)
     used_no_more(store, data, opened, saved)
 
 
@@ -475,7 +477,7 @@ def test_a_failed_write_ends_it(data: Path, opened: Open) -> None:
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, ((data / "log.sqlite3-wal").stat().st_size + 9000, limits[1]))
     try:
-        with pytest.raises(StoreFailed):
+        with pytest.raises(RaftStorageFailed):
             store.save([Append(6, entries(500))])
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
@@ -487,14 +489,14 @@ def test_a_snapshot_too_large_ends_it(data: Path, opened: Open, monkeypatch: pyt
     store = opened(data)
     store.save([snapshot(1, 1, bytes(10))])
     saved = store.load()
-    with pytest.raises(StoreFailed, match="11 bytes"):
+    with pytest.raises(RaftStorageFailed, match="11 bytes"):
         store.save([Vote(1, None), snapshot(2, 2, bytes(11))])
     used_no_more(store, data, opened, saved)
 
 
 def test_numbers_beyond_sqlites_end_it(data: Path, opened: Open) -> None:
     store = opened(data)
-    with pytest.raises(StoreFailed):
+    with pytest.raises(RaftStorageFailed):
         store.save([Vote(2**63, None)])
     used_no_more(store, data, opened, Saved())
 
@@ -503,7 +505,7 @@ def test_closed_is_closed(data: Path, opened: Open) -> None:
     store = opened(data)
     store.close()
     store.close()
-    with pytest.raises(StoreFailed, match="closed"):
+    with pytest.raises(RaftStorageFailed, match="closed"):
         store.load()
 
 

@@ -21,7 +21,7 @@ from zlb.core.replica import (
     Snapshot,
     Vote,
 )
-from zlb.tracker.raft_store import Store
+from zlb.tracker.raft_store import RaftStorage
 
 pytestmark = pytest.mark.slow
 
@@ -33,8 +33,8 @@ CHILD = """
 import runpy, sys
 from pathlib import Path
 group = runpy.run_path(sys.argv[1])["group"]
-from zlb.tracker.raft_store import Store
-store = Store(Path(sys.argv[2]), "c", "t-1")
+from zlb.tracker.raft_store import RaftStorage
+store = RaftStorage(Path(sys.argv[2]), "c", "t-1")
 for number in range(int(sys.argv[3]), 10**9):
     store.save(group(number))
     print(number, flush=True)
@@ -70,7 +70,7 @@ def test_what_was_acknowledged_survives_a_kill(tmp_path: Path) -> None:
         said = [int(line) for line in lines if line.endswith("\n")]
         assert said == list(range(number + 1, number + 1 + len(said))) and said
         acknowledged = said[-1]
-        store = Store(tmp_path / "data", "c", NODE)
+        store = RaftStorage(tmp_path / "data", "c", NODE)
         try:
             loaded = store.load()
         finally:

@@ -18,7 +18,7 @@ from zlb.drivers.stop_token import StopToken
 from zlb.protocols.raft.sessions import Sessions
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
 from zlb.protocols.tracker.registry import Registry
-from zlb.tracker.raft_store import Store
+from zlb.tracker.raft_store import RaftStorage
 from zlb.tracker.run_tracker import TrackerOptions, run_tracker
 from zlb.wire import codec
 from zlb.wire.messages import Hello
@@ -99,7 +99,7 @@ def test_one_message_with_a_huge_term_does_not_end_a_tracker(
 
 
 def test_a_log_of_another_version_is_refused_in_one_line(zlb: Callable[..., Answer], tmp_path: Path) -> None:
-    store, me = Store(tmp_path, "zlb", NodeId("t1")), Configuration((NodeId("t1"),))
+    store, me = RaftStorage(tmp_path, "zlb", NodeId("t1")), Configuration((NodeId("t1"),))
     store.save([make_first_snapshot(me)._replace(data=b"another format")])
     store.close()
     refused = zlb("tracker", "--data", str(tmp_path), "--bootstrap", "--listen", "tcp://127.0.0.1:*")
@@ -139,7 +139,7 @@ def test_a_new_cluster_goes_on_from_one_surviving_directory(
     started(spawn, "b", Path(said[1]), where, *said[2:]).wait_for("already has a log: continuing with it")
 
 
-@pytest.mark.parametrize("crash_in", ["", "raft_tables.write_records", "raft_store.Store.load"])
+@pytest.mark.parametrize("crash_in", ["", "raft_tables.write_records", "raft_store.RaftStorage.load"])
 def test_the_only_tracker_goes_on_from_a_backup_as_a_new_cluster(tmp_path: Path, crash_in: str) -> None:
     """Its peers may have seen a later state: they would take it for late news."""
 
@@ -148,7 +148,7 @@ def test_the_only_tracker_goes_on_from_a_backup_as_a_new_cluster(tmp_path: Path,
         at = Endpoint("tcp://127.0.0.1:*")
         options = TrackerOptions(me, "zlb", Configuration((me,)), {}, data, adopt, at, None, SECOND, data)
         run_tracker(options, lambda _event: stop.request(), stop)
-        store, registry = Store(data, "zlb", None), Registry()
+        store, registry = RaftStorage(data, "zlb", None), Registry()
         snapshot = store.load().snapshot
         store.close()
         assert snapshot is not None

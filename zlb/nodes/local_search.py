@@ -27,8 +27,8 @@ PAUSE_NS = SECOND
 class LocalSearch(Core):
     """Has `worker` complete the job of `coordinator`, then stops; cancels the job after `timeout_ns`, if given.
 
-    The two say what they would say on different machines. Their messages are handed over as they are. Time in which the
-    process was stopped does not pass for them: each would take it for silence of the other.
+    The two exchange the same messages as over a network, but unencoded. Their clock skips any time in which the process
+    was suspended, or each would time the other out.
     """
 
     def __init__(self, coordinator: Coordinator, worker: Worker, timeout_ns: int | None = None) -> None:

@@ -117,9 +117,9 @@ class Tracker(LinkedNode):
         """Commands we proposed as leader, by index in the log."""
         self._roster_version = self.registry.version
         self._notices: dict[str, None] = {}
-        """Lines about other clusters: those meet us again and again."""
+        """What `_emit_once` has said. Trackers of another cluster keep reconnecting, and would repeat it."""
         self._led = False
-        """A leader that removed itself knows that it is no member, but has been one."""
+        """Whether we have ever led. That tells a leader that has removed itself from a tracker not yet added."""
         self._stopped = False
         self._elections = 0
         """The elections that we have started since we last knew a leader."""
@@ -140,16 +140,10 @@ class Tracker(LinkedNode):
 
     def on_stop(self, now: int) -> list[Effect]:
         """Hand leadership over if another member can take it, and leave within a second."""
-        linked, voters = self.neighbours.linked, self.replica.configuration.voters
-        successor = (
-            self.duties.find_successor(node for node in linked if node in voters)
-            if self.duties is not None
-            else None
-        )
-        if successor is None or self.replica.transfer(now, successor) is not None:
-            self._end(now)
-        else:
+        if self._hand_over(now):
             self.timers.set("stop", now + SECOND)
+        else:
+            self._end(now)
         return self.flush()
 
     def _on_timer(self, now: int, name: str) -> None:
@@ -208,8 +202,9 @@ class Tracker(LinkedNode):
         voters, learners = self.replica.configuration
         if src in voters or src in learners:
             return True  # one of us does not know the cluster's id yet
-        blank = not ours.history and (not voters or not self.replica.log.last)
-        return blank and theirs.history != ""  # any log may become ours
+        if ours.history or not theirs.history:
+            return False
+        return not voters or not self.replica.log.last  # we are still blank, so any log may become ours
 
     def _is_too_old(self, node: NodeId) -> bool:
         if why := self._upgrade.explain_exclusion(node):
@@ -251,12 +246,24 @@ class Tracker(LinkedNode):
 
     # -- leading
 
+    def _hand_over(self, now: int) -> bool:
+        """Begin to transfer leadership. Return False if we do not lead, or no other voter can take over."""
+        if self.duties is None:
+            return False
+        voters = self.replica.configuration.voters
+        successor = self.duties.find_successor(node for node in self.neighbours.linked if node in voters)
+        if successor is None:
+            return False
+        refusal = self.replica.transfer(now, successor)
+        return refusal is None
+
     def _look(self, now: int) -> None:
         """As leader, update members and their endpoints, and let learners vote that have caught up."""
         if self.duties is None or self.replica.leader is None:
             return
         self.timers.set("look", now + LOOK_NS)
-        replica, (at, configuration) = self.replica, self.replica.log.configuration
+        replica = self.replica
+        at, configuration = replica.log.configuration
         listens = {node: where for node in members(configuration) if (where := self._admin.endpoint_of(node))}
         self.duties.on_members(listens | {self.me: self.listen})
         for learner in configuration.learners:
@@ -266,19 +273,16 @@ class Tracker(LinkedNode):
             for endpoint in self.grid_peers:
                 self._absorb(now, self.neighbours.try_dialling(now, endpoint))
         if at <= replica.committed and self.registry.history:
+            removed = ErrorReply(ErrorCode.REMOVED, f"it is not in the configuration of the leader {self.me}")
             for node in self.neighbours.linked:
                 if self.neighbours.cluster_of(node) and node not in members(configuration):
-                    self._send(
-                        node,
-                        ErrorReply(
-                            ErrorCode.REMOVED, f"it is not in the configuration of the leader {self.me}"
-                        ),
-                    )
+                    self._send(node, removed)
 
     def _settle(self, now: int) -> None:
         """After each step, propose what a leader has to, and send rosters and replies."""
         leader = self.replica.leader
-        if self.duties is not None and leader is not None and self.replica.committed >= leader.noop:
+        is_registry_current = leader is not None and self.replica.committed >= leader.noop
+        if self.duties is not None and is_registry_current:
             self._propose(now, self.duties.propose(now))
             self.timers.set("duties", self.duties.deadline())
         if self.neighbours.cluster.history != self.registry.history:
@@ -303,12 +307,10 @@ class Tracker(LinkedNode):
     def _call_trackers(self, now: int) -> None:
         """Keep links with all members: where the log says, or before it does, where we were told at the start."""
         known = self.registry.trackers
-        configuration = members(self.replica.configuration)
-        configured = [
-            at
-            for node, at in self._endpoints.items()
-            if node not in known and (not known or node in configuration)
-        ]
+        unlisted = set(self._endpoints) - set(known)
+        if known:  # the list from our start may name members that were removed since
+            unlisted &= set(members(self.replica.configuration))
+        configured = [at for node, at in self._endpoints.items() if node in unlisted]
         self._absorb(now, self.neighbours.keep(now, Reason.TRACKER, (*known.values(), *configured)))
 
     def _announce_cluster(self, now: int) -> None:
@@ -337,7 +339,8 @@ class Tracker(LinkedNode):
     def _absorb(self, now: int, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
-                if not (isinstance(effect.message, RaftMessage) and self._is_too_old(NodeId(effect.to))):
+                is_withheld = isinstance(effect.message, RaftMessage) and self._is_too_old(NodeId(effect.to))
+                if not is_withheld:
                     self._out += self._founding.filter(effect)
                 continue
             if not isinstance(effect, Emit):

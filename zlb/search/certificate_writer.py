@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from zlb.protocols.search.verification.certificate import Certificate
 
 MODE = 0o666
-"""Less what the user's umask takes away: a certificate is made to be shown."""
+"""The umask applies. A certificate contains no secret."""
 
 
 class CertificateWriter:
@@ -30,12 +30,13 @@ class CertificateWriter:
 
     def __init__(self, request: SearchRequest) -> None:
         assert request.certificate is not None
-        self.path, self._job, self._state_dir = request.certificate, request.job, request.target.state_dir
-        oracle = (
-            checker(request.job.kernel, request.job.params, request.job.spans)
-            if request.kernel is None
-            else request.make_oracle()
-        )
+        self.path = request.certificate
+        self._job = request.job
+        self._state_dir = request.target.state_dir
+        if request.kernel is None:
+            oracle = checker(request.job.kernel, request.job.params, request.job.spans)
+        else:
+            oracle = request.make_oracle()
         if isinstance(oracle, str):
             raise ZlbError(f"no certificate: {oracle}", ExitCode.FAILED)
         require_writable(self.path, self._state_dir)
@@ -151,4 +152,6 @@ def _unusable(path: Path, why: str) -> ZlbError:
 
 
 def _why(error: OSError | ValueError) -> str:
-    return error.strerror or str(error) if isinstance(error, OSError) else "not a valid file name"
+    if isinstance(error, OSError):
+        return error.strerror or str(error)
+    return "not a valid file name"

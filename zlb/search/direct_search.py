@@ -27,14 +27,14 @@ from zlb.membership.grid_target import GridTarget
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
-from zlb.search.run import SearchRun
+from zlb.search.run import OpenSearch
 from zlb.search.search_notes import SearchNotes
 
 ENGINE_SLICE_NS = 500 * MS
 """The slice length on an external engine, where each call may have 10 ms of overhead."""
 
 
-class DirectSearch(SearchRun):
+class DirectSearch(OpenSearch):
     """A search that ends with this process, unless it is resumed from its `checkpoint`."""
 
     def __init__(self, request: SearchRequest) -> None:
@@ -105,10 +105,11 @@ def coordinate(
     if not ended:
         raise ZlbError("shutdown timed out: the job's result is unknown", ExitCode.FAILED)
     if ended[0].detail == UNREACHABLE:
-        raise (
-            ZlbError(refusals[-1], ExitCode.UNREACHABLE) if refusals else NobodyAnswers("peer", target.peers)
-        )
-    if request.hashes and not (target.peers or target.devices) and target.engine is None:
+        if refusals:
+            raise ZlbError(refusals[-1], ExitCode.UNREACHABLE)
+        raise NobodyAnswers("peer", target.peers)
+    used_only_own_cores = not (target.peers or target.devices) and target.engine is None
+    if request.hashes and used_only_own_cores:
         _remember_rate(state, job.kernel, ended[0])
     return ended[0]
 
@@ -172,20 +173,22 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
     coordinator.emits_snapshots = True
     node = LocalSearch(coordinator, worker, request.timeout_ns)
     if target.engine is None:
-        return Reactor(
-            node, None, watch, _choose_executor(config.slots, target, is_named_task(job.kernel)), state.save
-        )
+        executor = _choose_executor(config.slots, target, is_named_task(job.kernel))
+        return Reactor(node, None, watch, executor, state.save)
     from zlb.calls.engines.engine_runner import EngineRuns
 
-    reactor = Reactor(node, None, watch, runs := EngineRuns(target.engine), state.save)
+    runs = EngineRuns(target.engine)
+    reactor = Reactor(node, None, watch, runs, state.save)
     runs.follow_size(lambda slots: reactor.call(lambda now: node.on_resize(now, target.slots or slots)))
     return reactor
 
 
 def count_slots(target: GridTarget) -> int:
     """Return how many slices run at once in a search without peers."""
-    if target.slots or target.engine is None:
-        return target.slots or count_cores()
+    if target.slots:
+        return target.slots
+    if target.engine is None:
+        return count_cores()
     from zlb.calls.engines.engine_runner import count_workers
 
     return count_workers(target.engine)

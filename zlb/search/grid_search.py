@@ -20,7 +20,7 @@ from zlb.membership.grid_target import GridTarget
 from zlb.search.job import Job, TaskJob, explain
 from zlb.search.puzzle_params import count_listed, normalize_params
 from zlb.search.request import SearchRequest, parse_verification
-from zlb.search.run import Listener, SearchRun
+from zlb.search.run import Listener, OpenSearch
 from zlb.search.start import open_search
 
 J = TypeVar("J", bound=Job)
@@ -86,8 +86,10 @@ def choose_rule(until: str | int, listed: int) -> tuple[StopRule, int]:
         return StopRule.COUNT, listed
     if isinstance(until, int) and not isinstance(until, bool) and 1 <= until <= HITS_PER_JOB_MAX:
         return StopRule.COUNT, until
-    if until in ("first", "lowest", "all"):
-        return StopRule(str(until)), 0 if until == "all" else 1
+    if until == "all":
+        return StopRule.ALL, 0
+    if until in ("first", "lowest"):
+        return StopRule(str(until)), 1
     raise ValueError(
         f"until must be 'first', 'lowest', 'all' or a number of hits up to {HITS_PER_JOB_MAX:,}, not {until!r}"
     )
@@ -124,7 +126,7 @@ def find_job(target: GridTarget, job: JobId) -> Job:
     return _run_in_background(TrackedSearch(request), kind)
 
 
-def _run_in_background(search: SearchRun, kind: type[J]) -> J:
+def _run_in_background(search: OpenSearch, kind: type[J]) -> J:
     def run(on_event: Listener, stop: StopToken) -> JobEnded:
         with closing(search):
             return search.run(on_event, stop)

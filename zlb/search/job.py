@@ -26,7 +26,7 @@ from zlb.private_interfaces import register_at_exit
 from zlb.progress import notebook_bar
 
 Run = Callable[[Callable[[Event], None], StopToken], JobEnded | None]
-"""Sees a job to its end, and calls back with its events; None if it was left before."""
+"""Blocks until a job has ended, and calls back with its events. It returns None if it stops following before."""
 
 
 class Progress(NamedTuple):
@@ -173,11 +173,13 @@ class Job:
     def _raise_failure(self) -> None:
         if self._failure is not None:
             raise self._failure
-        if self._ended is not None and self._ended.outcome == "timeout":
+        if self._ended is None:
+            return
+        if self._ended.outcome == "timeout":
             raise TimeoutError(f"{self.id} exceeded its timeout")
-        if self._ended is not None and self._ended.status == "cancelled":
+        if self._ended.status == "cancelled":
             raise CancelledError(f"{self.id} was cancelled")
-        if self._ended is not None and self._ended.status == "failed":
+        if self._ended.status == "failed":
             raise JobFailed(f"{self.id} failed: {self._ended.detail}")
 
     def _follow(self) -> None:
@@ -227,7 +229,7 @@ class Job:
 
 
 def explain(error: BaseException) -> BaseException:
-    """Return an error of commands as the one that programs catch."""
+    """Translate a `ZlbError`, which has an exit code, into an exception of the Python API."""
     if isinstance(error, ZlbError) and error.exit_code is ExitCode.UNREACHABLE:
         return Unreachable(str(error))
     return JobFailed(str(error)) if type(error) is ZlbError else error

@@ -89,7 +89,9 @@ class SearchRequest(NamedTuple):
         except Exception:  # noqa: BLE001 - a kernel is third-party code, and hits can be shown without it
             return cls(target, job, None, {}, job.spans)
         header = _find_header(job.kernel, params)
-        ranges = _find_nonces(header, job.spans) if header is not None and "versions" in params else job.spans
+        ranges = job.spans
+        if header is not None and "versions" in params:
+            ranges = _find_nonces(header, job.spans)
         return cls(target, job, kernel, params, ranges, header=header)
 
     def with_options(self, **changes: Any) -> SearchRequest:
@@ -102,13 +104,14 @@ class SearchRequest(NamedTuple):
         return method in (Method.NONE, Method.QUORUM) or hasattr(self.kernel, "sampler")
 
     def drop_needless_samples(self) -> SearchRequest:
-        """Return the request without samples if they only cost time. Not for a chosen level, nor with a device.
+        """Return the request without samples if they only cost time. Skip this with a device, or with `--verify`.
 
         Samples check the work of peers and devices, and a certificate records them. In a search for one digest they
         rule out `early_reject`; in other searches they are nearly free.
         """
         is_alone = not self.target.endpoints and self.target.engine is None
-        if is_alone and self.certificate is None and self.hashes and self.tests_per_hit is None:
+        seeks_whole_digests = self.hashes and self.tests_per_hit is None
+        if is_alone and seeks_whole_digests and self.certificate is None:
             return self.with_options(verify=Method.NONE)
         return self
 
@@ -174,7 +177,8 @@ SPOT_SHARE_DEFAULT = 0.05
 def parse_verification(text: str) -> tuple[Method, int]:
     """Return the method and the number of copies that `none`, `shares`, `spot` or `quorum:N` stands for."""
     method, colon, copies = text.partition(":")
-    if method not in list(Method) or bool(colon) != (method == Method.QUORUM):
+    needs_copies = method == Method.QUORUM
+    if method not in list(Method) or bool(colon) != needs_copies:
         raise ValueError(f"expected none, shares, spot or quorum:N (such as quorum:2), not {text!r}")
     if colon and not (re.fullmatch(r"[0-9]{1,9}", copies) and 2 <= int(copies) <= COPIES_MAX):
         raise ValueError(f"a quorum must have 2 to {COPIES_MAX} members, not {copies!r}")
@@ -202,11 +206,15 @@ def _estimate_tests(kernel: Kernel, params: dict[str, object]) -> float | None:
 
 
 def _find_header(kernel: str, params: Mapping[str, object]) -> Versions | None:
-    """The block header whose nonce is searched, if it is that."""
-    prefix, little = params.get("prefix"), params.get("encoding") == "u32le"
-    if kernel != "sha256d" or not little or not isinstance(prefix, bytes) or len(prefix) != NONCE_AT:
+    """Return the versions of the block header whose nonce is searched; None for any other puzzle."""
+    if kernel != "sha256d" or params.get("encoding") != "u32le":
         return None
-    return None if params.keys() & {"suffix", "then"} else read_versions(prefix, params.get("versions", 1))
+    if "suffix" in params or "then" in params:
+        return None
+    prefix = params.get("prefix")
+    if not isinstance(prefix, bytes) or len(prefix) != NONCE_AT:
+        return None
+    return read_versions(prefix, params.get("versions", 1))
 
 
 def _find_nonces(versions: Versions, spans: tuple[Span, ...]) -> tuple[Span, ...]:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def checker(name: str, params: bytes, spans: Sequence[Span] | None) -> Oracle | str:
-    """How results of that kernel are checked, or why they cannot be: a `Checker`. With `spans`, it must fit them."""
+    """Return the oracle of a job, or the reason why there is none. With `spans`, also validate the job's range."""
     from zlb.kernels import KernelError, load_kernel
     from zlb.wire import values
 
@@ -30,7 +30,7 @@ def checker(name: str, params: bytes, spans: Sequence[Span] | None) -> Oracle | 
 
 
 def make_oracle(kernel: Kernel, params: Mapping[str, object]) -> Oracle:
-    """What tells true claims about integers of that puzzle; raises `KernelError` if there is no such puzzle."""
+    """Return the functions that check a reported hit or sample. Raise `KernelError` for invalid `params`."""
     sampler = getattr(kernel, "sampler", None)
     word = None if sampler is None else sampler(params)
     return Oracle(kernel.checker(params), word, getattr(kernel, "by_vote", False))

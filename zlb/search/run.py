@@ -19,7 +19,7 @@ UNCLAIMED = "no peer works on it yet"
 """Why a job at trackers waits while it has no coordinator."""
 
 
-class SearchRun(ExitStack, ABC):
+class OpenSearch(ExitStack, ABC):
     """Call `submit`, then `run` once. Leaving the context closes its connections."""
 
     def __init__(self, request: SearchRequest) -> None:

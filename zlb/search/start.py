@@ -18,10 +18,10 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import COUNT_MAX, TEXT_BYTES_MAX
 from zlb.search.hit_limit import check_hit_limit
 from zlb.search.request import SearchRequest
-from zlb.search.run import SearchRun
+from zlb.search.run import OpenSearch
 
 
-def open_search(request: SearchRequest) -> SearchRun:
+def open_search(request: SearchRequest) -> OpenSearch:
     """Prepare a search at its target, without starting it.
 
     Raise `ValueError` if the target cannot do what is requested, and `ZlbError` for an unusable checkpoint or
@@ -47,10 +47,12 @@ def open_search(request: SearchRequest) -> SearchRun:
         raise ValueError(
             "checkpoint is for searches without a tracker: trackers keep the progress themselves"
         )
-    if not isinstance(name := request.name or "", str) or len(name) > TEXT_BYTES_MAX:
+    name = request.name or ""
+    if not isinstance(name, str) or len(name) > TEXT_BYTES_MAX:
         raise ValueError(f"name must be a string of at most {TEXT_BYTES_MAX} characters, not {name!r:.40}")
     request = request.with_options(chunk_count=min(request.options.chunk_count, COUNT_MAX))
-    return TrackedSearch(request._replace(job=fit_to_trackers(request.job, request.make_oracle())))
+    job = fit_to_trackers(request.job, request.make_oracle())
+    return TrackedSearch(request._replace(job=job))
 
 
 def find_fallback(request: SearchRequest, error: ZlbError) -> tuple[SearchRequest, str] | None:

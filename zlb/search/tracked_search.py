@@ -51,7 +51,7 @@ from zlb.protocols.tracker.queries import (
 )
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
-from zlb.search.run import UNCLAIMED, Listener, SearchRun
+from zlb.search.run import UNCLAIMED, Listener, OpenSearch
 from zlb.search.search_bans import ban_cheat, warn_of_banned_work
 from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.tracker import tracker_client
@@ -65,7 +65,6 @@ WAITS_NS = 3 * SECOND
 """After this long without progress, look for a reason."""
 STUCK_NS = 60 * SECOND
 """No progress in this time although the job has a coordinator: perhaps other peers cannot reach it."""
-"""Trackers do not record who found a hit."""
 NO_COORDINATOR = "nobody"
 """The coordinator in the certificate of a job that ended before any peer took it."""
 MISS_TRIES = 64
@@ -80,7 +79,7 @@ def fetch_request(trackers: Trackers, job: JobId) -> SearchRequest:
     return SearchRequest.recall(target, search)._replace(options=spec, name=humanize.text(spec.name) or None)
 
 
-class TrackedSearch(SearchRun):
+class TrackedSearch(OpenSearch):
     """A job that outlives this process. It also continues while no tracker answers, so polling does too.
 
     For a job that was submitted earlier, pass the result of `fetch_request` and do not call `submit`.
@@ -131,7 +130,8 @@ class TrackedSearch(SearchRun):
         try:
             self.trackers.tell(command)
         except ZlbError as error:
-            if error.exit_code is ExitCode.UNREACHABLE and not (self.trackers.linked or self.left):
+            may_have_arrived = self.trackers.linked or self.left
+            if error.exit_code is ExitCode.UNREACHABLE and not may_have_arrived:
                 raise tracker_client.TrackersUnreachable(str(error), error.exit_code) from None
             raise
         self._notes.write(replace(SearchNote.describe(self.request), cluster=self.trackers.cluster_id))
@@ -170,15 +170,24 @@ class TrackedSearch(SearchRun):
     def poll(self, on_event: Listener) -> JobEnded | None:
         """Emit what is new since the last poll. Return None while the job is open."""
         on_event = self._collect_hits(on_event)
+        line = self._read_pages(on_event)
+        if line.status in OPEN:
+            is_paused = line.status is Status.PAUSED
+            on_event(JobPolled(self._job, is_paused, line.coordinator, self.explain_wait(line)))
+        elapsed_ns = self._elapsed(line.elapsed_ns)
+        on_event(JobProgress(self._job, line.size, line.done, line.hits, 0.0, elapsed_ns, ()))
+        if line.status in OPEN:
+            return None
+        return self._conclude(line)
+
+    def _read_pages(self, on_event: Listener) -> JobLine:
+        """Emit all new hits and accusations. Return the job's state as of the last page."""
         while True:
             page = self._hits.read(self.trackers)
             line = self.line = page.line
             if page.is_after_restore:
-                on_event(
-                    TrackerOutage(
-                        f"the trackers were restored: {self._job} continues from the restored state"
-                    )
-                )
+                text = f"the trackers were restored: {self._job} continues from the restored state"
+                on_event(TrackerOutage(text))
             if line.coordinator and self._coordinator != (line.coordinator, line.epoch):
                 self._coordinator = line.coordinator, line.epoch
                 on_event(Notice(f"{line.coordinator} coordinates it, epoch {line.epoch}"))
@@ -187,16 +196,10 @@ class TrackedSearch(SearchRun):
                 self._delivered.append(Hit(n, digest))
                 on_event(HitFound(self._job, n, digest, NodeId(page.finders.get(n, ""))))
             if page.is_last:
-                break
-        if line.status in OPEN:
-            on_event(
-                JobPolled(self._job, line.status is Status.PAUSED, line.coordinator, self.explain_wait(line))
-            )
-        on_event(
-            JobProgress(self._job, line.size, line.done, line.hits, 0.0, self._elapsed(line.elapsed_ns), ())
-        )
-        if line.status in OPEN:
-            return None
+                return line
+
+    def _conclude(self, line: JobLine) -> JobEnded:
+        """Return the end of a job. Raise `ZlbError` if a restore has lost hits that we have already emitted."""
         self._notes.mark_ended(self._job)
         if self._hits.surplus and line.status is not Status.CANCELLED:
             lost = humanize.count(self._hits.surplus, "hit")
@@ -204,11 +207,8 @@ class TrackedSearch(SearchRun):
             raise ZlbError(f"{why}: see zlb result {self._job}", ExitCode.FAILED)
         credit = self.trackers.ask(ListCredit((self._job,)))
         warn_of_banned_work(self.request, [peer.node for peer in credit if peer.node not in self._accused])
-        if (
-            line.status is Status.FAILED
-            and not line.done
-            and is_extended_puzzle(line.kernel, self.request.params)
-        ):
+        failed_at_once = line.status is Status.FAILED and not line.done
+        if failed_at_once and is_extended_puzzle(line.kernel, self.request.params):
             # An older tracker may have chosen an older coordinator, which only names what it does not know.
             line = replace(line, detail=f"{line.detail}; note that {NEEDS_UPGRADE} on trackers and peers")
         return _describe_end(line, credit)

@@ -11,7 +11,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.replica import ReplicaRecord, Saved
 from zlb.protocols.tracker.admin import TrackerState
 from zlb.protocols.tracker.cluster_start import continue_alone
-from zlb.tracker.raft_store import Store
+from zlb.tracker.raft_store import RaftStorage
 from zlb.tracker.tracker_client import Trackers
 
 
@@ -31,8 +31,8 @@ def first_records(
 
 
 def _read(survivor: Path, cluster: str) -> Saved:
-    if Store.is_at(survivor):
-        store = Store(survivor, cluster, None)
+    if RaftStorage.is_at(survivor):
+        store = RaftStorage(survivor, cluster, None)
         saved = store.load()
         store.close()
         if saved.entries or (saved.snapshot is not None and saved.snapshot.last_index):

@@ -43,21 +43,22 @@ REMEDY_OF_LOST = (
 )
 
 
-class StoreFailed(ZlbError):
+class RaftStorageFailed(ZlbError):
     """A save may not have reached the disk, or the store is closed. Start again from what `load` then returns."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text, ExitCode.FAILED)
 
 
-class Store:
+class RaftStorage:
     """The log in `path`/log.sqlite3 of `node` in `cluster`, made if need be and ours alone until `close`.
 
-    Belongs to the thread that made it. Raises `ZlbError` when the directory cannot be used: another process has it, it
-    is another cluster's or node's, it is damaged, or it is a copy: two members that share a past also share a vote,
-    and a term then has two leaders. After a move to another disk, or after restoring the latest state, and only if
-    no other copy will ever run, `adopt` takes the directory as it is. Without a `node` it is only to be read, whoever's
-    it is. The records that `on_adopt` returns are saved atomically with the adoption.
+    Only the thread that made it may use it. Raises `ZlbError` if another process has the directory, or if that is
+    damaged, belongs to another cluster or node, or is a copy. Two running copies could vote twice in one term, and so
+    elect two leaders.
+
+    `adopt` accepts a copy, which is safe only if it is the latest state and no other copy will ever run. The records
+    that `on_adopt` returns are saved atomically with the adoption. Without a `node`, any member's log can be read.
     """
 
     def __init__(
@@ -115,7 +116,7 @@ class Store:
     def load(self) -> Saved:
         """Return all that was saved, with every checksum verified.
 
-        Raises `ZlbError` and closes if anything is damaged or missing; nothing is mended or left out.
+        Raises `ZlbError` and closes if anything is damaged or missing; nothing is repaired or skipped.
         """
         db = self._usable()
         try:
@@ -126,8 +127,8 @@ class Store:
     def save(self, records: Sequence[ReplicaRecord]) -> None:
         """Save records in order, in one transaction; they are durable on return.
 
-        Raises `StoreFailed` if that may not be so, and closes: after a failed fsync nobody knows what is on the disk,
-        so there is no second try. What was saved before is safe; these records are found again all or not at all.
+        Raises `RaftStorageFailed` if they may not be, and closes: after a failed fsync the disk's state is unknown, so
+        there is no retry. Earlier records are safe, and the next start finds all of these or none.
         """
         db = self._usable()
         if not records:
@@ -140,7 +141,7 @@ class Store:
             full = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
             reason = "the disk is full" if full else _line(error)
             self.close(f"a save failed: {reason}")
-            raise StoreFailed(f"cannot save to {self._file}: {reason}") from None
+            raise RaftStorageFailed(f"cannot save to {self._file}: {reason}") from None
         except BaseException:
             self.close("a save was interrupted")
             raise
@@ -202,7 +203,7 @@ class Store:
             self._check_cluster(db, cluster)
             self._check_owner(db, node, adopt, known)
         # What a crashed process left in the WAL may be readable and yet not on the disk, if its last fsync failed:
-        # written once more, to the main file, it is before anyone acts on it.
+        # a checkpoint makes it durable before anyone acts on it.
         if query_value(db, "PRAGMA wal_checkpoint(TRUNCATE)") != 0:
             self._refuse("is used by another process")
         self._state = raft_tables.read_state(db)
@@ -246,8 +247,10 @@ class Store:
         if not same or here != there:
             db.execute("BEGIN IMMEDIATE")
             raft_tables.record_identity(db, directory, here)
-            if not same and self._on_adopt and (records := self._on_adopt(raft_tables.read_saved(db))):
-                raft_tables.write_records(db, raft_tables.read_state(db), records)
+            if not same and self._on_adopt is not None:
+                records = self._on_adopt(raft_tables.read_saved(db))
+                if records:
+                    raft_tables.write_records(db, raft_tables.read_state(db), records)
             db.execute("COMMIT")
         if known != directory:
             self._remember(directory)
@@ -256,7 +259,7 @@ class Store:
 
     def _usable(self) -> sqlite3.Connection:
         if self._db is None:
-            raise StoreFailed(f"the store in {self.path} is closed: {self._why_closed}")
+            raise RaftStorageFailed(f"the store in {self.path} is closed: {self._why_closed}")
         return self._db
 
     def _refuse(self, why: str, exit_code: ExitCode = ExitCode.USAGE) -> NoReturn:

@@ -29,7 +29,7 @@ from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.permissions import Operation, permits
 
 if TYPE_CHECKING:
-    from zlb.tracker.raft_store import Store
+    from zlb.tracker.raft_store import RaftStorage
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,22 +74,22 @@ def run_tracker(
     """
     from zlb.nodes.tracker import Tracker
     from zlb.protocols.tracker.cluster_start import list_founders
-    from zlb.tracker.raft_store import Store
+    from zlb.tracker.raft_store import RaftStorage
 
-    if not options.founders.voters and not options.endpoints and not Store.is_at(options.data):
+    if not options.founders.voters and not options.endpoints and not RaftStorage.is_at(options.data):
         why = "a new tracker needs --cluster, or --bootstrap to start a cluster of its own"
         raise ZlbError(why, ExitCode.USAGE)
     if len(options.founders.voters) > REPLICAS_MAX:
         raise ZlbError(f"--cluster may list at most {REPLICAS_MAX} trackers", ExitCode.USAGE)
     # Before the directory is made: a refusal leaves none behind.
-    first = None if Store.is_at(options.data) else _first_records(options)
+    first = None if RaftStorage.is_at(options.data) else _first_records(options)
     if endpoints.needs_key(options.listen):
         _require_role(options.me, options.state_dir, has_log=first is None)
     bus = open_bus(
         options.me, options.state_dir, (), options.listen, insecure=options.insecure, is_tracker=True
     )
     assert bus.listen is not None
-    store = Store(
+    store = RaftStorage(
         options.data,
         options.cluster,
         options.me,
@@ -137,7 +137,7 @@ def _begin_epoch(me: NodeId, saved: Saved) -> list[ReplicaRecord]:
 
 
 def _load_state(
-    store: Store, options: TrackerOptions, first: tuple[list[ReplicaRecord], str] | None
+    store: RaftStorage, options: TrackerOptions, first: tuple[list[ReplicaRecord], str] | None
 ) -> tuple[Saved, bool, str]:
     """Apply the options to the store. Return its state, whether it was empty, and a notice for the user, if any."""
     from zlb.protocols.raft.log import Log
@@ -212,11 +212,11 @@ def _first_records(options: TrackerOptions) -> tuple[list[ReplicaRecord], str]:
 
 def found_cluster(data: Path, cluster: str, me: NodeId) -> None:
     """Write the log of a new cluster of one to an empty directory, as --bootstrap does before it starts."""
-    from zlb.tracker.raft_store import Store
+    from zlb.tracker.raft_store import RaftStorage
 
-    if Store.is_at(data):
+    if RaftStorage.is_at(data):
         raise ZlbError(f"{data} has the log of a tracker already", ExitCode.FAILED)
-    with closing(Store(data, cluster, me)) as store:
+    with closing(RaftStorage(data, cluster, me)) as store:
         store.save(_make_first_log(Configuration((me,)), me))
 
 

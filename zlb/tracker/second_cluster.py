@@ -15,7 +15,7 @@ from zlb.membership.own_nodes import identify_grid, select_own
 from zlb.tracker.ask_peers import ask_for_trackers
 from zlb.tracker.known_clusters import KnownCluster, list_grid_clusters, read_clusters
 from zlb.tracker.lookup import Endpoints, show
-from zlb.tracker.raft_store import Store
+from zlb.tracker.raft_store import RaftStorage
 
 
 def refuse_second_cluster(state_dir: Path) -> None:
@@ -47,12 +47,12 @@ def _is_from_demo(cluster: KnownCluster) -> bool:
 
 def _is_lost(cluster: KnownCluster) -> bool:
     """Return whether its only member was ours, and has lost its log."""
-    return len(cluster.members) == 1 and bool(cluster.data) and not Store.is_at(Path(cluster.data))
+    return len(cluster.members) == 1 and bool(cluster.data) and not RaftStorage.is_at(Path(cluster.data))
 
 
 def _refuse(members: Endpoints, data: str) -> ZlbError:
     remedy = "To join it, give --data DIR and its members in --cluster"
-    if data and Store.is_at(Path(data)):
+    if data and RaftStorage.is_at(Path(data)):
         remedy = f"To restart a member, give its former options, such as --data {data}"
     why = f"this machine knows a cluster of trackers at {show(members)}, and does not found a second one"
     return ZlbError(f"{why}. {remedy}. --bootstrap founds a new cluster anyway", ExitCode.USAGE)

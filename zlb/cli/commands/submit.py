@@ -119,9 +119,10 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
     if target.engine is not None:
         from zlb.cli.options.engine import drop_conflicts
 
-        drop_conflicts(
-            ctx, ENGINE_CONFLICTS | ({} if flags.hash_on == hash_on.CPU else ENGINE_HAS_NO_DEVICES)
-        )
+        conflicts = ENGINE_CONFLICTS
+        if flags.hash_on != hash_on.CPU:
+            conflicts = conflicts | ENGINE_HAS_NO_DEVICES
+        drop_conflicts(ctx, conflicts)
         flags = SubmitFlags(ctx)
     ignored = search_request.drop_hash_options(flags)
     if flags.words is not None:
@@ -140,7 +141,8 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
     for line in filter(None, (found, note, warn_of_bad_odds(request))):
         if not flags.quiet and not flags.dry_run:
             shared.complain(ctx, line)
-    request = _add_devices(ctx, request._replace(target=_connect_engine(request.target)))
+    request = request._replace(target=_connect_engine(request.target))
+    request = _add_devices(ctx, request)
     if flags.dry_run or flags.verbose:
         _print_plan(ctx, request, flags)
     if flags.dry_run:
@@ -148,7 +150,10 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
     try:
         ctx.exit(_search(request, flags))
     except ZlbError as error:
-        if flags.detach or (fallback := find_fallback(request, error)) is None:
+        if flags.detach:
+            raise
+        fallback = find_fallback(request, error)
+        if fallback is None:
             raise
     request, reason = fallback
     if not flags.quiet:
@@ -172,18 +177,14 @@ def _resolve_target(request: SearchRequest, flags: SubmitFlags) -> tuple[GridTar
     if search_request.needs_tracker(flags):
         return find_tracked_target(target)
     if hash_on.is_typed(click.get_current_context()):
-        has_peers = find_grid_peers(target.state_dir) or find_local_peers(target)
-        return (
-            target,
-            "with --hash-on, the search runs in this process and not on its peers" if has_peers else "",
-        )
+        if find_grid_peers(target.state_dir) or find_local_peers(target):
+            return target, "with --hash-on, the search runs in this process and not on its peers"
+        return target, ""
     if "simd" in flags.typed:  # it chooses the code of this process, so local peers would ignore it
         target = target._replace(peers=find_grid_peers(target.state_dir))
-        skips_peers = not target.peers and find_local_peers(target)
-        return (
-            target,
-            "with --simd, the search runs in this process and not on its peers" if skips_peers else "",
-        )
+        if not target.peers and find_local_peers(target):
+            return target, "with --simd, the search runs in this process and not on its peers"
+        return target, ""
     # A script may have started the peers at the same moment. They list themselves while these modules load.
     for module in ("zlb.cli.output.job_report", "zlb.search.direct_search", "zlb.drivers.kernel_threads"):
         import_module(module)
@@ -275,7 +276,9 @@ def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode
 def _find_engine_failure(target: GridTarget, ended: JobEnded) -> ExitCode | None:
     """Return the exit code if the job has failed because its cluster has."""
     failure: ZlbError | None = getattr(target.engine, "failure", None)
-    return failure.exit_code if failure and ended.status == "failed" else None
+    if failure is None or ended.status != "failed":
+        return None
+    return failure.exit_code
 
 
 def _settle_checkpoint(
@@ -285,7 +288,9 @@ def _settle_checkpoint(
     ctx = click.get_current_context()
     if ended.status in ("found", "complete", "exhausted"):
         checkpoint.delete_if_automatic(ctx.params["state_dir"])
-    elif (ended.status == "cancelled" or _find_engine_failure(target, ended)) and not output.quiet:
+        return
+    can_resume = ended.status == "cancelled" or _find_engine_failure(target, ended)
+    if can_resume and not output.quiet:
         from zlb.cli.output.resume_command import print_resumption
 
         print_resumption(checkpoint, ended.hits)
@@ -313,7 +318,10 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
     timeout = None if flags.timeout is None else flags.timeout / SECOND
     target = _connect_engine(target)
     on_engine = target.engine is not None
-    slots = target.slots or cores_here() if target.is_named and not (target.endpoints or on_engine) else None
+    runs_elsewhere = target.endpoints or on_engine
+    slots = None
+    if target.is_named and not runs_elsewhere:
+        slots = target.slots or cores_here()
     with (
         Grid(
             *target.endpoints,
@@ -335,7 +343,8 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
         job = SearchJob(search.id, name, b"", ((1, search.lines + 1),), rule, hits_wanted)
         request = SearchRequest(target, job, kernel, params, job.spans, words=search.words)
         with open_report(request, flags.output) as report:
-            working = working if on_engine else grid.count_slots()
+            if not on_engine:
+                working = grid.count_slots()
             report.screen.standing = f"{humanize.count(working, 'slot')} at work"
             if search.resumed:
                 report.on_resumed(search.resumed)

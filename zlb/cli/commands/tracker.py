@@ -176,11 +176,11 @@ def _refuse_twin(state_dir: Path, listen: Endpoint) -> None:
 
 def _choose_default_data(given: dict[str, Any]) -> dict[str, Any]:
     """Return the options that a tracker without --data implies."""
-    from zlb.tracker.raft_store import Store
+    from zlb.tracker.raft_store import RaftStorage
     from zlb.tracker.second_cluster import refuse_second_cluster
 
     data = given["state_dir"] / DEFAULT_DATA
-    if given["bootstrap"] or Store.is_at(data):
+    if given["bootstrap"] or RaftStorage.is_at(data):
         return {"data": data}
     refuse_second_cluster(given["state_dir"])
     return {"data": data, "bootstrap": True}
@@ -214,7 +214,7 @@ def _find_machine_name() -> NodeId:
 
 
 def _choose_id(given: dict[str, Any]) -> NodeId:
-    from zlb.tracker.raft_store import Store
+    from zlb.tracker.raft_store import RaftStorage
 
     if given["id"] is not None:
         return NodeId(given["id"])
@@ -222,7 +222,7 @@ def _choose_id(given: dict[str, Any]) -> NodeId:
     for node, endpoint in others.items():
         if endpoint == given["listen"]:
             return node
-    if logged := Store.read_node(given["data"], given["name"]):
+    if logged := RaftStorage.read_node(given["data"], given["name"]):
         return logged
     if endpoints.needs_key(given["listen"]) and not given["insecure"]:
         return _find_machine_name()

@@ -37,7 +37,7 @@ from zlb.core.work import StopRule, is_named_task
 from zlb.protocols.search.verification.credit import split
 from zlb.search.key_space import find_left_out
 from zlb.search.request import SearchRequest
-from zlb.search.run import UNCLAIMED, SearchRun
+from zlb.search.run import UNCLAIMED, OpenSearch
 from zlb.wire import values
 from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 
@@ -315,7 +315,7 @@ class Report:
         elif ended.status == "failed":  # an error is no summary
             self.screen.say(f"{self._request.title} failed: {ended.detail}")
 
-    def finish(self, search: SearchRun, ended: JobEnded) -> ExitCode:
+    def finish(self, search: OpenSearch, ended: JobEnded) -> ExitCode:
         """Print the summary, and then write the certificate, whose failure must not hide the result."""
         self.end(ended)
         if search.request.certificate is not None:

@@ -27,7 +27,7 @@ from zlb.hosts.dialogue import TrackerOrder, TrackerReport
 from zlb.hosts.remote.lasting_peer import LastingNode
 from zlb.membership.grid_files import change_record, read_record
 from zlb.membership.grid_membership import require_grid
-from zlb.tracker.raft_store import Store
+from zlb.tracker.raft_store import RaftStorage
 from zlb.tracker.run_tracker import found_cluster
 
 FORMAT = StoredFormat("options of an added host's tracker", 1)
@@ -74,7 +74,7 @@ class HostTracker:
         if not self.is_installed:
             return
         self._node.stop()
-        if Store.is_at(self._data):
+        if RaftStorage.is_at(self._data):
             former = self._data.with_suffix(".old")
             shutil.rmtree(former, ignore_errors=True)
             self._data.rename(former)
@@ -97,7 +97,7 @@ class HostTracker:
     def _resume(self, host: str) -> TrackerReport:
         """Restart it unless it runs, with this installation and at this address. Without a log it has no endpoint."""
         saved = read_record(self._file, SavedTracker, FORMAT)
-        if saved is None or not Store.is_at(self._data):
+        if saved is None or not RaftStorage.is_at(self._data):
             return TrackerReport()
         if saved.host == host and self._runs_this_installation() and self._node.is_healthy():
             return TrackerReport(self._locate(saved))

@@ -32,8 +32,11 @@ TOKEN_BITS = 62
 
 def must_abstain(saved: Saved) -> bool:
     """Return whether a replica that has saved this was never admitted."""
-    has_log = bool(saved.entries) or (saved.snapshot is not None and saved.snapshot.last_index > 0)
-    return saved.vote.voted_for == ABSTAINS or (saved.vote == Vote(0, None) and not has_log)
+    if saved.vote.voted_for == ABSTAINS:
+        return True
+    if saved.snapshot is not None and saved.snapshot.last_index > 0:
+        return False
+    return saved.vote == Vote(0, None) and not saved.entries
 
 
 @dataclass(slots=True)

@@ -21,7 +21,9 @@ class LogApplier(Subcore):
 
     def __init__(self, owner: Core, log: Log, machine: StateMachine, config: RaftConfig) -> None:
         super().__init__(owner)
-        self.log, self.machine, self.config = log, machine, config
+        self.log = log
+        self.machine = machine
+        self.config = config
         self.committed: Index = 0
         if log.snapshot is not None:
             machine.restore(log.snapshot.data)
@@ -64,7 +66,8 @@ class LogApplier(Subcore):
         self._persist(snapshot)
         self.machine.restore(data)
         self.committed = install.last_index
-        self._applied_bytes, self._applied_at = 0, install.last_time_ns
+        self._applied_bytes = 0
+        self._applied_at = install.last_time_ns
         self._answer_reads()
 
     def cut(self, trim_to: Index = 0) -> None:
@@ -96,7 +99,10 @@ class LogApplier(Subcore):
     def _compact_if_long(self) -> None:
         """Replace applied entries by a snapshot if they have grown larger than the last snapshot (§5.1)."""
         last = self.log.snapshot
-        at, size = (0, 0) if last is None else (last.last_index, len(last.data))
-        grown = self.committed - at >= self.config.snapshot_entries
-        if (grown or self._applied_bytes >= self.config.snapshot_bytes) and self._applied_bytes >= size:
+        applied = self.committed
+        if last is not None:
+            if self._applied_bytes < len(last.data):
+                return
+            applied -= last.last_index
+        if applied >= self.config.snapshot_entries or self._applied_bytes >= self.config.snapshot_bytes:
             self.cut()

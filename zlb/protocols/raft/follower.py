@@ -19,13 +19,15 @@ def accept(
 
     What is committed is the same everywhere, and is neither compared nor taken back.
     """
-    previous, skipped = append.previous_index, 0
+    previous = append.previous_index
+    skipped = 0
     if previous < committed:
         skipped = min(len(append.entries), committed - previous)
         previous += skipped
-    elif previous > log.last:
+    elif previous > log.last:  # a gap: ask for the entry after our last
         return AppendEntriesReply(term, False, log.last + 1, 0, append.round), None
     elif previous > committed and log.term_at(previous) != append.previous_term:
+        # A conflict: name our term there and its first index, so that the leader can skip that whole term.
         first = max(log.first_of_term(previous), committed + 1)
         return AppendEntriesReply(term, False, first, log.term_at(previous) or 0, append.round), None
     record = _take(log, committed, append.entries[skipped:], previous)
@@ -70,11 +72,16 @@ class SnapshotReceiver:
         if install.size > SNAPSHOT_BYTES_MAX:
             return 0, None
         if install.last_index != self._last_index:
-            self._last_index, self._data = install.last_index, bytearray()
+            self._last_index = install.last_index
+            self._data = bytearray()
         if install.offset == len(self._data):
             self._data += install.chunk
         received = len(self._data)
         if received < install.size:
             return received, None
-        data, self._last_index, self._data = bytes(self._data), 0, bytearray()
-        return (received, data) if zlib.crc32(data) == install.checksum else (0, None)
+        data = bytes(self._data)
+        self._last_index = 0
+        self._data = bytearray()
+        if zlib.crc32(data) != install.checksum:
+            return 0, None
+        return received, data

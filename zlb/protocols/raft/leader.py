@@ -27,17 +27,33 @@ class FollowerProgress:
     """The progress of a follower, as its replies show it."""
 
     next: Index
+    """The next entry to send. It is a guess while `probing`, and always above `match`."""
     heard_at: int
     match: Index = 0
+    """Its log is durable and equal to ours up to here."""
     probing: bool = True
     """Whether its log may differ from ours before `next`: then one message at a time."""
     in_flight: int = 0
     """AppendEntries with entries that no reply has covered; a heartbeat starts the count anew."""
     acked_round: int = 0
+    """The last broadcast that it has answered; see `PendingRead`."""
     snapshot: Snapshot | None = None
     """The snapshot that it is being sent, as it needs entries that were removed."""
     checksum: int = 0
     received: int = 0
+    """The bytes of `snapshot` that it has."""
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether further entries must wait for the end of a snapshot, or for the answer to a probe."""
+        if self.snapshot is not None:
+            return True
+        return self.probing and self.in_flight > 0
+
+    def probe_from(self, index: Index) -> None:
+        self.next = max(index, self.match + 1)
+        self.probing = True
+        self.in_flight = 0
 
 
 @dataclass(slots=True)
@@ -79,7 +95,8 @@ class Leader:
 
     def begin(self, now: int) -> None:
         """Begin to lead: append a no-op of our own term (§6.4, and the 2015 fix of §4.1)."""
-        self.clock, self.sendable = (now, self.log.last_time_ns), self.persisted
+        self.clock = now, self.log.last_time_ns
+        self.sendable = self.persisted
         self.track_members(now)
         self.noop = self.append(now, EntryKind.NOOP, b"")
 
@@ -116,7 +133,7 @@ class Leader:
         """Send new entries to members that are ready for them. The caller makes them durable in the same step."""
         self.sendable = self.log.last
         for node, progress in self.progress.items():
-            if progress.snapshot is None and not (progress.probing and progress.in_flight):
+            if not progress.is_paused:
                 self._send_entries(node, progress)
 
     def _send_entries(self, node: NodeId, progress: FollowerProgress) -> bool:
@@ -125,7 +142,8 @@ class Leader:
         while progress.next <= self.sendable and progress.in_flight < APPENDS_IN_FLIGHT_MAX:
             previous = progress.next - 1
             if progress.next < self.log.first or self.log.term_at(previous) is None:
-                return self._start_snapshot(node, progress) or sent
+                self._start_snapshot(node, progress)
+                return True
             entries = self.log.batch(progress.next, self.config.batch_bytes)[: self.sendable - previous]
             self._send_append(node, progress, previous, entries)
             sent = True
@@ -144,12 +162,12 @@ class Leader:
             return
         self.send(node, AppendEntries(self.term, previous, term, self.committed, self.round, entries))
 
-    def _start_snapshot(self, node: NodeId, progress: FollowerProgress) -> bool:
+    def _start_snapshot(self, node: NodeId, progress: FollowerProgress) -> None:
         assert self.log.snapshot is not None, "entries are cut off but no snapshot stands for them"
-        progress.snapshot, progress.received = self.log.snapshot, 0
+        progress.snapshot = self.log.snapshot
+        progress.received = 0
         progress.checksum = zlib.crc32(self.log.snapshot.data)
         self._send_chunk(node, progress)
-        return True
 
     def _send_chunk(self, node: NodeId, progress: FollowerProgress) -> None:
         snapshot = progress.snapshot
@@ -189,11 +207,10 @@ class Leader:
             if progress.snapshot is not None and progress.match >= progress.snapshot.last_index:
                 progress.snapshot = None
         elif progress.snapshot is None:
-            if not reply.conflict_term:  # it has no more than this: perhaps its disk was replaced
+            if not reply.conflict_term:  # its log is too short, even for `match` if its disk was replaced
                 progress.match = min(progress.match, max(0, reply.index - 1))
-            progress.next = max(progress.match + 1, min(self._find_agreement(reply), self.log.last + 1))
-            progress.probing, progress.in_flight = True, 0
-        if progress.snapshot is None and not (progress.probing and progress.in_flight):
+            progress.probe_from(min(self._find_agreement(reply), self.log.last + 1))
+        if not progress.is_paused:
             self._send_entries(src, progress)
         self._hand_over(src, progress)
 
@@ -215,8 +232,9 @@ class Leader:
         if snapshot is None or reply.last_index != snapshot.last_index:
             return
         if reply.received >= len(snapshot.data):
-            progress.snapshot, progress.match = None, max(progress.match, snapshot.last_index)
-            progress.next, progress.probing, progress.in_flight = progress.match + 1, True, 0
+            progress.snapshot = None
+            progress.match = max(progress.match, snapshot.last_index)
+            progress.probe_from(progress.match + 1)
             self._send_entries(src, progress)
         elif reply.received > progress.received:
             progress.received = reply.received

@@ -124,10 +124,16 @@ class Log:
 
     def take(self, snapshot: Snapshot) -> None:
         """Replace the entries up to `snapshot.trimmed`, or all entries, by a snapshot."""
-        keep_from = snapshot.last_index + 1 if snapshot.replaces_log else snapshot.trimmed + 1
-        kept = [] if snapshot.replaces_log else self._entries[max(0, keep_from - self.first) :]
-        self._entries, self.first, self.snapshot = kept, keep_from, snapshot
-        self._configurations = [known for known in self._configurations if kept and known[0] >= keep_from]
+        if snapshot.replaces_log:
+            first = snapshot.last_index + 1
+            self._entries = []
+            self._configurations = []
+        else:
+            first = snapshot.trimmed + 1
+            self._entries = self._entries[max(0, first - self.first) :]
+            self._configurations = [known for known in self._configurations if known[0] >= first]
+        self.first = first
+        self.snapshot = snapshot
 
 
 def _configurations(entries: Iterable[Entry], first: Index) -> list[tuple[Index, Configuration]]:

@@ -1,4 +1,17 @@
-"""One replica of a log: follower, candidate or leader. § numbers are of Ongaro's thesis."""
+"""One replica of a log: follower, candidate or leader. § numbers are of Ongaro's thesis.
+
+```
+ follower ──timeout──► pre-candidate ──a majority would vote──► candidate ──a majority has voted──► leader
+    ▲─────────── any role: a higher term, or a leader is heard; the leader: its majority is silent ───┘
+```
+
+Invariants:
+
+* A replica votes at most once in a term, and the vote is durable before it is sent. So a term has at most one leader.
+* It votes only for a log that is at least as up to date as its own. So a leader has every committed entry (§3.6.1).
+* It counts as having an entry only once that is durable: `Persist` precedes the reply in the list of effects.
+* `committed` never decreases while it runs, and entries up to it are applied once, in order.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +67,9 @@ class Replica(Core):
         abstains: bool = False,
     ) -> None:
         super().__init__()
-        self.me, self.machine, self.config = me, machine, config
+        self.me = me
+        self.machine = machine
+        self.config = config
         self.term, self.voted_for = saved.vote
         if abstains:
             self.voted_for = ABSTAINS
@@ -92,7 +107,7 @@ class Replica(Core):
                 case "election":
                     self._start_election(now, pre=True, transfer=False)
                 case _ if self.leader is None:
-                    pass  # another one that was due has just deposed us
+                    pass  # the remaining timers are a leader's, and an earlier one in this tick has deposed us
                 case "flush":
                     self._replicate(now)
                 case "heartbeat":
@@ -116,14 +131,14 @@ class Replica(Core):
             case AppendEntries():
                 self._on_append_entries(now, src, message)
             case AppendEntriesReply():
-                if self._still_leads(now, message.term):
-                    self.leader.on_append_reply(now, src, message)  # type: ignore[union-attr]
+                if leader := self._check_reply_term(now, message.term):
+                    leader.on_append_reply(now, src, message)
                     self._advance(now)
             case InstallSnapshot():
                 self._on_install_snapshot(now, src, message)
             case InstallSnapshotReply():
-                if self._still_leads(now, message.term):
-                    self.leader.on_snapshot_reply(now, src, message)  # type: ignore[union-attr]
+                if leader := self._check_reply_term(now, message.term):
+                    leader.on_snapshot_reply(now, src, message)
                     self._advance(now)
             case TimeoutNow(term):
                 may_vote = self.me in self.configuration.voters and not self.abstains
@@ -259,13 +274,13 @@ class Replica(Core):
             return
         if ask.term > self.term:
             self._become_follower(now, ask.term, None)
-        granted = ask.term == self.term and up_to_date and self.voted_for in (None, src)
-        if granted and self.role is Role.FOLLOWER:
+        is_current = ask.term == self.term
+        is_free_to_vote = self.role is Role.FOLLOWER and self.voted_for in (None, src)
+        granted = is_current and is_free_to_vote and up_to_date
+        if granted:
             if self.voted_for is None:
                 self._set_term(self.term, src)
             self._reset_election_timer(now)
-        else:
-            granted = False
         self._send(src, RequestVoteReply(self.term, False, granted))
 
     def _on_vote_reply(self, now: int, src: NodeId, reply: RequestVoteReply) -> None:
@@ -330,14 +345,18 @@ class Replica(Core):
         """Return whether we lead, or have heard our leader within the shortest election timeout."""
         if self.leader is not None:
             return True
-        heard = self._heard_at is not None and now - self._heard_at < self.config.election_ns_min
-        return heard and self.known_leader is not None
+        if self.known_leader is None or self._heard_at is None:
+            return False
+        return now - self._heard_at < self.config.election_ns_min
 
     # -- admission after a start with an empty log
 
     def _admit_if_cluster_is_new(self) -> None:
-        voters, empty = self.configuration.voters, self.admission.empty_voters
-        if self.abstains and not self.log.last and all(node in empty for node in voters if node != self.me):
+        if not self.abstains or self.log.last > 0:
+            return
+        empty = self.admission.empty_voters
+        others = [node for node in self.configuration.voters if node != self.me]
+        if all(node in empty for node in others):
             # A lost disk may have voted in any term so far.
             self._set_term(max([self.term, *empty.values()]), self.me)
 
@@ -401,7 +420,8 @@ class Replica(Core):
     def _hear(self, now: int, leader: NodeId, term: Term) -> None:
         """Note that the leader of `term`, which is not below ours, is alive."""
         assert self.role is not Role.LEADER or term > self.term, f"two leaders in term {term}"
-        if term > self.term or self.role is not Role.FOLLOWER or self.known_leader != leader:
+        follows_it = self.role is Role.FOLLOWER and self.known_leader == leader
+        if term > self.term or not follows_it:
             self._become_follower(now, term, leader)
         self.admission.empty_voters.clear()
         self._heard_at = now
@@ -409,11 +429,11 @@ class Replica(Core):
 
     # -- leading
 
-    def _still_leads(self, now: int, term: Term) -> bool:
-        """Return whether a reply of `term` is for us as leader. With a higher term we step down."""
+    def _check_reply_term(self, now: int, term: Term) -> Leader | None:
+        """Return our state as leader if we lead in the `term` of a reply. Step down if that term is higher."""
         if term > self.term:
             self._become_follower(now, term, None)
-        return self.leader is not None and term == self.term
+        return self.leader if term == self.term else None
 
     def _broadcast(self, now: int) -> None:
         assert self.leader is not None
@@ -441,7 +461,7 @@ class Replica(Core):
         if leader is None:
             return
         self._commit(now, leader.majority_holds())
-        if self.leader is None:
+        if self.leader is None:  # we have just committed our own removal
             return
         for read in leader.confirmed_reads():
             self._confirm(read.asker, read.token, read.index)
@@ -496,6 +516,7 @@ class Replica(Core):
     def _leave_if_removed(self, now: int) -> None:
         """Step down once a configuration without us is committed (§4.2.2)."""
         at, configuration = self.log.configuration
-        if self.leader is not None and at <= self.committed and self.me not in configuration.voters:
+        is_removed = at <= self.committed and self.me not in configuration.voters
+        if self.leader is not None and is_removed:
             self.leader.broadcast()  # so that the others learn of the commit
             self._become_follower(now, self.term, None)

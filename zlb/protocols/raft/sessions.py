@@ -75,8 +75,10 @@ class Sessions:
         session = self.sessions.get(number)
         if session is None:
             return SessionRefusal.EXPIRED
-        if sequence <= session.sequence:
-            return session.result if sequence == session.sequence else SessionRefusal.STALE
+        if sequence < session.sequence:
+            return SessionRefusal.STALE
+        if sequence == session.sequence:
+            return session.result
         result = self.machine.apply(time_ns, payload)
         assert isinstance(result, bytes)
         self.sessions[number] = Session(sequence, result, time_ns)

@@ -78,7 +78,7 @@ class TrackerClient(Core):
         self._heard_at = -NEVER
         """When the leader said anything."""
         self._moved_at: dict[str, int] = {}
-        """When we turned to a leader at once."""
+        """When `_follow_leader` last sent all asks to each tracker."""
         self._session: int | None = None
         self._sequence = 0
         self._once: deque[tuple[int, bytes]] = deque()
@@ -126,8 +126,11 @@ class TrackerClient(Core):
         asked = self._waiting.pop(number, None) is not None
         self._fresh = [waiting for waiting in self._fresh if waiting.ask.number != number]
         self._once = deque(pair for pair in self._once if pair[0] != number)
-        if asked and self._once and self._once[0][0] not in self._waiting:
-            self._send_next_once(0)  # it was its turn: now it is that of the next
+        if not (asked and self._once):
+            return
+        next_number, _ = self._once[0]
+        if next_number not in self._waiting:  # it was queued behind the ask that is given up
+            self._send_next_once(0)
 
     # -- events
 
@@ -145,12 +148,13 @@ class TrackerClient(Core):
     def leave_minority(self, node: NodeId, cluster: ClusterIdentity) -> bool:
         """Forget our cluster if, with `node`, most of the named trackers belong to another. Return whether they do.
 
-        A peer may follow its owner like that, but not a client: what it was told has to stay true.
+        Only peers call this. A client must stay with its cluster, because earlier answers hold only there.
         """
         if not explain_conflict(self.cluster, cluster) or cluster.is_continued_by(self.cluster):
             return False
         size = Counter((self._clusters | {node: cluster}).values())[cluster]
-        if size <= len(self._trackers) or not 0 < self.named < 2 * size:
+        is_majority = self.named > 0 and 2 * size > self.named
+        if not is_majority or size <= len(self._trackers):
             return False
         self.cluster = NO_CLUSTER
         self._trackers = {}
@@ -209,9 +213,9 @@ class TrackerClient(Core):
             again = [waiting for waiting in self._waiting.values() if waiting.send_at <= now]
             if any(waiting.backoff.wait > RETRY_NS_MIN for waiting in again):
                 self._try_last(self._target())  # it was asked before, and is silent
-                if not self._clusters:  # else it was said why those that answer are not asked
+                if not self._clusters:  # otherwise `_use` has explained why a linked tracker is not asked
                     self._report_no_tracker(SILENCE)
-            due = again  # all of them: what is fresh is in there too
+            due = again  # which includes the fresh asks
         for waiting in due:
             waiting.sent_at = now
             waiting.send_at = now + waiting.backoff.take()
@@ -239,14 +243,7 @@ class TrackerClient(Core):
         if message.trackers:
             self.members = tuple(map(Endpoint, message.trackers))
         known = NodeId(message.leader) if message.leader else None
-        moved = known != self.leader and known in self._trackers
-        if moved:
-            self.leader = known
-            # Two may name each other for a moment: neither is turned to at once more than once in a while.
-            moved = now - self._moved_at.get(message.leader, -NEVER) >= ELSEWHERE_NS
-        if moved:  # whatever the former one was asked, it may never answer
-            self._moved_at[message.leader] = now
-            self._ask_all_again(now)
+        moved = self._follow_leader(now, known)
         if src == self.leader:
             self._heard_at = now
         for reply in message.replies:
@@ -263,11 +260,25 @@ class TrackerClient(Core):
             if outcome is AskOutcome.NOT_LEADER and known in (None, src):
                 self._try_last(src)
                 self._report_no_tracker(reply.payload.decode(errors="replace"), src)
-            if not moved:  # after a moment only: two may be wrong about each other
+            if not moved:  # otherwise all asks are due already
                 self._ask_again(waiting, now + ELSEWHERE_NS)
         return self.flush()
 
     # -- helpers
+
+    def _follow_leader(self, now: int, leader: NodeId | None) -> bool:
+        """Believe a reply that names the leader. Return whether all asks go there at once.
+
+        During an election two trackers may name each other, so this happens at most once in `ELSEWHERE_NS` for each.
+        """
+        if leader == self.leader or leader not in self._trackers:
+            return False
+        self.leader = leader
+        if now - self._moved_at.get(leader, -NEVER) < ELSEWHERE_NS:
+            return False
+        self._moved_at[leader] = now
+        self._ask_all_again(now)  # the former leader may never answer
+        return True
 
     def _drop(self, now: int, node: NodeId) -> None:
         if node in self._trackers:

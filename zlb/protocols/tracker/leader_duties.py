@@ -50,8 +50,10 @@ class LeaderDuties:
         view_loads: Callable[[int], Mapping[NodeId, Load]] = lambda now: {},
         may_coordinate: MayCoordinate = lambda node, kernel: True,
     ) -> None:
-        self.me, self.registry = me, registry
-        self._view_loads, self._may_coordinate = view_loads, may_coordinate
+        self.me = me
+        self.registry = registry
+        self._view_loads = view_loads
+        self._may_coordinate = may_coordinate
         self._run_puzzles: set[NodeId] = set()
         """The peers whose heartbeats have shown `Capability.PUZZLES`."""
         self._unfit: set[NodeId] = set()
@@ -65,7 +67,8 @@ class LeaderDuties:
         """The epoch last proposed."""
         self._listens: dict[NodeId, str] = {}
         """Where trackers listen, as last proposed."""
-        self._seen = -1, -1
+        self._assigned_for: tuple[int, int] | None = None
+        """The registry's version and number of peers at the last `_assign`; None if that is due in any case."""
         self._tick_at = NEVER
         self._started: list[JobId] = []
         """Running jobs that have left the queue since it last stalled."""
@@ -82,14 +85,14 @@ class LeaderDuties:
         is_unfit = not (beat.may_coordinate and self._may_coordinate(node, ""))
         if is_unfit != (node in self._unfit):
             self._unfit ^= {node}
-            self._seen = -1, -1
+            self._assigned_for = None
         if beat.runs_puzzles != (node in self._run_puzzles):
             self._run_puzzles ^= {node}
-            self._seen = -1, -1
+            self._assigned_for = None
         known = self.registry.peers.get(node)
         if known is not None and _same(known, beat):
             if self._joining.pop(node, None) is not None:
-                self._seen = -1, -1  # it is entered, and may coordinate
+                self._assigned_for = None  # it is entered, and may coordinate
         elif self._joining.get(node) != beat:
             self._joining[node] = beat
             self._proposals.append(Join(beat.node, beat.listen, beat.slots, beat.incarnation))
@@ -127,10 +130,11 @@ class LeaderDuties:
         self._advance_log_time(now)
         if now >= self._stall_at:
             self._started.clear()
-            self._stall_at, self._seen = NEVER, (-1, -1)
-        seen = self.registry.version, len(self.registry.peers)
-        if seen != self._seen:
-            self._seen = seen
+            self._stall_at = NEVER
+            self._assigned_for = None
+        current = self.registry.version, len(self.registry.peers)
+        if current != self._assigned_for:
+            self._assigned_for = current
             self._assign(now)
         proposals, self._proposals = self._proposals, []
         return proposals
@@ -143,7 +147,7 @@ class LeaderDuties:
         """Handle a command that had no effect, perhaps because a coordinator had left."""
         if isinstance(command, Assign):
             self._assigned.pop(JobId(command.job), None)
-            self._seen = -1, -1
+            self._assigned_for = None
 
     def find_successor(self, linked: Iterable[NodeId]) -> NodeId | None:
         """Return a tracker that can take over leadership."""
@@ -151,15 +155,15 @@ class LeaderDuties:
 
     def _advance_log_time(self, now: int) -> None:
         """Propose a `Tick` if jobs have deadlines: without commands, log time stands still."""
-        if now < self._tick_at < NEVER:
-            return
-        if self._tick_at < NEVER:
+        if self._tick_at != NEVER:
+            if now < self._tick_at:
+                return
             self._proposals.append(Tick())
         waits = any(entry.spec.within_ns for entry in self.registry.open_jobs.values())
         self._tick_at = now + TICK_NS if waits else NEVER
 
     def _assign(self, now: int) -> None:
-        """Assign each running job without a permitted coordinator to a peer that has fewest, the least busy."""
+        """Give each running job that lacks a fit coordinator to the peer with the fewest jobs, then the least load."""
         registry = self.registry
         if not registry.peers:
             return
@@ -185,7 +189,9 @@ class LeaderDuties:
         for job, epoch in sorted(without, key=lambda pair: -jobs[pair[0]].priority):
             # A job that has lost its coordinator goes on at once, and so does a nested one, for which a call waits.
             is_queued = epoch == 1 and not jobs[job].spec.depth
-            if is_queued and (is_full := is_full or self._count_ahead(job) >= started_max):
+            if is_queued and not is_full:
+                is_full = self._count_ahead(job) >= started_max
+            if is_queued and is_full:
                 self._stall_at = min(self._stall_at, now + STALL_NS)
                 continue
             fit = [node for node in coordinated if self._is_fit(node, job)]
@@ -207,9 +213,8 @@ class LeaderDuties:
         return sum(jobs[other].priority >= jobs[job].priority for other in self._started)
 
     def _is_fit(self, node: NodeId, job: JobId) -> bool:
-        return node not in self._unfit and self._may_coordinate(
-            node, self.registry.open_jobs[job].spec.kernel
-        )
+        kernel = self.registry.open_jobs[job].spec.kernel
+        return node not in self._unfit and self._may_coordinate(node, kernel)
 
 
 def _same(known: PeerEntry, beat: Beat) -> bool:

@@ -1,8 +1,13 @@
 """The replicated state of the tracker: its peers and jobs, who coordinates each job, and how far it is.
 
 Everything here is decided by the order of commands in the log and by log time, so all replicas agree. What changes
-many times a second stays outside: heartbeats (`leader_duties`), and progress between two
-checkpoints of a job.
+many times a second stays outside: heartbeats (`leader_duties`), and progress between two checkpoints of a job.
+
+Invariants:
+
+* A job's epoch grows with each `Assign`, and only the current epoch may send `Checkpoint` or `Finish`. That fences off
+  a coordinator that does not know of its replacement.
+* A job that has ended never opens again.
 
 During a rolling upgrade, replicas of two releases apply the same log. So the effect of a command never changes with the
 release: a new rule is switched on by a command of its own, once every member supports it (see `EvictByEnd`).
@@ -127,13 +132,13 @@ class JobEntry(Struct):
 class _RegistryState(NamedTuple):
     version: int
     time_ns: int
-    trackers: dict[str, str]
-    peers: dict[str, PeerEntry]
-    jobs: dict[str, JobEntry]
-    keys: dict[str, str]
-    evidence: dict[str, list[WireRow]]
+    trackers: dict[NodeId, Endpoint]
+    peers: dict[NodeId, PeerEntry]
+    jobs: dict[JobId, JobEntry]
+    keys: dict[str, JobId]
+    evidence: dict[JobId, list[WireRow]]
     history: str = ""
-    credit: dict[str, int] = {}  # noqa: RUF012 - it is copied
+    credit: dict[NodeId, int] = {}  # noqa: RUF012 - it is copied
     feeds: dict[str, dict[str, Subscription]] = {}  # noqa: RUF012 - it is copied
 
 
@@ -200,29 +205,43 @@ class Registry:
         return pack_result(self._handlers[type(known)](known))
 
     def snapshot(self) -> bytes:
-        rest: list[Any] = [dict(self.trackers), dict(self.peers), dict(self.jobs), dict(self.keys)]
-        rest += [{job: list(map(wire_row, kept.rows())) for job, kept in self.evidence.items()}, self.history]
-        rest += [dict(self.credit), self.feeds]
-        state = _RegistryState(self.version, self.time_ns, *rest)
+        state = _RegistryState(
+            version=self.version,
+            time_ns=self.time_ns,
+            trackers=self.trackers,
+            peers=self.peers,
+            jobs=self.jobs,
+            keys=self.keys,
+            evidence={job: list(map(wire_row, kept.rows())) for job, kept in self.evidence.items()},
+            history=self.history,
+            credit=self.credit,
+            feeds=self.feeds,
+        )
         if not self.evicts_by_end:
             return msgspec.msgpack.encode(state)
         return msgspec.msgpack.encode(_StateWithEviction(2, state, list(self._ended), list(self.evicted)))
 
     def restore(self, data: bytes) -> None:
         state = msgspec.msgpack.decode(data, type=_RegistryState | Versioned)
-        self.evicts_by_end, self._ended, self.evicted = False, {}, {}
+        self.evicts_by_end = False
+        self._ended = {}
+        self.evicted = {}
         if isinstance(state, Versioned):
             SNAPSHOT_FORMAT.check(state.format, "the cluster's snapshot")
             whole = msgspec.msgpack.decode(data, type=_StateWithEviction)
-            state, self.evicts_by_end = whole.state, True
-            self._ended, self.evicted = dict.fromkeys(whole.ended), dict.fromkeys(whole.evicted)
-        self.version, self.time_ns, self.history = state.version, state.time_ns, state.history
-        self.trackers = {NodeId(node): Endpoint(endpoint) for node, endpoint in state.trackers.items()}
-        self.peers = {NodeId(node): peer for node, peer in state.peers.items()}
-        self.jobs = {JobId(job): entry for job, entry in state.jobs.items()}
-        self.keys = {key: JobId(job) for key, job in state.keys.items()}
-        self.evidence = {JobId(job): CoverageRows(map(row_of, rows)) for job, rows in state.evidence.items()}
-        self.credit = {NodeId(node): count for node, count in state.credit.items()}
+            state = whole.state
+            self.evicts_by_end = True
+            self._ended = dict.fromkeys(whole.ended)
+            self.evicted = dict.fromkeys(whole.evicted)
+        self.version = state.version
+        self.time_ns = state.time_ns
+        self.history = state.history
+        self.trackers = state.trackers
+        self.peers = state.peers
+        self.jobs = state.jobs
+        self.keys = state.keys
+        self.evidence = {job: CoverageRows(map(row_of, rows)) for job, rows in state.evidence.items()}
+        self.credit = dict(state.credit)
         self.feeds = dict(state.feeds)
         self.open_jobs = {job: entry for job, entry in self.jobs.items() if entry.open}
 
@@ -256,15 +275,17 @@ class Registry:
     def _on_join(self, join: Join) -> object:
         node = NodeId(join.node)
         known = self.peers.get(node)
-        joined_at = self.time_ns if known is None else known.joined_at
-        if known is not None and join.incarnation < known.incarnation:
-            return joined_at  # late: of a process that is gone
-        self.peers[node] = PeerEntry(join.endpoint, join.slots, joined_at, join.incarnation)
-        if known is not None and join.incarnation > known.incarnation:
+        if known is None:
+            self.peers[node] = PeerEntry(join.endpoint, join.slots, self.time_ns, join.incarnation)
+            return self.time_ns
+        if join.incarnation < known.incarnation:  # a late message of a process that is gone
+            return known.joined_at
+        self.peers[node] = PeerEntry(join.endpoint, join.slots, known.joined_at, join.incarnation)
+        if join.incarnation > known.incarnation:
             self._remove_coordinators([node])
-        elif known is not None and known.endpoint != join.endpoint:
+        elif join.endpoint != known.endpoint:
             self.version += 1
-        return joined_at
+        return known.joined_at
 
     def _on_leave(self, leave: Leave) -> object:
         gone = [NodeId(node) for node in leave.nodes if self.peers.pop(NodeId(node), None) is not None]
@@ -305,7 +326,8 @@ class Registry:
         if not entry.open:
             return None if entry.status is steer.status else Denied.ENDED
         if steer.status in OPEN:
-            entry.status, entry.detail = steer.status, CANCELLING if steer.cancelling else ""
+            entry.status = steer.status
+            entry.detail = CANCELLING if steer.cancelling else ""
             self.version += 1
         elif steer.status is Status.CANCELLED:
             self._end(JobId(steer.job), entry, Status.CANCELLED, "")
@@ -334,24 +356,24 @@ class Registry:
         if assign.epoch != entry.epoch + 1:
             return Denied.STALE
         entry.coordinator = entry.last_coordinator = assign.node
-        entry.epoch, entry.checkpoint = assign.epoch, 0
+        entry.epoch = assign.epoch
+        entry.checkpoint = 0
         self.version += 1
         return entry.epoch
 
     def _on_checkpoint(self, checkpoint: Checkpoint) -> object:
+        """Add a job's progress. Return why not, or else whether its rows for a certificate are still collected."""
         entry = self.jobs.get(JobId(checkpoint.job))
         if why := _find_refusal(entry, checkpoint.epoch):
             return why
         assert entry is not None
         if 0 < checkpoint.number <= entry.checkpoint:
-            return JobId(checkpoint.job) in self.evidence  # said twice
-        if len(entry.hits.keys() | {n for n, _ in checkpoint.hits}) > limits.HITS_PER_JOB_MAX:
-            return Denied.TOO_MANY_HITS
+            return JobId(checkpoint.job) in self.evidence  # a duplicate
         new = {n: digest for n, digest in checkpoint.hits if n not in entry.hits}
-        if (
-            sum(map(len, entry.hits.values())) + sum(map(len, new.values()))
-            > limits.RESULTS_BYTES_PER_JOB_MAX
-        ):
+        if len(entry.hits) + len(new) > limits.HITS_PER_JOB_MAX:
+            return Denied.TOO_MANY_HITS
+        result_bytes = sum(map(len, entry.hits.values())) + sum(map(len, new.values()))
+        if result_bytes > limits.RESULTS_BYTES_PER_JOB_MAX:
             return Denied.RESULTS_TOO_LARGE
         entry.checkpoint = checkpoint.number
         finished = IntervalSet(read_spans(entry.done))
@@ -374,14 +396,18 @@ class Registry:
         return JobId(checkpoint.job) in self.evidence
 
     def _on_evidence(self, at_ns: int, checkpoint: Checkpoint, entry: JobEntry, wanted: IntervalSet) -> None:
-        """Each integer that is done has the row that came last. Rows are to ascend and to be about what this checkpoint
-        says is done: others are left out."""
-        kept, before = self.evidence[JobId(checkpoint.job)], 0
+        """Keep a checkpoint's rows for the certificate. They replace earlier rows about the same integers.
+
+        Rows that are out of order, or outside what this checkpoint calls done, are ignored.
+        """
+        kept = self.evidence[JobId(checkpoint.job)]
+        previous_stop = 0
         news = IntervalSet(part for span in read_spans(checkpoint.done) for part in wanted.overlap(*span))
         kept.remove([*news, *read_spans(checkpoint.undone)])
         for row in map(row_of, checkpoint.rows):
-            if row.start >= before:
-                before, shares = row.stop, sorted({n for n in row.shares if row.start <= n < row.stop})
+            if row.start >= previous_stop:
+                previous_stop = row.stop
+                shares = sorted({n for n in row.shares if row.start <= n < row.stop})
                 kept.add(row.worker, row.pattern, news.overlap(row.start, row.stop), shares, at_ns)
         if entry.spec.rule is StopRule.LOWEST and entry.hits:
             kept.remove([(min(entry.hits) + 1, limits.INTEGERS_MAX)])  # nobody wants them any more
@@ -389,12 +415,13 @@ class Registry:
             del self.evidence[JobId(checkpoint.job)]
         while sum(one.size for one in self.evidence.values()) > limits.ROWS_BYTES_PER_TRACKER_MAX:
             finished = (job for job in self._ended if job in self.evidence)
-            del self.evidence[next(finished, next(iter(self.evidence)))]
+            oldest = next(iter(self.evidence))
+            del self.evidence[next(finished, oldest)]
 
     def _on_finish(self, finish: Finish) -> object:
         entry = self.jobs.get(JobId(finish.job))
         if entry is not None and not entry.open and entry.epoch == finish.epoch:
-            return None  # said twice
+            return None  # a duplicate
         if why := _find_refusal(entry, finish.epoch):
             return why
         assert entry is not None
@@ -429,7 +456,9 @@ class Registry:
                 self._end(job, entry, Status.FAILED, "its deadline has passed")
 
     def _end(self, job: JobId, entry: JobEntry, status: Status, detail: str) -> None:
-        entry.status, entry.detail, entry.ended_at = status, detail, self.time_ns
+        entry.status = status
+        entry.detail = detail
+        entry.ended_at = self.time_ns
         del self.open_jobs[job]
         self.version += 1
         if self.evicts_by_end:

@@ -35,13 +35,13 @@ REFUSALS = {
     Refusal.TRANSFERRING: AskOutcome.BUSY,
     Refusal.TOO_LARGE: AskOutcome.TOO_LARGE,
 }
-"""The others are impossible."""
+"""Any other refusal is answered with `AskOutcome.IMPOSSIBLE`."""
 
 
 class RequestHandler(Core):
     """The core of a tracker that passes commands to `replica`, and answers queries from `registry`.
 
-    `steer` is handed what is about the cluster itself, `why_no_leader` says in words who is missing.
+    `steer` handles requests about the cluster itself, such as adding a member. `why_no_leader` explains a refusal.
     """
 
     def __init__(
@@ -100,7 +100,8 @@ class RequestHandler(Core):
         if isinstance(placed, Refusal):
             self.refuse(src, ask.number, placed)
         else:
-            self._commands[placed[0]] = placed[1], src, ask.number
+            index, term = placed
+            self._commands[index] = term, src, ask.number
 
     def _on_queries(self, now: int, src: NodeId, asks: list[Ask]) -> None:
         if self._replica.known_leader is None:
@@ -121,7 +122,7 @@ class RequestHandler(Core):
         if asked is None:
             return
         placed_in, src, number = asked
-        if placed_in != term:
+        if placed_in != term:  # another leader has overwritten our entry
             self.reply(src, number, AskOutcome.UNKNOWN)
         elif isinstance(result, bytes):
             self._replies.setdefault(src, []).append(Reply(number, DONE, result))
