@@ -1,7 +1,6 @@
 """The peer's side of the sandbox, without a network: whom it confines, and what it accepts from them."""
 
 import pickle
-import random
 import subprocess
 import sys
 import time
@@ -12,19 +11,19 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.sim_harness.call_hosts import CheckedHost
 from tests.support.sandboxed_peer import needs_sandbox
 from zlb.calls.exchange import messages
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
-from zlb.calls.host.hosted_runs import HostedRuns
+from zlb.calls.host.hosted_sessions import HostedSessions, HostResources
 from zlb.calls.packing.call_batch import NO_PROGRAM, Batch
 from zlb.calls.packing.pickled_calls import PackedArguments, pack_function
 from zlb.calls.pool.confinement import Confinement
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
-from zlb.core.capacity import Capacity
 from zlb.drivers.system.sandbox.bubblewrap import Sandbox
 from zlb.membership.signing_key import own_key
-from zlb.protocols.calls.peer import CallHost, UpdateBlobs
+from zlb.protocols.calls.host.driver import UpdateBlobs
 from zlb.store.blobs import Blob
 from zlb.wire.call_batches import Died
 from zlb.wire.call_messages import BlobNearby, BlobPiece, RunOpen
@@ -57,26 +56,26 @@ def test_only_other_keys_are_confined_and_only_with_a_valid_signature(confinemen
 
 @pytest.mark.slow
 def test_a_confined_run_gets_no_blobs_of_others_and_cannot_write_beyond_its_own(confinement):
-    peer, reactor = Mock(), Mock()
-    peer.calls.find_key.return_value = b"stranger"
-    runs = HostedRuns(peer, Mock(), reactor, FunctionOwners(confinement=confinement))
-    assert peer.calls.is_confined(b"stranger")
+    reports = []
+    peer = Mock(calls=CheckedHost(), on_call_reports=lambda now, new: reports.extend(new))
+    peer.calls.on_message(0, "s", RunOpen(bytes(16), b"stranger", PYTHON, b""))
+    resources = HostResources(FunctionOwners(confinement=confinement))
+    sessions = HostedSessions(peer, Mock(), Mock(call=lambda step: step(0)), resources)
+    assert resources.is_confined(b"stranger")
     (secret := Blob(bytes(1 << 20))).to_source()
-    runs.handle(UpdateBlobs(1, BlobNearby(1, secret.location)))
-    runs.handle(UpdateBlobs(1, BlobPiece(b"", 0, 2, 10, 0, memoryview(bytes(11)))))
-    runs.handle(UpdateBlobs(1, BlobPiece(b"", 0, 3, 10, 0, memoryview(bytes(10)))))
-    assert list(runs._runs[1].blobs) == [3]
-    reactor.call.call_args.args[0](0)
-    assert [stored.location for _, stored, _ in peer.on_call_reports.call_args.args[1]] == ["", "", ""]
+    sessions.handle(UpdateBlobs(1, BlobNearby(1, secret.location)))
+    sessions.handle(UpdateBlobs(1, BlobPiece(b"", 0, 2, 10, 0, memoryview(bytes(11)))))
+    sessions.handle(UpdateBlobs(1, BlobPiece(b"", 0, 3, 10, 0, memoryview(bytes(10)))))
+    assert list(resources.sessions[1].blobs) == [3]
+    assert [stored.location for _, stored, _ in reports] == ["", "", ""]
 
 
 def test_a_confined_run_is_not_told_that_peers_share_a_machine():
-    host = CallHost("peer", Capacity(1), Mock(), random.Random(0))
-    host.check_opening, host.is_confined, host.machine = lambda *_: "", b"stranger".__eq__, b"machine"
+    host = CheckedHost(is_confined=b"stranger".__eq__, machine=b"machine")
     for key, machine in (b"friend", b"machine"), (b"stranger", b""):
         [sent] = host.on_message(0, key.decode(), RunOpen(key, key, PYTHON, b""))
         assert sent.message.machine == machine
-    assert [host.find_key(run) for run in (1, 2, 3)] == [b"friend", b"stranger", b""]
+    assert [host.find_terms(session).key for session in (1, 2)] == [b"friend", b"stranger"]
 
 
 def test_the_disk_quota_bounds_the_sum_of_live_blobs(confinement):

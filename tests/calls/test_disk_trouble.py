@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from zlb.calls.host import hosted_runs
+from zlb.calls.host.function_owners import FunctionOwners
+from zlb.calls.host.hosted_sessions import HostResources
 from zlb.calls.pool import replaced_files
 from zlb.calls.pool.submitter_environment import RUNNING_PROGRAMS, SubmitterEnvironment
 from zlb.calls.runners import peer_runner
@@ -68,8 +69,9 @@ def test_name_from_a_peer_reads_nothing_beside_the_spool(tmp_path):
 
 
 def test_peer_keeps_no_results_on_a_disk_that_it_cannot_measure(monkeypatch, fail):
+    resources = HostResources(FunctionOwners())
     monkeypatch.setattr(shutil, "disk_usage", fail)
-    assert not hosted_runs._has_disk_room()
+    assert not resources.has_disk_room()
 
 
 def test_scratch_directory_that_a_cleaner_has_removed_is_replaced(tmp_path, monkeypatch):

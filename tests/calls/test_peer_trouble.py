@@ -13,7 +13,7 @@ from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.exchange.messages import IN_FILE, REPLY, ReplyKind
 from zlb.calls.exchange.plain_data import DataWriter
 from zlb.calls.exchange.results import pack_values
-from zlb.calls.host import function_runs, hosted_runs
+from zlb.calls.host import function_runs, hosted_sessions
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
 from zlb.calls.packing import used_packages
 from zlb.calls.packing.call_batch import Returned
@@ -26,7 +26,7 @@ from zlb.core import limits
 from zlb.core.events import Notice
 from zlb.core.work import SearchRange
 from zlb.membership.signing_key import own_key
-from zlb.protocols.calls.peer import StartBatches
+from zlb.protocols.calls.host.driver import StartBatches
 from zlb.wire.call_batches import NotRun, PackageOrigin, RunSetup
 from zlb.wire.call_messages import BatchEnded, CallBatch
 
@@ -47,13 +47,16 @@ def test_run_is_refused_if_the_submitters_environment_is_damaged(tmp_path):
 
 
 def test_batch_does_not_start_if_the_environment_is_lost_after_the_run_was_accepted(monkeypatch):
-    monkeypatch.setattr(hosted_runs, "expect_large_messages", Mock())
-    peer, pool = Mock(), Mock()
+    monkeypatch.setattr(hosted_sessions, "expect_large_messages", Mock())
+    reports, started = [], []
+    peer = Mock(on_call_reports=lambda now, new: reports.extend(new))
+    pool = Mock(submit=lambda group, batches: started.extend(batches))
     owners = Mock(find_submitter=Mock(side_effect=OSError("the cause")))
-    runs = hosted_runs.HostedRuns(peer, lambda: pool, Mock(call=lambda step: step(0)), owners)
-    runs.handle(StartBatches(1, [(RunSetup(), CallBatch(7, 0, (1,), (), b""))], PYTHON, {}))
-    peer.on_call_reports.assert_called_once_with(0, [(1, BatchEnded(7, NotRun("the cause")), None)])
-    assert not list(pool.submit.call_args.args[1])
+    resources = hosted_sessions.HostResources(owners)
+    sessions = hosted_sessions.HostedSessions(peer, lambda: pool, Mock(call=lambda step: step(0)), resources)
+    sessions.handle(StartBatches(1, [(RunSetup(), CallBatch(7, 0, (1,), (), b""))], PYTHON, {}))
+    assert reports == [(1, BatchEnded(7, NotRun("the cause")), None)]
+    assert not started
 
 
 @pytest.mark.parametrize(

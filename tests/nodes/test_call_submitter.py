@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from tests.sim_harness.call_hosts import ModelDriver
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Emit, Send
 from zlb.core.events import FunctionsAnswered
@@ -43,8 +44,9 @@ def submitter():
 
 
 def link_peer(software):
-    peer = Peer("me", 1, "", "", (), PeerConfig(measure_kernel=""), random.Random(1), {})
-    peer.calls.check_opening = lambda request, signed: ""
+    peer = Peer(
+        "me", 1, "", "", (), PeerConfig(measure_kernel=""), random.Random(1), {}, call_driver=ModelDriver()
+    )
     link(peer, software)
     return peer
 

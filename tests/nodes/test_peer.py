@@ -3,6 +3,7 @@
 import random
 from unittest.mock import patch
 
+from tests.sim_harness.call_hosts import ModelDriver
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Effect, Emit, Persist, Publish, Run, Send, Stop
 from zlb.core.errors import ErrorCode
@@ -39,7 +40,17 @@ ADVERT = JobAdvert("s", 1, 1, "j", "sha256", 100)
 
 def peer(kernel: str = "", rates: dict[str, float] | None = None, linked: bool = True) -> Peer:
     config = PeerConfig(measure_kernel=kernel)
-    node = Peer(NodeId("p"), 1, "tcp://127.0.0.1:1", "", [], config, random.Random(1), rates or {})
+    node = Peer(
+        NodeId("p"),
+        1,
+        "tcp://127.0.0.1:1",
+        "",
+        [],
+        config,
+        random.Random(1),
+        rates or {},
+        call_driver=ModelDriver(),
+    )
     if linked:
         node.on_message(0, S, Hello("s", 1, "", "", "", software=CURRENT))
     return node
@@ -213,7 +224,6 @@ def test_a_lease_cannot_name_a_kernel_that_the_peer_declines() -> None:
 
 def test_a_series_of_call_frames_hides_no_deadline_of_another_part():
     node, secret = peer(), bytes(TOKEN_BYTES)
-    node.calls.check_opening = lambda request, signed: ""
     (opened,) = messages(node.on_message(0, S, RunOpen(secret, bytes(32), "3.11", bytes(64))))
     token = derive_token(secret + opened.nonce)
     node.on_message(0, S, CallFrame(token, 0, 0, [RunSetup()]))

@@ -9,6 +9,7 @@ from collections.abc import Container
 from dataclasses import dataclass, field
 from functools import partial
 
+from tests.sim_harness.call_hosts import ModelDriver
 from tests.sim_harness.fault_mixes import draw_faults
 from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import PeerConfig, WorkerConfig
@@ -36,13 +37,19 @@ from zlb.protocols.calls.events import (
     DataReceived,
     ResultsDropped,
 )
-from zlb.protocols.calls.peer import DiscardRun, StartBatches, StopBatches, ThrottleRun, UpdateBlobs
+from zlb.protocols.calls.host.driver import (
+    DiscardSession,
+    StartBatches,
+    StopBatches,
+    ThrottleSession,
+    UpdateBlobs,
+)
 from zlb.protocols.calls.result_part import ResultPart
 from zlb.protocols.calls.session import CallAttempt
 from zlb.protocols.calls.submitter import RunSigner
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults, stream
-from zlb.sim.engine.world import World
+from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
 from zlb.wire.call_batches import PEER_LEFT, Died, Finished, Recalled, RunSetup
 from zlb.wire.call_messages import (
     BatchEnded,
@@ -116,6 +123,7 @@ class Pool:
     """The workers of one peer process. Batches are known by run and number."""
 
     node: Peer
+    driver: ModelDriver
     waiting: list[tuple[int, int]] = field(default_factory=list)
     running: list[tuple[int, int]] = field(default_factory=list)
     blobs: dict[tuple[int, int], bytes] = field(default_factory=dict)
@@ -151,7 +159,7 @@ def run(seed: int) -> ScenarioOutcome:
     return ScenarioOutcome.from_world(scenario.world)
 
 
-class CallsScenario:
+class CallsScenario(WorldObserver):
     """The program "s" runs `calls`. Programs that are added later take from the same list."""
 
     def __init__(
@@ -176,6 +184,7 @@ class CallsScenario:
         self.older: list[str] = []
         """Peers that report no starts."""
         self.calls, self.world = calls, World(seed, faults, self._on_event)
+        self.world.observer = self
         self.pools: dict[str, Pool] = {}
         self.broken: list[str] = []
         """Peers that cannot load the function."""
@@ -201,6 +210,10 @@ class CallsScenario:
             )
 
         self.world.add(name, boot, self._make_cpu, crashes=False)
+
+    def after_step(self, machine: SimulatedMachine) -> None:
+        if isinstance(machine.node, Peer):
+            machine.node.calls.validate_state()
 
     def submit(self, calls: list[Call]) -> None:
         self.calls += calls
@@ -270,12 +283,13 @@ class CallsScenario:
             gpus=self.gpus.get(name, GPUS),
             names=(name,),
         )
-        node = Peer(name, incarnation, listen, "", others, config, rng, {})
-        node.calls.check_opening = lambda request, signed: ""
-        node.calls.machine = b"shared" if name in self.peers[: self.siblings] else b""
-        pool = self.pools[name] = Pool(node)
-        if name not in self.older:
-            node.calls.list_running = lambda run: [number for owner, number in pool.running if owner == run]
+        driver = ModelDriver(
+            machine=b"shared" if name in self.peers[: self.siblings] else b"",
+            reports_starts=name not in self.older,
+            list_running=lambda run: [number for owner, number in pool.running if owner == run],
+        )
+        node = Peer(name, incarnation, listen, "", others, config, rng, {}, call_driver=driver)
+        pool = self.pools[name] = Pool(node, driver)
         return node
 
     def _feed(self, setup: RunSetup, ahead_ns: int) -> CallAttempt | None:
@@ -344,7 +358,7 @@ class CallsScenario:
                 pool.devices |= devices
                 pool.waiting += [(run, batch.number) for _, batch in batches]
                 pool.depths[run] = batches[0][0].depth
-            case ThrottleRun(run, is_suspended):
+            case ThrottleSession(run, is_suspended):
                 (pool.suspended.add if is_suspended else pool.suspended.discard)(run)
             case StopBatches(run, recall):
                 for key in ((run, number) for number in recall.numbers):
@@ -353,7 +367,7 @@ class CallsScenario:
                         self._end_after(0, name, key, Recalled())
                     elif recall.running:
                         self._end_after(MS, name, key, Finished(b"", 0, interrupted=True))
-            case DiscardRun(run):
+            case DiscardSession(run):
                 pool.waiting = [key for key in pool.waiting if key[0] != run]
                 pool.running = [key for key in pool.running if key[0] != run]
         if pool:

@@ -22,7 +22,7 @@ from zlb.nodes.task_submitter import TaskSubmitter
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import stream
 from zlb.sim.engine.known_hits import KnownHits
-from zlb.sim.engine.world import SimulatedMachine, WorldObserver
+from zlb.sim.engine.world import SimulatedMachine
 
 RATE = 1000
 NO_HITS = KnownHits([])
@@ -69,13 +69,12 @@ class TwoExecutors(Cpu):
         self.slots, self._waiting = slots, held
 
 
-class MixedScenario(CallsScenario, WorldObserver):
+class MixedScenario(CallsScenario):
     def __init__(self, *arguments, **options) -> None:
         self.ended_at: dict[str, int] = {}
         """When each search, and the last of the "tasks", has ended."""
         self.unfinished: Counter[str] = Counter()
         super().__init__(*arguments, **options)
-        self.world.observer = self
 
     def add_search(self, name: str, size: int, at: int = 0, kernel: str = "sha256", depth: int = 0) -> None:
         job = SearchJob(name, kernel, NESTED if depth else b"", ((0, size),), StopRule.ALL, 0)
@@ -104,6 +103,7 @@ class MixedScenario(CallsScenario, WorldObserver):
         assert not +self.unfinished, f"no end of {+self.unfinished}"
 
     def after_step(self, machine: SimulatedMachine) -> None:
+        super().after_step(machine)
         if machine.name not in self.pools or machine.cpu is None:
             return
         searches = Counter(int(search.params == NESTED) for search in machine.cpu.list_running())

@@ -20,6 +20,7 @@ from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+from tests.sim_harness.call_hosts import CheckedHost
 from tests.sim_harness.scenario import ScenarioFailure, ScenarioOutcome
 from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.options import Options
@@ -27,7 +28,6 @@ from zlb.calls.client.single_call import SingleCall
 from zlb.calls.exchange.results import describe_error, pack_values
 from zlb.calls.packing.call_batch import NO_PROGRAM
 from zlb.calls.runners.peer_runner import PeerRunner
-from zlb.core.capacity import Capacity
 from zlb.core.config import WIDE_LINKS
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import FunctionsAnswered
@@ -35,9 +35,9 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.protocols.calls.events import CallsNotice, CallsWait
-from zlb.protocols.calls.peer import CallHost, DiscardRun, StartBatches, StopBatches, ThrottleRun
+from zlb.protocols.calls.host.call_host import CallHost
+from zlb.protocols.calls.host.driver import DiscardSession, StartBatches, StopBatches, ThrottleSession
 from zlb.protocols.calls.submitter import RunSigner
-from zlb.protocols.transfer.task_data import TaskData
 from zlb.sim.engine.faults import stream
 from zlb.wire.call_batches import Finished, Recalled, RunSetup
 from zlb.wire.call_messages import BatchEnded
@@ -138,8 +138,7 @@ class SimulatedPeer:
 
     def boot(self) -> None:
         rng = stream(self.night.seed, f"{self.name}/{self.night.now}")
-        self.host = CallHost(self.name, Capacity(self.slots), TaskData(rng, bool), rng)
-        self.host.check_opening = lambda request, signed: ""
+        self.host = CheckedHost(self.name, self.slots, rng)
         self.watch_link()
 
     def halt(self, is_crash: bool) -> None:
@@ -202,12 +201,12 @@ class SimulatedPeer:
                         self._report(key, Recalled())
                     elif recall.running and key in self.running:
                         self._end(key)
-            case ThrottleRun(run, is_suspended):
+            case ThrottleSession(run, is_suspended):
                 (self.frozen.add if is_suspended else self.frozen.discard)(run)
                 for key, work in self.running.items():
                     self._account(work)
                     self._continue(key, work)
-            case DiscardRun(run):
+            case DiscardSession(run):
                 self.waiting = {key: item for key, item in self.waiting.items() if key[0] != run}
                 for key in [key for key in self.running if key[0] == run]:
                     self._account(self.running.pop(key))

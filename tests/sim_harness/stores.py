@@ -71,7 +71,7 @@ class StoresScenario(CallsScenario):
             return bytes(self.entries[name, self.questions[name, run, blob].digest][offset : offset + size])
 
         node = super()._boot(name, *arguments)
-        node.calls.read_file = read
+        self.pools[name].driver.read_file = read
         return node
 
     def _store(self, name, run, change):

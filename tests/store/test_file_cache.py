@@ -1,17 +1,14 @@
 """Large inputs are neither sent nor read again while they stay the same."""
 
 import os
-import random
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
 import zlb
+from tests.sim_harness.call_hosts import CheckedHost
 from tests.support.nodes import RunningNode
 from zlb.core import limits
-from zlb.core.capacity import Capacity
-from zlb.protocols.calls.peer import CallHost
 from zlb.store import file_memory, signature_trust, versions
 from zlb.wire.call_messages import RunOpen
 from zlb.workspace.inputs import file_blobs, input_files
@@ -28,8 +25,7 @@ def directory(tmp_path, monkeypatch, state_dir):
 
 
 def test_a_sandboxed_run_cannot_use_the_file_store():
-    host = CallHost("peer", Capacity(1), Mock(), random.Random(0))
-    host.check_opening, host.is_confined = lambda *_: "", b"stranger".__eq__
+    host = CheckedHost(is_confined=b"stranger".__eq__)
     for key in b"friend", b"stranger":
         [sent] = host.on_message(0, key.decode(), RunOpen(key, key, "3.11", b""))
         assert sent.message.caches_files is sent.message.has_store is (key == b"friend")

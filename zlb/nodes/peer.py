@@ -53,7 +53,8 @@ from zlb.nodes.linked_node import TimedCore
 from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_queue import TaskQueue
-from zlb.protocols.calls.peer import CallHost, Report
+from zlb.protocols.calls.host.call_host import CallHost
+from zlb.protocols.calls.host.driver import HostDriver, Report
 from zlb.protocols.feeds.names import NeighbourFeeds
 from zlb.protocols.jobs.access import NOT_YOURS, Access, find_program_access
 from zlb.protocols.jobs.keeper import AnswerRequest, Keeper, KeptJob
@@ -126,6 +127,7 @@ class Peer(MonitoredNode):
     dialled and subscribed to, or empty. `endpoints` are of peers and trackers alike: which is which they tell. `hints`
     are endpoints that worked in an earlier run.
     `checker` knows how results of jobs we coordinate are checked, `trust` what earlier jobs have shown about workers.
+    Without a `call_driver`, it runs no Python calls.
     """
 
     rest_reason = ""
@@ -153,6 +155,7 @@ class Peer(MonitoredNode):
         checker: Checker = cannot_check,
         trust: dict[NodeId, Trust] | None = None,
         hints: Iterable[Endpoint] = (),
+        call_driver: HostDriver | None = None,
     ) -> None:
         run_ids, adverts = itertools.count(1), itertools.count(1)
         """The latter of jobs, our own and those we pass on: receivers know only which of our adverts is the newest."""
@@ -176,7 +179,7 @@ class Peer(MonitoredNode):
             me, slots, find_policy(BALANCING_POLICY), BalancingConfig(), run_ids, rng, checker, self.capacity
         )
         self.data = TaskData(rng, self.neighbours.is_linked, dial=self._dial_suppliers)
-        self.calls = CallHost(me, self.capacity, self.data, rng)
+        self.calls = CallHost(me, self.capacity, self.data, rng, call_driver or HostDriver())
         self._trust = {} if trust is None else trust
         self.tracker_client = TrackerClient(config.trackers)
         self.registration = Registration(me, incarnation, listen, slots, rng)

@@ -43,7 +43,7 @@ from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detect
 from zlb.peer.local_nodes import NodeWatch
 from zlb.peer.member_peer import apply_settings, mention_known_peers
 from zlb.peer.peer_options import PeerOptions as PeerOptions
-from zlb.protocols.calls.peer import HostEvent
+from zlb.protocols.calls.host.driver import HostEvent
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.search.verification.trust import read_standing
 from zlb.search.local_worker import connect_devices
@@ -119,13 +119,14 @@ def make_peer_reactor(
     """
     from zlb.calls.host.function_owners import FunctionOwners
     from zlb.calls.host.function_runs import FunctionRuns
-    from zlb.calls.host.hosted_runs import HostedRuns
+    from zlb.calls.host.hosted_sessions import HostedSessions, HostResources
     from zlb.drivers.kernel_threads import Workers
     from zlb.peer.usage_meter import UsageMeter
     from zlb.store.used_spaces import note_space
 
     assert bus.listen is not None
     owners = owners or FunctionOwners(refusal="it runs no functions of others")
+    resources = HostResources(owners)
     node = Peer(
         bus.me,
         incarnation,
@@ -138,6 +139,7 @@ def make_peer_reactor(
         checker,
         {standing.node: read_standing(standing) for standing in state.standings()},
         hints,
+        resources,
     )
     slots = config.worker.slots
     workers = FunctionRuns(
@@ -149,12 +151,11 @@ def make_peer_reactor(
     )
     node.worker.knows_kernel = partial(_knows_kernel, not config.searches_only)
     connect_devices(node.worker)
-    node.calls.check_opening = owners.check_opening
     node.read_usage = UsageMeter().read
     reactor = Reactor(node, bus, on_event, workers, state.save)
-    runs = HostedRuns(node, workers.get_pool, reactor, owners, gpus)
-    runs.on_space = cache(partial(note_space, state.path))
-    reactor.on_event = lambda event: runs.handle(event) if isinstance(event, HostEvent) else on_event(event)
+    calls = HostedSessions(node, workers.get_pool, reactor, resources, gpus)
+    calls.on_space = cache(partial(note_space, state.path))
+    reactor.on_event = lambda event: calls.handle(event) if isinstance(event, HostEvent) else on_event(event)
     return reactor
 
 

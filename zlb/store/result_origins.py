@@ -1,4 +1,4 @@
-"""Recognises arguments that a peer has returned as results. `protocols/calls/kept_results.py` has the whole picture.
+"""Recognises arguments that a peer has returned as results. See `protocols/calls/host/kept_results.py`.
 
 A result is a container of a pickle and its buffers. Each large part is noted by a sample of its bytes, which costs next
 to nothing, and becomes the origin of a later blob with the same sample.

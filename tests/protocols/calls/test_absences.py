@@ -11,7 +11,7 @@ from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER
 from zlb.nodes.peer import Peer
 from zlb.protocols.calls import submitter
-from zlb.protocols.calls.admission import RunAdmission
+from zlb.protocols.calls.admission import SessionAdmission
 from zlb.protocols.calls.session import PeerSession
 from zlb.wire.call_batches import Died, Finished, NotRun, RunSetup
 from zlb.wire.call_messages import BatchEnded, CallBatch, RunOpen, RunStatus
@@ -154,7 +154,7 @@ def test_a_draining_peer_finishes_its_call_takes_no_other_and_stops():
 
 @pytest.mark.parametrize(("memory", "busy_slots"), [(0, 0), (600, 1)])
 def test_a_run_with_reserved_memory_lends_nothing(memory, busy_slots):
-    admission = RunAdmission(capacity := Capacity(2, 1000))
+    admission = SessionAdmission(capacity := Capacity(2, 1000))
     admission.add(0, RunSetup(), CallBatch(1, 1, (1,), (), b"", memory=memory))
     admission.admit(0)
     admission.suspend()

@@ -7,8 +7,8 @@ from zlb.core.capacity import Capacity, Needs
 from zlb.core.devices import WHOLE_DEVICE, to_amount
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
-from zlb.protocols.calls.admission import RunAdmission
-from zlb.protocols.calls.peer import CallHost
+from zlb.protocols.calls.admission import SessionAdmission
+from zlb.protocols.calls.host.shared import HostAvailability
 from zlb.wire.call_batches import Finished, NotRun, RunSetup
 from zlb.wire.call_messages import CallBatch, RunStatus
 
@@ -62,7 +62,7 @@ def test_a_call_that_fits_no_peer_says_why(needs, why):
 
 @pytest.mark.parametrize(("needs", "option"), [({"gpus": 1}, "gpus"), ({"labels": ("p0",)}, "labels")])
 def test_an_older_peer_gets_no_such_call(monkeypatch, needs, option):
-    monkeypatch.setattr(CallHost, "_describe", lambda _, reason: RunStatus(2, reason, 2, 1000))
+    monkeypatch.setattr(HostAvailability, "describe", lambda _, reason: RunStatus(2, reason, 2, 1000))
     scenario = CallsScenario(1, make(1, **needs), peers=1)
     scenario.finish()
     assert scenario.calls[0].outcome == NotRun(
@@ -102,7 +102,7 @@ def test_devices_are_kept_for_the_program_whose_turn_it_is_but_slots_only_once_i
 
 def test_a_silent_program_lends_no_slots_while_it_has_a_device():
     capacity = Capacity(1, gpus="0")
-    admission = RunAdmission(capacity)
+    admission = SessionAdmission(capacity)
     admission.add(0, RunSetup(), CallBatch(1, 1, (1,), (), b"", gpus=WHOLE_DEVICE))
     admission.admit(0)
     admission.suspend()
@@ -122,7 +122,7 @@ def test_a_call_for_two_gpus_gets_no_mig_instances():
 
 def test_programs_that_take_turns_keep_their_devices():
     capacity = Capacity(1, gpus=("0", "1"))
-    first, second, third = (RunAdmission(capacity) for _ in range(3))
+    first, second, third = (SessionAdmission(capacity) for _ in range(3))
 
     def call(run):
         run.add(0, RunSetup(), CallBatch(1, 1, (1,), (), b"", gpus=WHOLE_DEVICE))

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from tests.sim_harness.calls import Call, CallsScenario, Data
 from zlb.core.disk_room import LEAVING_NS, ROOM_TAKEN, DiskAccount, DiskNeed, NeedEstimator, NeverFits
 from zlb.core.limits import SECOND
-from zlb.protocols.calls.peer import UpdateBlobs
+from zlb.protocols.calls.host.driver import UpdateBlobs
 from zlb.wire.call_batches import Finished
 from zlb.wire.call_messages import BlobCached, BlobStored, ReleaseBlobs
 

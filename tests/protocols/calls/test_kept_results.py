@@ -127,7 +127,7 @@ def test_the_submitter_sends_it_at_once_if_the_result_is_of_no_use(how):
         case "reserved":
             grid.run_calls([Call(SECOND, 0, memory=MEMORY - SIZE) for _ in grid.peers])
         case "disk full":
-            grid.pools[data.origin.node].node.calls.has_disk_room = bool
+            grid.pools[data.origin.node].driver.has_disk_room = bool
             grid.make_result()
         case "crashed":
             grid.world.crash(grid.world.machines[data.origin.node])
@@ -208,7 +208,7 @@ def test_such_peers_keep_nothing_and_get_no_new_items(why):
         node = grid.world.machines["s"].node
         node.uses_volunteers, node.neighbours.role_of = True, lambda _: GridRole.WORKER
     for pool in grid.pools.values():
-        pool.node.calls.is_confined = lambda key: why == "sandbox"
+        pool.driver.is_confined = lambda key: why == "sandbox"
     data = grid.make_result()
     grid.use_everywhere(data)
     assert not grid.find_results(data).size
@@ -255,7 +255,7 @@ def test_a_sandboxed_submitter_cannot_make_a_peer_dial_anybody(is_confined):
     grid, dialled = Grid(peers=4), []
     grid.world.run(SECOND)
     for pool in grid.pools.values():
-        pool.node.calls.is_confined = lambda key: is_confined
+        pool.driver.is_confined = lambda key: is_confined
         pool.node.data._dial = lambda now, endpoints: dialled.extend(endpoints) or []
     suppliers = (Supplier("elsewhere", ("tcp://127.0.0.1:9",)),)
     grid.rewrite = lambda sent: replace(sent, suppliers=suppliers) if isinstance(sent, DataHeld) else sent

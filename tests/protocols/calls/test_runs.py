@@ -4,9 +4,9 @@ import random
 
 import pytest
 
+from tests.sim_harness.call_hosts import CheckedHost
 from tests.sim_harness.calls import SLOTS, Call, CallsScenario, Data, run
 from zlb.calls.host.function_owners import PYTHON, FunctionOwners
-from zlb.core.capacity import Capacity
 from zlb.core.effects import Emit
 from zlb.core.events import FunctionsAnswered
 from zlb.core.limits import (
@@ -20,9 +20,8 @@ from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.peer import Peer
 from zlb.protocols.calls.channel import CallChannel
-from zlb.protocols.calls.peer import CallHost, ThrottleRun
+from zlb.protocols.calls.host.driver import ThrottleSession
 from zlb.protocols.calls.submitter import CallScheduler
-from zlb.protocols.transfer.task_data import TaskData
 from zlb.wire.call_batches import Died, Finished
 from zlb.wire.call_messages import (
     JOB_MOVED,
@@ -145,9 +144,8 @@ def test_a_waiting_call_says_why_within_ten_seconds():
 
 
 def test_a_run_is_bound_to_its_submitter_and_peer(tmp_path):
-    key, secret, rng = own_key(tmp_path), bytes(16), random.Random(1)
-    host = CallHost("peer", Capacity(1), TaskData(rng, bool), rng)
-    host.check_opening = FunctionOwners([tmp_path]).check_opening
+    key, secret = own_key(tmp_path), bytes(16)
+    host = CheckedHost("peer", check_opening=FunctionOwners([tmp_path]).check_opening)
 
     def ask(sender, message):
         return host.on_message(0, sender, message)[0].message
@@ -196,7 +194,7 @@ def test_output_is_throttled_while_the_submitter_does_not_take_it():
     scenario = start(1, 100 * SECOND, peers=1)
     output = CallOutput(0, 1, bytes(RUN_BACKLOG_BYTES_MAX // 64))
     effects = scenario.pools["p0"].node.on_call_reports(SECOND, [(1, output, None)] * 65)
-    assert Emit(ThrottleRun(1, is_suspended=False, is_congested=True)) in effects
+    assert Emit(ThrottleSession(1, is_suspended=False, is_congested=True)) in effects
 
 
 def test_bytes_in_flight_are_bounded():
@@ -238,33 +236,29 @@ def test_a_peer_drops_its_copy_of_a_blob_that_is_no_longer_needed(end, is_fetche
     ids=["replaced", "another key", "another node", "refused"],
 )
 def test_only_its_own_key_replaces_a_run(key, replaces, refusal, is_kept):
-    rng = random.Random(1)
-    host = CallHost("p", Capacity(1, 1), TaskData(rng, bool), rng)
-    host.check_opening = lambda request, signed: refusal if request.replaces else ""
+    host = CheckedHost(check_opening=lambda request, signed: refusal if request.replaces else "")
     host.on_message(0, "old", RunOpen(b"1" * 16, b"a" * 32, PYTHON, bytes(64)))
     host.on_message(0, "new", RunOpen(b"2" * 16, key * 32, PYTHON, bytes(64), replaces=replaces))
-    assert bool(host.find_key(1)) == is_kept
+    assert bool(host.find_terms(1)) == is_kept
 
 
 @pytest.mark.parametrize("other", [{}, {"job": "r-2"}, {"keeper": b"x" * 32}, {"submitter": b"x" * 32}])
 def test_any_keeper_replaces_the_earlier_run_of_the_same_job(other):
     rng = random.Random(1)
-    host = CallHost("p", Capacity(1, 1), TaskData(rng, bool), rng)
-    host.check_opening = lambda request, signed: ""
+    host = CheckedHost()
     fields = {"job": "r-1", "submitter": b"s" * 32, "keeper": b"k" * 32, "expires_wall_ns": 0}
     for node, grant in {"old": JobGrant(**fields), "new": JobGrant(**fields | other)}.items():
         host.on_message(0, node, RunOpen(rng.randbytes(16), grant.keeper, PYTHON, bytes(64), grant=grant))
-    assert bool(host.find_key(1)) == ("job" in other or "submitter" in other)
+    assert bool(host.find_terms(1)) == ("job" in other or "submitter" in other)
 
 
 def test_former_keeper_is_refused_and_leaves_the_present_ones_run_alone():
     rng = random.Random(1)
-    host = CallHost("p", Capacity(1, 1), TaskData(rng, bool), rng)
-    host.check_opening = lambda request, signed: ""
+    host = CheckedHost()
     for key, expires in (b"n" * 32, 2), (b"o" * 32, 1):
         request = RunOpen(
             rng.randbytes(16), key, PYTHON, bytes(64), grant=JobGrant("r-1", b"s" * 32, key, expires)
         )
         effects = host.on_message(0, key[:1].decode(), request)
     assert [effect.message.refusal for effect in effects] == [JOB_MOVED]
-    assert host.find_key(1)
+    assert host.find_terms(1)

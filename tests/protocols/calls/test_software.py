@@ -5,18 +5,17 @@ from collections import Counter
 
 import pytest
 
+from tests.sim_harness.call_hosts import CheckedHost
 from tests.sim_harness.calls import Call, CallsScenario, Data, draw_calls
 from tests.sim_harness.fault_mixes import draw_faults
 from zlb.core import limits
-from zlb.core.capacity import Capacity
 from zlb.core.limits import MS, SECOND
 from zlb.core.software import PACKAGE, PACKAGE_LIST, Platform, Wanted
 from zlb.protocols.calls.events import SoftwareRequested
-from zlb.protocols.calls.peer import CallHost, PrepareSoftware, SoftwareArrived, StartBatches
+from zlb.protocols.calls.host.driver import PrepareSoftware, SoftwareArrived, StartBatches
 from zlb.protocols.calls.run_software import NOT_FOR_VOLUNTEERS, SoftwareRequests
 from zlb.protocols.calls.software_notices import BY_NAME, SoftwareNotices
 from zlb.protocols.transfer.file_fetches import FileMissing
-from zlb.protocols.transfer.task_data import TaskData
 from zlb.wire.call_batches import Finished, PackageOrigin, RunSetup
 from zlb.wire.call_messages import (
     BlobCached,
@@ -45,9 +44,9 @@ class SoftwareScenario(CallsScenario):
         self._arrived = Counter()
         super().__init__(*arguments, **options)
 
-    def _boot(self, *arguments):
-        node = super()._boot(*arguments)
-        node.calls.platform = self.platform
+    def _boot(self, name, *arguments):
+        node = super()._boot(name, *arguments)
+        self.pools[name].driver.platform = self.platform
         return node
 
     def _feed(self, _setup, ahead_ns):
@@ -184,14 +183,12 @@ class LonePeer:
     """A `CallHost` with one run, to which a test sends items directly."""
 
     def __init__(self, **opening):
-        rng = random.Random(1)
-        self.host = CallHost("p", Capacity(1), TaskData(rng, bool), rng)
-        self.host.check_opening = lambda request, signed: ""
+        self.host = CheckedHost()
         self.host.on_message(0, "s", RunOpen(bytes(16), bytes(32), "3.11", bytes(64), **opening))
-        self.run = self.host._runs[1]
+        self.token = self.host.find_terms(1).token
 
     def send(self, *items):
-        return repr(self.host.on_message(0, "s", CallFrame(self.run.token, 0, 0, list(items))))
+        return repr(self.host.on_message(0, "s", CallFrame(self.token, 0, 0, list(items))))
 
 
 def test_a_resting_peer_installs_only_when_it_resumes():

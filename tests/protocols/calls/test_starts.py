@@ -5,7 +5,7 @@ import pytest
 from tests.sim_harness.calls import Call, CallsScenario
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.events import AttemptEnded
-from zlb.protocols.calls.peer import StopBatches
+from zlb.protocols.calls.host.driver import StopBatches
 from zlb.wire.call_batches import Recalled
 
 

@@ -88,7 +88,7 @@ class FunctionOwners:
         return f"--functions-from {fingerprint(key)} --save"
 
     def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
-        """See `protocols.calls.peer.CheckOpening`. Only an accepted submitter can make us fetch an interpreter."""
+        """See `HostDriver.check_opening`. Only an accepted submitter can make us fetch an interpreter."""
         key = request.submitter_key
         grant = request.grant
         if grant and grant.keeper != request.key:

@@ -1,4 +1,4 @@
-"""Lets the batches of a local grid wait for room on the disk, as `protocols/calls/run_room.py` does on a peer."""
+"""Lets the batches of a local grid wait for room on the disk, as `protocols/calls/host/room.py` does on a peer."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Admits the batches of one run to a peer's `Capacity`, in the order in which their data has arrived."""
+"""Admits the batches of one session to a peer's `Capacity`, in the order in which their data has arrived."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import KeysView
 from typing import TYPE_CHECKING
 
 from zlb.core.capacity import Capacity, Needs
@@ -22,7 +23,7 @@ def find_needs(slots: int, cores: int, slots_percent: int, memory: int, level: i
     return Needs(max(cores, min(slots, slots * slots_percent // 100 + 1)), memory, level)
 
 
-class RunAdmission:
+class SessionAdmission:
     """A batch is `ready` until it has acquired its needs. It holds them until `end`, except while suspended."""
 
     def __init__(self, capacity: Capacity) -> None:
@@ -48,6 +49,11 @@ class RunAdmission:
         self.vacancy_ns = 0
         """From a batch that has set it, until nothing waits or is stalled. Meanwhile `watch_vacancy` finds stalls."""
         self._vacant_since = NEVER
+
+    @property
+    def admitted(self) -> KeysView[int]:
+        """The batches between `admit` and `end`."""
+        return self._held.keys()
 
     @property
     def running(self) -> int:

@@ -6,7 +6,7 @@ from zlb.core.ids import NodeId
 
 
 class ResultPart(NamedTuple):
-    """A place in a result that a peer keeps. See `kept_results.py`."""
+    """A place in a result that a peer keeps. See `host/kept_results.py`."""
 
     node: NodeId
     result: int

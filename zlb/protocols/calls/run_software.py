@@ -28,12 +28,11 @@ TOO_MANY_REQUESTS = "it has asked for more software than any run has"
 
 
 class HostedSoftware:
-    """The software of one run on a peer. The arguments are those of `RunOpen`."""
+    """The software of one session on a peer."""
 
-    def __init__(self, is_reported: bool, is_supplied: bool) -> None:
-        self.is_reported = is_reported
-        self.is_supplied = is_supplied
+    def __init__(self) -> None:
         self.has_begun = False
+        """Whether the driver has been told to prepare it, which happens at most once."""
         self.preparing_since = NEVER
         """NEVER unless batches have to wait for the driver."""
         self.arriving: deque[SoftwareSupplied] = deque()

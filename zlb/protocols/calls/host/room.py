@@ -1,4 +1,4 @@
-"""Lets the batches of one run wait for room on a peer's disk, before their files are transferred.
+"""Lets the batches of one session wait for room on a peer's disk, before their files are transferred.
 
 ```
  batch:  waiting ──reserves──► its files arrive ──► it waits for a slot, runs ──► released
@@ -36,8 +36,8 @@ class _Reservation:
     """The inputs that have come for it alone."""
 
 
-class RunRoom:
-    """The reservations of one run. Its owner empties `due` and `postponed` after `advance`."""
+class SessionRoom:
+    """The reservations of one session. Its owner empties `due` and `postponed` after `advance`."""
 
     def __init__(self, account: DiskAccount) -> None:
         self._account = account

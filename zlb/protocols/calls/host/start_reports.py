@@ -17,7 +17,7 @@ LOOK_NS_MAX = 400 * MS
 
 
 class StartReports:
-    """The batches of one run that the driver has, and that are not known to have started."""
+    """The batches of one session that the driver has, and that are not known to have started."""
 
     def __init__(self, list_running: Callable[[], list[int]]) -> None:
         self._list_running = list_running

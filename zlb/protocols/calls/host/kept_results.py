@@ -30,32 +30,32 @@ class ResultCache:
         self._capacity = capacity
         self.size = 0
         self._results: OrderedDict[tuple[int, int], tuple[BlobData, int]] = OrderedDict()
-        """By run and blob, with the time of expiry."""
+        """By session and blob, with the time of expiry."""
 
     def deadline(self) -> int:
         return next(iter(self._results.values()))[1] if self.size else NEVER
 
-    def keep(self, now: int, run: int, result: BlobData) -> None:
-        self.drop(run, result.id)
+    def keep(self, now: int, session: int, result: BlobData) -> None:
+        self.drop(session, result.id)
         if result.size <= self._find_room():
-            self._results[run, result.id] = result, now + limits.KEPT_RESULT_NS
+            self._results[session, result.id] = result, now + limits.KEPT_RESULT_NS
             self.size += result.size
 
-    def read(self, now: int, run: int, wanted: BlobInResult) -> tuple[bytes, memoryview] | None:
+    def read(self, now: int, session: int, wanted: BlobInResult) -> tuple[bytes, memoryview] | None:
         """Return the manifest and the content of a blob; None if that part of the result is gone or differs."""
-        if (kept := self._results.get((run, wanted.result))) is None:
+        if (kept := self._results.get((session, wanted.result))) is None:
             return None
-        self.keep(now, run, kept[0])
+        self.keep(now, session, kept[0])
         data = kept[0].read(wanted.offset, wanted.size)
         manifest = write_manifest(data)
         return (manifest, data) if name_data(manifest) == wanted.name else None
 
-    def drop(self, run: int, result: int) -> None:
-        if kept := self._results.pop((run, result), None):
+    def drop(self, session: int, result: int) -> None:
+        if kept := self._results.pop((session, result), None):
             self.size -= kept[0].size
 
-    def drop_run(self, run: int) -> None:
-        for key in [key for key in self._results if key[0] == run]:
+    def drop_session(self, session: int) -> None:
+        for key in [key for key in self._results if key[0] == session]:
             self.drop(*key)
 
     def clear(self) -> None:
