@@ -117,11 +117,11 @@ class CheckpointFeed:
     def _note_project(self, written: Written, outputs: Sequence[StoredOutput]) -> None:
         destination = self._reader.destination
         if destination.project_root:
+            from zlb.maps.checkpoint.baseline_format import BaselineTable
             from zlb.maps.checkpoint.project_baseline import note_own_changes
 
-            note_own_changes(
-                self._store, self._version, destination.project_root, destination.directory, written, outputs
-            )
+            table = BaselineTable(self._store, self._version)
+            note_own_changes(table, destination.project_root, destination.directory, written, outputs)
 
     def commit(self, summary: JobSummary) -> None:
         version = self._version

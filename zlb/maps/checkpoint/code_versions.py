@@ -46,7 +46,7 @@ VERSION = "version="
 INCLUDES = "the included paths"
 """A part that only a project with includes has. Unlike with other parts, its coming or going is a change."""
 BASELINE = "the project"
-"""The record in `CodeVersion.inputs` with the id of its baseline. See `project_baseline.py`."""
+"""The record in `CodeVersion.inputs` with the id of its baseline. See `baseline_format.py`."""
 RESTARTED = "%s: starting afresh after a change to %s. Its %s results are kept for the earlier code."
 WALKS: dict[str, type[ValueWalk]] = {
     "0.3.0": LegacyWalk,
