@@ -75,7 +75,7 @@ def test_calls_that_hide_interrupts_survive_a_stop_a_pause_and_a_drain(
 @pytest.mark.parametrize(
     ("step", "checkpoint"),
     [
-        ("workspace.outputs.output_files.write_outputs", None),
+        ("workspace.outputs.receiver.write_outputs", None),
         ("calls.runners.peer_runner.create_file_blob", "map.db"),
     ],
 )

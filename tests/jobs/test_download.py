@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.deliveries import deliver_declared
 from zlb.calls.runners.fetched_files import FetchedFiles, NotInStore
 from zlb.core import limits
 from zlb.core.grid_errors import Unreachable
@@ -28,7 +29,6 @@ from zlb.store.incoming import IncomingFile
 from zlb.store.scratch import scratch_directory
 from zlb.store.space import Space
 from zlb.workspace.directory.call_files import OutputFile, write_container
-from zlb.workspace.outputs.output_files import write_outputs
 from zlb.workspace.outputs.split_container import link_container, split_stored
 
 JOB = "r-AAAAAA"
@@ -103,7 +103,7 @@ def collect(keeper, calls, kept):
         download.take(kept)
         digests = download.list_digests(kept)
         with download.open_container(kept) as container:
-            write_outputs(container, "home", ["*"], lambda: True)
+            deliver_declared(container, "home", ["*"])
     assert os.listdir("own") == []
     return digests
 

@@ -8,10 +8,12 @@ import tempfile
 from pathlib import Path
 from types import SimpleNamespace
 
+from zlb.store.blobs import Blob
 from zlb.workspace import change_rows
 from zlb.workspace.directory.call_files import Writing, write_container
 from zlb.workspace.manifest import FileEntry
-from zlb.workspace.outputs.output_files import write_outputs
+from zlb.workspace.outputs.receiver import ArrivedAttempt, DeclaredFiles, OutputDestination, write_outputs
+from zlb.workspace.parts import ProjectParts
 
 CHANGES = [
     "gzip -n a",
@@ -96,8 +98,17 @@ def run_item(line, creation=Writing.REPLACED):
     return pack(describe_changes(copy, creation))
 
 
-def deliver(container, directory=".", **options):
-    return write_outputs(container, directory, (), lambda: True, project=os.getcwd(), **options)[1]
+def deliver(container, directory=".", has_failed=False, late=None, item=(0, ""), other_parts=(), **options):
+    attempt = ArrivedAttempt(Blob(container), has_failed, item=item, late=late)
+    project = ProjectParts(os.getcwd(), other_parts)
+    return write_outputs(
+        attempt, OutputDestination(directory, project, keeps_failed_outputs=True, **options)
+    )[1]
+
+
+def deliver_declared(container, directory, patterns, is_wanted=lambda: True, spool=None):
+    attempt = ArrivedAttempt(Blob(container) if isinstance(container, bytes) else container)
+    write_outputs(attempt, OutputDestination(directory, DeclaredFiles(patterns), spool), is_wanted)
 
 
 def make_late():

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 import zlb
+from tests.support.deliveries import deliver_declared
 from tests.support.nodes import RunningNode
 from zlb.core.limits import READ_FILE_BYTES_MAX
 from zlb.store import versions
@@ -27,7 +28,7 @@ from zlb.workspace.directory.placed_files import FilePlacer
 from zlb.workspace.directory.running_call import note_opened
 from zlb.workspace.file_patterns import matches
 from zlb.workspace.inputs import input_files
-from zlb.workspace.outputs.output_files import digest_outputs, write_outputs
+from zlb.workspace.outputs.output_files import digest_outputs
 from zlb.workspace.outputs.spool import Spool
 
 DEADLINE_S = 60
@@ -357,7 +358,7 @@ def make_container(*names):
 def test_names_from_a_peer_never_lead_outside_or_beyond_the_patterns(directory, tmp_path, name):
     Path("link").symlink_to(tmp_path)
     with pytest.raises((OSError, ValueError)):
-        write_outputs(make_container("good.txt", name), str(directory), ["**/*.txt"], lambda: True)
+        deliver_declared(make_container("good.txt", name), str(directory), ["**/*.txt"])
     assert (list_files(), os.listdir(tmp_path)) == ([], ["work"])
 
 
@@ -371,14 +372,14 @@ def test_a_vote_with_an_inconsistent_list_of_files_is_refused(names, cause):
 
 def test_an_output_replaces_a_link_instead_of_following_it(directory, tmp_path):
     Path("x").symlink_to(write(tmp_path / "victim", b"safe"))
-    write_outputs(make_container("x"), str(directory), ["x"], lambda: True)
+    deliver_declared(make_container("x"), str(directory), ["x"])
     assert (Path("x").read_bytes(), (tmp_path / "victim").read_bytes()) == (b"content", b"safe")
 
 
 def test_spooled_data_must_have_the_digest_that_names_it(directory):
     name = f"{SPOOL}/{sha256(b'the output of another call').hexdigest()}"
     with pytest.raises(ValueError, match="does not match its digest"):
-        write_outputs(make_container(name), str(directory), [], lambda: True, spool=Spool("spool"))
+        deliver_declared(make_container(name), str(directory), [], spool=Spool("spool"))
 
 
 def test_a_large_file_that_was_changed_and_given_its_old_time_is_a_new_blob():
@@ -419,7 +420,7 @@ def test_an_undeclared_file_beside_the_script_is_reported_unless_the_directory_i
 
 
 def test_a_call_cancelled_during_the_delivery_leaves_no_files(directory):
-    write_outputs(make_container("x"), str(directory), ["x"], lambda: False)
+    deliver_declared(make_container("x"), str(directory), ["x"], lambda: False)
     assert list_files() == []
 
 
@@ -427,4 +428,4 @@ def test_a_call_cancelled_during_the_delivery_leaves_no_files(directory):
 @pytest.mark.parametrize("cut", [9, 20, 70, -70])
 def test_a_damaged_container_is_refused(directory, cut):
     with pytest.raises(ValueError, match="list of files is invalid"):
-        write_outputs(make_container("x")[:cut], str(directory), ["x"], lambda: True)
+        deliver_declared(make_container("x")[:cut], str(directory), ["x"])

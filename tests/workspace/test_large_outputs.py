@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import zlb
+from tests.support.deliveries import deliver_declared
 from tests.support.waiting import wait_until
 from zlb.drivers.system.moved_files import link_finished
 from zlb.store.blobs import Blob, create_file_blob
@@ -17,7 +18,6 @@ from zlb.store.buffers import SEPARATE_BYTES, remove_container
 from zlb.store.digests import BLAKE3, hash_bytes
 from zlb.workspace.directory.call_files import OutputFile, write_container
 from zlb.workspace.outputs.made_files import list_made_files
-from zlb.workspace.outputs.output_files import write_outputs
 from zlb.workspace.outputs.split_container import split_stored, split_temporary
 
 SIZES = 5, 0, SEPARATE_BYTES + 64, SEPARATE_BYTES + 1, SEPARATE_BYTES, 0
@@ -51,7 +51,7 @@ def store(outputs):
 
 
 def check_delivery(container):
-    write_outputs(container, "home", ["*"], lambda: True)
+    deliver_declared(container, "home", ["*"])
     assert {path.name: path.read_bytes() for path in Path("home").iterdir()} == CONTENTS
     assert len({(path.stat().st_mode, path.stat().st_mtime) for path in Path("home").iterdir()}) == 1
 

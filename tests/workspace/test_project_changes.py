@@ -16,6 +16,7 @@ from tests.support.deliveries import (
     CHANGES,
     copy_project,
     deliver,
+    deliver_declared,
     describe_changes,
     enter_project,
     make_late,
@@ -30,7 +31,7 @@ from zlb.workspace.directory.call_files import Writing
 from zlb.workspace.draft_names import name_draft
 from zlb.workspace.inputs.file_blobs import open_file_blob
 from zlb.workspace.outputs.expected_outputs import ExpectedOutputs
-from zlb.workspace.outputs.output_files import digest_outputs, write_outputs
+from zlb.workspace.outputs.output_files import digest_outputs
 
 
 @pytest.fixture(autouse=True)
@@ -303,7 +304,7 @@ def test_a_killed_delivery_leaves_no_draft_above_the_directories_that_it_made():
 
 def test_a_call_without_a_project_cannot_delete():
     with pytest.raises(ValueError, match="has no project"):
-        write_outputs(run_item("rm a"), ".", ["**"], lambda: True)
+        deliver_declared(run_item("rm a"), ".", ["**"])
 
 
 def test_verification_compares_the_targets_of_links():

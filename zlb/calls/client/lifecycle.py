@@ -391,26 +391,30 @@ class Call(ABC):
 
     def _store_files(self, container: bytes | Blob, has_failed: bool, is_wanted: Callable[[], bool]) -> Blob:
         """Return the results without the files."""
-        from zlb.workspace.outputs.receiver import Receiver
+        from zlb.workspace.outputs.receiver import (
+            ArrivedAttempt,
+            OutputDestination,
+            choose_scope,
+            write_outputs,
+        )
 
         options = self._spec.options
         whole = Blob(container) if isinstance(container, bytes) else container
         if options.hold_files:
             results, self.outputs = options.hold_files(whole, has_failed)
             return results
-        receiver = Receiver(
+        attempt = ArrivedAttempt(
+            whole, has_failed, is_verified=self._poll is not None, item=self._name_item()
+        )
+        destination = OutputDestination(
             self._directory or os.getcwd(),
-            self._patterns,
-            options.project_root,
+            choose_scope(self._patterns, options.project_root, options.project_parts),
             options.spool,
             options.keeps_failed_outputs,
-            is_verified=self._poll is not None,
-            open_recorder=options.open_recorder or self._queue.open_recorder,
-            item=self._name_item(),
-            project_parts=options.project_parts,
+            options.open_recorder or self._queue.open_recorder,
         )
         may_deliver = is_wanted if has_failed else partial(self._begin_delivery, is_wanted)
-        results, self.outputs = receiver.receive(whole, has_failed, may_deliver)
+        results, self.outputs = write_outputs(attempt, destination, may_deliver)
         return results
 
     def _write_outputs(self, batch: Batch, end: Returned) -> None:

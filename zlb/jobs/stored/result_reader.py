@@ -21,7 +21,7 @@ from zlb.store.blobs import Blob
 from zlb.store.buffers import open_source
 from zlb.workspace.outputs.expected_outputs import ExpectedOutputs
 from zlb.workspace.outputs.file_delivery import LateDelivery
-from zlb.workspace.outputs.receiver import Receiver
+from zlb.workspace.outputs.receiver import ArrivedAttempt, OutputDestination, choose_scope, write_outputs
 from zlb.workspace.outputs.spool import Spool
 from zlb.workspace.path_facts import ADDRESS_SUFFIX, COMMANDS_ADDRESS
 from zlb.workspace.project.path_comparison import PathComparison
@@ -112,18 +112,17 @@ class KeptResultReader:
         directory = self.destination.directory
         if not os.path.isdir(directory):
             raise OSError(f"its files belong in {directory}, so create that directory again")
-        receiver = Receiver(
+        attempt = ArrivedAttempt(
+            container, kept.has_failed_files, destination.is_verified, (kept.numbers[0], late.label), late
+        )
+        target = OutputDestination(
             directory,
-            patterns,
-            destination.project_root,
+            choose_scope(patterns, destination.project_root, destination.project_parts),
             self.spool if destination.spool else None,
             destination.keeps_failed_outputs,
-            destination.is_verified,
             late.open_recorder,
-            (kept.numbers[0], late.label),
-            destination.project_parts,
         )
-        _, written = receiver.receive(container, kept.has_failed_files, late=late)
+        _, written = write_outputs(attempt, target)
         shared = self._expected.find_shared(kept.numbers[0], written)
         names = [*written.names, *written.spooled]
         outputs = [describe_output(directory, name, name in shared, find_digest) for name in names]

@@ -109,7 +109,7 @@ class FileDelivery:
             self._late.claim(arrival.target for arrival in self._arrivals)
         for arrival in self._arrivals:
             self._store(arrival, to_local(arrival.row.name))
-        return Written(self._names, self._extended)
+        return Written(self._names, self._extended, receipt=self._changes.receipt)
 
     def _store(self, arrival: ArrivedFile, name: str) -> Path:
         """Return where the file is now. `name` is the user's for its target."""

@@ -191,7 +191,14 @@ class ProjectDelivery(FileDelivery):
             for row in self._modes:
                 self._change_mode(row)
             self._delete_all(self._deletions.keys() - swapped)
-        return Written(self._names, self._extended, (), self._deleted, self._others, is_compared=True)
+        return Written(
+            self._names,
+            self._extended,
+            deleted=self._deleted,
+            others=self._others,
+            is_compared=True,
+            receipt=self._changes.receipt,
+        )
 
     # -- new entries
 

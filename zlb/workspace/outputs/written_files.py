@@ -1,4 +1,4 @@
-"""The record of the output files that a call has delivered. `output_files.py` writes them."""
+"""The record of the output files that a call has delivered. `receiver.py` writes them."""
 
 from __future__ import annotations
 
