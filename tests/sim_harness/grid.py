@@ -322,6 +322,8 @@ class _Grid:
         known_hits = self.known_hits
         number = int(name[1:])
         lending = self.lendings[number]
+        if lending.share < 1 and self.checking.verify is Method.QUORUM:
+            self.checks.may_stall.add(name)
 
         def boot(incarnation: int, disk: list[Record], rng: random.Random) -> Node:
             rates = {record.kernel: record.per_s for record in disk if isinstance(record, Rate)}

@@ -3,7 +3,8 @@
 * Every hit is true and reported once, and each job ends as its rule says.
 * When a worker is told that its report is kept, the reported work is done in the ledger of the submitter, or waits for
   other results of a quorum. This is also true for subleases.
-* If nobody cheats, nobody is accused or banned.
+* If nobody cheats, nobody is accused or banned. Only a quorum may ban a throttled peer for lateness: its slots can
+  stand still for half a minute, and the job's last leases would go to it again and again.
 * Recovery is prompt, see `RecoveryChecks`.
 """
 
@@ -87,6 +88,8 @@ class GridChecks(WorldObserver):
         """The number of reports whose senders were told that they are kept."""
         self.subjobs: set[tuple[NodeId, str, int]] = set()
         """The leases that have reached a worker: who granted them, the job, and the id of the lease."""
+        self.may_stall: set[NodeId] = set()
+        """The throttled peers of a grid with a quorum."""
 
     def on_event(self, node: NodeId, event: Event) -> None:
         """Check one event of a node."""
@@ -97,8 +100,9 @@ class GridChecks(WorldObserver):
         match event:
             case WorkerAccused():
                 raise AssertionError(f"{node} accuses an honest worker: {event}")
-            case Notice(text):
-                assert BAN_NOTICE not in text, f"{node}: {text}"
+            case Notice(text) if BAN_NOTICE in text:
+                banned = text.split()[0]
+                assert banned in self.may_stall and "did not finish" in text, f"{node}: {text}"
 
     def on_message(self, machine: SimulatedMachine, src: NodeId, message: Message) -> None:
         """See `WorldObserver`."""

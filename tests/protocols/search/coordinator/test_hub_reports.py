@@ -25,29 +25,32 @@ def test_an_invented_team_makes_no_quorum(is_trusted):
     assert bool(bench.lease(A, team=(A, B))) == is_trusted
 
 
-@pytest.mark.parametrize(("team", "rounds"), [((), 1), ((A, C), 3)])
-def test_leases_of_a_hub_that_are_late_together_are_one_failure(team, rounds):
-    bench = Bench(Method.QUORUM, size=300, copies=2)
-    bench.core.supervisor.is_trusted_hub = lambda _: True
-    bench.work(B, want=3)
-    for _ in range(rounds):
-        assert len(bench.lease(A, want=3, team=team)) == 3
-        assert not bench.lease(C)
-        for _ in range(5):
-            bench.report(A, *map(bare, bench.workers[A].leases))
-            bench.pass_time(1)
-    assert "did not finish 3 subjobs" in bench.workers[A].banned
-
-
-@pytest.mark.parametrize(("neighbours", "is_banned"), [((A, C), False), ((A, B, C), True)])
-def test_late_worker_is_banned_only_if_the_quorum_can_spare_it(neighbours, is_banned):
-    bench = Bench(Method.QUORUM, size=300, copies=2)
-    bench.work(B, want=3)
-    assert len(bench.lease(A, want=3)) == 3
+def stall(bench, team=()):
+    """A takes three leases and only renews them, while C is idle."""
+    assert len(bench.lease(A, want=3, team=team)) == 3
     assert not bench.lease(C)
-    bench.core.supervisor.neighbours = dict.fromkeys(neighbours)
     for _ in range(5):
         bench.report(A, *map(bare, bench.workers[A].leases))
         bench.pass_time(1)
-    assert bench.workers[A].failures == 3
-    assert bool(bench.workers[A].banned) == is_banned
+    assert not bench.workers[A].leases
+
+
+@pytest.mark.parametrize("team", [(), (A, C)])
+def test_leases_that_are_late_together_are_one_failure(team):
+    bench = Bench(Method.QUORUM, size=300, copies=2)
+    bench.core.supervisor.is_trusted_hub = lambda _: True
+    bench.work(B, want=3)
+    for _ in range(3):
+        stall(bench, team)
+    assert not bench.lease(A, team=team)
+    assert bench.lease(C)
+
+
+@pytest.mark.parametrize(("neighbours", "gets_more"), [((A, C), True), ((A, B, C), False)])
+def test_late_worker_is_banned_only_if_the_quorum_can_spare_it(neighbours, gets_more):
+    bench = Bench(Method.QUORUM, size=300, copies=2)
+    bench.work(B, want=3)
+    bench.core.supervisor.neighbours = dict.fromkeys(neighbours)
+    for _ in range(3):
+        stall(bench)
+    assert bool(bench.lease(A)) == gets_more

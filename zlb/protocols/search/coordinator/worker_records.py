@@ -88,8 +88,8 @@ class WorkerRecord(Struct):
         return self.team or (self.node,)
 
     def add_late_lease(self, now: int, granted_at: int) -> None:
-        """Count a failure. One stalled subworker can hold up many leases of its hub, so together those are one."""
-        if not self.team or granted_at >= self.revoked_at:
+        """Count a failure. One stall delays all the leases that a worker holds, so together they count once."""
+        if granted_at >= self.revoked_at:
             self.failures += 1
             self.revoked_at = now
 
