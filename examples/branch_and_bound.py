@@ -7,8 +7,10 @@ import itertools
 import math
 import random
 import sys
+from contextlib import nullcontext
 
 import zlb
+from zlb.drivers.temporary_state import temporary_state
 
 draw = random.Random(1).random
 CITIES = [(1000 * draw(), 1000 * draw()) for _ in range(12)]
@@ -35,7 +37,8 @@ def search(start: tuple[int, ...]) -> tuple[float, int]:
 
 listen = sys.argv[1] if len(sys.argv) > 1 else None
 starts = [(0, *pair) for pair in itertools.permutations(range(1, len(CITIES)), 2)]
-with zlb.Grid() as grid:
+state = nullcontext() if listen else temporary_state()
+with state, zlb.Grid() as grid:
     for mode in ("alone", "sharing"):
         shortest, total = math.inf, 0
         with grid.feed("best", listen=listen) as feed:

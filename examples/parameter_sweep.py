@@ -1,10 +1,11 @@
 """Sweep two parameters of a ridge regression as a detached job, and read the results into pandas.
 
     python examples/parameter_sweep.py submit    # exits while the job goes on
-    zlb wait sweep.db                            # later
+    zlb wait sweep.db --state-dir sweep-state    # later
     python examples/parameter_sweep.py report
 
-A report before the job has ended shows the results so far.
+A report before the job has ended shows the results so far. The job runs on your cores, and is kept in ./sweep-state.
+`submit --grid` makes it a job of your own grid instead, which needs no --state-dir.
 """
 
 import sys
@@ -26,9 +27,9 @@ def evaluate(setting: tuple[int, float, int]) -> dict[str, float]:
     return {"degree": degree, "penalty": penalty, "error": np.mean((test @ weights - y[100:]) ** 2)}
 
 
-def submit() -> None:
+def submit(grid: zlb.Grid) -> None:
     settings = product([1, 3, 5], [0.001, 0.1, 10.0], range(4))
-    job = zlb.Grid().map(evaluate, settings, checkpoint="sweep.db", detach=True)
+    job = grid.map(evaluate, settings, checkpoint="sweep.db", detach=True)
     print(job.id)
 
 
@@ -43,7 +44,9 @@ def report() -> None:
 if __name__ == "__main__":
     match sys.argv[1:]:
         case ["submit"]:
-            submit()
+            submit(zlb.Grid(state_dir="sweep-state"))
+        case ["submit", "--grid"]:
+            submit(zlb.Grid())
         case ["report"]:
             report()
         case _:

@@ -6,7 +6,7 @@ import runpy
 import subprocess
 import sys
 import wave
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from statistics import mean
 
@@ -19,11 +19,16 @@ Run = Callable[..., str]
 
 
 @pytest.fixture
-def run(environment: dict[str, str], tmp_path: Path) -> Run:
-    """Run a command in `tmp_path` with zlb on the PATH, and return its output."""
+def run(environment: dict[str, str], tmp_path: Path) -> Iterator[Run]:
+    """Run a command in `tmp_path` with zlb on the PATH, and return its output. It must leave the user no job."""
     path = os.pathsep.join([str(Path(sys.executable).parent), environment["PATH"]])
-    env = environment | {"PATH": path, "ZLB_STATE_DIR": str(tmp_path / "state")}
-    return lambda *command: subprocess.check_output(command, cwd=tmp_path, env=env, text=True, timeout=240)
+    home = tmp_path / "home"
+    home.mkdir()
+    env = {name: value for name, value in environment.items() if not name.startswith(("ZLB_", "XDG_"))}
+    env |= {"PATH": path, "HOME": str(home)}
+    yield lambda *command: subprocess.check_output(command, cwd=tmp_path, env=env, text=True, timeout=240)
+    left = [file for file in home.rglob("*") if not file.is_dir()]
+    assert all("locks" in file.parts for file in left)  # by which all runs of an account share its cores
 
 
 def write_noise(path: Path) -> None:
@@ -53,7 +58,7 @@ def test_audio_is_converted_losslessly_and_once(root: Path, run: Run, tmp_path: 
 def test_sweep_reports_what_a_loop_computes(root: Path, run: Run) -> None:
     script = root / "examples/parameter_sweep.py"
     run(sys.executable, script, "submit")
-    run("zlb", "wait", "sweep.db")
+    run("zlb", "wait", "sweep.db", "--state-dir", "sweep-state")
     header, _, *rows = [line.split() for line in run(sys.executable, script, "report").splitlines()]
 
     evaluate = runpy.run_path(str(script))["evaluate"]

@@ -120,8 +120,8 @@ def test_peers_share_tasks_though_one_is_killed_and_one_stopped(
     assert last.startswith("80 tasks done by ") and last.endswith(" 0 lost") and " 1 peers" not in last
 
 
-def test_a_shared_bound_prunes_more_and_finds_the_same_tour(root, environment, tmp_path):
-    lines = run(root, environment | {"ZLB_STATE_DIR": str(tmp_path / "state")}, "branch_and_bound.py")
+def test_a_shared_bound_prunes_more_and_finds_the_same_tour(root, environment):
+    lines = run(root, environment, "branch_and_bound.py")
     alone, sharing = ([int(word) for word in line.split() if word.isdigit()] for line in lines)
     assert sharing[0] == alone[0]
     assert sharing[1] < alone[1]
