@@ -52,7 +52,9 @@ def test_python_takes_a_mask_and_counts_a_repeated_word_once(tmp_path):
     words.write_text("A-15\nA-15\nother\nC-47\n")
     with zlb.Grid(1) as grid:
         hits = grid.search("md5", mask="?u-?d?d", digests={A, bytes.fromhex(A), B})
-        assert sorted(hit.n for hit in hits) == [15, 247]
+        assert [(hit.n, hit.word) for hit in hits.result()] == [(15, "A-15"), (247, "C-47")]
+        (padded,) = grid.search("md5", prefix=b"A-", encoding="dec:2", digests=[A])
+        assert str(padded) == str(zlb.Hit(15, bytes.fromhex(A)))
         assert [hit.n for hit in grid.search("md5", words=words, digests=[A, B])] == [1, 4]
         assert [hit.n for hit in grid.search("md5", words=words, digests=[A, B], until="all")] == [1, 2, 4]
 

@@ -19,7 +19,7 @@ class KernelError(ValueError):
 class Hit(NamedTuple):
     """An integer `n` that solves the puzzle, and the `digest` that proves it.
 
-    In a search of a word list, `n` is the line number, and the hit also has a `word`.
+    In a search of a mask or a word list, the hit also has its text as `word`. For a list, `n` is the line number.
     """
 
     n: int

@@ -11,13 +11,13 @@ from zlb.core.errors import ZlbError
 from zlb.core.events import JobEnded
 from zlb.core.ids import JobId
 from zlb.core.limits import HITS_PER_JOB_MAX, INTEGERS_MAX
-from zlb.core.work import StopRule, is_named_task
+from zlb.core.work import Hit, StopRule, is_named_task
 from zlb.drivers.stop_token import StopToken
 from zlb.kernels import Kernel, load_kernel, register_kernel
 from zlb.kernels.hashes.encoding import read_encoding
 from zlb.kernels.hashes.registry import HASHES
 from zlb.membership.grid_target import GridTarget
-from zlb.search.job import Job, TaskJob, explain
+from zlb.search.job import HitMaker, Job, TaskJob, explain
 from zlb.search.puzzle_params import count_listed, normalize_params
 from zlb.search.request import SearchRequest, parse_verification
 from zlb.search.run import Listener, OpenSearch
@@ -132,4 +132,17 @@ def _run_in_background(search: OpenSearch, kind: type[J]) -> J:
             return search.run(on_event, stop)
 
     request = search.request
-    return kind(request.job.id, request.size, run, outlives_us=bool(request.target.trackers))
+    outlives_us = bool(request.target.trackers)
+    return kind(request.job.id, request.size, run, outlives_us, _choose_hit_maker(request))
+
+
+def _choose_hit_maker(request: SearchRequest) -> HitMaker:
+    """The hits of a mask have their text. Those of other encodings do not, because programs rely on how they print."""
+    if not request.hashes:
+        return Hit
+    encoding = read_encoding(request.encoding)
+    if not encoding.places:
+        return Hit
+    from zlb.search.word_search import WordHit
+
+    return lambda n, digest: WordHit(n, digest, str(encoding.spell(n)))

@@ -27,6 +27,7 @@ from zlb.progress import notebook_bar
 
 Run = Callable[[Callable[[Event], None], StopToken], JobEnded | None]
 """Blocks until a job has ended, and calls back with its events. It returns None if it stops following before."""
+HitMaker = Callable[[int, bytes], Hit]
 
 
 class Progress(NamedTuple):
@@ -73,7 +74,10 @@ class Job:
     It goes on until it has ended, also after its grid was closed. At trackers it also outlives this program.
     """
 
-    def __init__(self, job: JobId, size: int, run: Run, outlives_us: bool = False) -> None:
+    def __init__(
+        self, job: JobId, size: int, run: Run, outlives_us: bool = False, make_hit: HitMaker = Hit
+    ) -> None:
+        self._make_hit = make_hit
         self.id: str = job
         self._hits: list[Hit] = []
         self._changed = threading.Condition()
@@ -202,9 +206,6 @@ class Job:
             callbacks = self._callbacks
         for callback in callbacks:
             callback()
-
-    def _make_hit(self, n: int, digest: bytes) -> Hit:
-        return Hit(n, digest)
 
     def _on_event(self, event: Event) -> None:
         match event:

@@ -36,7 +36,7 @@ log = logging.getLogger(__name__)
 
 
 class WordHit(Hit):
-    """A line of a list whose `word` is a hit, with its digest. `n` counts lines from 1. It prints as the word."""
+    """A hit with its text, as which it prints: a candidate of a mask, or line `n` of a list, counted from 1."""
 
     __module__ = "zlb.api.word_search"  # where a peer of any release finds it when unpickling
     word: str
@@ -148,11 +148,10 @@ class WordJob(Job):
     """A search for words. Its hits are `WordHit`s."""
 
     def __init__(self, search: WordSearch) -> None:
-        self._words = search.words
-        super().__init__(search.id, search.lines, search)
+        def make_hit(n: int, digest: bytes) -> Hit:
+            return WordHit(n, digest, search.words[n])
 
-    def _make_hit(self, n: int, digest: bytes) -> Hit:
-        return WordHit(n, digest, self._words[n])
+        super().__init__(search.id, search.lines, search, make_hit=make_hit)
 
 
 def start_word_search(
