@@ -60,7 +60,7 @@ GROUPS = {
         Case("md5", {"difficulty": 5, "encoding": "hex", "match": "leading"}, 2**64 - 2500),
         Case("md5", {"at_least": b"\xf8" + bytes(15), "encoding": "[a-z]:4-6"}, 26**4 + 26**5 - 1000),
         Case("md5", {"digest": "?a...7", "encoding": "u64le", "prefix": b"p" * 126}, 2**32 - 1000),
-        Case("md5", {"difficulty": 4, "times": 4, "suffix": b"s" * 130}),
+        Case("md5", {"difficulty": 4, "times": 7, "suffix": b"s" * 130}),
         Case("md5", ONE_DIGEST | {"encoding": "[a-z]:7"}, 26**3 * 676 * 5 - 9000, 20000, is_wide=True),
         Case("sha1", {"difficulty": 5, "prefix": b"p" * 57}, is_wide=True),
         Case("sha1", ONE_DIGEST),
@@ -76,7 +76,7 @@ GROUPS = {
     "puzzles": [
         Case("md5", LIST | MASK | {"then": "hex,md5"}, is_wide=True),
         Case("sha1", ONE_DIGEST | MASK | {"then": "sha512"}),
-        Case("blake2b-160", LIST | {"times": 3, "then": "hex,sha1"}),
+        Case("blake2b-160", LIST | {"times": 6, "then": "hex,sha1"}),
         Case("md5", ONE_DIGEST | {"then": "hex,sha256"}, is_nvidia=True),
     ],
     "small": [

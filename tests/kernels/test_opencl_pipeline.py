@@ -250,3 +250,25 @@ def test_the_proof_of_the_next_loop_is_not_charged_to_a_launch(device, monkeypat
     run = RangeRun(make_search(), START - 200, START + 200, 4096)
     Pipeline(device).finish(run)
     assert run.busy_s == pytest.approx(0.04, abs=0.015)
+
+
+def test_a_costly_puzzle_has_results_before_anything_is_compiled(device):
+    costly = make_search(times=1000, difficulty=2)
+    short = RangeRun(costly, 900, 940, 100)
+    assert short.done < short.stop, "it can be stopped meanwhile"
+    line = Pipeline(device)
+    line.runs += [short, RangeRun(costly, START, START + 1, 1)]
+    while not line.advance():
+        pass
+    assert [hit.n for hit in short.found.hits] == list(filter(costly.puzzle.check, range(900, 940)))
+    assert not device.counts
+
+
+def test_a_proof_runs_the_same_kernel_with_few_repeats():
+    costly = make_search(times=1000, difficulty=60)
+    order = costly.make_order(range(START, START + 9), (), lambda loop: 9)
+    proof = next(costly.list_proofs(order))
+    assert proof.loop.shape == order.loop.shape
+    assert (proof.loop.chain.hash_count, order.loop.chain.hash_count) == (4, 1000)
+    checked = dict(costly.check(proof, [n - proof.integers.start for n in set(proof.planted)]))
+    assert list(checked.values()) == make_search(times=4, difficulty=60).puzzle.digests(checked)

@@ -54,9 +54,8 @@ class RangeRun:
         self.stop = stop
         self.patterns = patterns
         self.findings = Findings(hits_max, [[] for _ in patterns])
-        started = time.perf_counter()
-        self.done = self.launched = search.search_short_numbers(range(start, stop), patterns, self.findings)
-        self.busy_s = time.perf_counter() - started
+        self.done = self.launched = start
+        self.busy_s = 0.0
         """How long it has had the device, without the time to compile."""
         self.host_s = 0.0
         """The CPU time of this process meanwhile."""
@@ -65,6 +64,17 @@ class RangeRun:
         self.count_max = COUNT_MAX
         """It is halved when the records of a launch do not fit."""
         self.is_stopped = False
+        self.advance_on_host()
+
+    def advance_on_host(self) -> bool:
+        """Let hashlib test some of the next integers, if they are too few to compile for. Return whether it did."""
+        if self.launched > self.done:  # the device has taken over
+            return False
+        rest = range(self.done, self.stop)
+        started = time.perf_counter()
+        self.done = self.launched = self.search.search_short_numbers(rest, self.patterns, self.findings)
+        self.busy_s += time.perf_counter() - started
+        return self.done > rest.start
 
     @property
     def is_over(self) -> bool:
@@ -131,7 +141,7 @@ class Pipeline:
         over = [run for run in self.runs if run.is_over]
         for run in over:
             self.runs.remove(run)
-        self._fill()
+        self._fill(may_compile=not over)  # the owner should not wait seconds for these results
         return over
 
     def finish(self, run: RangeRun) -> Found:
@@ -143,13 +153,15 @@ class Pipeline:
         self.runs = waiting
         return run.found
 
-    def _fill(self) -> None:
+    def _fill(self, may_compile: bool) -> None:
         for run in self.runs:
+            if run.advance_on_host():
+                return
             while len(self._flights) < IN_FLIGHT and run.launched < run.stop:
                 integers = range(run.launched, min(run.stop, run.launched + run.count_max))
                 order = run.search.make_order(integers, run.patterns, self._find_size)
                 if order.loop not in self._proven:
-                    if self._flights:  # their ends could not be timed meanwhile
+                    if self._flights or not may_compile:  # launches could not be timed meanwhile
                         return
                     self._prove(run.search, order)
                 self._enqueue(run, order)

@@ -16,9 +16,10 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-import numpy as np
+from msgspec.structs import replace
 
 from zlb.kernels.hashes.early_reject import can_gain
+from zlb.kernels.hashes.loop_proof import GO_ON, REPEATS_MAX
 from zlb.kernels.hashes.matching import NOWHERE
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.hashes.search import FEW, Findings, HashSearch, Segment
@@ -36,8 +37,9 @@ PROOF_LAUNCHES = 4
 LISTED_SHARE = 2.0**-31
 """The share of all integers that pass `digest_filter`, for each listed digest."""
 LAYOUTS_MAX = 64
-GO_ON = np.zeros(1, np.uint8)
-"""A stop flag that is never set."""
+HOST_FACTOR = 16
+"""A driver takes seconds to compile a loop. So hashlib gets this many times the bytes that it gets on the CPU, which
+is at most about a second of work."""
 
 
 class Order(NamedTuple):
@@ -71,13 +73,19 @@ class DeviceSearch(HashSearch):
         self._rng = random.Random()
 
     def search_short_numbers(self, integers: range, patterns: Sequence[Pattern], found: Findings) -> int:
-        """Let hashlib test the first integers, as far as they are too few to compile for. Return the next one."""
+        """Let hashlib test the first integers, as far as they are too few to compile for. Return the next one.
+
+        It returns after a few milliseconds, so that a costly puzzle can be stopped.
+        """
         start = integers.start
-        for segment in self._split_range(start, integers.stop):
-            if self.puzzle.versions or self.puzzle.encoding.count_values(segment.key) > min(FEW, self._few):
+        stop = min(integers.stop, start + self._slice)
+        few = min(FEW, HOST_FACTOR * self._few)
+        for segment in self._split_range(start, stop):
+            if self.puzzle.versions or self.puzzle.encoding.count_values(segment.key) > few:
                 break
             end = self._to_integer(segment, segment.end)
             start = self._search_by_hashlib(range(start, end), GO_ON, patterns, found)
+            self._on_progress()
             if found.is_enough:
                 break
         return start
@@ -101,7 +109,7 @@ class DeviceSearch(HashSearch):
         if digest is not None and rejects_early:
             return Order(loop, segment.base, some, digest, ())
         canary = self._rng.choice(some)
-        tests.append(Pattern(ALL_BITS, self.sampled_word(self._hash(canary))))
+        tests.append(Pattern(ALL_BITS, self.sampled_word(self._hash(loop, canary))))
         return Order(loop, segment.base, some, tests, (canary,))
 
     def make_canary(self, order: Order) -> Order:
@@ -111,8 +119,14 @@ class DeviceSearch(HashSearch):
         return self._plant(order, some, self._rng.choices(some, k=TESTS))
 
     def list_proofs(self, order: Order) -> Iterator[Order]:
-        """Describe the launches that prove a loop. They lie all over its layout, with digests at their ends too."""
+        """Describe the launches that prove a loop. They lie all over its layout, with digests at their ends too.
+
+        The number of repeats is an argument of the kernel, so a few prove its code. Canaries check the full number.
+        """
         shape = order.loop.shape
+        if self._chain.repeats > REPEATS_MAX:
+            short_chain = replace(self._chain, repeats=REPEATS_MAX)
+            order = order._replace(loop=DeviceLoop(order.loop.layout, short_chain, self._test, shape))
         capacity = order.loop.layout.capacity * shape.versions
         capacity = min(capacity, self.puzzle.capacity - order.base)
         lowest = order.base
@@ -152,7 +166,7 @@ class DeviceSearch(HashSearch):
         tests = order.tests
         if isinstance(tests, bytes):
             tests = [Pattern(ALL_BITS, self.sampled_word(tests))]
-        checked = [(n, self._hash(n)) for n in numbers]
+        checked = [(n, self._hash(order.loop, n)) for n in numbers]
         for n, digest in checked:
             word = self.sampled_word(digest)
             matches = any(word & pattern.mask == pattern.value for pattern in tests)
@@ -163,18 +177,22 @@ class DeviceSearch(HashSearch):
     def _plant(self, order: Order, integers: range, planted: Sequence[int]) -> Order:
         """Let each test of a loop look for one of `planted`."""
         if order.loop.shape.rejects_early:
-            return order._replace(integers=integers, tests=self._hash(planted[0]), planted=(planted[0],))
-        tests = [Pattern(PROOF_MASK, self.sampled_word(self._hash(n)) & PROOF_MASK) for n in planted]
+            digest = self._hash(order.loop, planted[0])
+            return order._replace(integers=integers, tests=digest, planted=(planted[0],))
+        words = [self.sampled_word(self._hash(order.loop, n)) for n in planted]
+        tests = [Pattern(PROOF_MASK, word & PROOF_MASK) for word in words]
         return order._replace(integers=integers, tests=tests, planted=tuple(planted))
 
     def _plant_in_filter(self, order: Order, integers: range, planted: Sequence[int]) -> Order:
         """Give the same kernel a filter that lists `planted`, and no patterns."""
-        test = self._test._replace(listed=frozenset(self.sampled_word(self._hash(n)) for n in planted))
-        loop = DeviceLoop(order.loop.layout, self._chain, test, order.loop.shape)
+        words = frozenset(self.sampled_word(self._hash(order.loop, n)) for n in planted)
+        test = self._test._replace(listed=words)
+        loop = DeviceLoop(order.loop.layout, order.loop.chain, test, order.loop.shape)
         return Order(loop, order.base, integers, (), tuple(planted))
 
-    def _hash(self, n: int) -> bytes:
-        (digest,) = self.puzzle.digests((n,))
+    def _hash(self, loop: DeviceLoop, n: int) -> bytes:
+        """Return the digest that `loop` should compute, whose chain may be a proof's shorter one."""
+        (digest,) = replace(self.puzzle, chain=loop.chain).digests((n,))
         self._on_progress()
         return digest
 
