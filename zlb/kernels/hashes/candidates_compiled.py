@@ -173,4 +173,7 @@ def find_shift(function: HashFunction, test: WordTest) -> int:
     """Return at which bit of the hash function's word the tested 32 bits begin."""
     if function.word_bits == 32:
         return 0
-    return 32 * (test.word % 2 ^ (function.byteorder == "big"))
+    is_first_half = test.word % 2 == 0
+    if function.byteorder == "big":
+        return 32 if is_first_half else 0
+    return 0 if is_first_half else 32

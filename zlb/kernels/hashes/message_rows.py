@@ -230,7 +230,9 @@ def count_low_digits(
     in_last_block = (prefix_bytes + digits) % block_bytes or block_bytes
     in_first_block = block_bytes - prefix_bytes % block_bytes
     within = min(low, in_first_block if encoding.little else in_last_block)
-    return within if encoding.count_values(within) >= min(ROW_MIN, encoding.count_values(low)) else low
+    # Digits within one block are cheaper, unless that makes the rows too short.
+    shortest_row = min(ROW_MIN, encoding.count_values(low))
+    return within if encoding.count_values(within) >= shortest_row else low
 
 
 def column_words(at: int, low: int, word_bytes: int) -> tuple[int, ...]:

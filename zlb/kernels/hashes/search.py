@@ -109,10 +109,10 @@ class HashSearch:
         compute_midstate(self._function, puzzle.prefix[:whole_blocks])
         self._implementation = cpu_variants.read_environment()
         """HASHLIB, NUMBA or the name of a CPU variant; None for the fastest one."""
-        only_sha256 = self._implementation == cpu_variants.NUMBA or (
-            self._implementation in VARIANTS and VARIANTS[self._implementation].sha
-        )
-        if only_sha256 and not chain.is_only_sha256:
+        only_sha256 = self._implementation == cpu_variants.NUMBA
+        if self._implementation in VARIANTS:
+            only_sha256 = bool(VARIANTS[self._implementation].sha)
+        if self._implementation and only_sha256 and not chain.is_only_sha256:
             warn_of_fallback(self._implementation, "SHA-256", chain.name)
             self._implementation = None
         elif self._implementation == cpu_variants.NUMBA and self._test.listed:
@@ -240,15 +240,15 @@ class HashSearch:
             self.hashed_s += seconds
             finders.record_call(finder, candidates.stopped_at - at, seconds)
             base = self._to_integer(segment, rows.base)
-            rule, *others = (
+            possible_hits, *sampled = (
                 [n for offset in passed if (n := base + offset) in integers] for passed in candidates.passed
             )
-            for some, passed in zip(found.samples, others, strict=True):
-                some += passed
-            for first in range(0, len(rule), self._slice):
+            for samples, new in zip(found.samples, sampled, strict=True):
+                samples += new
+            for first in range(0, len(possible_hits), self._slice):
                 if stop_flag[0]:
-                    return rule[first]
-                found.hits += self._confirm(rule[first : first + self._slice])
+                    return possible_hits[first]
+                found.hits += self._confirm(possible_hits[first : first + self._slice])
                 if found.is_enough:
                     return found.hits[found.hits_max - 1].n + 1
             at = candidates.stopped_at

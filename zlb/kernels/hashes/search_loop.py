@@ -131,7 +131,7 @@ class LoopSpec(Struct, frozen=True):
     @property
     def first_block_passes(self) -> tuple[range, ...]:
         """The rounds of the first block, by pass. A block can be split only if its schedule is looked up."""
-        if self.looks_up_schedule and self.variant.name in ("avx2", "avx512"):
+        if self.looks_up_schedule and self.variant.lanes >= 8:  # AVX2 and AVX-512
             return SHA1_PASSES
         return (range(len(self.function.constants)),)
 
@@ -165,7 +165,9 @@ class LoopSpec(Struct, frozen=True):
     @property
     def step(self) -> int:
         """The number of integers in a group."""
-        return self.lanes * (self.streams if self.versions == 1 else 1)
+        if self.versions > 1:  # the streams hash the same nonces
+            return self.lanes
+        return self.lanes * self.streams
 
     @property
     def batch_groups(self) -> int:

@@ -74,11 +74,10 @@ def try_by_turns(trials: Sequence[Callable[[], float]]) -> list[float]:
 def _make_trial(function: HashFunction, variant: CpuVariant) -> Callable[[], float]:
     """Return a function that searches `COUNT` numbers and returns the CPU time that it took, in seconds."""
     layout = Layout(function, [b""], ENCODINGS["dec"], len(str(FIRST)), b"")
-    finder, rows = (
-        CompiledFinder(layout, read_chain(function.name), variant),
-        layout.rows(FIRST, FIRST + COUNT),
-    )
-    no_hits, go_on = WordTest(function.digest_words - 1, "little", Pattern(0, 1)), np.zeros(1, np.uint8)
+    finder = CompiledFinder(layout, read_chain(function.name), variant)
+    rows = layout.rows(FIRST, FIRST + COUNT)
+    no_hits = WordTest(function.digest_words - 1, "little", Pattern(0, 1))
+    go_on = np.zeros(1, np.uint8)
 
     def trial() -> float:
         started = cpu_clock()
