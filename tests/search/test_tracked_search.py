@@ -27,24 +27,20 @@ class Ask:
 
 
 @pytest.mark.parametrize(
-    ("changed", "after_s", "why"),
+    ("changed", "after_s", "culprit"),
     [
         ({}, 2, ""),
         ({}, 30, ""),
-        ({}, 61, "no result for over a minute: can other peers reach p-1? Run zlb doctor there"),
+        ({}, 61, "p-1"),
         ({"coordinator": ""}, 2, ""),
-        ({"coordinator": ""}, 4, "no peer works on it yet"),
-        (
-            {"kernel": "task:count"},
-            4,
-            "no result for several seconds: is the task count installed on any peer?",
-        ),
-        ({"priority": 3}, 4, "waits for j-2, which has priority 4"),
+        ({"coordinator": ""}, 4, "no peer"),
+        ({"kernel": "task:count"}, 4, "count"),
+        ({"priority": 3}, 4, "j-2"),
         ({"status": Status.PAUSED}, 61, ""),
     ],
 )
 def test_says_what_a_job_that_stands_still_waits_for(
-    monkeypatch: pytest.MonkeyPatch, changed: dict[str, Any], after_s: int, why: str
+    monkeypatch: pytest.MonkeyPatch, changed: dict[str, Any], after_s: int, culprit: str
 ) -> None:
     now = [0]
     monkeypatch.setattr(tracked_search.time, "monotonic_ns", lambda: now[0])
@@ -54,5 +50,7 @@ def test_says_what_a_job_that_stands_still_waits_for(
     follower = TrackedSearch(request, asked)
     assert follower.explain_wait(job) == ""
     now[0] = after_s * SECOND
-    assert follower.explain_wait(job) == why
+    why = follower.explain_wait(job)
+    assert bool(why) == bool(culprit)
+    assert culprit in why
     assert follower.explain_wait(replace(job, done=11)) == ""

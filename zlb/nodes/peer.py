@@ -625,9 +625,8 @@ class Peer(MonitoredNode):
             self._deliver_own(now)
         if self._stop_at == NEVER or self._stopped:
             return
-        if now < self._stop_at and not (
-            self.worker.drained and self.calls.drained and self.coordinators.drained
-        ):
+        is_drained = self.worker.drained and self.calls.drained and self.coordinators.drained
+        if now < self._stop_at and not is_drained:
             return
         if now < self._stop_at and self.registration.roster is not None and self._leaving >= 0:
             if not self._leaving:

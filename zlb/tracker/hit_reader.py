@@ -53,7 +53,9 @@ class HitReader:
         # The id is read after the answer, so a change may also have come between the two. Reading anew covers both.
         self.cluster_id = trackers.cluster_id
         has_new_id = bool(before) and before != self.cluster_id
-        if has_new_id or view.line.hits < len(self._listed) or any(n in self._listed for n, _ in view.hits):
+        has_lost_hits = view.line.hits < len(self._listed)
+        repeats_hits = any(n in self._listed for n, _ in view.hits)
+        if has_new_id or has_lost_hits or repeats_hits:
             self._listed.clear()
             return HitPage(view.line, [], is_last=False, is_after_restore=True)
         new_hits = [(n, digest) for n, digest in view.hits if n not in self._delivered]

@@ -202,7 +202,8 @@ class Trackers:
             raise self._failure() from None
         while (now := time.monotonic_ns()) < by and not self._pointless(now):
             progress_at = self._client.tracker_client.progress_at
-            by, delayed_at = max(by, progress_at + self.patience_ns), max(delayed_at, progress_at + DELAY_NS)
+            by = max(by, progress_at + self.patience_ns)
+            delayed_at = max(delayed_at, progress_at + DELAY_NS)
             if now >= delayed_at and self.linked and not self._delayed:
                 self._delayed = True
                 self.on_delay(f"waiting for the trackers: {self._failure()}")
@@ -227,8 +228,10 @@ class Trackers:
         """Return whether no answer will come, or the caller wants none any more."""
         if self.unwanted() or self._thread.failure is not None or self.is_denied:
             return True
+        if self.linked:
+            return False
         all_strange = len(self._strangers) >= len(self.endpoints)
-        return not self.linked and (all_strange or now >= self._connect_by)
+        return all_strange or now >= self._connect_by
 
     def _failure(self) -> BaseException:
         """Why there is no answer."""

@@ -115,8 +115,12 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
     """Return what is to be searched, and a warning if it is probably not what the user meant. See `place_request`."""
     kernel, name, params = choose_kernel(flags)
     ranges, overlapped = merge(flags.range or (choose_default_span(params, isinstance(kernel, HashKernel)),))
-    header = None if flags.header is None else Versions(flags.header[:NONCE_AT], flags.roll_version or 1)
-    spans = ranges if header is None or flags.roll_version is None else integer_spans(header, ranges)
+    header = None
+    spans = ranges
+    if flags.header is not None:
+        header = Versions(flags.header[:NONCE_AT], flags.roll_version or 1)
+        if flags.roll_version is not None:
+            spans = integer_spans(header, ranges)
     try:
         request = SearchRequest.create(target, name, params, spans)
         tries = request.tests_per_hit
@@ -224,7 +228,11 @@ def choose_stop_rule(flags: SubmitFlags, is_short: bool, listed: int) -> tuple[S
         return StopRule.COUNT, listed
     if flags.all:
         return StopRule.ALL, 0
-    return (StopRule.LOWEST if flags.lowest or (is_short and not flags.first) else StopRule.FIRST), 1
+    if flags.lowest:
+        return StopRule.LOWEST, 1
+    if is_short and not flags.first:
+        return StopRule.LOWEST, 1
+    return StopRule.FIRST, 1
 
 
 def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:

@@ -241,9 +241,11 @@ def _shown(entry: JobEntry) -> dict[int, bytes]:
     """The hits that are results: no more than were asked for, though more were found; of a search for the lowest only
     the last, and only when it is proven to be so."""
     rule, wanted = entry.spec.rule, entry.spec.hits_wanted
-    if rule is StopRule.ALL or (rule is not StopRule.LOWEST and len(entry.hits) <= wanted):
+    if rule is StopRule.ALL:
         return entry.hits
     if rule is not StopRule.LOWEST:
+        if len(entry.hits) <= wanted:
+            return entry.hits
         return dict(islice(entry.hits.items(), wanted))
     lowest = _lowest(entry)
     return dict([lowest]) if lowest is not None and entry.status is Status.FOUND else {}

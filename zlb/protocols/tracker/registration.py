@@ -110,8 +110,10 @@ class Registration(Core):
         return self.flush()
 
     def _builds_on(self, version: int, changes: Roster, src: NodeId | None) -> bool:
-        """Changes since an earlier version cover only those later versions that their own sender has made."""
-        return changes.since == version or (changes.since < version and src == self._roster_source)
+        """Return whether `changes` apply to our `version`. Those since an older one do if the same tracker sent it."""
+        if changes.since == version:
+            return True
+        return changes.since < version and src == self._roster_source
 
     def _keep_contacts(self) -> bool:
         """Save whom to dial after a restart. Return whether that has changed."""

@@ -116,7 +116,7 @@ class RosterService(Subcore):
         elif heartbeat.version != self.registry.version:
             self._history.add(make_roster(self.registry, self._may_coordinate))
             self._tell([src])
-        if self.replica.known_leader is not None:  # else nobody hears of it, and it had better go elsewhere
+        if self.replica.known_leader is not None:  # without an ack, the peer tries another tracker
             self._send(src, HeartbeatAck(self.registry.version, self._sampler.draw(now)))
 
     def _locate(self, peer: NodeId, listen: str) -> str:

@@ -100,7 +100,7 @@ def test_a_job_whose_hits_cannot_be_checked_here_fails() -> None:
     assert assigned.core.jobs == []
 
 
-def test_a_complaint_as_long_as_a_novel_ends_the_job_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_overlong_error_still_fails_the_job(monkeypatch: pytest.MonkeyPatch) -> None:
     assigned = Office()
     monkeypatch.setattr(assigned.core, "_checker", lambda *_about: "x" * 5000)
     assigned.begin(kernel="other")

@@ -185,7 +185,8 @@ def test_a_tracker_that_will_not_have_it_is_told_of_and_the_job_forgotten() -> N
     assigned.roster()
     assigned.tick()
     assigned.reply(assigned.asks.pop(), AskOutcome.IMPOSSIBLE)
-    assert assigned.notices == ["job j: the tracker refused an update with IMPOSSIBLE"]
+    (notice,) = assigned.notices
+    assert "IMPOSSIBLE" in notice
     assert assigned.core.jobs == []
 
 

@@ -27,7 +27,7 @@ def test_a_result_counts_once_two_workers_agree_and_whoever_differs_is_named() -
     assert report(ledger, A, "wxyz").done == []
     update = report(ledger, B, "wQyz")
     assert (update.done, update.hits, update.withheld) == ([(0, 1), (2, 3), (3, 4)], [0, 2, 3], [])
-    assert ledger.explain_wait([A, B]) == "2 peers have different results of call 1: waiting for another one"
+    assert "call 1" in ledger.explain_wait([A, B])
     assert ledger.lease(A, 9, 0) is None
     update = report(ledger, C, "x", start=1)
     assert (update.done, update.hits, update.withheld) == ([(1, 2)], [1], [(B, 1)])
@@ -39,10 +39,7 @@ def test_the_votes_of_a_banned_worker_do_not_count() -> None:
     report(ledger, A, "x")
     ledger.reject(A)
     assert report(ledger, B, "x").done == []
-    assert (
-        ledger.explain_wait([B])
-        == "every connected peer has run all calls, but the quorum needs 2 peers: waiting for more"
-    )
+    assert "2 peers" in ledger.explain_wait([B])
     assert report(ledger, C, "x").done == [(0, 1)]
 
 

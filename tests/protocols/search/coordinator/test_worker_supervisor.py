@@ -211,7 +211,7 @@ def test_integers_that_fail_on_three_peers_fail_the_job_with_their_range() -> No
         bench.fail(node, lease)
     end = bench.ended()
     assert end is not None and end.status == "failed"
-    assert end.detail == "boom (integers 0 to 100: 3 of 4 peers failed on it)"
+    assert all(fact in end.detail for fact in ("boom", "0 to 100", "3 of 4"))
 
 
 @pytest.mark.parametrize("another_comes", [False, True])

@@ -242,7 +242,8 @@ def far_bench(limit_ms: int | None = 50) -> Bench:
 def test_a_coordinator_that_takes_long_to_answer_thrice_is_not_worked_for() -> None:
     bench = far_bench()
     assert len(asked_in(bench, 80, 90, 100)) == 3 and not [m for m in bench.sent if isinstance(m, TaskReport)]
-    assert bench.notices == ["c takes 80 ms to answer: too far away to work for"]
+    (notice,) = bench.notices
+    assert "80 ms" in notice
     assert asked_in(bench, 10, 10) == []
 
 

@@ -159,7 +159,9 @@ class SampleChecker:
         """Return the first integer that is no sample or out of place. Spot checks check dense samples."""
         before = -1
         for n in found:
-            if n <= before or n not in done or not (is_dense or self.is_sample(pattern, n)):
+            if n <= before or n not in done:
+                return n
+            if not is_dense and not self.is_sample(pattern, n):
                 return n
             before = n
         return None
