@@ -1,26 +1,13 @@
 """The life of a call in the submitter, from its pickled arguments to its result, for `submit` and `map` alike.
 
-A call can be cancelled by one thread while a second sends it and a third reports that its process has died. Flags for
-each of these would have to agree in every order of events, so a call has one state instead:
+A call must get exactly one outcome, although it may need several attempts, and may be cancelled at any moment. Runners
+start a batch at most once and never retry, so all of that is decided here. Read `call_states.py` first. When a batch
+ends, `Call._conclude` takes three steps:
 
-```
-                       ┌─────────── failed, and is repeated ──────────┐
-                       ▼                                              │
- WAITING ──────────► QUEUED ────────────► SENT ───────────────────────┴─────► ENDED
-    │  its futures     │   a runner takes   ├─ shutdown ──► WITHDRAWN ───────►  ▲
-    │  are done        │   its batch        └─ cancel ────► INTERRUPTED ─────►  │
-    └──────────────────┴──────────────── cancel, shutdown ──────────────────────┘
-```
+1. `_judge` records the attempt, and says how it has ended. `protocols/calls/attempts.py` has the rules for repeats.
+2. Under the lock, `choose_next_step` combines that with the call's state, and `TRANSITIONS` gives the new state.
+3. The step is carried out without the lock, because it may run the program's callbacks.
 
-Results that are data, those of volunteers and verified ones, pass through two more states:
-
-```
- SENT ──► UNCONFIRMED ──► SENT, to another machine ──► ... ──► ACCEPTED ──► ENDED
-   └───────────────────────────────────────────────────────────►  └─ its machine was banned meanwhile ──► UNCONFIRMED
-```
-
-Runners start a batch at most once, and never retry by themselves. `Call._conclude` records how each attempt has ended,
-and `protocols/calls/attempts.py` decides whether another follows.
 The short calls of a `map` share a batch and a `Call`; when anything goes wrong they are separated, so that retries
 and errors concern single calls. Calls with a timeout, a memory limit, cores or GPUs never share a batch.
 """
@@ -31,12 +18,26 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import CancelledError, Future
-from enum import Enum, auto
 from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeGuard
 
 from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.call_states import (
+    ACCEPTED,
+    ENDED,
+    INTERRUPTED,
+    QUEUED,
+    SENT,
+    TRANSITIONS,
+    UNCONFIRMED,
+    WAITING,
+    WITH_RUNNER,
+    BatchVerdict,
+    CallTrigger,
+    choose_answer_step,
+    choose_next_step,
+)
 from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.client.options import Options
 from zlb.calls.client.tally import format_error
@@ -94,29 +95,6 @@ class DiskFull(JobFailed):
     """The error that this process has no room for output files or results."""
 
 
-class CallState(Enum):
-    """The stage that a call has reached in the submitter."""
-
-    WAITING = auto()
-    """For the futures among its arguments. It takes no slot."""
-    QUEUED = auto()
-    SENT = auto()
-    """A runner has its batch. Only the runner knows for sure whether that has started."""
-    WITHDRAWN = auto()
-    """The runner was asked to return the batch. If it has started, it finishes and its result counts."""
-    INTERRUPTED = auto()
-    """The runner was asked to stop the batch. Whatever it reports is ignored."""
-    UNCONFIRMED = auto()
-    """Queued again, because the answers so far do not satisfy `verify`."""
-    ACCEPTED = auto()
-    """An answer counts. It waits for a spot check of its machine, or its files are being written."""
-    ENDED = auto()
-
-
-# Looking up a member of an Enum takes as long as a function call, and these are needed several times per call.
-WAITING, QUEUED, SENT, WITHDRAWN, INTERRUPTED, UNCONFIRMED, ACCEPTED, ENDED = CallState
-
-
 class CallSpec(NamedTuple):
     """What all calls of one `map`, or the one call of a `submit`, have in common."""
 
@@ -167,11 +145,11 @@ def may_prefetch(options: Options) -> bool:
     """
     if options.labels and has_alternatives(options.labels):
         return False
-    return (
-        options.retries > 0
-        and options.timeout is None
-        and not (options.memory or options.cores or options.gpus or options.tries > 1)
-    )
+    if options.retries <= 0 or options.tries > 1:
+        return False
+    if options.timeout is not None:
+        return False
+    return not (options.memory or options.cores or options.gpus)
 
 
 class Call(ABC):
@@ -181,20 +159,27 @@ class Call(ABC):
     """
 
     state = QUEUED
+    """Only `_advance` changes it."""
     history: History = ()
+    """The attempts that were repeated."""
     count = 1
     """How many calls of a `map` travel together."""
     where = ""
     """The peer of its latest attempt."""
     outputs = Written()
     is_delivering = False
-    """Whether the user's files have begun to change, so that a checkpoint needs its result. It ignores `cancel`."""
+    """Whether the user's files have begun to change, so that a checkpoint needs its result. It then ignores `cancel`.
+    This is no state, because the map still asks after the call has `ENDED`, until it has the result."""
     _batch: Batch | None = None
+    """Its present attempt, in the states `WITH_RUNNER`."""
     _files: tuple[Blob, ...] = ()
     _own_paths = Batch.own_paths
+    """See `BatchTerms` for these two."""
     _patterns: tuple[str, ...] = ()
     _directory = ""
+    """Its declared outputs, and where they go."""
     _poll: Poll | None = None
+    """The answers of the machines so far, if its result is verified."""
     _snapshots: Mapping[int, ResultSnapshot] = NO_SNAPSHOTS
     """For `_inputs`. A `map` takes none, as it reads its input only when it needs it."""
 
@@ -205,12 +190,33 @@ class Call(ABC):
         self._spec = spec
         self._arguments = arguments
         self._inputs = inputs
+        """The futures among its arguments, until their results have replaced them."""
         self._takes_files = bool(spec.options.spool or spec.options.hold_files)
+        """Whether its results may contain output files."""
         if spec.options.project_root:
             self._takes_files = True
             queue.open_output_writer()
         if spec.options.check:
             self._poll = spec.options.check.open_poll()
+
+    def validate_state(self) -> None:
+        """Assert the invariants that hold while no thread is inside this call. Only tests call this."""
+        state = self.state
+        has_batch = self._batch is not None
+        assert has_batch == (state in WITH_RUNNER), f"a call is {state}, and its batch is {self._batch}"
+        if has_batch:
+            assert not self._inputs, "a call was sent with futures among its arguments"
+        if state is WAITING:
+            assert not all(future.done() for future in self._inputs.values()), "a call waits for nothing"
+        if state is UNCONFIRMED:
+            assert self._poll is not None, "a call without `verify` waits for a confirmation"
+        if state is INTERRUPTED:
+            assert not self.is_delivering, "a call was interrupted while it changed the user's files"
+        if state is ENDED:
+            assert self._arguments is NO_ARGUMENTS, "a call has ended, and keeps its arguments"
+        assert count_retries_left(self.history, self._spec.options.retries) >= 0, (
+            "a call has too many retries"
+        )
 
     def add_files(self, files: CallFiles, directory: str) -> None:
         """Called before `start`. Outputs go to `directory`."""
@@ -266,23 +272,25 @@ class Call(ABC):
         options = self._spec.options
         is_choosy = options.cores or options.memory or options.gpus or options.labels
         if is_choosy and (why := self._queue.explain_misfit(options)):
-            if self._move(QUEUED, ENDED):
+            if self._move("fail"):
                 error = JobFailed(f"{self._describe()} was not run: {why}", why)
                 self._release()
                 self._on_failed(error)
         elif self._inputs:
-            self.state = WAITING
-            _InputWatcher(self._inputs.values(), self)
+            if self._move("await inputs"):
+                _InputWatcher(self._inputs.values(), self)
         else:
             self._enqueue(is_retry=False)
 
     def on_inputs_done(self) -> None:
-        if self._move(WAITING, QUEUED):
+        if self._move("inputs done"):
             self._enqueue(is_retry=False)
 
     def has_started(self) -> bool:
         batch = self._batch
-        return bool(self.history or self.where) or (batch is not None and batch.started)
+        if self.history or self.where:
+            return True
+        return batch is not None and batch.started
 
     def make_batch(self, expected_ns: float) -> Batch | None:
         """Return the next attempt; None if the call has ended instead. `expected_ns` is 0 if it is unknown."""
@@ -290,30 +298,28 @@ class Call(ABC):
             return None
         name, function, program, options, _ = self._spec
         history = self.history
-        cost_ns = (
-            int(expected_ns) + OVERHEAD_NS if expected_ns and not history and may_prefetch(options) else 0
-        )
-        batch = Batch(
-            program,
-            function,
-            self._arguments,
-            self._on_end,
-            options.memory,
-            0 if options.timeout is None else options.timeout_ns,
-            cost_ns,
-        )
+        cost_ns = 0
+        is_predictable = expected_ns and not history
+        if is_predictable and may_prefetch(options):
+            cost_ns = int(expected_ns) + OVERHEAD_NS
+        batch = Batch(program, function, self._arguments, self._on_end, options.memory, 0, cost_ns)
+        if options.timeout is not None:
+            batch.timeout_ns = options.timeout_ns
         batch.name = name
         batch.wait_s = options.wait
         if history:
+            batch.history = history
             batch.retries_left = count_retries_left(history, options.retries)
             batch.may_move = may_move(history, options.retries)
         else:
             batch.retries_left = options.retries
             batch.may_move = options.retries > 0
-        if history or options.cores or self._files or self.count > 1:  # a plain `submit` skips this
+        # A plain `submit` leaves all of the following at the defaults of the class.
+        if self.count > 1:
             batch.calls = self.count
+        if options.cores:
             batch.cores = options.cores
-            batch.history = history
+        if self._files:
             batch.files = self._files
             batch.own_paths = self._own_paths
         if options.gpus or options.labels:
@@ -326,65 +332,73 @@ class Call(ABC):
             batch.eligibility = poll.eligibility
             batch.is_silent = bool(poll.answers)
         with self._queue.state_lock:
-            if self.state is not QUEUED and self.state is not UNCONFIRMED:
+            if not self._advance("send"):
                 return None
-            self.state, self._batch = SENT, batch
+            self._batch = batch
         return batch
 
     def cancel(self, running: bool) -> None:
         """End the call if it has not started, and never retry it. With `running`, interrupt it otherwise."""
+        trigger: CallTrigger = "interrupt" if running else "withdraw"
         with self._queue.state_lock:
-            state, batch = self.state, self._batch
-            if state is ENDED or state is INTERRUPTED or self.is_delivering:
+            if self.is_delivering:
                 return
-            if state in (WITHDRAWN, ACCEPTED) and not running:
+            if not self._advance(trigger):
                 return
-            if batch is None:
-                self.state = ENDED
-            elif running:
-                self.state = INTERRUPTED
-            else:
-                self.state = WITHDRAWN
+            batch = self._batch
         if batch is None:
             self._release()
             self._on_cancelled()
         elif running or not batch.started:
             self._queue.stop(batch, running)
 
-    def _move(self, old: CallState, new: CallState) -> bool:
+    def _advance(self, trigger: CallTrigger) -> bool:
+        """Apply `TRANSITIONS`, and return whether the present state lists the trigger. The caller has the lock."""
+        state = TRANSITIONS[self.state].get(trigger)
+        if state is None:
+            return False
+        self.state = state
+        if state not in WITH_RUNNER:
+            self._batch = None
+        return True
+
+    def _move(self, trigger: CallTrigger) -> bool:
+        """Take the lock, and `_advance`."""
         with self._queue.state_lock:
-            if is_moved := self.state is old:
-                self.state = new
-        return is_moved
+            return self._advance(trigger)
 
     def _insert_inputs(self) -> bool:
         """Replace the futures by their results. If one has none, end the call in the same way."""
         try:
             self._arguments, modules = insert_results(self._arguments, self._inputs, self._snapshots)
-            self._inputs, self._snapshots = {}, NO_SNAPSHOTS
+            self._inputs = {}
+            self._snapshots = NO_SNAPSHOTS
             if modules:
                 program = self._queue.program.extend(self._spec.program, modules=modules)
                 self._spec = self._spec._replace(program=program)
         except CancelledError:
             self.cancel(running=False)
         except BaseException as error:  # noqa: BLE001 - the call fails like its argument
-            if self._move(QUEUED, ENDED):
+            if self._move("fail"):
                 self._release()
                 self._on_failed(error)
         return self.state is QUEUED
 
     def _on_end(self, batch: Batch, end: BatchEnd) -> None:
-        if (self._files or batch.program.setup.files) and (path := _find_damaged(batch)):
+        """Called in the runner's thread. Large data and files are passed on to the thread that writes outputs."""
+        has_input_files = self._files or batch.program.setup.files
+        is_data = batch.data or self._poll
+        if has_input_files and (path := _find_damaged(batch)):
             text = f"{path} has changed since {self._describe()} was submitted, and before it was read"
-            self._conclude(
-                batch, end, OSError(f"{text}: keep a large file unchanged until its calls have ended")
-            )
-        elif (batch.data or self._poll) and _has_results(end, batch):
-            if isinstance(batch.data.packed if batch.data else end.results, Blob):
+            error = OSError(f"{text}: keep a large file unchanged until its calls have ended")
+            self._conclude(batch, end, error)
+        elif is_data and _has_results(end, batch):
+            packed = batch.data.packed if batch.data else end.results
+            if isinstance(packed, Blob):
                 self._queue.open_output_writer().submit(partial(self._read_data, batch, end))
             else:
                 self._read_data(batch, end)
-        elif self._takes_files and _may_have_files(end, batch) and has_outputs(end.results):
+        elif self._takes_files and _has_files(end, batch):
             self._queue.open_output_writer().submit(partial(self._write_outputs, batch, end))
         else:
             self._conclude(batch, end)
@@ -428,9 +442,10 @@ class Call(ABC):
             self._conclude(batch, end._replace(results=results))
 
     def _explain_unstored(self, error: Exception) -> JobFailed:
-        is_full = isinstance(error, OSError) and error.errno in FULL_DISK_ERRORS
         text = f"the output files of {self._describe()} cannot be stored"
-        return DiskFull(f"{text} on this machine: {error}") if is_full else JobFailed(f"{text}: {error}")
+        if isinstance(error, OSError) and error.errno in FULL_DISK_ERRORS:
+            return DiskFull(f"{text} on this machine: {error}")
+        return JobFailed(f"{text}: {error}")
 
     def _read_answer(self, batch: Batch, end: Returned) -> PeerAnswer:
         from zlb.calls.client.answer_comparison import read_answer
@@ -447,42 +462,75 @@ class Call(ABC):
         self, batch: Batch, end: BatchEnd, error: Exception | None = None, answer: PeerAnswer | None = None
     ) -> None:
         """Decide what follows a batch. An `error` is a failure in this process, and `answer` its results as data."""
-        has_returned = _has_returned(batch, end, answer)
-        attempt = None
-        if not has_returned or self._spec.options.measures_memory:  # only a journal records a success
-            attempt = _record_attempt(batch, end, answer)
-        is_repeated = not (has_returned or error) and self._should_repeat(batch, end, attempt)
-        if attempt is not None:
-            self._queue.attempts.add(batch, attempt, is_repeated and self.state is SENT)
-            if self._spec.options.measures_memory:
-                self._note_attempt(batch, attempt, is_repeated)
-            if is_repeated:
-                self.history += (attempt,)
-        if (answer or self._poll) and not (is_repeated or error or type(end) is Recalled):
-            if answer or batch.where or (self._poll and self._poll.fallback):
+        verdict = self._judge(batch, end, error, answer)
+        where = batch.where
+        if error or batch.dropped_bytes:
+            where = ""  # no peer is to blame
+        with self._queue.state_lock:
+            step = choose_next_step(self.state, verdict, self.count)
+            self.where = where
+            self._advance(step)
+        match step:
+            case "deliver":
+                assert type(end) is Returned
+                self._on_returned(batch, end)
+            case "fail":
+                self._on_failed(error or self._explain_last(batch, end))
+            case "cancel":
+                self._on_cancelled()
+            case "separate":
+                self._separate()
+            case "retry":
+                self._enqueue(is_retry=True)
+                return
+            case "weigh":
                 self._weigh(batch, answer or self._make_failure(batch, end))
                 return
-            if self._poll and end == NONE_ELIGIBLE:
-                error = JobFailed(f"{self._describe()} cannot be verified: {self._poll.explain_deadlock()}")
-        is_own_fault = error or batch.dropped_bytes
-        with self._queue.state_lock:
-            state = self.state
-            self._batch = None
-            self.where = "" if is_own_fault else batch.where
-            self.state = QUEUED if is_repeated and state is SENT and self.count == 1 else ENDED
-        is_unwanted = state is WITHDRAWN if is_repeated else type(end) is Recalled
-        if state is INTERRUPTED or is_unwanted:
-            self._on_cancelled()
-        elif is_repeated and self.count == 1:
-            self._enqueue(is_retry=True)
-            return
-        elif is_repeated:
-            self._separate()
-        elif not error and type(end) is Returned and (has_returned or _has_results(end, batch)):
-            self._on_returned(batch, end)
-        else:
-            self._on_failed(error or self._explain(batch, end))
         self._release()
+
+    def _judge(
+        self, batch: Batch, end: BatchEnd, error: Exception | None, answer: PeerAnswer | None
+    ) -> BatchVerdict:
+        """Record an attempt, and return how it has ended."""
+        has_returned = _has_returned(batch, end, answer)
+        if not has_returned:
+            attempt = _record_attempt(batch, end, answer)
+            if error is None and self._should_repeat(batch, end, attempt):
+                self._log_attempt(batch, attempt, is_repeated=True)
+                return "repeatable"
+            self._log_attempt(batch, attempt, is_repeated=False)
+        elif self._spec.options.measures_memory:  # only a journal records a success
+            self._log_attempt(batch, _record_attempt(batch, end, answer), is_repeated=False)
+
+        if type(end) is Recalled:
+            return "recalled"
+        if error:
+            return "failed"
+        if answer:
+            return "unverified"
+        if poll := self._poll:
+            if batch.where:  # a machine's word that the call has crashed is an answer too
+                return "unverified"
+            if poll.fallback:  # no machine has run it, but the poll has an earlier answer to settle for
+                return "unverified"
+        if has_returned or _has_results(end, batch):
+            return "returned"
+        return "failed"
+
+    def _log_attempt(self, batch: Batch, attempt: AttemptRecord | None, is_repeated: bool) -> None:
+        if attempt is None:  # no call has started
+            return
+        self._queue.attempts.add(batch, attempt, is_repeated and self.state is SENT)
+        if self._spec.options.measures_memory:
+            self._note_attempt(batch, attempt, is_repeated)
+        if is_repeated:
+            self.history += (attempt,)
+
+    def _explain_last(self, batch: Batch, end: BatchEnd) -> BaseException:
+        """Return the error of the whole call, whereas `_explain` returns that of one attempt."""
+        if self._poll and end == NONE_ELIGIBLE:
+            return JobFailed(f"{self._describe()} cannot be verified: {self._poll.explain_deadlock()}")
+        return self._explain(batch, end)
 
     def _explain(self, batch: Batch, end: BatchEnd) -> BaseException:
         if batch.disk_error:
@@ -504,23 +552,24 @@ class Call(ABC):
     def _weigh(self, batch: Batch, answer: PeerAnswer) -> None:
         """Accept an answer that is data, or queue the call for another machine."""
         poll = self._poll
-        verdict = poll.add(answer) if poll and self.state is not INTERRUPTED else answer
+        confirmed: PeerAnswer | None = answer
+        if poll:
+            confirmed = poll.add(answer)  # it may be slow, so the call can be cancelled meanwhile
         with self._queue.state_lock:
-            state, self._batch, self.where = self.state, None, batch.where
-            is_cancelled = state is INTERRUPTED or (state is WITHDRAWN and verdict is None)
-            if is_cancelled:
-                self.state = ENDED
-            elif verdict is None:
-                self.state = UNCONFIRMED
-            else:
-                self.state = ACCEPTED
-        if is_cancelled:
-            self._on_cancelled()
-            self._release()
-        elif verdict is None:
-            self._enqueue(is_retry=True)
-        elif not (poll and poll.hold(verdict, partial(self._accept, verdict))):
-            self._accept(verdict)
+            step = choose_answer_step(self.state, is_confirmed=confirmed is not None)
+            self.where = batch.where
+            self._advance(step)
+        match step:
+            case "cancel":
+                self._on_cancelled()
+                self._release()
+            case "ask again":
+                self._enqueue(is_retry=True)
+            case "accept":
+                assert confirmed is not None
+                awaits_spot_check = poll and poll.hold(confirmed, partial(self._accept, confirmed))
+                if not awaits_spot_check:
+                    self._accept(confirmed)
 
     def _accept(self, answer: PeerAnswer) -> None:
         if answer.container:
@@ -533,7 +582,7 @@ class Call(ABC):
         error = None
         is_unchecked = bool(self._poll and self._poll.is_unchecked)
         if check and is_unchecked and check.referee.is_banned(answer.where):
-            if self._move(ACCEPTED, UNCONFIRMED):
+            if self._move("ask again"):
                 self._enqueue(is_retry=True)
             return
         reports = self._queue.reports
@@ -546,11 +595,12 @@ class Call(ABC):
                 self._store_files(answer.container, bool(answer.errors), lambda: self.state is ACCEPTED)
         except Exception as raised:  # noqa: BLE001 - the call fails
             error = self._explain_unstored(raised)
-        if self._move(ACCEPTED, ENDED):
-            if error:
+        if error:
+            if self._move("fail"):
                 self._on_failed(error)
-            else:
-                self._on_answered(answer, is_unchecked)
+                self._release()
+        elif self._move("deliver"):
+            self._on_answered(answer, is_unchecked)
             self._release()
 
     def _should_repeat(self, batch: Batch, end: BatchEnd, attempt: AttemptRecord | None) -> bool:
@@ -575,7 +625,9 @@ class Call(ABC):
     def _release(self) -> None:
         """Free the arguments, although a queue or a future among them may still refer to this call."""
         self._snapshots = NO_SNAPSHOTS
-        self._arguments, self._inputs, self._files = NO_ARGUMENTS, {}, ()
+        self._arguments = NO_ARGUMENTS
+        self._inputs = {}
+        self._files = ()
         if self._poll:
             self._poll.close()
 
@@ -605,7 +657,9 @@ def _has_results(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
 
 def _has_returned(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> bool:
     """Return whether all calls of an attempt have succeeded."""
-    if type(end) is not Returned or batch.expired or (answer and answer.errors):
+    if type(end) is not Returned or batch.expired:
+        return False
+    if answer and answer.errors:
         return False
     return not (end.failed or end.interrupted or end.load_failed or end.store_failed)
 
@@ -649,9 +703,13 @@ def _may_fit_alone(batch: Batch) -> bool:
     return has_files and batch.retries_left > 0 and not has_met_full_disk(batch.history)
 
 
-def _may_have_files(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
-    """A command that has timed out still returns its files."""
-    return type(end) is Returned and (not end.interrupted or batch.expired) and not batch.eligibility
+def _has_files(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
+    """Return whether there are output files to store now. Those of a verified call wait until it is `ACCEPTED`."""
+    if type(end) is not Returned or batch.eligibility:
+        return False
+    if end.interrupted and not batch.expired:  # a command that has timed out still returns its files
+        return False
+    return has_outputs(end.results)
 
 
 def _find_damaged(batch: Batch) -> str:
