@@ -111,8 +111,8 @@ def test_a_peer_that_cannot_fetch_a_python_gets_it_from_the_submitter(start_peer
         endpoint = start_peer("--slots", "1").endpoint
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "own"))
     monkeypatch.setenv("ZLB_CONDA_FORGE", (tmp_path / "channel").as_uri())
-    monkeypatch.setattr("zlb.calls.runners.peer_runner._store_environment", lambda state_dir: None)
-    monkeypatch.setattr("zlb.calls.runners.peer_runner.PYTHON", "3.12")
+    monkeypatch.setattr("zlb.calls.runners.peer_connection._store_environment", lambda state_dir: None)
+    monkeypatch.setattr("zlb.calls.runners.peer_connection.PYTHON", "3.12")
     with pytest.raises(zlb.Refused, match="this machine cannot send it"):
         zlb.Grid(endpoint).submit(abs, 1)
     make_python(tmp_path / "channel", OTHER_PYTHON, "3.12")
@@ -130,17 +130,17 @@ def test_a_peer_runs_calls_in_the_submitters_version_of_python(start_peer, tmp_p
     slow_python.write_text(f'#!/bin/sh\nmkdir "$0.seen" && sleep 6\nexec {OTHER_PYTHON} "$@"\n')
     slow_python.chmod(0o755)
     monkeypatch.setenv("PATH", f"{wheels}:{os.environ['PATH']}")
-    monkeypatch.setattr("zlb.calls.runners.peer_runner.RELAYED_S", 0)
+    monkeypatch.setattr("zlb.calls.runners.peer_answers.RELAYED_S", 0)
     # Otherwise the peer of our own machine would use our interpreter.
-    monkeypatch.setattr("zlb.calls.runners.peer_runner._store_environment", lambda state_dir: None)
+    monkeypatch.setattr("zlb.calls.runners.peer_connection._store_environment", lambda state_dir: None)
     endpoint = start_peer("--slots", "1").endpoint
 
     # This process claims the other version. Functions that are pickled by name are the same in both.
-    monkeypatch.setattr("zlb.calls.runners.peer_runner.PYTHON", "3.12")
+    monkeypatch.setattr("zlb.calls.runners.peer_connection.PYTHON", "3.12")
     with zlb.Grid(endpoint, requirements=["apple"]) as grid:
         code = "__import__('sys').version_info[1], __import__('apple').VERSION, __import__('cloudpickle').__name__"
         assert grid.submit(eval, code).result(DEADLINE_S) == (12, "1", "cloudpickle")
 
-    monkeypatch.setattr("zlb.calls.runners.peer_runner.PYTHON", "3.99")
+    monkeypatch.setattr("zlb.calls.runners.peer_connection.PYTHON", "3.99")
     with pytest.raises(zlb.Refused, match=r"come from Python 3.99 \(cannot install Python 3.99: "):
         zlb.Grid(endpoint).submit(abs, 1)

@@ -12,7 +12,7 @@ from zlb.calls.host.function_owners import FunctionOwners
 from zlb.calls.host.hosted_sessions import HostResources
 from zlb.calls.pool import replaced_files
 from zlb.calls.pool.submitter_environment import RUNNING_PROGRAMS, SubmitterEnvironment
-from zlb.calls.runners import peer_runner
+from zlb.calls.runners import peer_connection
 from zlb.store import blobs, file_memory, scratch
 from zlb.store.buffers import BUFFER_BYTES_MIN
 from zlb.workspace.inputs import input_files
@@ -37,7 +37,7 @@ def test_argument_that_does_not_fit_the_disk_can_be_stored_later(monkeypatch, fa
 
 def test_environment_that_cannot_be_stored_causes_a_warning(tmp_path, monkeypatch, fail, caplog):
     monkeypatch.setattr(SubmitterEnvironment, "encode", fail)
-    assert peer_runner._store_environment(tmp_path) is None
+    assert peer_connection._store_environment(tmp_path) is None
     assert "its own Python and variables instead of yours" in caplog.text
     assert not os.listdir(tmp_path / RUNNING_PROGRAMS)
 

@@ -68,7 +68,7 @@ def test_a_result_that_cannot_be_allocated_fails_only_its_call(start_peer, monke
     errors, size = [MemoryError(), OSError(errno.ENOMEM, "no memory")], 4 << 20
     with zlb.Grid(start_peer("--slots", "1").endpoint) as grid:
         with monkeypatch.context() as patch:
-            patch.setattr("zlb.calls.runners.peer_runner.allocate", Mock(side_effect=errors))
+            patch.setattr("zlb.calls.runners.result_buffers.allocate", Mock(side_effect=errors))
             with pytest.raises(MemoryError, match="cannot allocate"):
                 grid.submit(bytes, size).result(DEADLINE_S)
             with pytest.raises(MemoryError, match="cannot allocate"):

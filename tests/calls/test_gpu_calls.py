@@ -227,7 +227,7 @@ def test_forty_commands_keep_four_devices_busy_and_never_share_one(
 def test_a_program_waits_for_its_first_peer_where_plain_calls_pass_gpu_calls(
     peer, environment, monkeypatch, caplog, tmp_path
 ):
-    monkeypatch.setattr("zlb.calls.runners.peer_runner.CONNECT_S", 0.1)
+    monkeypatch.setattr("zlb.calls.runners.peer_options.CONNECT_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as probe:
         endpoint = f"tcp://127.0.0.1:{probe.getsockname()[1]}"
     with (

@@ -76,7 +76,7 @@ def test_calls_that_hide_interrupts_survive_a_stop_a_pause_and_a_drain(
     ("step", "checkpoint"),
     [
         ("workspace.outputs.receiver.write_outputs", None),
-        ("calls.runners.peer_runner.create_file_blob", "map.db"),
+        ("calls.runners.result_buffers.create_file_blob", "map.db"),
     ],
 )
 def test_a_full_disk_of_the_submitter_ends_a_map(start_peer, tmp_path, monkeypatch, step, checkpoint):

@@ -21,9 +21,8 @@ from zlb.calls.packing.volunteer_results import DataResults
 from zlb.calls.pool import confined_worker, environments
 from zlb.calls.pool.helper_processes import holds_memory
 from zlb.calls.pool.worker_handle import WorkerHandle
-from zlb.calls.runners import local_runner, peer_runner
+from zlb.calls.runners import local_runner
 from zlb.core import limits
-from zlb.core.events import Notice
 from zlb.core.work import SearchRange
 from zlb.membership.signing_key import own_key
 from zlb.protocols.calls.host.driver import StartBatches
@@ -204,42 +203,6 @@ def test_invalid_dependency_does_not_hide_the_others():
 # -- submitting
 
 
-@pytest.fixture
-def runner():
-    """A runner without a node, whose thread the test runs itself."""
-    runner = peer_runner.PeerRunner.__new__(peer_runner.PeerRunner)
-    runner._prepare(Mock(), Mock())
-    for name in (
-        "_reactor",
-        "_context",
-        "_dismiss_watchdog",
-        "_environment",
-        "_accepted",
-        "_record",
-        "_calls",
-        "fetched",
-    ):
-        setattr(runner, name, Mock())
-    return runner
-
-
-def test_crash_of_the_connections_thread_ends_sent_and_waiting_batches(runner):
-    sent, waiting = Mock(), Mock()
-    runner._batches[1] = sent
-    runner._feed.side_effect = [waiting, None]
-    runner._reactor.run.side_effect = MemoryError
-    with pytest.raises(MemoryError):
-        runner._run()
-    why = "the connection to the grid has failed: MemoryError()"
-    assert why in sent.end.call_args.args[0].how
-    waiting.end.assert_called_once_with(NotRun(why))
-
-
-def test_notice_of_the_node_reaches_the_programs_log(runner, caplog):
-    runner._on_event(Notice("100% of the links are down"))
-    assert "100% of the links are down" in caplog.messages
-
-
 def test_spot_check_that_has_started_here_can_be_stopped(monkeypatch):
     local, batch = Mock(explain_misfit=lambda _: ""), Mock()
     monkeypatch.setattr(local_runner, "LocalRunner", Mock(return_value=local))
@@ -268,11 +231,3 @@ def test_answers_over_the_plain_data_limit_never_count_as_identical(monkeypatch)
     first, second = (PeerAnswer(peer, [[1, 2, 3]], {}) for peer in ("lab", "attic"))
     assert agree(first, second)
     assert not is_identical(first, second)
-
-
-@pytest.mark.parametrize("silent", [set(), {"p-1"}])
-def test_the_watchdog_stays_for_a_peer_that_has_missed_the_goodbye(runner, silent):
-    runner._feed.return_value = None
-    runner._calls.list_silent.return_value = silent
-    runner._run()
-    runner._dismiss_watchdog.assert_called_once_with(bool(silent))

@@ -148,7 +148,7 @@ def test_calls_fail_once_all_peers_have_been_gone_for_long(start_peer, monkeypat
 
 
 def test_only_a_map_with_a_checkpoint_waits_without_limit(start_peer, monkeypatch, tmp_path, caplog):
-    monkeypatch.setattr("zlb.protocols.calls.submitter.EXPLAIN_TICKS", 1)
+    monkeypatch.setattr("zlb.protocols.calls.wait_reasons.EXPLAIN_TICKS", 1)
     peer = start_peer("--slots", "1")
     with zlb.Grid(peer.endpoint) as grid, zlb.Grid(peer.endpoint, wait=0) as impatient:
         assert grid.count_slots() == impatient.count_slots() == 1

@@ -11,7 +11,7 @@ from zlb.core.events import FunctionsAnswered
 from zlb.core.ids import Connection
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.peer import Peer
-from zlb.protocols.calls.submitter import RunSigner
+from zlb.protocols.calls.scheduler_config import RunSigner, SchedulerConfig
 from zlb.protocols.membership.permissions import GridRole, LocalRole
 from zlb.wire.call_messages import RunOpen, RunOpened, derive_token
 from zlb.wire.capabilities import CURRENT, UNANNOUNCED, Software
@@ -38,9 +38,13 @@ def list_answers(effects):
     return [event for event in events if isinstance(event, FunctionsAnswered)]
 
 
+def make_submitter(**settings):
+    return CallSubmitter("me", 1, (), SchedulerConfig(SIGNER, **settings), lambda _: None, random.Random(1))
+
+
 @pytest.fixture
 def submitter():
-    return CallSubmitter("me", 1, (), SIGNER, lambda _: None, random.Random(1))
+    return make_submitter()
 
 
 def link_peer(software):
@@ -60,8 +64,8 @@ def test_an_untrusted_peer_gets_no_run(submitter, role):
 
 
 @pytest.mark.parametrize("has_project", [False, True])
-def test_volunteers_are_recommended_only_without_a_project(submitter, has_project):
-    submitter.calls.has_project = has_project
+def test_volunteers_are_recommended_only_without_a_project(has_project):
+    submitter = make_submitter(has_project=has_project)
     submitter.neighbours.role_of = lambda _: GridRole.WORKER
     [answer] = list_answers(link(submitter, CURRENT))
     assert answer.why.startswith("volunteers stay idle")
@@ -70,9 +74,9 @@ def test_volunteers_are_recommended_only_without_a_project(submitter, has_projec
 
 @pytest.mark.parametrize("is_volunteer", [False, True])
 @pytest.mark.parametrize("software", [UNANNOUNCED, RELEASE_0_2])
-def test_a_peer_that_is_too_old_gets_no_run(submitter, software, is_volunteer):
+def test_a_peer_that_is_too_old_gets_no_run(software, is_volunteer):
+    submitter = make_submitter(uses_volunteers=is_volunteer)
     if is_volunteer:
-        submitter.uses_volunteers = True
         submitter.neighbours.role_of = lambda _: GridRole.WORKER
     effects = link(submitter, software)
     assert not list_sent(effects, RunOpen)

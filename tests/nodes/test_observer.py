@@ -12,7 +12,7 @@ from zlb.core.load import Load
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.linked_node import LinkedNode
 from zlb.nodes.observer import ADVERTISED_NS, FORGET_NS, Observer
-from zlb.protocols.calls.submitter import RunSigner
+from zlb.protocols.calls.scheduler_config import RunSigner, SchedulerConfig
 from zlb.wire.messages import Goodbye, Hearsay, Hello, JobAdvert, LoadUpdate, Welcome
 
 P, AT = NodeId("p"), Endpoint("tcp://127.0.0.1:1")
@@ -75,7 +75,12 @@ def test_who_leaves_is_forgotten() -> None:
     [
         Observer(NodeId("o"), 1, [AT], random.Random(1)),
         CallSubmitter(
-            NodeId("o"), 1, [AT], RunSigner(bytes(32), bytes, "3.11"), lambda _: None, random.Random(1)
+            NodeId("o"),
+            1,
+            [AT],
+            SchedulerConfig(RunSigner(bytes(32), bytes, "3.11")),
+            lambda _: None,
+            random.Random(1),
         ),
     ],
 )
@@ -94,7 +99,12 @@ def test_who_lists_peers_or_gives_them_calls_dials_all_that_are_mentioned(node: 
     [
         Observer(NodeId("o"), 1, [AT], random.Random(1)),
         CallSubmitter(
-            NodeId("o"), 1, [AT], RunSigner(bytes(32), bytes, "3.11"), lambda _: None, random.Random(1)
+            NodeId("o"),
+            1,
+            [AT],
+            SchedulerConfig(RunSigner(bytes(32), bytes, "3.11")),
+            lambda _: None,
+            random.Random(1),
         ),
     ],
 )

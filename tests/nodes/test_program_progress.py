@@ -124,7 +124,7 @@ def test_a_program_takes_orders_from_its_peers_but_not_from_volunteers(monkeypat
     host = program.node("p0").calls
     assert (host.find_program(order.job), host.find_program("r-333333")) == ("s", None)
     if is_volunteer:
-        program.node("s").calls.volunteers.add("p0")
+        program.node("s").calls.peers.volunteers.add("p0")
     host.on_order(program.world.now, "s", order)  # the frame is lost, and sent again
     program.after(30)
     assert received == [order] * orders

@@ -13,6 +13,7 @@ from tests.sim_harness.call_hosts import ModelDriver
 from tests.sim_harness.fault_mixes import draw_faults
 from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import PeerConfig, WorkerConfig
+from zlb.core.events import FunctionsAnswered
 from zlb.core.labels import has_alternatives
 from zlb.core.limits import MS, NO_PEER_NS_MAX, SECOND
 from zlb.nodes.call_submitter import CallSubmitter
@@ -29,6 +30,7 @@ from zlb.protocols.calls.attempts import (
     may_move,
     should_repeat,
 )
+from zlb.protocols.calls.call_attempt import AttemptOptions, CallAttempt
 from zlb.protocols.calls.events import (
     AttemptEnded,
     AttemptMoved,
@@ -45,8 +47,7 @@ from zlb.protocols.calls.host.driver import (
     UpdateBlobs,
 )
 from zlb.protocols.calls.result_part import ResultPart
-from zlb.protocols.calls.session import CallAttempt
-from zlb.protocols.calls.submitter import RunSigner
+from zlb.protocols.calls.scheduler_config import RunSigner, SchedulerConfig, SchedulerDriver
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
@@ -172,6 +173,9 @@ class CallsScenario(WorldObserver):
         slots: int = SLOTS,
     ) -> None:
         self.slots = slots
+        self.config = SchedulerConfig(SIGNER)
+        self.driver = SchedulerDriver()
+        """Of the programs. Set these two before the first step."""
         self.slowness: dict[str, int] = {}
         """How many times as long calls take on these peers."""
         self.memory: dict[str, int] = {}
@@ -193,6 +197,7 @@ class CallsScenario(WorldObserver):
         self.transferred_bytes = 0
         """Of large blobs, to all peers."""
         self.reasons: list[str] = []
+        self.answers: list[FunctionsAnswered] = []
         self._queue, self._left = deque(calls), len(calls)
         self._numbers = itertools.count(1)
         self._attempts: dict[int, Call] = {}
@@ -206,13 +211,19 @@ class CallsScenario(WorldObserver):
     def add_program(self, name: str, depth: int = 0) -> None:
         def boot(incarnation: int, _: object, rng: random.Random) -> CallSubmitter:
             return CallSubmitter(
-                name, incarnation, self.endpoints, SIGNER, partial(self._feed, SETUPS[depth]), rng
+                name,
+                incarnation,
+                self.endpoints,
+                self.config,
+                partial(self._feed, SETUPS[depth]),
+                rng,
+                self.driver,
             )
 
         self.world.add(name, boot, self._make_cpu, crashes=False)
 
     def after_step(self, machine: SimulatedMachine) -> None:
-        if isinstance(machine.node, Peer):
+        if isinstance(machine.node, Peer | CallSubmitter):
             machine.node.calls.validate_state()
 
     def submit(self, calls: list[Call]) -> None:
@@ -324,15 +335,16 @@ class CallsScenario(WorldObserver):
             call.labels,
             call.has_journal,
         )
-        attempt = CallAttempt(
-            batch, (FUNCTION, call.argument), setup, (), is_last, 1, len(self._queue), call.history
+        options = AttemptOptions(
+            is_last=is_last,
+            may_move=may_move(call.history, call.retries),
+            may_hold=call.may_hold,
+            wait_ns=call.wait_ns,
+            awaits_newcomer=bool(call.gpus or call.labels) and call.wait_ns != NO_PEER_NS_MAX,
         )
-        attempt.may_move = may_move(call.history, call.retries)
-        attempt.may_hold = call.may_hold
-        attempt.wait_ns = call.wait_ns
-        attempt.awaits_newcomer = bool(call.gpus or call.labels) and call.wait_ns != NO_PEER_NS_MAX
-        attempt.reused = [call.argument] if call.argument.origin else []
-        return attempt
+        blobs = FUNCTION, call.argument
+        reused = [call.argument] if call.argument.origin else []
+        return CallAttempt(batch, blobs, setup, (), options, 1, len(self._queue), call.history, reused=reused)
 
     def _on_event(self, name: str, event: object) -> None:
         pool = self.pools.get(name)
@@ -348,6 +360,8 @@ class CallsScenario(WorldObserver):
                 self._counts["received", piece.blob] += len(piece.data)
             case ResultsDropped(_, blob) if blob:
                 self._count_once("dropped", blob)
+            case FunctionsAnswered():
+                self.answers.append(event)
             case CallsWait(reason) | CallsNotice(reason):
                 self.reasons.append(reason)
             case UpdateBlobs(_, ReleaseBlobs()):

@@ -1,6 +1,6 @@
 """One night of long calls on ten unequal peers, with reboots, pauses, outages and one broken peer.
 
-The program's side is the product's own, from `SingleCall` through `PeerRunner` to `CallScheduler`, and each peer is a
+The program's side is the product's own, from `SingleCall` through `BatchTracker` to `CallScheduler`. Each peer is a
 `CallHost`. All their timers are those of production. Workers are modelled, and so are links: heartbeats would make a
 night take many minutes, and the scenario `calls` covers them. A link is lost and redialled after production's delays.
 """
@@ -16,28 +16,26 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 from tests.sim_harness.call_hosts import CheckedHost
 from tests.sim_harness.scenario import ScenarioFailure, ScenarioOutcome
-from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.client.options import Options
 from zlb.calls.client.single_call import SingleCall
 from zlb.calls.exchange.results import describe_error, pack_values
 from zlb.calls.packing.call_batch import NO_PROGRAM
-from zlb.calls.runners.peer_runner import PeerRunner
+from zlb.calls.runners.batch_tracker import BatchTracker
+from zlb.calls.runners.peer_options import PeerRunOptions
 from zlb.core.config import WIDE_LINKS
 from zlb.core.effects import Effect, Emit, Send
-from zlb.core.events import FunctionsAnswered
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.protocols.calls.events import CallsNotice, CallsWait
 from zlb.protocols.calls.host.call_host import CallHost
 from zlb.protocols.calls.host.driver import DiscardSession, StartBatches, StopBatches, ThrottleSession
-from zlb.protocols.calls.submitter import RunSigner
+from zlb.protocols.calls.scheduler_config import RunSigner, SchedulerConfig
 from zlb.sim.engine.faults import stream
 from zlb.wire.call_batches import Finished, Recalled, RunSetup
 from zlb.wire.call_messages import BatchEnded
@@ -79,30 +77,52 @@ def run(seed: int, calls: int = CALLS) -> NightOutcome:
     return outcome
 
 
-class SimulatedRunner(PeerRunner):
-    """A `PeerRunner` without its thread and sockets."""
+class SimulatedRunner(Runner):
+    """A runner like `PeerRunner`, which is its own `NodeAccess` without a thread and sockets."""
+
+    is_remote = True
+    failure = ""
 
     def __init__(self, night: Night, feed: Callable) -> None:
-        signer = RunSigner(bytes(32), lambda data: bytes(64), "3.11")
-        self._node = CallSubmitter(SUBMITTER, 1, [], signer, self._take, stream(night.seed, "submitter"))
-        self._calls = self.scheduler = self._node.calls
-        self._reactor = SimpleNamespace(call=partial(night.after, 0, self.step))
         self._night = night
-        self._prepare(feed, on_output=lambda stream, data: None)
+        self._batches = BatchTracker(self, feed, lambda stream, data: None, PeerRunOptions())
+        config = SchedulerConfig(RunSigner(bytes(32), lambda data: bytes(64), "3.11"))
+        self.node = CallSubmitter(
+            SUBMITTER, 1, [], config, self._batches.take, stream(night.seed, "submitter")
+        )
+        self.scheduler = self.node.calls
+
+    @property
+    def slots(self) -> int:
+        return self.scheduler.count_slots()
+
+    def explain_misfit(self, needs) -> str:
+        return self.scheduler.peers.explain_misfit(needs)
+
+    def kick(self) -> None:
+        self._batches.kick()
+
+    def stop(self, batch, running: bool = True) -> None:
+        self._batches.stop(batch, running)
+
+    def call(self, step: Callable[[int], list[Effect]]) -> None:
+        self._night.after(0, self.step, step)
 
     def step(self, act: Callable[[int], list[Effect] | None]) -> None:
         night = self._night
         effects = act(night.now)
-        for effect in self._node.dispatch(night.now) if effects is None else effects:
+        if effects is None:
+            effects = self.node.dispatch(night.now)
+        for effect in effects:
             match effect:
                 case Send(to, message):
                     night.peers[to].carry(self._deliver, to, message)
                 case Emit(CallsNotice(text) | CallsWait(text)):
                     night.notices.append(text)
-                case Emit(FunctionsAnswered()):
-                    pass
                 case Emit(event):
-                    self._on_event(event)
+                    self._batches.on_event(event)
+        if any(type(effect) is Emit for effect in effects):  # most steps of a night are idle ticks and probes
+            self.scheduler.validate_state()
 
     def _deliver(self, to: str, message: object) -> None:
         peer = self._night.peers[to]

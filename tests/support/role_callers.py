@@ -26,7 +26,7 @@ from zlb.nodes.file_server import FileServer
 from zlb.nodes.gateway import GatewayNode
 from zlb.nodes.peer import Peer
 from zlb.nodes.tracker import Tracker
-from zlb.protocols.calls.submitter import RunSigner
+from zlb.protocols.calls.scheduler_config import RunSigner, SchedulerConfig
 from zlb.protocols.feeds.pull_source import FeedSource
 from zlb.protocols.membership.admission import Admission, name_node, sign_payload
 from zlb.protocols.membership.permissions import GridRole, LocalRole, Role
@@ -106,8 +106,8 @@ def ask_for_calls(bus: Bus, endpoint: str, uses_volunteers: bool = False) -> str
     events = SimpleQueue()
     bus.guard.checks_accounts = True
     signer = RunSigner(bytes(32), lambda _: bytes(64), "3.11")
-    program = CallSubmitter(bus.me, 1, [endpoint], signer, lambda _: None, random.Random())
-    program.uses_volunteers = uses_volunteers
+    config = SchedulerConfig(signer, uses_volunteers=uses_volunteers)
+    program = CallSubmitter(bus.me, 1, [endpoint], config, lambda _: None, random.Random())
     with running(program, bus, events.put):
         by = time.monotonic() + WITHIN_S
         while not bus.counts["DENIED"]:

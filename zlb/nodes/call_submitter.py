@@ -22,15 +22,17 @@ from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, PEERS_KNOWN_MAX, TAS
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.nodes.linked_node import LinkedNode
+from zlb.protocols.calls.call_attempt import NextAttempt
 from zlb.protocols.calls.channel import BlobData
 from zlb.protocols.calls.progress import ProgressSender
 from zlb.protocols.calls.result_fetches import ResultFetches
-from zlb.protocols.calls.submitter import CallScheduler, NextAttempt, RunSigner
+from zlb.protocols.calls.scheduler_config import SchedulerConfig, SchedulerDriver
+from zlb.protocols.calls.submitter import CallScheduler
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import LocalRole, Operation, explain_denial
 from zlb.protocols.transfer.shared_files import SharedFile
 from zlb.protocols.transfer.task_data import TaskData
-from zlb.wire.call_messages import CALL_MESSAGES, TOKEN_BYTES
+from zlb.wire.call_messages import CALL_MESSAGES, TOKEN_BYTES, BlobStored
 from zlb.wire.capabilities import Capability, explain_outdated_calls
 from zlb.wire.function_messages import name_data, write_manifest
 from zlb.wire.messages import LoadUpdate
@@ -40,10 +42,11 @@ IDLE_VOLUNTEER = (
     "to use them, pass Grid(volunteers=True) or zlb run --volunteers"
 )
 IDLE_IN_PROJECT = "volunteers stay idle, because a project runs only on trusted machines"
+NO_DRIVER = SchedulerDriver()
 
 
 class CallSubmitter(LinkedNode):
-    """Links with the peers at `endpoints` and those that they name.
+    """A node that links with the peers at `endpoints` and those that they name.
 
     It takes batches from `feed` whenever there is room. Call `dispatch` when `feed` has new ones.
     """
@@ -53,9 +56,10 @@ class CallSubmitter(LinkedNode):
         me: NodeId,
         incarnation: int,
         endpoints: Iterable[Endpoint],
-        signer: RunSigner,
+        config: SchedulerConfig,
         feed: NextAttempt,
         rng: random.Random,
+        driver: SchedulerDriver = NO_DRIVER,
     ) -> None:
         super().__init__()
         self.neighbours = Links(me, incarnation, "", "", endpoints, WIDE_LINKS, rng, explore=True)
@@ -63,26 +67,20 @@ class CallSubmitter(LinkedNode):
             rng, self.neighbours.is_linked, keep_ns=NEVER, bytes_max=INTEGERS_MAX, locate=self._locate
         )
         self.parts = (self._data,)
-        self.calls = CallScheduler(me, signer, self._offer, rng)
-        self.calls.awaits_links = lambda: self.neighbours.awaits_peers
-        self.calls.share_file = self._share_file
+        self.calls = CallScheduler(me, config, self, driver, rng)
         self.fetches = ResultFetches(self._data, self.calls.sessions, rng)
-        self.calls.note_stored = self.fetches.on_stored
         self._has_fetched = False
-        self.progress = ProgressSender(self._takes_progress)
+        self.progress = ProgressSender(driver.read_progress, self._takes_progress)
         self._feed = feed
         self._offered: dict[int, bytes] = {}
+        """The names under which peers fetch blobs from each other, by blob."""
         self._rng = rng
         self._secrets: dict[int, bytes] = {}
         """Of the files that peers can fetch, by blob."""
         self._routes: dict[NodeId, Endpoint] = {}
         """Where we have reached each peer, the latest last."""
-        self.uses_volunteers = False
-        self.only_machine = ""
-        """If set, the peers of all other machines are ignored."""
-        self.has_grant = False
-        self.banned: frozenset[str] = frozenset()
-        """Machines that have failed a check in an earlier program."""
+        self._has_grant = config.signer.read_grant() is not None
+        """Whether it runs a detached job for another machine."""
 
     def deadline(self) -> int:
         # `_data` can wait for the periodic tick of `calls`.
@@ -113,7 +111,9 @@ class CallSubmitter(LinkedNode):
 
     def _look_for_peers(self, now: int) -> None:
         """A peer that returns is normally named by a neighbour. Without any, dial all that we have known."""
-        for endpoint in () if self.neighbours.linked else self._routes.values():
+        if self.neighbours.linked:
+            return
+        for endpoint in self._routes.values():
             self._absorb(now, self.neighbours.try_dialling(now, endpoint))
 
     def _remember_route(self, node: NodeId) -> None:
@@ -137,7 +137,15 @@ class CallSubmitter(LinkedNode):
             if name and name not in self._offered.values():
                 self._data.drop(name)
 
-    def _share_file(self, blob: BlobData) -> bytes:
+    # -- `SchedulerNode`
+
+    def awaits_links(self) -> bool:
+        return self.neighbours.awaits_peers
+
+    def on_stored(self, now: int, stored: BlobStored) -> None:
+        self.fetches.on_stored(now, stored)
+
+    def share_file(self, blob: BlobData) -> bytes:
         """Return the secret under which peers fetch a file. It is released once nothing else refers to its blob."""
         if blob.id not in self._secrets:
             secret = self._secrets[blob.id] = self._rng.randbytes(TOKEN_BYTES)
@@ -149,7 +157,7 @@ class CallSubmitter(LinkedNode):
     def _list_holders(self, blob: int) -> list[NodeId]:
         return [node for node, session in self.calls.sessions.items() if session.blobs.can_supply(blob)]
 
-    def _offer(self, now: int, blob: BlobData, is_common: bool) -> bytes:
+    def offer_blob(self, now: int, blob: BlobData, is_common: bool) -> bytes:
         """Spare our uplink if a peer has made a blob, or many need it. That costs hashing."""
         if blob.id in self._offered or blob.is_streamed or blob.size > TASK_DATA_BYTES_MAX:
             return self._offered.get(blob.id, b"")
@@ -168,7 +176,7 @@ class CallSubmitter(LinkedNode):
                 is_common or blob.is_lent or any(session.blobs.has(blob.id) for session in sessions.values())
             )
         is_remote = not all(map(self._is_local, filter(self.neighbours.is_linked, sessions)))
-        return blob.is_lent and is_remote and (len(sessions) > 1 or self.calls.expects_peers(now))
+        return blob.is_lent and is_remote and (len(sessions) > 1 or self.calls.peers.expects_peers(now))
 
     def _is_local(self, node: NodeId) -> bool:
         route = self.neighbours.route_of(node)
@@ -182,6 +190,8 @@ class CallSubmitter(LinkedNode):
         relay = split_relayed(route).relay
         return *(self._locate(relay)[-1:] if self.neighbours.is_linked(relay) else ()), route
 
+    # -- `LinkedNode`
+
     def _settle(self, now: int) -> None:
         if self._has_fetched:
             self._absorb(now, self.fetches.advance(now))
@@ -189,7 +199,7 @@ class CallSubmitter(LinkedNode):
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         if not self.neighbours.permits(src, Operation.RETURN_PICKLES):
-            if src in self.calls.volunteers and type(message) in CALL_MESSAGES:
+            if src in self.calls.peers.volunteers and type(message) in CALL_MESSAGES:
                 self.calls.on_message(now, src, message)
         elif type(message) in CALL_MESSAGES:
             self.calls.on_message(now, src, message)
@@ -200,7 +210,7 @@ class CallSubmitter(LinkedNode):
         match event:
             case NeighbourUp(node) if not self.neighbours.cluster_of(node):
                 self._remember_route(node)
-                if self.only_machine in ("", find_machine(node)):
+                if self.calls.config.only_machine in ("", find_machine(node)):
                     self._on_peer(now, node)
             case NeighbourLost(node, reason):
                 if reason in ENDED_FOR_GOOD:
@@ -214,11 +224,11 @@ class CallSubmitter(LinkedNode):
     def _on_peer(self, now: int, node: NodeId) -> None:
         is_volunteer = not self.neighbours.permits(node, Operation.RETURN_PICKLES)
         why = self._explain_unused(node) if is_volunteer else ""
-        if self.has_grant and not self.neighbours.supports(node, Capability.JOBS):
+        if self._has_grant and not self.neighbours.supports(node, Capability.JOBS):
             why = "a detached job needs zlb 0.4.0 or newer there"
         if outdated := explain_outdated_calls(self.neighbours.software_of(node)):
             why = f"it {outdated}"
-        if find_machine(node) in self.banned:
+        if find_machine(node) in self.calls.config.banned:
             why = "it has failed a check earlier, and is banned (see zlb grid bans)"
         self.calls.set_volunteer(now, node, is_volunteer)
         if why:
@@ -237,13 +247,13 @@ class CallSubmitter(LinkedNode):
         if why := explain_denial(role, Operation.RUN_FUNCTIONS):
             return why
         is_account = isinstance(role, LocalRole)
-        if self.only_machine and not is_account:
+        if self.calls.config.only_machine and not is_account:
             return "it no longer has the role submitter, which a keeper needs: invite it again, or submit the job again"
-        if self.uses_volunteers:
+        if self.calls.config.uses_volunteers:
             return ""
         if is_account:
             return explain_denial(role, Operation.RETURN_PICKLES)
-        return IDLE_IN_PROJECT if self.calls.has_project else IDLE_VOLUNTEER
+        return IDLE_IN_PROJECT if self.calls.config.has_project else IDLE_VOLUNTEER
 
 
 def _read(reference: weakref.ref[BlobData], offset: int, size: int) -> bytes:

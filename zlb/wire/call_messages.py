@@ -69,7 +69,7 @@ class CallBatch(CallItem, frozen=True, tag=2):
     measures_memory: bool = False
     vacancy_ns: Count = 0
     """If not 0, the peer says at once that other work is in its way, and revokes that when there has been room for
-    this long. See `protocols/calls/alternatives.py`."""
+    this long. See `protocols/calls/work_stealer.py`."""
 
     @property
     def needs(self) -> Needs:

@@ -10,7 +10,7 @@ from zlb.core.capacity import Capacity, Needs
 from zlb.core.limits import SECOND
 from zlb.core.timers import NEVER
 from zlb.nodes.peer import Peer
-from zlb.protocols.calls import submitter
+from zlb.protocols.calls import session_opener
 from zlb.protocols.calls.admission import SessionAdmission
 from zlb.protocols.calls.session import PeerSession
 from zlb.wire.call_batches import Died, Finished, NotRun, RunSetup
@@ -96,7 +96,7 @@ def test_a_peer_tells_its_own_leaving_from_a_result_and_a_crash(before, end, aft
 
 
 def test_a_pause_interrupts_the_calls_of_an_older_submitter(monkeypatch):
-    monkeypatch.setattr(submitter, "RunOpen", lambda *fields, **_: RunOpen(*fields[:5]))
+    monkeypatch.setattr(session_opener, "RunOpen", lambda *fields, **_: RunOpen(*fields[:5]))
     scenario = start(1, 40)
     stall(scenario, "pause", 1)
     assert scenario.calls[0].starts == 2
@@ -121,9 +121,9 @@ def test_a_call_waits_for_the_only_peer_that_suits_it(peers, wait_ns, outcome):
     scenario.world.run(30 * SECOND)
     assert call.outcome is None
     scheduler = scenario.world.machines["s"].node.calls
-    assert scheduler.explain_wait() == scenario.reasons[1]
-    assert scheduler.find_memory_max(Needs(memory=3000)) == 2000
-    assert scheduler.find_memory_max(Needs(slots=99)) == 0
+    assert scheduler.waits.explain() == scenario.reasons[1]
+    assert scheduler.peers.find_memory_max(Needs(memory=3000)) == 2000
+    assert scheduler.peers.find_memory_max(Needs(slots=99)) == 0
     scenario.world.run(60 * SECOND)
     scenario.world.machines["p0"].stopped = False
     scenario.finish()

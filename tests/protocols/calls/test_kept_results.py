@@ -201,12 +201,13 @@ def test_a_slow_holder_is_used_only_if_the_submitter_is_slow_too(submitter, uplo
 @pytest.mark.parametrize("why", ["old", "volunteer", "sandbox"])
 def test_such_peers_keep_nothing_and_get_no_new_items(why):
     grid = Grid()
+    grid.config = replace(grid.config, uses_volunteers=why == "volunteer")
     if why == "old":
         grid.rewrite = lambda sent: replace(sent, keeps_results=False) if type(sent) is RunOpen else sent
     grid.wait(1)
     if why == "volunteer":
         node = grid.world.machines["s"].node
-        node.uses_volunteers, node.neighbours.role_of = True, lambda _: GridRole.WORKER
+        node.neighbours.role_of = lambda _: GridRole.WORKER
     for pool in grid.pools.values():
         pool.driver.is_confined = lambda key: why == "sandbox"
     data = grid.make_result()

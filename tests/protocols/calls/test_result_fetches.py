@@ -101,7 +101,7 @@ def test_a_peer_hands_files_only_to_a_keeper_on_its_machine(monkeypatch, machine
         scenario._counts["received", results.blob] += call.result_bytes * can_link
         return can_link
 
-    scenario.world.machines["s"].node.calls.link_results = link_results
+    scenario.driver.link_results = link_results
     scenario.submit([call])
     scenario.world.run(30 * SECOND)
     scenario.world.run(60 * SECOND)  # the first run stops when the call has ended

@@ -19,9 +19,9 @@ from zlb.core.limits import (
 from zlb.membership.signing_key import own_key
 from zlb.nodes.call_submitter import CallSubmitter
 from zlb.nodes.peer import Peer
+from zlb.protocols.calls.attempt_endings import AttemptEndings
 from zlb.protocols.calls.channel import CallChannel
 from zlb.protocols.calls.host.driver import ThrottleSession
-from zlb.protocols.calls.submitter import CallScheduler
 from zlb.wire.call_batches import Died, Finished
 from zlb.wire.call_messages import (
     JOB_MOVED,
@@ -57,9 +57,9 @@ def test_every_call_ends_and_starts_no_more_often_than_allowed(seed):
 
 def test_the_scenario_finds_a_submitter_that_repeats_lost_batches(monkeypatch):
     monkeypatch.setattr(
-        CallScheduler,
-        "_lose",
-        lambda self, _now, _session, attempt, _: self.unplaced.update({attempt.batch.number: attempt}),
+        AttemptEndings,
+        "lose",
+        lambda self, _now, _session, attempt, _: self.take_back(attempt),
     )
     with pytest.raises(AssertionError, match="started twice"):
         list(map(run, range(25)))
@@ -165,12 +165,10 @@ def test_a_run_is_bound_to_its_submitter_and_peer(tmp_path):
 
 
 def test_a_full_peer_says_so_and_accepts_the_run_later(monkeypatch):
-    events = []
     with monkeypatch.context() as patch:
         patch.setattr("zlb.core.limits.RUNS_MAX", 0)
-        patch.setattr(CallScheduler, "_emit", lambda _, event: events.append(event))
         scenario = start(1, MS, peers=1)
-    assert FunctionsAnswered("p0", 0, "it is serving too many programs") in events
+    assert FunctionsAnswered("p0", 0, "it is serving too many programs") in scenario.answers
     finish_without_repeats(scenario)
 
 

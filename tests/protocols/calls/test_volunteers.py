@@ -2,6 +2,7 @@
 
 import random
 from collections import deque
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,10 +10,12 @@ from tests.sim_harness.calls import Data
 from zlb.core import limits
 from zlb.core.effects import Emit, Send
 from zlb.core.limits import SECOND
+from zlb.protocols.calls.batch_placer import NO_ELIGIBLE_PEER
+from zlb.protocols.calls.call_attempt import AttemptOptions, CallAttempt, Eligibility
 from zlb.protocols.calls.channel import CallChannel
 from zlb.protocols.calls.events import AttemptEnded, CallsNotice, DataReceived, ResultsDropped
-from zlb.protocols.calls.session import CallAttempt, Eligibility
-from zlb.protocols.calls.submitter import NO_ELIGIBLE_PEER, CallScheduler, RunSigner
+from zlb.protocols.calls.scheduler_config import RunSigner, SchedulerConfig, SchedulerDriver
+from zlb.protocols.calls.submitter import CallScheduler
 from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.wire import call_messages as wire
 from zlb.wire.call_batches import Died, Finished, NotRun, Recalled, RunSetup
@@ -28,7 +31,10 @@ class Program:
         self.now, self.events, self.queue, self.channels = 0, [], deque(), {}
         self.received = {name: [] for name in names}
         signer = RunSigner(bytes(32), lambda _: bytes(64), "3")
-        self.scheduler = CallScheduler("s", signer, lambda *_: b"offered", random.Random(1))
+        node = Mock(awaits_links=lambda: False, offer_blob=lambda *_: b"offered")
+        self.scheduler = CallScheduler(
+            "s", SchedulerConfig(signer), node, SchedulerDriver(), random.Random(1)
+        )
         for name in names:
             self.link(name)
 
@@ -46,7 +52,7 @@ class Program:
 
     def submit(self, number, eligibility=None, cost_ns=0):
         batch = wire.CallBatch(number, 0, (9,), (), b"", cost_ns=cost_ns)
-        self.queue.append(CallAttempt(batch, (), SETUP, (), False, eligibility=eligibility))
+        self.queue.append(CallAttempt(batch, (), SETUP, (), AttemptOptions(eligibility=eligibility)))
         self.step()
 
     def send(self, name, item):
@@ -74,6 +80,7 @@ class Program:
                 self.events.append(effect.event)
             elif isinstance(effect.message, wire.ChannelMessage):
                 self.received[effect.to] += self.channels[effect.to].receive(self.now, effect.message)
+        self.scheduler.validate_state()
 
     def list_batches(self, name):
         return [item.number for item in self.received[name] if isinstance(item, wire.CallBatch)]
@@ -115,7 +122,7 @@ def test_a_copy_avoids_all_peers_of_a_machine(cost_ns):
 def test_a_volunteer_gets_large_blobs_directly():
     program = Program("ann!", "eve")
     for session in program.scheduler.sessions.values():
-        session.send(0, CallAttempt(wire.CallBatch(1, 0, (9,), (), b""), [Data(9, 70_000)], SETUP, (), False))
+        session.send(0, CallAttempt(wire.CallBatch(1, 0, (9,), (), b""), [Data(9, 70_000)], SETUP, ()), SETUP)
     program.step()
     assert [wire.BlobOffered in map(type, items) for items in program.received.values()] == [True, False]
 

@@ -28,7 +28,7 @@ from zlb.calls.client.answer_comparison import (
 )
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import find_machine
-from zlb.protocols.calls.session import Eligibility
+from zlb.protocols.calls.call_attempt import Eligibility
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:

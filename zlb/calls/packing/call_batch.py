@@ -18,7 +18,7 @@ from zlb.wire.call_batches import Died, Finished, NotRun, Recalled, RunSetup
 if TYPE_CHECKING:
     from zlb.calls.packing.volunteer_results import DataResults
     from zlb.protocols.calls.attempts import History
-    from zlb.protocols.calls.session import Eligibility
+    from zlb.protocols.calls.call_attempt import Eligibility
 
 OUTPUT_KEPT = 64 * 1024
 """The last bytes of a batch's output are kept with it."""

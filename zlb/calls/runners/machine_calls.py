@@ -13,6 +13,7 @@ from zlb.calls.client.single_call import SingleCall
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.program.submitter.environment import NamedVariables
 from zlb.calls.program.submitter.program_tracker import ProgramTracker
+from zlb.calls.runners.peer_options import PeerRunOptions
 from zlb.calls.runners.peer_runner import PeerRunner
 from zlb.core.ids import Endpoint
 from zlb.store.blobs import Blob, intern
@@ -32,9 +33,8 @@ class MachineCalls:
         self._runner: PeerRunner | None = None
 
         def start(feed: NextBatch, on_output: OnOutput) -> PeerRunner:
-            self._runner = PeerRunner(
-                tuple(endpoints), state_dir, feed, on_output, only_machine=machine, takes_any_python=True
-            )
+            options = PeerRunOptions(only_machine=machine, takes_any_python=True)
+            self._runner = PeerRunner(tuple(endpoints), state_dir, feed, on_output, options)
             return self._runner
 
         self._queue = CallQueue(start, program)

@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import time
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
-from zlb.calls.runners.peer_runner import PeerRunner
+from msgspec.structs import replace
+
+from zlb.calls.runners.peer_connection import ConnectionWork, PeerConnection
+from zlb.calls.runners.peer_options import PeerRunOptions
 from zlb.core.capacity import Needs
 from zlb.core.effects import Effect
-from zlb.core.events import Event
 from zlb.core.grid_errors import Unreachable
-from zlb.core.ids import NodeId, find_machine
+from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.limits import SOFTWARE_SURVEY_SECONDS_MAX
 from zlb.core.software import Platform
-from zlb.protocols.calls.events import CallsNotice
 from zlb.protocols.calls.session import PeerSession
 from zlb.wire.call_batches import RunSetup
 
@@ -35,30 +37,30 @@ class SurveyOutcome(NamedTuple):
     """Of those that are resting, have left, have failed, or are too slow."""
 
 
-class SoftwareSurvey(PeerRunner):
-    """A run without batches. It leaves warnings to the run that follows, which meets the same causes."""
+class SoftwareSurvey:
+    """A connection without batches. Raise `Unreachable` or `Refused` if no peer accepts it."""
 
-    def _expect_answers(self) -> None:
-        super()._expect_answers()
-        self._warned.update((False, True))
+    def __init__(self, endpoints: tuple[Endpoint, ...], state_dir: Path, options: PeerRunOptions) -> None:
+        self._connection = PeerConnection(endpoints, state_dir, replace(options, is_quiet=True))
+        self._peers = self._connection.node.calls.peers
+        self._connection.open(ConnectionWork())
 
-    def _on_event(self, event: Event) -> None:
-        if not isinstance(event, CallsNotice) or event.is_passing:
-            super()._on_event(event)
+    def close(self) -> None:
+        self._connection.close()
 
     def prepare(self, setup: RunSetup, needs: Needs) -> SurveyOutcome:
         """Wait for the peers that suit `needs`. Raise `Unreachable`."""
-        self.discover()
+        self._connection.discover()
         only_software = RunSetup(requirements=setup.requirements, package_origin=setup.package_origin)
         met: dict[NodeId, PeerSession] = {}
         supplied_at = time.monotonic()
         while time.monotonic() - supplied_at < SOFTWARE_SURVEY_SECONDS_MAX:
-            if self._failure:
-                raise Unreachable(self._failure)
-            sessions = [one for one in list(self._calls.sessions.values()) if self._matters(one, needs)]
+            if self._connection.failure:
+                raise Unreachable(self._connection.failure)
+            sessions = [one for one in list(self._peers.sessions.values()) if self._matters(one, needs)]
             for session in sessions:
                 if met.get(session.node) is not session:
-                    self._reactor.call(partial(self._send_setup, session, only_software))
+                    self._connection.call(partial(self._send_setup, session, only_software))
                 met[session.node] = session
             busy = [one for one in sessions if one.slots and one.preparation == "pending"]
             if not busy:
@@ -66,18 +68,18 @@ class SoftwareSurvey(PeerRunner):
             if any(one.software.unanswered or one.blobs.is_incomplete for one in busy):
                 supplied_at = time.monotonic()
             time.sleep(POLL_S)
-        return _summarize(bool(self.list_peers(needs)), list(met.values()))
+        return _summarize(bool(self._peers.list_fitting(needs)), list(met.values()))
 
     def _matters(self, session: PeerSession, needs: Needs) -> bool:
         """This machine's own peer uses the installation itself, and old peers and volunteers install by name."""
-        if session.platform is None or session.filter:
+        if session.platform is None or session.is_volunteer:
             return False
-        is_here = find_machine(session.node) == find_machine(self._me)
+        is_here = find_machine(session.node) == find_machine(self._connection.me)
         return not is_here and not session.explain_misfit(needs)
 
     def _send_setup(self, session: PeerSession, setup: RunSetup, now: int) -> list[Effect]:
         session.channel.put(setup, len(repr(setup)))
-        return self._node.dispatch(now)
+        return self._connection.node.dispatch(now)
 
 
 def _summarize(has_peers: bool, sessions: list[PeerSession]) -> SurveyOutcome:

@@ -28,14 +28,13 @@ from zlb.core import humanize, limits
 from zlb.core.call_progress import summarize_command_failure
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.signals import limit_wait
-from zlb.protocols.calls.session import Eligibility
+from zlb.protocols.calls.call_attempt import Eligibility
 from zlb.wire.call_batches import Recalled
 from zlb.workspace.warned import warn_on_stderr
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee
     from zlb.core.capacity import Needs
-    from zlb.protocols.calls.session import PeerSession
 
 FIRST_PROOF_S = 15.0
 """How long to wait for a peer that shares the directory, if some are busy or paused and do not answer."""
@@ -50,8 +49,8 @@ class _OnePeer(Eligibility):
 
     node = ""
 
-    def admits(self, session: PeerSession) -> bool:
-        return session.node == self.node
+    def admits(self, node: str, is_volunteer: bool) -> bool:
+        return node == self.node
 
 
 class DirectoryRunner(Runner):

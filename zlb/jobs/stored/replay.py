@@ -236,18 +236,15 @@ class Replay:
         return CarriedSoftware(self._reader.plan, self._reader.open_blob).find
 
     def _connect(self, feed: NextBatch) -> Runner:
-        from zlb.calls.runners.peer_runner import Delegation, PeerRunner
+        from zlb.calls.runners.peer_options import Delegation, PeerRunOptions
+        from zlb.calls.runners.peer_runner import PeerRunner
 
         rules = self._rules
         supervisor = self._supervisor
         endpoints = tuple(map(Endpoint, rules.endpoints or ())) or find_grid_peers(supervisor.state_dir)
         banned = frozenset([*rules.banned, *read_bans(self._folder)])
         python = self._reader.plan.python or PYTHON
-        return PeerRunner(
-            endpoints,
-            supervisor.state_dir,
-            feed,
-            _ignore_output,
+        options = PeerRunOptions(
             batches_max=rules.workers_max,
             read_progress=self._queue.tallies.report,
             uses_volunteers=rules.uses_volunteers,
@@ -267,6 +264,7 @@ class Replay:
             find_software=self._open_software(),
             has_own_python=self._reader.plan.setup.has_own_python,
         )
+        return PeerRunner(endpoints, supervisor.state_dir, feed, _ignore_output, options)
 
 
 class _NoticeHandler(logging.Handler):

@@ -10,6 +10,7 @@ import logging
 import threading
 from contextlib import closing
 
+from zlb.calls.runners.peer_options import PeerRunOptions
 from zlb.calls.runners.software_answers import FindSoftware
 from zlb.calls.runners.software_survey import SoftwareSurvey, SurveyOutcome
 from zlb.core.capacity import Needs
@@ -77,16 +78,13 @@ class JobSoftware:
 
     def _survey(self, rules: RunRules, needs: Needs, takes_any_python: bool) -> SurveyOutcome:
         try:
-            survey = SoftwareSurvey(
-                self._target.endpoints,
-                self._target.state_dir,
-                feed=lambda ahead_ns: None,
-                on_output=lambda stream, data: None,
+            options = PeerRunOptions(
                 uses_volunteers=rules.uses_volunteers,
                 takes_any_python=takes_any_python,
                 find_software=self._keep,
                 has_own_python=self._setup.has_own_python,
             )
+            survey = SoftwareSurvey(self._target.endpoints, self._target.state_dir, options)
             with closing(survey):
                 return survey.prepare(self._setup, needs)
         except (Refused, Unreachable) as error:  # the job waits for peers, and its status says why

@@ -22,9 +22,10 @@ from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.node import Core, Subcore
 from zlb.core.timers import NEVER
+from zlb.protocols.calls.call_attempt import CallAttempt
 from zlb.protocols.calls.events import CallsNotice
 from zlb.protocols.calls.placement import list_suitable
-from zlb.protocols.calls.session import CallAttempt, PeerSession
+from zlb.protocols.calls.session import PeerSession
 
 SILENT_NS_MIN = 5 * SECOND
 """After a link is lost, no batch moves before this time. It covers one redial."""
@@ -42,7 +43,7 @@ def list_movable(now: int, session: PeerSession, overtakes: bool) -> list[CallAt
     return [
         attempt
         for attempt in session.attempts.values()
-        if attempt.may_move and stalled_ns >= factor * session.measure_run(now, attempt)
+        if attempt.options.may_move and stalled_ns >= factor * session.measure_run(now, attempt)
     ]
 
 
@@ -84,17 +85,21 @@ class Absences(Subcore):
 
     def list_awaited(self, now: int, attempt: CallAttempt) -> list[NodeId]:
         """Return the peers that suit a batch, and have been gone for less time than it waits."""
-        if attempt.eligibility and attempt.eligibility.needs_trust:  # the submitter can run that itself
+        if attempt.options.needs_trust:  # the submitter can run that itself
             return []
-        recent = [session for session, left_at in self._gone.values() if now - left_at < attempt.wait_ns]
+        recent = [
+            session for session, left_at in self._gone.values() if now - left_at < attempt.options.wait_ns
+        ]
         return [session.node for session in list_suitable(now, recent, attempt)] if recent else []
 
     def expects_newcomer(self, now: int, attempt: CallAttempt) -> bool:
         """Return whether a batch that fits no peer still waits for one, as it does before a cluster's nodes start."""
         needs = attempt.batch.needs
-        if not attempt.awaits_newcomer or self.has_fitting(needs):  # `list_awaited` has waited for that one
+        if not attempt.options.awaits_newcomer or self.has_fitting(
+            needs
+        ):  # `list_awaited` has waited for that one
             return False
-        return now - self._unfit_since.setdefault(needs, now) < attempt.wait_ns
+        return now - self._unfit_since.setdefault(needs, now) < attempt.options.wait_ns
 
     def has_fitting(self, needs: Needs) -> bool:
         """Return whether a peer that is gone could run a call with these options. For any thread."""

@@ -99,7 +99,11 @@ def choose_slots_percent(history: History, is_last: bool) -> int:
     if _count_departures(history) >= limits.CALL_DEPARTURES_MAX // 2 or has_met_full_disk(history):
         return 100
     kills = sum(earlier.cause == "SIGKILL" for earlier in history)
-    return 0 if not kills else 100 if kills > 1 or is_last else 50
+    if not kills:
+        return 0
+    if kills > 1 or is_last:
+        return 100
+    return 50
 
 
 def has_met_full_disk(history: History) -> bool:

@@ -1,4 +1,4 @@
-"""Which peers a batch may go to. `CallScheduler` decides when, and takes the least loaded of them."""
+"""Which peers a batch may go to. `BatchPlacer` decides when, and takes the least loaded of them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from operator import attrgetter
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.attempts import list_failed_peers
-from zlb.protocols.calls.session import CallAttempt, PeerSession
+from zlb.protocols.calls.call_attempt import CallAttempt
+from zlb.protocols.calls.session import PeerSession
 
 AVOID_NS = 30 * SECOND
 """A retry waits this long for a peer on which it has not failed. The last one waits as long as there is such a peer."""
@@ -18,17 +19,20 @@ _get_unloadable = attrgetter("unloadable")
 
 def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttempt) -> list[PeerSession]:
     """Return the peers that can run a batch, and of those the ones on which it is least likely to fail."""
-    batch, able = attempt.batch, list(sessions)
+    batch = attempt.batch
+    able = list(sessions)
     if attempt.failures:
         failed = dict(attempt.failures)
         able = [session for session in able if session.node not in failed]
-    if attempt.eligibility:
-        able = list(filter(attempt.eligibility.admits, able))
+    if eligibility := attempt.options.eligibility:
+        able = [session for session in able if eligibility.admits(session.node, session.is_volunteer)]
     if batch.cores or batch.memory or batch.gpus or batch.labels:
         able = [session for session in able if not session.explain_misfit(batch.needs)]
     if any(map(_get_unloadable, able)):
         able = [session for session in able if batch.function_key not in session.unloadable] or able
-    if attempt.history and (attempt.is_last or now - attempt.taken_at < AVOID_NS):
+    if not attempt.history:
+        return able
+    if attempt.options.is_last or now - attempt.taken_at < AVOID_NS:
         count_failures = list_failed_peers(attempt.history).count
         fewest = min((count_failures(session.node) for session in able if session.slots), default=0)
         return [session for session in able if count_failures(session.node) <= fewest] or able
@@ -48,6 +52,16 @@ def list_with_devices(
     emptiest = max(open_peers, key=_count_free_gpus, default=None)
     attempt.kept_peer = emptiest.node if emptiest else None
     return [session for session in open_peers if session.devices.choose(attempt.batch.gpus)]
+
+
+def skip_busy(ready: list[PeerSession], suitable: Collection[PeerSession]) -> list[PeerSession]:
+    """Return the peers for a batch with alternative labels that was taken back. See `work_stealer.py`.
+
+    A later call may have got the slot that was meant for it. It then waits for the next slot that this program frees.
+    """
+    if any(session.slots and not session.status.reason for session in suitable):
+        return [session for session in ready if not session.status.reason]
+    return ready
 
 
 def _count_free_gpus(session: PeerSession) -> int:
@@ -71,13 +85,18 @@ def is_straggler(
     times = session.times[key]
     if now > times.expires_at:
         return False
-    own_ns = times.median_ns * (attempt.calls + (0 if session.has_room else session.calls // session.slots))
+    own_calls = attempt.calls
+    if not session.has_room:
+        own_calls += session.calls // session.slots
+    own_ns = times.median_ns * own_calls
     if held_ns > 2 * own_ns:
         return False
     calls_per_ns = 0.0
     for other in others:
+        if not other.slots or other.status.reason:
+            continue
         theirs = other.times.get(key)
-        if theirs and other.slots and not other.status.reason and times.is_slower_than(theirs):
+        if theirs and times.is_slower_than(theirs):
             at_once = other.slots / max(attempt.batch.cores, 1)
             if attempt.batch.gpus:
                 at_once = min(at_once, other.status.gpus * WHOLE_DEVICE / attempt.batch.gpus)

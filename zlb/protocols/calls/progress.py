@@ -29,8 +29,10 @@ REPORT_NS = SECOND
 class ProgressSender:
     """`read` returns the same report until there is news. `may_read` says which peers may get one."""
 
-    def __init__(self, may_read: Callable[[NodeId], bool]) -> None:
-        self.read: Callable[[], ProgramProgress | None] = lambda: None
+    def __init__(
+        self, read: Callable[[], ProgramProgress | None], may_read: Callable[[NodeId], bool]
+    ) -> None:
+        self.read = read
         self._may_read = may_read
         self._sent: dict[PeerSession, ProgramProgress] = {}
         self._due_at = 0

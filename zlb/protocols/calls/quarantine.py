@@ -18,9 +18,9 @@ is never repeated. Suspects and peers that are out get only a *probe* now and th
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
 from itertools import chain
 
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from zlb.core.ids import NodeId
@@ -28,11 +28,12 @@ from zlb.core.limits import SECOND
 from zlb.core.node import Core, Subcore
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.attempts import MACHINE_LEFT, list_failed_peers
+from zlb.protocols.calls.call_attempt import WITHDRAWN, CallAttempt
 from zlb.protocols.calls.events import AttemptEnded, CallsNotice, ResultsDropped
 from zlb.protocols.calls.placement import list_suitable
-from zlb.protocols.calls.session import CallAttempt, PeerSession
+from zlb.protocols.calls.session import PeerSession, find_results_blob
 from zlb.protocols.calls.volunteer import clean_text
-from zlb.wire.call_batches import Died, Finished
+from zlb.wire.call_batches import Died
 from zlb.wire.call_messages import BatchEnded
 
 SUSPECT_FAILURES = 3
@@ -48,14 +49,20 @@ Key = tuple[str, str]
 """A peer and the name of a function."""
 
 
-@dataclass(eq=False)
-class _Streak:
+class _HeldFailure(Struct, eq=False):
+    """An attempt in the stage `HELD`, and the end that the program has not seen yet."""
+
+    attempt: CallAttempt
+    event: AttemptEnded
+
+
+class _Streak(Struct, eq=False):
     """The failures of one function on one peer since its last success there."""
 
     started_at: int
     """When the first of them was sent. A call from before that says nothing about the peer's present state."""
     failures: int = 0
-    held: list[AttemptEnded] = field(default_factory=list)
+    held: list[_HeldFailure] = field(default_factory=list)
     release_at: int = 0
     trial_at: int = NEVER
     """When the open trial was handed to the program; NEVER if there is none."""
@@ -83,7 +90,9 @@ class Quarantine(Subcore):
 
     def list_admitted(self, now: int, attempt: CallAttempt, may_probe: bool = True) -> list[PeerSession]:
         """Return the peers that are healthy or due for a probe. A probe must be able to afford a failure."""
-        may_probe = may_probe and not (attempt.history or attempt.is_last or attempt.eligibility)
+        may_probe = may_probe and not (
+            attempt.history or attempt.options.is_last or attempt.options.eligibility
+        )
         admitted = []
         for node, session in self._sessions.items():
             streak = self.suspects.get((node, attempt.name))
@@ -135,7 +144,7 @@ class Quarantine(Subcore):
 
     def on_success(self, node: NodeId, attempt: CallAttempt) -> None:
         streak = self.streaks.get((node, attempt.name))
-        if streak and attempt.started_at >= streak.started_at:
+        if streak and attempt.assignment.sent_at >= streak.started_at:
             self._clear((node, attempt.name))
         for earlier in attempt.history:
             key = earlier.peer, attempt.name
@@ -153,41 +162,47 @@ class Quarantine(Subcore):
             self._on_trial_failed((peer, attempt.name), event.node)
         is_alone = len(self._sessions) == 1 and key not in self.streaks
         # A call that has failed before is no evidence against this peer, and `verify` makes its own comparisons.
-        if is_alone or failed_on or attempt.is_last or attempt.eligibility or attempt.is_withdrawn:
-            self._emit(event)
+        is_evidence = not failed_on and not attempt.options.eligibility
+        may_repeat = not attempt.options.is_last and attempt.wish is not WITHDRAWN
+        if is_alone or not is_evidence or not may_repeat:
+            self._end(attempt, event)
             return
-        streak = self.streaks.setdefault(key, _Streak(attempt.started_at))
+        streak = self.streaks.setdefault(key, _Streak(attempt.assignment.sent_at))
         streak.failures += 1
         if key not in self.suspects and streak.failures >= self._thresholds.get(key, SUSPECT_FAILURES):
             self.suspects[key] = streak
             streak.probe_at = now + streak.probe_ns
         is_crash = isinstance(event.ended.outcome, Died) and not event.ended.expired
         if streak.is_out:
-            self._emit(replace(event, blames_peer=True))
+            self._end(attempt, replace(event, blames_peer=True))
         elif is_crash or event.blames_peer:  # it is repeated anyway
-            self._emit(event)
+            self._end(attempt, event)
         elif not may_hold:  # it can be a trial now or never
             is_trial = (
                 key in self.suspects and streak.trial_at == NEVER and self._succeeds_elsewhere(attempt.name)
             )
             if is_trial:
                 streak.trial_at = now
-            self._emit(replace(event, blames_peer=is_trial))
+            self._end(attempt, replace(event, blames_peer=is_trial))
         else:
             if not streak.held:
                 streak.release_at = now + min(HOLD_NS + SUSPECT_FAILURES * event.ran_ns, HOLD_NS_MAX)
-            streak.held.append(event)
+            attempt.advance("hold")
+            streak.held.append(_HeldFailure(attempt, event))
             self.holding[key] = streak
 
     def withdraw(self, number: int) -> None:
         """Emit the end of a batch at once if it is held."""
         for streak in self.holding.values():
-            for event in [event for event in streak.held if event.ended.number == number]:
-                streak.held.remove(event)
-                self._emit_held(event, blames_peer=False)
+            for held in [held for held in streak.held if held.event.ended.number == number]:
+                streak.held.remove(held)
+                self._emit_held(held, blames_peer=False)
+
+    def list_held(self) -> list[CallAttempt]:
+        return [held.attempt for streak in self.holding.values() for held in streak.held]
 
     def holds(self, ended: BatchEnded) -> bool:
-        return any(event.ended is ended for streak in self.holding.values() for event in streak.held)
+        return any(held.event.ended is ended for streak in self.holding.values() for held in streak.held)
 
     def on_closing(self, node: NodeId) -> None:
         """Release the failures of a peer whose blobs are about to be dropped, if they have any."""
@@ -247,14 +262,18 @@ class Quarantine(Subcore):
 
     def _release(self, key: Key, blames_peer: bool = False) -> None:
         if streak := self.holding.pop(key, None):
-            for event in streak.held:
-                self._emit_held(event, blames_peer)
+            for held in streak.held:
+                self._emit_held(held, blames_peer)
             streak.held = []
 
-    def _emit_held(self, event: AttemptEnded, blames_peer: bool) -> None:
-        self._emit(replace(event, blames_peer=blames_peer))
-        if blob := _find_blob(event):
-            self._emit(ResultsDropped(event.node, blob))
+    def _emit_held(self, held: _HeldFailure, blames_peer: bool) -> None:
+        self._end(held.attempt, replace(held.event, blames_peer=blames_peer))
+        if blob := _find_blob(held):
+            self._emit(ResultsDropped(held.event.node, blob))
+
+    def _end(self, attempt: CallAttempt, event: AttemptEnded) -> None:
+        attempt.advance("end")
+        self._emit(event)
 
     def _warn(self, node: str, name: str, error: str) -> None:
         if node not in self._warned:
@@ -265,10 +284,9 @@ class Quarantine(Subcore):
             self._emit(CallsNotice(f"{text}; its first error: {clean_text(error)}"))
 
 
-def _find_blob(event: AttemptEnded) -> int:
+def _find_blob(held: _HeldFailure) -> int:
     """Return the blob with its results, such as the log of a failed command; 0 if there is none."""
-    outcome = event.ended.outcome
-    return outcome.results if isinstance(outcome, Finished) and isinstance(outcome.results, int) else 0
+    return find_results_blob(held.event.ended)
 
 
 def _runs(session: PeerSession, name: str) -> bool:

@@ -1,28 +1,32 @@
-"""What a submitter knows about its run on one peer: the batches there, and how many more fit."""
+"""What a submitter knows about its session on one peer: the batches there, and how many more fit.
+
+Asking a peer before each batch would cost a round trip. So the submitter keeps its own account of what it has sent, and
+assumes that batches start in that order. The peer's `RunStatus` has a `reason` whenever that is wrong, for instance
+because another program has taken the slots.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from dataclasses import dataclass
-from typing import Literal, NamedTuple
+from collections.abc import Collection
+from typing import Literal
 
 from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.capacity import ONE_SLOT, Needs, explain_misfit
 from zlb.core.devices import DeviceAccount
-from zlb.core.ids import NodeId, find_machine
+from zlb.core.ids import NodeId
 from zlb.core.labels import match_label
 from zlb.core.limits import MS
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.admission import STALL_NS, find_needs
-from zlb.protocols.calls.attempts import History
+from zlb.protocols.calls.call_attempt import RUNNING, SENT, CallAttempt, PeerAssignment
 from zlb.protocols.calls.call_times import CallTimes
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.protocols.calls.run_software import SoftwareRequests
 from zlb.protocols.calls.session_blobs import BlobSources, SessionBlobs
 from zlb.protocols.calls.volunteer import VolunteerFilter, clean_text
-from zlb.wire.call_batches import REPLACED, RunSetup
+from zlb.wire.call_batches import REPLACED, Finished, RunSetup
 from zlb.wire.call_messages import (
     BatchEnded,
     CallBatch,
@@ -30,6 +34,7 @@ from zlb.wire.call_messages import (
     RunOpened,
     RunStatus,
     SoftwareSupplied,
+    derive_token,
 )
 
 LEAD_NS = 30 * MS
@@ -40,92 +45,23 @@ NS_PER_BYTE = 2
 """Data counts as work, which bounds the memory of prefetched batches."""
 FUNCTIONS_TIMED_MAX = 256
 VACANCIES_NS = 5 * MS, 40 * MS, 300 * MS, 1000 * MS
-"""See `alternatives.py`; by the number of earlier visits. They cover the round trips of distant programs."""
-
-
-class Eligibility(NamedTuple):
-    """Which peers may run a batch whose result is verified."""
-
-    avoided: frozenset[str]
-    """Machines, as `find_machine` names them."""
-    needs_trust: bool = False
-
-    def admits(self, session: PeerSession) -> bool:
-        is_trusted_enough = not (self.needs_trust and session.filter)
-        return is_trusted_enough and find_machine(session.node) not in self.avoided
-
-
-@dataclass(eq=False, slots=True)
-class CallAttempt:
-    """A batch that may start once. It moves between peers only while it is known not to have started."""
-
-    batch: CallBatch
-    blobs: Collection[BlobData]
-    setup: RunSetup
-    setup_blobs: Collection[BlobData]
-    is_last: bool
-    """Whether its calls have no retries left."""
-    calls: int = 1
-    backlog: int = 0
-    """About how many calls of the program waited behind it when it was taken."""
-    history: History = ()
-    name: str = ""
-    """Of its function."""
-    may_move: bool = False
-    """Whether its calls run again if their machine leaves."""
-    may_hold: bool = True
-    """Whether `Quarantine` may delay its failure."""
-    wait_ns: int = limits.NO_PEER_NS_MAX
-    """How long it waits when the peers that suit it are gone."""
-    awaits_newcomer: bool = False
-    """Whether it waits that long also if no peer has ever suited it."""
-    kept_peer: NodeId | None = None
-    """While it waits for GPUs: the peer whose devices later batches leave to it."""
-    taken_at: int = 0
-    started_at: int = 0
-    """When it was sent to its present peer."""
-    frozen_ns: int = 0
-    """How long it has spent there in pauses that are over."""
-    is_interrupted: bool = False
-    """Whether its peer has interrupted it, so that whatever it returns may be partial."""
-    has_met_upgrade: bool = False
-    """Whether its worker has said that zlb was upgraded under the peer."""
-    share: Needs = ONE_SLOT
-    """What it occupies on its present peer."""
-    sent_at: int = 0
-    """0 if it was prefetched, and so says nothing about the round trip time."""
-    weight_ns: int = 0
-    is_recalled: bool = False
-    is_withdrawn: bool = False
-    """The program wants it back."""
-    is_postponed: bool = False
-    """It wants it back unless it has started, and will then submit it again."""
-    is_running: bool = False
-    """Whether its peer has reported its start."""
-    failures: tuple[tuple[NodeId, BatchEnded], ...] = ()
-    """The peers that could not start it."""
-    eligibility: Eligibility | None = None
-    printed_bytes: int = 0
-    reused: Collection[BlobData] = ()
-    """Those of `blobs` that have an origin."""
-    needs: Needs | None = None
-    """Caches `batch.needs` once it has been unplaced."""
-    has_alternatives: bool = False
-    visited: tuple[NodeId, ...] = ()
-    """The peers to which it was sent, if it has alternative labels. See `alternatives.py`."""
+"""See `work_stealer.py`; by the number of earlier visits. They cover the round trips of distant programs."""
 
 
 class PeerSession:
-    """A run on one peer, as its submitter sees it. `blobs` moves the data that its batches need."""
+    """A program's session on one peer, as its submitter sees it. `blobs` moves the data that its batches need."""
 
     def __init__(
         self, node: NodeId, token: bytes, opened: RunOpened, rtt_ns: int, sources: BlobSources
     ) -> None:
         self.node = node
+        self.peer_token = derive_token(token)
+        """What the peer's messages carry. Those of an earlier session have another."""
         self.status = opened.status
         self.rtt_ns = rtt_ns
         self.reports_starts = opened.reports_starts
         self.platform = opened.platform
+        """None for a peer before 0.7.0."""
         self.software = SoftwareRequests()
         self.preparation: Literal["pending", "ready", "failed"] = "pending"
         """What the peer has reported of the run's software."""
@@ -156,10 +92,31 @@ class PeerSession:
         self.results: dict[int, BatchEnded | None] = {}
         """By blob: an end that waits for its results, or None for results that wait for their end."""
         self._setup: RunSetup | None = None
-        self._weight_ns = self._unpredictable = 0
+        """The latest one that was sent. None has it sent again with the next batch."""
+        self._weight_ns = 0
+        """The expected work of `attempts`."""
+        self._unpredictable = 0
+        """The slots of those whose duration is unknown. Nothing is prefetched behind them."""
         self.filter: VolunteerFilter | None = None
         """Set if the peer is a volunteer."""
         self._is_outdated = False
+
+    def validate_state(self) -> None:
+        """Assert that the sums agree with `attempts`. See `CallScheduler.validate_state`."""
+        slots = memory = calls = weight_ns = 0
+        for number, attempt in self.attempts.items():
+            assert attempt.stage in (SENT, RUNNING), f"batch {number} is on {self.node}, but {attempt.stage}"
+            assignment = attempt.assignment
+            slots += assignment.share.slots
+            memory += assignment.share.memory
+            calls += attempt.calls
+            weight_ns += assignment.weight_ns
+        counted = self.used_slots, self.used_memory, self.calls, self._weight_ns
+        assert counted == (slots, memory, calls, weight_ns), f"the sums of {self.node} are wrong"
+
+    @property
+    def is_volunteer(self) -> bool:
+        return self.filter is not None
 
     def distrust(self) -> None:
         """Treat the peer as a volunteer."""
@@ -174,7 +131,7 @@ class PeerSession:
 
     def measure_run(self, now: int, attempt: CallAttempt) -> int:
         """Return how long a batch is known to have run."""
-        return max(0, min(now, self.stalled_at) - attempt.started_at - attempt.frozen_ns)
+        return max(0, min(now, self.stalled_at) - attempt.assignment.sent_at - attempt.assignment.frozen_ns)
 
     def mark_outdated(self, now: int) -> None:
         """The peer was upgraded in place, and cannot start workers. It counts as draining until it is restarted."""
@@ -189,13 +146,15 @@ class PeerSession:
             self.frozen_at = min(self.frozen_at, now)
         elif self.frozen_at != NEVER:
             for attempt in self.attempts.values():
-                attempt.frozen_ns += now - self.frozen_at
+                attempt.assignment.frozen_ns += now - self.frozen_at
             self.frozen_at = NEVER
 
     def note_interruption(self, number: int) -> None:
         """Called when the end of a batch arrives while the peer has no slots."""
-        if number in self.attempts and not (self.status.is_frozen or self.status.is_draining):
-            self.attempts[number].is_interrupted = True
+        if self.status.is_frozen or self.status.is_draining:  # these let a batch finish
+            return
+        if attempt := self.attempts.get(number):
+            attempt.assignment.is_interrupted = True
 
     def close(self) -> None:
         """Free its batches and their data. What is left says which calls the peer could run."""
@@ -209,19 +168,30 @@ class PeerSession:
         """A batch that needs more than is free is sent too and waits there, or small ones would overtake it."""
         return self.used_slots < self.slots and self.used_memory <= self.status.memory
 
+    def has_queue(self) -> bool:
+        """Return whether batches presumably wait on a peer that is neither silent nor paused."""
+        if not self.attempts or not self.slots:
+            return False
+        if self.status.reason:
+            return True
+        return self.used_slots > self.slots or self.used_memory > self.status.memory
+
     def can_start(self, attempt: CallAttempt) -> bool:
         share = self._find_share(attempt.batch)
-        return (
-            self.used_slots + share.slots <= self.slots
-            and self.used_memory + share.memory <= self.status.memory
-            and (not share.gpus or bool(share.devices))
-        )
+        if self.used_slots + share.slots > self.slots:
+            return False
+        if share.gpus and not share.devices:
+            return False
+        return self.used_memory + share.memory <= self.status.memory
 
     def explain_misfit(self, needs: Needs) -> str:
         """Return why this peer can never run a call with these options; empty if it can."""
         status = self.status
-        if (needs.gpus or needs.labels) and not (status.gpus or status.labels):  # newer ones have their names
-            return f"{'gpus' if needs.gpus else 'labels'}= needs zlb 0.4.0 or newer there"
+        if not status.gpus and not status.labels:  # a newer peer has at least its name as a label
+            if needs.gpus:
+                return "gpus= needs zlb 0.4.0 or newer there"
+            if needs.labels:
+                return "labels= needs zlb 0.4.0 or newer there"
         return explain_misfit(needs, status.slots_max, status.memory, status.gpus, status.labels)
 
     def _find_share(self, batch: CallBatch) -> Needs:
@@ -235,37 +205,44 @@ class PeerSession:
     @property
     def prefetch_ns(self) -> int:
         """The longest batch that may be prefetched now; 0 if there is enough work to cover a round trip."""
-        slots, count = self.slots - self._unpredictable, self.used_slots - self._unpredictable
-        if slots <= 0 or count >= limits.PREFETCHED_BATCHES_MAX or self.status.reason:
+        if self.status.reason:
             return 0
-        if self._weight_ns * (count - slots) > count * slots * (2 * self.rtt_ns + LEAD_NS):
+        slots = self.slots - self._unpredictable
+        batches = self.used_slots - self._unpredictable
+        if slots <= 0 or batches >= limits.PREFETCHED_BATCHES_MAX:
+            return 0
+        queued = batches - slots
+        wanted_ns = slots * (2 * self.rtt_ns + LEAD_NS)
+        if queued * self._weight_ns > wanted_ns * batches:  # a batch takes `_weight_ns / batches` on average
             return 0
         return max(limits.PREFETCHED_CALL_NS_MAX, PREFETCHED_RTTS_MAX * self.rtt_ns)
 
-    def send(
-        self, now: int, attempt: CallAttempt, adapt: Callable[[RunSetup], RunSetup] | None = None
-    ) -> None:
-        batch, setup = attempt.batch, attempt.setup
+    def send(self, now: int, attempt: CallAttempt, adapted_setup: RunSetup) -> None:
+        """Send a batch, after the set-up and the blobs that the peer lacks."""
+        batch = attempt.batch
         if attempt.has_alternatives:
             batch = bind_batch(attempt, self)
+        setup = attempt.setup
         if setup is not self._setup:
             self._setup = setup
             self.blobs.send_sizes(attempt.setup_blobs, setup.files)
             self.blobs.send(now, attempt.setup_blobs, set(setup.blobs))
-            sent = adapt(setup) if adapt else setup
-            self.channel.put(sent, len(repr(sent)))
+            self.channel.put(adapted_setup, len(repr(adapted_setup)))
         if batch.files:
             self.blobs.send_sizes(attempt.blobs, batch.files)
-        size = len(batch.tail) + self.blobs.send(now, attempt.blobs, batch.function)
-        label_bytes = len(repr(batch.labels)) if batch.labels else 0
-        self.channel.put(batch, len(batch.tail) + ID_BYTES * len(attempt.blobs) + label_bytes)
-        attempt.sent_at = now if self.used_slots < self.slots else 0
-        attempt.weight_ns = batch.cost_ns and batch.cost_ns + NS_PER_BYTE * size
-        attempt.is_recalled = attempt.is_interrupted = False
-        attempt.started_at = now
-        attempt.frozen_ns = 0
+        blob_bytes = self.blobs.send(now, attempt.blobs, batch.function)
+        message_bytes = len(batch.tail) + ID_BYTES * len(attempt.blobs)
+        if batch.labels:
+            message_bytes += len(repr(batch.labels))
+        self.channel.put(batch, message_bytes)
+
+        weight_ns = 0
+        if batch.cost_ns:
+            weight_ns = batch.cost_ns + NS_PER_BYTE * (len(batch.tail) + blob_bytes)
+        is_prefetched = self.used_slots >= self.slots
+        attempt.assignment = PeerAssignment(now, self._find_share(batch), weight_ns, is_prefetched)
+        attempt.advance("send")
         self.attempts[batch.number] = attempt
-        attempt.share = self._find_share(batch)
         self._count(attempt, 1)
 
     def supply(self, now: int, answer: SoftwareSupplied, blob: BlobData | None = None) -> None:
@@ -276,26 +253,27 @@ class PeerSession:
         self.channel.put(answer, len(ascii(answer)))
 
     def remove(self, attempt: CallAttempt) -> None:
+        """Free what an attempt has occupied. The caller passes it on to its next stage."""
         del self.attempts[attempt.batch.number]
         self._count(attempt, -1)
         self.has_advanced = True
 
     def _count(self, attempt: CallAttempt, sign: int) -> None:
-        share = attempt.share
+        share = attempt.assignment.share
         self.used_slots += sign * share.slots
         self.calls += sign * attempt.calls
         if share.memory:
             self.used_memory += sign * share.memory
         if share.gpus:
             self.devices.add(share.devices, share.gpus, sign)
-        if attempt.weight_ns:
-            self._weight_ns += sign * attempt.weight_ns
+        if attempt.assignment.weight_ns:
+            self._weight_ns += sign * attempt.assignment.weight_ns
         else:
             self._unpredictable += sign * share.slots
 
     def recall(self, attempts: Collection[CallAttempt], running: bool, may_clean_up: bool = False) -> None:
         for attempt in attempts:
-            attempt.is_recalled = True
+            attempt.assignment.is_recalled = True
         self.channel.put(
             RecallBatches(tuple(attempt.batch.number for attempt in attempts), running, may_clean_up),
             ID_BYTES * len(attempts),
@@ -303,9 +281,12 @@ class PeerSession:
 
     def list_running(self) -> list[CallAttempt]:
         """Return the batches that presumably have started."""
-        running, slots, memory = [], self.slots, self.status.memory
+        running = []
+        slots = self.slots
+        memory = self.status.memory
         for attempt in self.attempts.values():
-            slots, memory = slots - attempt.share.slots, memory - attempt.share.memory
+            slots -= attempt.assignment.share.slots
+            memory -= attempt.assignment.share.memory
             if slots < 0 or memory < 0:
                 break
             running.append(attempt)
@@ -318,12 +299,15 @@ class PeerSession:
         return [
             attempt.batch.number
             for attempt in self.list_running()
-            if now - max(attempt.started_at, self._obstructed_at) >= 2 * STALL_NS + self.rtt_ns
+            if now - max(attempt.assignment.sent_at, self._obstructed_at) >= 2 * STALL_NS + self.rtt_ns
         ]
 
     def list_queued(self) -> list[CallAttempt]:
         """Return the batches that may not have started."""
-        return list(self.attempts.values())[0 if self.status.reason else len(self.list_running()) :]
+        attempts = list(self.attempts.values())
+        if self.status.reason:
+            return attempts
+        return attempts[len(self.list_running()) :]
 
     def measure_calls(self, now: int, key: int, calls: int, busy_ns: int) -> None:
         call_ns = max(1, busy_ns // calls)
@@ -364,3 +348,11 @@ def bind_batch(attempt: CallAttempt, session: PeerSession) -> CallBatch:
         attempt.visited += (session.node,)
     labels = tuple(match_label(wanted, session.status.labels) for wanted in attempt.batch.labels)
     return replace(attempt.batch, labels=labels, vacancy_ns=VACANCIES_NS[visits])
+
+
+def find_results_blob(ended: BatchEnded) -> int:
+    """Return the blob that has a batch's results; 0 if there are none, or if they are in the message itself."""
+    outcome = ended.outcome
+    if isinstance(outcome, Finished) and isinstance(outcome.results, int):
+        return outcome.results
+    return 0
