@@ -128,6 +128,7 @@ def test_a_call_has_one_outcome_in_any_order_of_events(monkeypatch):
     queue = CallQueue(None, program)
     monkeypatch.setattr(queue, "capture", program.capture)
     monkeypatch.setattr(queue, "stop", lambda batch, running: None)
+    monkeypatch.setattr("zlb.calls.client.lifecycle.ask_for_data", lambda program: program)
     states = set()
     outcomes = set()
     for seed in range(600):

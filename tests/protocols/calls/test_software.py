@@ -151,7 +151,7 @@ def test_a_volunteer_gets_no_software():
     scenario.files = {}
     scenario.world.run(SECOND)
     calls = scenario.world.machines["s"].node.calls
-    calls.volunteers.add("p0")
+    calls.peers.volunteers.add("p0")
     for kind in PACKAGE, PACKAGE_LIST, "unknown":
         calls._on_software(SECOND, calls.sessions["p0"], SoftwareWanted(Wanted(kind)))
     calls.supply(SECOND, SoftwareSupplied(Wanted(PACKAGE), 10), Data(10, 500))  # for another peer

@@ -13,7 +13,7 @@ from zlb.core.limits import SECOND
 from zlb.protocols.calls.batch_placer import NO_ELIGIBLE_PEER
 from zlb.protocols.calls.call_attempt import AttemptOptions, CallAttempt, Eligibility
 from zlb.protocols.calls.channel import CallChannel
-from zlb.protocols.calls.events import AttemptEnded, CallsNotice, DataReceived, ResultsDropped
+from zlb.protocols.calls.events import AttemptEnded, AttemptMoved, CallsNotice, DataReceived, ResultsDropped
 from zlb.protocols.calls.scheduler_config import RunSigner, SchedulerConfig, SchedulerDriver
 from zlb.protocols.calls.submitter import CallScheduler
 from zlb.protocols.calls.volunteer import FinishedWithData
@@ -50,8 +50,8 @@ class Program:
                 self.scheduler.on_message(self.now, name, opened)
                 self.step()
 
-    def submit(self, number, eligibility=None, cost_ns=0):
-        batch = wire.CallBatch(number, 0, (9,), (), b"", cost_ns=cost_ns)
+    def submit(self, number, eligibility=None, cost_ns=0, has_journal=False):
+        batch = wire.CallBatch(number, 0, (9,), (), b"", cost_ns=cost_ns, measures_memory=has_journal)
         self.queue.append(CallAttempt(batch, (), SETUP, (), AttemptOptions(eligibility=eligibility)))
         self.step()
 
@@ -121,8 +121,10 @@ def test_a_copy_avoids_all_peers_of_a_machine(cost_ns):
 
 def test_a_volunteer_gets_large_blobs_directly():
     program = Program("ann!", "eve")
-    for session in program.scheduler.sessions.values():
-        session.send(0, CallAttempt(wire.CallBatch(1, 0, (9,), (), b""), [Data(9, 70_000)], SETUP, ()), SETUP)
+    for number, session in enumerate(program.scheduler.sessions.values(), 1):
+        session.send(
+            0, CallAttempt(wire.CallBatch(number, 0, (9,), (), b""), [Data(9, 70_000)], SETUP, ()), SETUP
+        )
     program.step()
     assert [wire.BlobOffered in map(type, items) for items in program.received.values()] == [True, False]
 
@@ -220,3 +222,36 @@ def test_no_sequence_of_items_breaks_what_the_driver_relies_on(seed):
                     if isinstance(results := getattr(end.outcome, "results", b""), int):
                         assert (node, results) in stored
         assert len(ended) == len(set(ended))
+
+
+def test_a_journal_follows_a_running_batch_that_leaves_an_expelled_machine():
+    program = Program("eve")
+    program.submit(1, Eligibility(frozenset()), has_journal=True)
+    program.send("eve", wire.BatchesStarted((1,)))
+    program.scheduler.expel(program.now, "eve", "it is banned")
+    program.received["ann"] = []
+    program.link("ann")
+    program.send("ann", wire.BatchesStarted((1,)))
+    assert [event.node for event in program.events if isinstance(event, AttemptMoved)] == ["eve", "", "ann"]
+
+
+@pytest.mark.parametrize(
+    ("wishes", "outcome"),
+    [
+        ("postpone", Recalled()),
+        ("withdraw", NotRun("no")),
+        ("postpone withdraw", NotRun("no")),
+        ("withdraw postpone", NotRun("no")),
+    ],
+)
+def test_a_batch_that_the_program_wants_back_goes_to_no_other_peer(wishes, outcome):
+    program = Program("ann!", "bob!")
+    program.submit(1)
+    for wish in wishes.split():
+        if wish == "postpone":
+            program.scheduler.postpone(1)
+        else:
+            program.scheduler.withdraw(1, running=False)
+    program.send("ann!", wire.BatchEnded(1, NotRun("no")))
+    assert program.list_outcomes() == [outcome]
+    assert not program.list_batches("bob!")
