@@ -13,7 +13,7 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.software import PACKAGE, PACKAGE_LIST, Platform, Wanted
 from zlb.protocols.calls.events import SoftwareRequested
 from zlb.protocols.calls.host.driver import PrepareSoftware, SoftwareArrived, StartBatches
-from zlb.protocols.calls.run_software import NOT_FOR_VOLUNTEERS, SoftwareRequests
+from zlb.protocols.calls.run_software import SoftwareRequests
 from zlb.protocols.calls.software_notices import BY_NAME, SoftwareNotices
 from zlb.protocols.transfer.file_fetches import FileMissing
 from zlb.wire.call_batches import Finished, PackageOrigin, RunSetup
@@ -144,20 +144,6 @@ def test_older_peers_cause_one_warning():
     scenario.platform = None
     scenario.finish()
     assert sum(BY_NAME in reason for reason in scenario.reasons) == 1
-
-
-def test_a_volunteer_gets_no_software():
-    scenario = SoftwareScenario(1, [Call(SECOND, 0)], peers=1)
-    scenario.files = {}
-    scenario.world.run(SECOND)
-    calls = scenario.world.machines["s"].node.calls
-    calls.peers.volunteers.add("p0")
-    for kind in PACKAGE, PACKAGE_LIST, "unknown":
-        calls._on_software(SECOND, calls.sessions["p0"], SoftwareWanted(Wanted(kind)))
-    calls.supply(SECOND, SoftwareSupplied(Wanted(PACKAGE), 10), Data(10, 500))  # for another peer
-    assert not calls.sessions["p0"].software.unanswered
-    assert not calls.sessions["p0"].blobs.has(10)
-    assert SoftwareRequests().admit(Wanted(PACKAGE), is_volunteer=True).reason == NOT_FOR_VOLUNTEERS
 
 
 def test_a_peer_cannot_ask_for_ever_more_platforms():

@@ -10,10 +10,19 @@ from tests.sim_harness.calls import Data
 from zlb.core import limits
 from zlb.core.effects import Emit, Send
 from zlb.core.limits import SECOND
+from zlb.core.software import PACKAGE, PACKAGE_LIST, Wanted
 from zlb.protocols.calls.batch_placer import NO_ELIGIBLE_PEER
 from zlb.protocols.calls.call_attempt import AttemptOptions, CallAttempt, Eligibility
 from zlb.protocols.calls.channel import CallChannel
-from zlb.protocols.calls.events import AttemptEnded, AttemptMoved, CallsNotice, DataReceived, ResultsDropped
+from zlb.protocols.calls.events import (
+    AttemptEnded,
+    AttemptMoved,
+    CallsNotice,
+    DataReceived,
+    ResultsDropped,
+    SoftwareRequested,
+)
+from zlb.protocols.calls.run_software import NOT_FOR_VOLUNTEERS
 from zlb.protocols.calls.scheduler_config import RunSigner, SchedulerConfig, SchedulerDriver
 from zlb.protocols.calls.submitter import CallScheduler
 from zlb.protocols.calls.volunteer import FinishedWithData
@@ -225,12 +234,11 @@ def test_no_sequence_of_items_breaks_what_the_driver_relies_on(seed):
 
 
 def test_a_journal_follows_a_running_batch_that_leaves_an_expelled_machine():
-    program = Program("eve")
+    program = Program("eve", "ann")
     program.submit(1, Eligibility(frozenset()), has_journal=True)
     program.send("eve", wire.BatchesStarted((1,)))
     program.scheduler.expel(program.now, "eve", "it is banned")
-    program.received["ann"] = []
-    program.link("ann")
+    program.step()
     program.send("ann", wire.BatchesStarted((1,)))
     assert [event.node for event in program.events if isinstance(event, AttemptMoved)] == ["eve", "", "ann"]
 
@@ -255,3 +263,16 @@ def test_a_batch_that_the_program_wants_back_goes_to_no_other_peer(wishes, outco
     program.send("ann!", wire.BatchEnded(1, NotRun("no")))
     assert program.list_outcomes() == [outcome]
     assert not program.list_batches("bob!")
+
+
+@pytest.mark.parametrize("kind", [PACKAGE_LIST, PACKAGE, "unknown"])
+def test_a_volunteer_gets_no_software(kind):
+    program = Program("eve")
+    program.send("eve", wire.SoftwareWanted(Wanted(kind)))
+    assert not any(isinstance(event, SoftwareRequested) for event in program.events)
+    program.scheduler.supply(
+        program.now, wire.SoftwareSupplied(Wanted(kind), 10), Data(10, 500)
+    )  # for others
+    program.step()
+    [answer] = program.received["eve"]
+    assert (answer.blob, answer.reason) == (0, NOT_FOR_VOLUNTEERS)

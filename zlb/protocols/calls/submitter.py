@@ -416,7 +416,7 @@ class CallScheduler(Core):
 
     def _on_software_wanted(self, now: int, session: PeerSession, wanted: Wanted) -> None:
         self.software_notices.expects_announcement = True
-        if refusal := session.software.admit(wanted, session.node in self.peers.volunteers):
+        if refusal := session.software.admit(wanted, session.is_volunteer):
             session.supply(now, refusal)
         else:
             self._emit(SoftwareRequested(wanted))
