@@ -3,6 +3,7 @@
     inputs/, project/    in the submitter: snapshots of the files that items get
     directory/           in a worker: an item's private directory, and its changes
     outputs/             in the submitter: delivers those changes
+    moved_in/            in both: keeps an outside file safe that an item has moved into its directory
     undo/                in the submitter: records each change to the user's files, and takes it back
 
 The modules beside these folders serve both processes.

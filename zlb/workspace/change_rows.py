@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import io
 import os
+from collections.abc import Iterable, Mapping
 from enum import IntEnum
 
 from zlb.store.buffers import Source
 from zlb.store.digests import SHA256, hash_pieces, read_through
 from zlb.workspace.directory.call_files import OutputFile, Writing
 from zlb.workspace.manifest import FileEntry
+from zlb.workspace.moved_in import MovedIn
 
 DIGEST_BYTES = 16
 
@@ -82,6 +84,14 @@ def describe_deletion(sent: FileEntry, sent_digest: str = "") -> OutputFile:
     if not sent.blob:
         return _describe(Change.DELETED_DIRECTORY, sent.name)
     return _describe(Change.DELETED_FILE, sent.name, sent=sent, detail=sent_digest)
+
+
+def mark_moved_in(files: Iterable[OutputFile], marks: Mapping[str, MovedIn]) -> None:
+    """Append `OutputRow.moved_in` to the rows with these names. Older submitters ignore it."""
+    defaults = "", 0, 0, Writing.UNKNOWN, None, Change.FILE, "", False
+    for file in files:
+        if mark := marks.get(str(file.row[0])):
+            file.row = *file.row, *defaults[len(file.row) :], mark
 
 
 def is_deletion_of_data(file: OutputFile) -> bool:

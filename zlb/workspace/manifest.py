@@ -78,6 +78,8 @@ class ManifestRules(NamedTuple):
     """The name of its real path, from `root`."""
     service: str = ""
     """A program that the command names, and that could not see an overlay."""
+    completes_moves: bool = False
+    """Whether the submitter removes the spares of a successful item: see `moved_in/`."""
 
 
 class UserFile(NamedTuple):

@@ -340,7 +340,7 @@ class WorkerLoop:
             self._program.report_written()
             return
         try:
-            self._outputs = self._directory.collect()
+            self._outputs = self._directory.collect(has_failed=bool(errors))
             if self._program.observer and not errors:
                 self._program.observer.refuse_missed_files()
         except OSError as error:

@@ -49,10 +49,13 @@ def _run_in(directory: str, command: PreparedCommand) -> CommandAttempt:
         if programs:
             watches.enter_context(programs.watching(needs))
         if needs and needs.paths:
+            from zlb.commands.worker.movable_paths import watch_for_moves
             from zlb.commands.worker.requirement_checks import provide_paths
 
             variables = command.launch.environment or {**os.environ, **command.launch.additions}
             paths = watches.enter_context(provide_paths(needs, variables))
+            if command.workplace is Workplace.WORKERS:
+                watch_for_moves(needs, command.values, variables)
 
         attempt = CommandAttempt(run_process(command, directory))
 

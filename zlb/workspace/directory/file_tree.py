@@ -84,6 +84,7 @@ class FileTree:
     """
 
     def __init__(self, root: str, place: Placer, parents: int = 0) -> None:
+        self.parents = parents
         self.root = root
         self._place_file = place
         self._levels = ["../" * count for count in range(parents + 1)]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from zlb.drivers.system.locks import claim_file
 from zlb.drivers.system.whole_files import remove_entry
+from zlb.workspace.moved_in import MOVES_NOTE
 
 SLOT_NOTE = "slot"
 """A file in the worker's directory, with the path of its portable copy of a project."""
@@ -18,6 +19,7 @@ TOKEN_NOTE = "mount-token"
 
 def remove_leftovers(work_path: str, was_busy: bool) -> None:
     """The copy of a worker that `was_busy` may hold any amount of unfinished output, and is not kept."""
+    _rescue_moved_in(work_path)
     release_mount_points(work_path)
     if not was_busy:
         return
@@ -26,6 +28,20 @@ def remove_leftovers(work_path: str, was_busy: bool) -> None:
         if lock := claim_file(slot / "lock"):
             with lock:
                 remove_entry(str(slot / TREE))
+
+
+def _rescue_moved_in(work_path: str) -> None:
+    note = Path(work_path, MOVES_NOTE)
+    if not (note.exists() and note.stat().st_size):
+        return
+    from zlb.workspace.moved_in.spares import rescue_unsurveyed
+    from zlb.workspace.moved_in.watch import MoveWatch
+    from zlb.workspace.warned import warn_once
+
+    watch = MoveWatch(work_path)
+    watch.read_note()
+    for text in rescue_unsurveyed(watch):
+        warn_once(text, text)
 
 
 def note_token(work_path: str, token: Path) -> None:

@@ -31,6 +31,7 @@ from zlb.workspace.directory.mentions import (
 )
 from zlb.workspace.directory.project_copy import ProjectCopy
 from zlb.workspace.directory.running_call import running
+from zlb.workspace.moved_in.watch import Naming
 from zlb.workspace.outside_paths import SYSTEM_DIRECTORIES, advise_on_own_path
 from zlb.workspace.path_facts import Access, PathFact, summarize_contents
 
@@ -54,7 +55,9 @@ _PATH_EVENTS: dict[str, tuple[Use | None, ...]] = {
 }
 """How each audit event uses its first arguments."""
 _TEMPORARY_EVENTS = "tempfile.mkstemp", "tempfile.mkdtemp"
-_EVENTS = frozenset((*_PATH_EVENTS, *_TEMPORARY_EVENTS, "open", "os.mkdir", "os.system", "subprocess.Popen"))
+_EVENTS = frozenset(
+    (*_PATH_EVENTS, *_TEMPORARY_EVENTS, "open", "os.mkdir", "os.system", "shutil.rmtree", "subprocess.Popen")
+)
 _SEARCHING_MODULES = "importlib", "_frozen_importlib", "zipimport", "linecache", "inspect", "pkgutil"
 _SEARCHING_FUNCTIONS = frozenset(("realpath", "resolve", "which"))
 """These parts of the standard library try paths that need not exist."""
@@ -183,10 +186,36 @@ class PathObserver:
             self._note_command("sh", ["sh", "-c", arguments[0]], None, None)
         elif event == "subprocess.Popen":
             self._note_command(*arguments)
+        elif event == "shutil.rmtree":
+            self._watch_for_move(arguments[0], Naming.POSSIBLE)
         else:
+            if event == "os.rename":  # `shutil.move` tries that first
+                self._watch_for_move(arguments[0], Naming.COMMON, destination=arguments[1])
+            elif event == "os.remove":
+                self._watch_for_move(arguments[0], Naming.POSSIBLE)
             for path, use in zip(arguments, _PATH_EVENTS[event], strict=False):
                 if use:
                     self._note(path, use)
+
+    def _watch_for_move(self, given: Any, naming: Naming, destination: Any = None) -> None:
+        """The call is about to rename or remove a path, or pass it to a program. See `workspace/moved_in/`."""
+        if running.batch.directory is None:
+            return
+        watch = running.batch.directory.moves
+        with suppress(OSError, TypeError, ValueError):  # the call's own attempt fails too
+            path = os.path.abspath(os.fsdecode(given))
+            if not self._is_outside(path):
+                return
+            if destination is not None:
+                destination = os.path.abspath(os.fsdecode(destination))
+                if self._is_outside(destination):
+                    watch.add_destination(destination)
+            if path in self._written and self._written[path] is None:  # the call has made it itself
+                return
+            if self._mentioned.get(path):
+                naming = Naming.OWN
+            watch.is_seen_by_submitter = self._is_same_machine
+            watch.add(path, naming)
 
     def _note_command(self, program: Any, command: Any, directory: Any, environment: Any) -> None:
         """What a program does is not seen, so its arguments are looked at before it starts and after the batch."""
@@ -196,7 +225,9 @@ class PathObserver:
             arguments = list(map(os.fsdecode, arguments[:OUTSIDE_PATHS_MAX]))
             for argument in arguments:
                 for word in filter(may_lead_outside, list_words(argument)):
-                    self._note(os.path.join(os.fsdecode(directory or ""), os.path.expanduser(word)), "pass")
+                    path = os.path.join(os.fsdecode(directory or ""), os.path.expanduser(word))
+                    self._watch_for_move(path, Naming.COMMON, destination=path)
+                    self._note(path, "pass")
             if os.name == "posix":
                 self._note_programs([os.fsdecode(program), *arguments[1:]], environment)
 

@@ -30,6 +30,7 @@ from zlb.workspace.notices import result_format
 
 if TYPE_CHECKING:
     from zlb.drivers.system.peak_memory import PeakMeter
+    from zlb.workspace.moved_in.watch import MoveWatch
     from zlb.workspace.project_paths import Data, ProjectPaths
 
 SPOOLED_BYTES_MIN = 1 << 20
@@ -73,6 +74,9 @@ class OutsideObserver(Protocol):
 
 class DirectoryView(Protocol):
     """The private directory of a batch. `WorkDirectory` implements it."""
+
+    moves: MoveWatch
+    """Takes the outside paths that the call may move into the directory."""
 
     def list_discarded(self) -> list[str]:
         """Return the files that the call has written so far, and that will not be returned."""

@@ -18,6 +18,7 @@ from typing import Any
 from zlb.drivers.system.whole_files import list_open_for_writing
 from zlb.store.buffers import Source
 from zlb.store.moves import give_back
+from zlb.workspace.change_rows import mark_moved_in
 from zlb.workspace.directory.call_files import OutputFile
 from zlb.workspace.directory.declared_outputs import DeclaredOutputs
 from zlb.workspace.directory.file_tree import SCANNED_MAX, TreeSurvey
@@ -35,6 +36,7 @@ from zlb.workspace.directory.sent_entries import (
 )
 from zlb.workspace.directory.sentinels import CLEANED
 from zlb.workspace.manifest import Manifest, ManifestRules, UserFile, read_manifest
+from zlb.workspace.moved_in.watch import MoveWatch
 from zlb.workspace.notices import DISCARDED_TOPIC, notices, result_format
 
 
@@ -50,6 +52,7 @@ class WorkDirectory:
         self._placer = FilePlacer(os.path.join(os.path.dirname(self._top), "pool-files"), self._top)
         self._files: PrivateCopy = PortableCopy(Path(self._top), self._placer)
         self.project: ProjectCopy | None = None
+        self.moves = MoveWatch(self._top)
         self._common_rules = ManifestRules()
         self._common_sources: Sequence[Source] = ()
         self._manifest = Manifest()
@@ -164,6 +167,7 @@ class WorkDirectory:
     def _open(self) -> None:
         running.end_call()
         self._files.open(self._own)
+        self.moves.begin(self._files.tree.root, self._files.tree.parents)
         os.chdir(os.path.join(self._files.path, self._common_rules.workdir))
         if self.project or self.patterns or self._files.tree.linked:
             running.begin_call()
@@ -186,7 +190,7 @@ class WorkDirectory:
             finally:
                 is_dirty = not self._files.tree.is_untouched()
                 if is_dirty:
-                    self.collect()
+                    self.collect(has_failed=True)  # nothing of it is returned
 
         return isolated
 
@@ -203,7 +207,7 @@ class WorkDirectory:
         created = (name for name in survey.changed if self._files.find(name) is None)
         self._files.tree.keep(name for name in created if not (self.project and "__pycache__" in name))
 
-    def collect(self) -> list[OutputFile]:
+    def collect(self, has_failed: bool = False) -> list[OutputFile]:
         """Return the call's outputs, and report the changes that are none."""
         still_open = []
         is_large = len(self._files.common) + len(self._own) > SCANNED_MAX
@@ -229,7 +233,24 @@ class WorkDirectory:
         else:
             files = self._declare(survey).collect()
         check_data_size(sum(map(len, files)))
+        if self.moves.paths and survey.changed:
+            self._leave_spares(survey, files, has_failed)
+        self.moves.end()
         return files
+
+    def _leave_spares(self, survey: TreeSurvey, files: list[OutputFile], has_failed: bool) -> None:
+        """Keep what the call has moved in from outside safe until it is delivered."""
+        from zlb.workspace.moved_in.spares import ItemMoves
+
+        with running.call.unfollowed():
+            moves = ItemMoves(self.moves, survey.changed)
+            if has_failed:
+                moves.rescue()
+            else:
+                is_completed = self._common_rules.completes_moves and self.moves.is_seen_by_submitter
+                marks = moves.mark_outputs({str(file.row[0]) for file in files}, leaves_spares=is_completed)
+                mark_moved_in(files, marks)
+        _warn_of_spares(moves.warnings)
 
     def _declare(self, survey: TreeSurvey) -> DeclaredOutputs:
         return DeclaredOutputs(self._files.tree, survey, self._manifest, self._top, self._home or "")
@@ -246,11 +267,16 @@ class WorkDirectory:
         home, self._home = self._home, None
         with suppress(OSError):  # it was deleted meanwhile; then the next call fails, as it would have anyway
             os.chdir(home)
+        running.end_call()
+        if self.moves.paths:  # the call was interrupted or declined, or `collect` has failed
+            from zlb.workspace.moved_in.spares import rescue_unsurveyed
+
+            _warn_of_spares(rescue_unsurveyed(self.moves))
+        self.moves.end()
         for name, sent in self._own.items():
             if sent.taken:
                 give_back(self._files.tree.locate(name), os.fsdecode(sent.source), sent.taken)
         self._restore(self._repeated)
-        running.end_call()
         running.batch.directory = None
 
     def _restore(self, kept_own: Entries) -> None:
@@ -258,3 +284,8 @@ class WorkDirectory:
             self._files.restore(kept_own)
         except OSError:  # what a call has made undeletable must not pass for the next call's output
             self._files.discard()
+
+
+def _warn_of_spares(warnings: list[str]) -> None:
+    for text in warnings:
+        notices.add(text, f"{DISCARDED_TOPIC}: spares")

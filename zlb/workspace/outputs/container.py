@@ -19,6 +19,7 @@ from zlb.store.blobs import Blob, concatenate
 from zlb.store.buffers import join_parts, locate_parts
 from zlb.workspace.change_rows import Change
 from zlb.workspace.directory.call_files import Writing
+from zlb.workspace.moved_in import MovedIn
 
 
 class OutputRow(msgspec.Struct, array_like=True):
@@ -35,6 +36,7 @@ class OutputRow(msgspec.Struct, array_like=True):
     """The digest of a file's `sent` version if that is known, a link's target, or the old mode in octal."""
     is_log: bool = False
     """Whether a `sent` file gets the appended lines even of a failed call."""
+    moved_in: MovedIn | None = None
 
 
 class Output(NamedTuple):

@@ -90,6 +90,8 @@ class FileDelivery:
         self._arrivals: list[ArrivedFile] = []
         self._names: list[str] = []
         self._extended: list[str] = []
+        self.stored: dict[str, Path] = {}
+        """Where `apply` has left each entry, by the name in its row."""
 
     def prepare(self, outputs: Sequence[Output], drafts: Drafts) -> None:
         """Check the names, and write the drafts. No existing file changes yet."""
@@ -108,7 +110,7 @@ class FileDelivery:
         if self._late:
             self._late.claim(arrival.target for arrival in self._arrivals)
         for arrival in self._arrivals:
-            self._store(arrival, to_local(arrival.row.name))
+            self.stored[arrival.row.name] = self._store(arrival, to_local(arrival.row.name))
         return Written(self._names, self._extended, receipt=self._changes.receipt)
 
     def _store(self, arrival: ArrivedFile, name: str) -> Path:

@@ -210,12 +210,14 @@ class ProjectDelivery(FileDelivery):
                 # Other items, and a repetition of this delivery, must be able to write there.
                 folder = self._make_folder(target, row.mode & 0o777 | stat.S_IRWXU)
                 self._others.append(self._name(folder))
+                self.stored[name] = folder
                 continue
             target = self._make_folder(target.parent) / target.name
             if row.change is Change.LINK:
                 path = self._store_link(row.detail, target)
             else:
                 path = self._store_file(ArrivedFile(row, self._drafts[name], target))
+            self.stored[name] = path
             if not self._has_failed:
                 deliveries.add(path.lstat())
 
@@ -331,6 +333,7 @@ class ProjectDelivery(FileDelivery):
         if wanted & ~mode:
             warn_of_withheld_mode(self._show(path))
         self._changes.set_mode(path, mode)
+        self.stored[row.name] = path
         if row.sent == sign_copy(status) and row.mtime_ns != status.st_mtime_ns:
             self._changes.set_time(path, row.mtime_ns)
         self._others.append(self._name(path))

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from zlb.drivers.system.directories import default_state_dir
 from zlb.store.blobs import Blob
 from zlb.workspace.change_rows import Change
+from zlb.workspace.moved_in.completion import announce_spares, complete_moves
 from zlb.workspace.outputs.container import Output, OutputRow, join_results, read_container
 from zlb.workspace.outputs.file_delivery import FileDelivery, LateDelivery
 from zlb.workspace.outputs.output_drafts import Drafts
@@ -144,7 +145,10 @@ def _reset_uncompared(row: OutputRow) -> None:
 def _prepare_files(
     outputs: list[Output], attempt: ArrivedAttempt, destination: OutputDestination
 ) -> Iterator[FileDelivery]:
-    """Yield a delivery whose drafts are complete. The job's record of changes is locked meanwhile."""
+    """Yield a delivery whose drafts are complete. The job's record of changes is locked meanwhile.
+
+    Afterwards, remove the spares of those outside files that the call has moved in, and that were delivered.
+    """
     if attempt.has_failed and not destination.keeps_failed_outputs:  # its worker should have sent none
         destination = destination._replace(scope=DeclaredFiles())
     directory = destination.directory
@@ -154,8 +158,15 @@ def _prepare_files(
             delivery = FileDelivery(directory, scope.patterns, attempt.has_failed, attempt.late, changes)
         else:
             delivery = ProjectDelivery(scope, directory, attempt.has_failed, attempt.late, changes)
-        delivery.prepare(outputs, drafts)
-        yield delivery
+        moved_in = {row.name: row.moved_in for row, _ in outputs if row.moved_in}
+        try:
+            delivery.prepare(outputs, drafts)
+            yield delivery
+        except (OSError, ValueError):
+            announce_spares(moved_in.values())
+            raise
+        if moved_in:
+            complete_moves(moved_in, delivery.stored, changes)
 
 
 @contextmanager

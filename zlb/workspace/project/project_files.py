@@ -213,6 +213,7 @@ class ProjectFiles(CommonFiles):
             parts=self.parts.others,
             home=self.home,
             service=self.service,
+            completes_moves=True,
         )
         if self.is_mirrored:
             links = [self.parts.locate(name) for name in scan.links if not self.parts.has(name)]

@@ -43,6 +43,7 @@ from zlb.workspace.undo.record import (
     Delivered,
     DeliveryLine,
     FolderLine,
+    LastCopy,
     OpenRecord,
     RecordedDelivery,
     close_step,
@@ -209,6 +210,10 @@ class FileChanges:
         before = describe(path, status)
         self._note(UndoStep(Action.TIME, os.fspath(path), before, replace(before, mtime_ns=mtime_ns)))
         os.utime(path, ns=(status.st_atime_ns, mtime_ns))
+
+    def note_last_copy(self, path: Path, origin: str) -> None:
+        """Make undoing leave an entry of this delivery, because its item has removed the outside file `origin`."""
+        self._note(LastCopy(os.fspath(path), origin))
 
     def has_begun_to_replace(self, path: Path) -> bool:
         """Return whether a killed delivery has kept this very file. Its new ctime is then not the user's doing."""

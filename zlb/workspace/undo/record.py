@@ -72,6 +72,13 @@ class Delivered(RecordLine, frozen=True, tag="delivered"):
     """The latest delivery is complete."""
 
 
+class LastCopy(RecordLine, frozen=True, tag="last copy"):
+    """What the latest delivery has left at `path` may be all that remains of the outside file `origin`."""
+
+    path: str
+    origin: str
+
+
 class Closed(RecordLine, frozen=True, tag="closed"):
     """The open step at `position` has ended, and has left its file with this time."""
 
@@ -128,13 +135,23 @@ class Moved(RecordLine, frozen=True, tag="moved"):
                 return replace(line, path=self.rebase(line.path), version=self.rebase(line.version))
             case DeliveryLine():
                 return replace(line, place=self.rebase(line.place))
-            case FolderLine() | Annex():
+            case FolderLine() | Annex() | LastCopy():
                 return replace(line, path=self.rebase(line.path))
         return line
 
 
 AnyLine = (
-    UndoStep | DeliveryLine | Delivered | Closed | FolderLine | Annex | Reopened | Reversed | Undoing | Moved
+    UndoStep
+    | DeliveryLine
+    | Delivered
+    | Closed
+    | FolderLine
+    | Annex
+    | Reopened
+    | Reversed
+    | Undoing
+    | Moved
+    | LastCopy
 )
 
 
@@ -145,6 +162,8 @@ class RecordedDelivery:
         self.position = position
         self.line = line
         self.steps: dict[int, UndoStep] = {}
+        self.last_copies: dict[str, str] = {}
+        """The `origin` of each `LastCopy`, by its path."""
         self.is_complete = False
         self.precedes_undo = False
         """Whether `zlb undo` has tried to reverse it."""
@@ -240,6 +259,8 @@ class UndoRecord:
                     owners[position][position] = line
                 case Delivered() if deliveries:
                     deliveries[-1].is_complete = True
+                case LastCopy(path, origin) if deliveries:
+                    deliveries[-1].last_copies[path] = origin
                 case Closed(at, mtime_ns) if at in owners:
                     owners[at][at] = close_step(owners[at][at], mtime_ns)
                 case Reopened(at) if at in owners:

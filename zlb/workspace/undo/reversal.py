@@ -39,6 +39,7 @@ LOST = "its former version is no longer kept"
 INCOMPLETE = "its item has changed a file whose former version is no longer kept"
 ALTERED = "its former version has been written to since, through another link or an open file: {}"
 LAST_COPY = "its item has deleted a file that cannot come back"
+MOVED_IN = "it may be the last copy of {}, which its item has removed"
 NOT_EMPTY = "it has other files"
 NO_PARENT = "its directory is gone"
 
@@ -78,6 +79,7 @@ class Reversal:
             for step in steps:
                 self.left.setdefault(step.path, lost.get(step.path, INCOMPLETE))
             return
+        self._hold_moved_in(delivery)
         deletions = Deletions(delivery.steps)
         needed, others = deletions.order_steps()
         if any(delivery.steps[position].path in deletions.written for position in needed):
@@ -87,6 +89,14 @@ class Reversal:
         self._try_steps(needed, delivery)
         self._hold_written(deletions, self.left)
         self._try_steps(others, delivery)
+
+    def _hold_moved_in(self, delivery: RecordedDelivery) -> None:
+        """zlb changes nothing outside. Once the user has moved such a file away, its step is undone like any other."""
+        for step in delivery.steps.values():
+            origin = delivery.last_copies.get(step.path)
+            with suppress(OSError):  # its own step then fails in the same way
+                if origin and self._look(step.path) != ABSENT:
+                    self.left.setdefault(step.path, MOVED_IN.format(origin))
 
     def _begin_trial(self, assumed: MutableMapping[str, PathState]) -> Reversal:
         """Return a dry run that goes on from here, and does not affect this one."""

@@ -1,0 +1,137 @@
+"""An outside file that an item moves into its private directory survives, however that item ends."""
+
+import errno
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import zlb
+from tests.support.deliveries import refuse, shell
+from tests.support.project_trees import write_files
+from tests.support.waiting import wait_until
+from zlb.workspace.moved_in.spares import rescue_unsurveyed
+from zlb.workspace.moved_in.watch import MoveWatch, Naming
+
+ZLB = sys.executable, "-m", "zlb"
+RUN = *ZLB, "run", "--local", "--project", "-j1"
+INBOX = {"x": "one", "y": "two", "d/e/f": "three", "d/e/g": "four"}
+
+
+@pytest.fixture(autouse=True)
+def inbox(project):
+    write_files({f"../inbox/{name}": text for name, text in INBOX.items()})
+    shell("find ../inbox -exec touch -t 200101010000 {} +")  # as after unpacking an archive
+    return project.parent / "inbox"
+
+
+def read(folder):
+    return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
+
+
+def call(*words, code=0):
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.returncode == code, done.stderr
+    return done.stderr
+
+
+def kill_after(line, inbox):
+    """Return the warnings of the parent of a worker that has died after a line."""
+    tree = inbox.parent / "tree"
+    tree.mkdir()
+    watch = MoveWatch(str(inbox.parent))
+    watch.begin(str(tree), 0)
+    watch.add_destination(str(inbox / "d"))
+    for name in "xyd":
+        watch.add(str(inbox / name), Naming.OWN)
+    shell(f"I=../inbox; {line}", tree)
+    heir = MoveWatch(str(inbox.parent))
+    heir.read_note()
+    warnings = rescue_unsurveyed(heir)
+    shutil.rmtree(tree)
+    return warnings
+
+
+@pytest.mark.parametrize("can_link", [True, False])
+@pytest.mark.parametrize(
+    "line",
+    ["mv $I/d z", "mv $I/* .; rmdir $I", "cp -a $I/d .; rm $I/d/e/f", "cp -a $I/* .; echo new > d/e/h"],
+)
+def test_what_was_moved_in_goes_back(line, can_link, inbox, monkeypatch):
+    if not can_link:
+        monkeypatch.setattr(os, "link", refuse(errno.EXDEV))
+    assert kill_after(line, inbox) == []
+    assert read(inbox) == INBOX
+
+
+@pytest.mark.parametrize(
+    "line", ["cat $I/x > z; rm $I/x", "mv $I/x .; touch $I/x", "mv $I/x p; mv $I/y q", "mv $I/d .; touch d/h"]
+)
+def test_what_cannot_go_back_is_kept_beside_its_place(line, inbox):
+    (warning,) = kill_after(line, inbox)
+    (kept,) = inbox.glob("?.zlb-kept-*")
+    assert str(kept) in warning
+    assert sorted(filter(None, read(inbox).values())) == sorted(INBOX.values())
+
+
+def test_a_move_to_another_outside_directory_stays(inbox):
+    assert kill_after("wc $I/x > count; mv $I/x $I/d", inbox) == []
+    assert sorted(os.listdir(inbox)) == ["d", "y"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("overlay", ["0", "1"])
+def test_a_success_completes_the_move_and_undo_leaves_the_last_copies(overlay, inbox, project, monkeypatch):
+    monkeypatch.setenv("ZLB_OVERLAY", overlay)
+    before = read(project)
+    call(
+        *RUN,
+        ":::",
+        "mv ../inbox/x . && echo 1 > log",
+        f"mv {inbox}/d .",
+        f"cat {inbox}/y > y && rm {inbox}/y",
+    )
+    assert os.listdir(inbox) == []
+    assert f"last copy of {inbox}/x" in call(*ZLB, "undo", code=6)
+    assert read(project) == before | INBOX
+    shell("mv x y d ../inbox")
+    call(*ZLB, "undo")
+
+
+@pytest.mark.slow
+def test_an_interrupt_puts_the_file_back(inbox):
+    with subprocess.Popen([*RUN, "mv {} . && sleep 600", ":::", inbox / "x"], start_new_session=True) as run:
+        wait_until(lambda: not (inbox / "x").exists())
+        os.killpg(run.pid, signal.SIGINT)
+    assert read(inbox) == INBOX
+
+
+@pytest.mark.slow
+def test_failed_and_killed_attempts_put_their_files_back(inbox):
+    lines = f"mv {inbox}/x* . && false", f"mv {inbox}/d . && kill -9 $PPID"
+    assert "cannot stat" not in call(*RUN, "--retries", "1", ":::", *lines, code=6)
+    assert read(inbox) == INBOX
+
+
+@pytest.mark.slow
+def test_a_call_moves_a_file_only_if_it_is_delivered(inbox, monkeypatch):
+    def take(path, divisor=1):
+        shutil.move(path, ".")
+        return 1 / divisor
+
+    with zlb.Grid(1, project=True) as grid:
+        with pytest.raises(ZeroDivisionError):
+            grid.submit(take, inbox / "d", 0).result()
+        with monkeypatch.context() as patch:
+            patch.setattr("zlb.workspace.outputs.output_drafts.create_file", refuse(errno.ENOSPC))
+            with pytest.raises(zlb.JobFailed, match="No space"):
+                grid.submit(take, inbox / "x").result()
+        assert read(inbox) == INBOX
+        grid.submit(take, inbox / "x").result()
+        grid.submit(take, inbox / "d").result()
+        grid.submit(lambda: take(inbox / "y")).result()
+    assert (os.listdir(inbox), Path("x").read_text()) == ([], "one")

@@ -1,0 +1,33 @@
+"""Keeps an outside file safe that an item has moved into its private directory.
+
+After `mv /inbox/a.dat .`, the only copy of `a.dat` is in a directory that zlb is going to discard. It would be lost if
+the item were stopped, if its results never arrived, or if the submitter's disk were full. It cannot be protected in
+advance: a copy of each named input is too slow, and `gzip` refuses a file that has a second hard link.
+
+So a move takes two steps. However an attempt ends, its worker leaves a *spare* outside the private directory, normally
+by putting the file back. The submitter removes the spare once it has delivered the file. Nothing else has to happen in
+between, so any process may die there.
+
+If the item has also changed the file, as by `mv /inbox/a.dat . && gzip a.dat`, there is nothing to put back. The spare
+is then a directory beside the file's former path, with all that the item has written.
+
+    watch.py        in a worker: notes the outside paths that an item names, before it can move them
+    spares.py       in a worker, or in the parent of a killed one: finds what was moved in, and leaves the spares
+    completion.py   in the submitter: removes the spares, and makes `zlb undo` leave the delivered files
+"""
+
+from typing import NamedTuple
+
+SPARE_MARK = ".zlb-kept-"
+"""Occurs in the name of a spare directory."""
+MOVES_NOTE = "named-paths"
+"""A file in the worker's directory, which is empty between items: see `MoveWatch`."""
+
+
+class MovedIn(NamedTuple):
+    """Marks an output that may be the last copy of an outside file. It travels in the output's row."""
+
+    origin: str
+    """Where that file was."""
+    spare: str = ""
+    """What the submitter removes after the delivery: `origin` itself, a spare directory, or nothing."""
