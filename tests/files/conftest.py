@@ -1,5 +1,6 @@
 """A file server for each module, whose directory is emptied for each test."""
 
+import errno
 import os
 import shutil
 import subprocess
@@ -9,6 +10,8 @@ from tempfile import TemporaryDirectory
 
 import fsspec
 import pytest
+
+from zlb.files import FileClient
 
 
 @pytest.fixture(scope="module")
@@ -47,3 +50,18 @@ def remote(url, exported):
     filesystem, _ = fsspec.url_to_fs(url, skip_instance_cache=True)
     with filesystem.client:
         yield filesystem
+
+
+@pytest.fixture
+def forbid(monkeypatch):
+    """Make directories unreadable. Their modes would not stop a server that runs as root."""
+    forbidden = set()
+    list_directory = FileClient.list
+
+    def list_unless_forbidden(client, path, **options):
+        if path in forbidden:
+            raise OSError(errno.EACCES, "Permission denied", path)
+        return list_directory(client, path, **options)
+
+    monkeypatch.setattr(FileClient, "list", list_unless_forbidden)
+    return lambda *paths: forbidden.update(paths)

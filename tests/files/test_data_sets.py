@@ -75,6 +75,28 @@ def test_linked_partitions_are_read_or_refused(exported, url, readers, tmp_path)
             read(f"{url}/table/k=2")
 
 
+def test_each_partition_is_read_once_or_refused(exported, url, readers, forbid):
+    table = exported / "table"
+    pd.DataFrame({"n": [0, 1], "k": [0, 1]}).to_parquet(table, partition_cols=["k"])
+    (table / "latest").symlink_to("k=0")
+    (table / "k=2").symlink_to("k=1")
+    (table / ".trash").mkdir()
+    forbid("/table/.trash")
+    for read in readers:
+        assert read(f"{url}/table") == [0, 1, 1]
+    forbid("/table/k=0")
+    for read in readers:
+        with pytest.raises(PermissionError):
+            read(f"{url}/table")
+
+
+def test_a_link_brings_a_hidden_directory_into_a_table(exported, url):
+    (exported / "table/_staged").mkdir(parents=True)
+    pd.DataFrame({"n": [7]}).to_parquet(exported / "table/_staged/0.parquet")
+    (exported / "table/current").symlink_to("_staged")
+    assert list(pd.read_parquet(f"{url}/table").n) == [7]
+
+
 def test_linked_chunks_are_read_or_refused(exported, url):
     zarr = pytest.importorskip("zarr")
     array = zarr.create_array(f"{url}/array", data=np.ones(4), chunks=(2,))

@@ -117,9 +117,57 @@ def test_a_download_follows_the_link_that_it_names(rsync, remote, url, table, tm
     assert contents(tmp_path / "got") == contents(tmp_path / "synced") == {"c": b"old/deep/c"}
 
 
-def test_a_walk_does_not_circle(remote, table):
-    (table / "again").symlink_to(".")
-    assert remote.find("table") == ["/table/a", "/table/b", "/table/part/c"]
+@pytest.mark.parametrize("target", [".", ".."])
+def test_a_walk_does_not_circle(remote, table, target):
+    (table / "again").symlink_to(target)
+    assert remote.find("table") == ["/table/a", "/table/again", "/table/b", "/table/part/c"]
+
+
+def test_a_walk_lists_a_linked_directory_once(remote, exported, caplog):
+    write_files(exported, "runs/v2/a.csv")
+    (exported / "runs/latest").symlink_to("v2")
+    (exported / "all").symlink_to("runs")
+    assert remote.find("runs") == ["/runs/latest", "/runs/v2/a.csv"]
+    assert remote.find("all", detail=True)["/all/latest"]["type"] == "link"
+    assert next(remote.walk("runs")) == ("/runs", ["v2"], ["latest"])
+    assert remote.glob("**/*.csv") == ["/runs/v2/a.csv"]
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("pattern", ["table/*/c", "**/part/c", "t*/**/c", "table/part/**/c"])
+def test_a_pattern_finds_what_matches_only_through_a_link(remote, table, pattern):
+    assert remote.glob(pattern) == ["/table/part/c"]
+
+
+def test_a_single_star_matches_a_link_and_its_target(remote, exported, table):
+    (exported / "new").symlink_to("table")
+    assert remote.glob("*/a") == ["/new/a", "/table/a"]
+
+
+@pytest.mark.parametrize("method", ["put", "cp", "mv"])
+def test_a_file_replaces_a_link_to_a_directory(remote, exported, table, method, caplog):
+    source = str(table / "a") if method == "put" else "table/a"
+    getattr(remote, method)(source, "table/part")
+    assert (table / "part").read_text() == "table/a"
+    assert os.listdir(exported / "old/deep") == ["c"]
+    assert "a file replaces it" in caplog.text
+
+
+def test_an_unreadable_directory_stops_a_copy_but_no_listing(
+    remote, url, rsync, exported, forbid, tmp_path, caplog
+):
+    write_files(exported, "p/open/a", "p/lost+found/b")
+    forbid("/p/lost+found", "/p/private")
+    remote.get("p", str(tmp_path / "whole"), recursive=True)
+    assert not caplog.messages
+    write_files(exported, "p/private/a")
+    assert remote.find("p") == remote.glob("p/*/a") == remote.glob("p/o*/a") == ["/p/open/a"]
+    assert remote.du("p") == len("p/open/a")
+    assert caplog.messages == 3 * ["an unreadable directory was skipped: '/p/private'"]
+    remote.get("p/*/a", f"{tmp_path}/matches/")
+    assert error_of(remote.find, "p/private") == error_of(remote.find, "p", on_error="raise") == "EACCES"
+    assert error_of(remote.get, "p", str(tmp_path), recursive=True) == "EACCES"
+    assert error_of(rsync, f"{url}/p", str(tmp_path / "synced")) == "EACCES"
 
 
 def test_nothing_is_changed_through_a_link(remote, exported, table, tmp_path):
@@ -128,7 +176,7 @@ def test_nothing_is_changed_through_a_link(remote, exported, table, tmp_path):
     assert error_of(remote.client.open, "table/part/c", "r+") == "ENOTDIR"
     assert error_of(remote.open, "table/b", "ab") == "ELOOP"
     assert error_of(remote.rm, "table/part/c") == "ELOOP"
-    assert error_of(remote.mv, "table/a", "table/part") == "ENOTDIR"
+    assert error_of(remote.mv, "table/a", "table/part/") == "ENOTDIR"
     assert error_of(remote.mv, "table/b", "old/b") == "EINVAL"
     assert error_of(remote.cp, "table", "copy", recursive=True) == "ELOOP"
     assert error_of(remote.get, "table", str(tmp_path), recursive=True) == "ELOOP"

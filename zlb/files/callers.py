@@ -1,4 +1,13 @@
-"""Recognizes the few fsspec clients that would lose data, and whose arguments are those of any other client."""
+"""Recognizes the few fsspec clients that would lose data, and whose arguments are those of any other client.
+
+No rule about paths or arguments can replace this, because the same call needs opposite answers:
+
+* `open(path, "wb").close()` must empty a file, but it is also what `touch` does on a mount.
+* `find(path, withdirs=True, detail=True)` must call a link a file for pyarrow, but `rsync` would then delete it.
+* `find(path)` must get past a venv's `bin/python`, but for Dask such a link may be a partition.
+
+Any other client, or one that has renamed its module, gets the ordinary behaviour. Tests run each of the real ones.
+"""
 
 from __future__ import annotations
 
@@ -6,19 +15,14 @@ import inspect
 import sys
 import traceback
 
-MOUNT = "fsspec.fuse"
-"""Opens a file with the mode `wb` even to append to it."""
-RSYNC = "fsspec.generic"
-"""Copies and deletes whatever `find` calls a file."""
-DASK_PARQUET = "dask.dataframe.io.parquet.arrow"
-"""Filters the result of `find` by suffix, which drops a link that stands for a partition."""
-PYARROW = "pyarrow.fs"
-"""Takes anything but a file or a directory for absent."""
+MOUNT = frozenset({"fsspec.fuse"})
+RSYNC = frozenset({"fsspec.generic"})
+TABLE_READERS = frozenset({"pyarrow.fs", "dask.dataframe.io.parquet.arrow"})
 
 
-def is_called_by(module: str) -> bool:
-    """Return whether a function of `module` is on this thread's stack."""
-    if module not in sys.modules:
+def is_called_by(modules: frozenset[str]) -> bool:
+    """Return whether a function of one of `modules` is on this thread's stack."""
+    if sys.modules.keys().isdisjoint(modules):
         return False
     frames = traceback.walk_stack(inspect.currentframe())
-    return any(frame.f_globals.get("__name__") == module for frame, _ in frames)
+    return any(frame.f_globals.get("__name__") in modules for frame, _ in frames)

@@ -11,7 +11,7 @@ from typing import Any
 from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
 from zlb.files.listings import Info, Listings
-from zlb.files.moves import Pair, list_parents, normalize
+from zlb.files.moves import Pair, list_parents, normalize, warn_of_linked_target
 
 
 class DryRun(Listings):
@@ -22,10 +22,17 @@ class DryRun(Listings):
 
     cachable = False
 
-    def __init__(self, client: FileClient, follows_links: bool, **_configured: Any) -> None:
-        """fsspec adds the configured options, such as `FSSPEC_ZLB_HOST`. `client` has them already."""
+    def __init__(
+        self, client: FileClient, follows_links: bool, target: Any = None, **_configured: Any
+    ) -> None:
+        """`target` is the remote path that is written to. A link there is replaced, and so is never a directory.
+
+        fsspec adds the configured options, such as `FSSPEC_ZLB_HOST`. `client` has them already.
+        """
         super().__init__()
         self.client, self.follows_links = client, follows_links
+        self.needs_whole_trees = follows_links  # only copies follow them
+        self._target = target
         self.pairs: list[Pair] = []
         """All that would be copied, in order."""
         self.files: list[Pair] = []
@@ -42,6 +49,13 @@ class DryRun(Listings):
 
     def info(self, path: str, **options: Any) -> Info:
         return self._listed.get(path) or super().info(path)
+
+    def isdir(self, path: str) -> bool:
+        is_directory = super().isdir(path)
+        if is_directory and path == self._target and self.info(path)["islink"]:
+            warn_of_linked_target(path)
+            return False
+        return is_directory
 
     def cp_file(self, path1: str, path2: str, **options: Any) -> None:
         self._note_remote(Pair(self._normalize(path1), self._normalize(path2)))

@@ -139,7 +139,7 @@ class ZlbFileSystem(Listings):
     ) -> None:
         """Copy within the server. Nothing is copied if one source would overwrite another, or its copy."""
         check_lengths(path1, path2)
-        plan = DryRun(self.client, follows_links=True)
+        plan = DryRun(self.client, follows_links=True, target=path2)
         plan.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error=on_error)
         if recursive:
             plan.refuse_links()
@@ -178,7 +178,7 @@ class ZlbFileSystem(Listings):
     ) -> None:
         """Upload files or trees. Nothing is copied if two files would get the same name."""
         check_lengths(lpath, rpath)
-        plan = DryRun(self.client, follows_links=True)
+        plan = DryRun(self.client, follows_links=True, target=rpath)
         plan.put(lpath, rpath, recursive=recursive, maxdepth=maxdepth)
         check_distinct_targets(plan.files)
         super().put(*unzip(plan.pairs), callback=callback, **options)

@@ -13,6 +13,7 @@ import posixpath
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
 from glob import has_magic
+from pathlib import PurePosixPath
 from typing import Any
 
 from fsspec import AbstractFileSystem
@@ -20,7 +21,7 @@ from fsspec import AbstractFileSystem
 from zlb.core.files import Attributes, FileKind, Follow, Lookup
 from zlb.drivers.file_names import decode_name, encode_name
 from zlb.files.address import SCHEME
-from zlb.files.callers import DASK_PARQUET, PYARROW, RSYNC, is_called_by
+from zlb.files.callers import RSYNC, TABLE_READERS, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import NoFileServer
 
@@ -40,6 +41,8 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
     client: FileClient
     follows_links = True
     """Whether a link stands for its target, as for readers, or for itself, as when a tree is removed."""
+    needs_whole_trees = False
+    """Whether an unreadable directory is an error, as it is for a copy."""
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -54,7 +57,7 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         """Return the attributes of a path."""
         path = self._strip_protocol(path)
         info = self._describe_all({path: self.client.stat(path)})[0]
-        if info["type"] == "link" and is_called_by(PYARROW):
+        if info["type"] == "link" and is_called_by(TABLE_READERS):
             return _link_as_file(info)
         return info
 
@@ -88,14 +91,15 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
     ) -> Iterator[tuple[str, Any, Any]]:
         """Yield each directory with its subdirectories and files. `find`, `glob` and `du` build on this.
 
-        By default, a directory that exists but cannot be listed is an error. A link to a directory that is being
-        walked is listed, but not entered again. A link that is not followed is listed among the files, and reported
-        if it might hide matches of `pattern`. `follow_links` concerns the links below `path`.
+        By default, an unreadable directory below `path` is reported and skipped. A link that is not followed is listed
+        among the files, and reported if it might hide matches of `pattern`. So is an *alias*, a link to a directory
+        that the walk covers anyway, but without a report. `follow_links` concerns the links below `path`.
         """
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
         shape = dict if options.get("detail") else list
         skipped_links: list[Info] = []
+        root = self._strip_protocol(path)
 
         def visit(top: str, above: list[Info], info: Info | None) -> Iterator[tuple[str, Any, Any]]:
             try:
@@ -103,26 +107,31 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
                 if self._is_among(info, above):
                     return
                 if follow_links:
-                    listing = self.ls(top)
+                    listing = [self._mark_alias(entry, root, pattern) for entry in self.ls(top)]
                 else:
                     listing = [_describe(name, found) for name, found in self._list(top).items()]
             except OSError as error:
-                _handle(error, on_error)
+                if on_error == "raise" or isinstance(error, NoFileServer):
+                    raise
+                if callable(on_error):
+                    on_error(error)
+                elif on_error is None and _may_match_below(pattern, top):
+                    self._report_unlisted(error, top, root, pattern)
                 return
             directories, files = _split_listing(top, listing)
             entered = shape(directories)  # the caller may prune it
             if topdown:
                 yield top, entered, shape(files)
             if len(above) + 1 != maxdepth:
-                skipped_links.extend(file for file in files.values() if file["type"] == "link")
+                skipped_links.extend(filter(_is_unresolved, files.values()))
                 for name in entered:
                     yield from visit(directories[name]["name"], [*above, info], directories[name])
             if not topdown:
                 yield top, entered, shape(files)
 
-        yield from visit(self._strip_protocol(path), [], None)
+        yield from visit(root, [], None)
         if self.follows_links and on_error != "omit":
-            _report_skipped(skipped_links, pattern)
+            _report_skipped(skipped_links, root, pattern)
 
     def find(
         self,
@@ -141,15 +150,46 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         return {name: _link_as_file(info) for name, info in found.items()}
 
     def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
-        """Return the paths that match. A directory that cannot be listed is an error if it might hold any."""
-        pattern = self._strip_protocol(path)
+        """Return the paths that match."""
+        return super().glob(path, maxdepth=maxdepth, pattern=self._strip_protocol(path), **options)
 
-        def on_error(error: OSError) -> None:
-            if _may_match_below(pattern, error.filename):
-                _handle(error, None)
+    def _report_unlisted(self, error: OSError, directory: str, root: str, pattern: str) -> None:
+        """Warn about a directory that cannot be listed, or raise if the caller needs what is in it."""
+        if error.errno in (*ABSENT, errno.ENOLINK):  # a broken link hides nothing
+            return
+        if directory == root or not isinstance(error, PermissionError):
+            raise error
+        if posixpath.basename(directory) == "lost+found":  # at the top of any exported disk
+            return
+        is_copy = self.needs_whole_trees or is_called_by(RSYNC)
+        if (is_copy and pattern.endswith("/**")) or _is_table_part(directory, root):
+            raise error
+        log.warning("an unreadable directory was skipped: %r", directory)
 
-        options.setdefault("on_error", on_error)
-        return super().glob(path, maxdepth=maxdepth, pattern=pattern, **options)
+    def _mark_alias(self, entry: Info, root: str, pattern: str) -> Info:
+        """Describe a link such as `latest -> v2` as itself, if a walk of `root` would otherwise list files twice."""
+        link = entry["name"]
+        if not entry["islink"] or entry["type"] != "directory":
+            return entry
+        _, _, after_stars = pattern.partition("/**/")
+        if _is_spelled_out(link, pattern) or "/" in after_stars:  # the real names might not match
+            return entry
+        tree, target = self._resolve(root), self._resolve(link)
+        if target.is_relative_to(tree):
+            real_name = str(root / target.relative_to(tree))
+            if not _may_match_below(pattern, real_name):
+                return entry
+            # In a table, the name `key=value` is data, and readers ignore hidden directories.
+            adds_rows = "=" in posixpath.basename(link) or _is_hidden(real_name, root)
+            if adds_rows and _is_table_part(link, root):
+                return entry
+        elif not tree.is_relative_to(target):
+            return entry
+        return _describe(link, self.client.stat(link)) | {"alias": True}
+
+    def _resolve(self, path: str) -> PurePosixPath:
+        found = self.client.stat(path, follow_links=True)
+        return PurePosixPath("/", decode_name(found.handle.path))
 
     def _list(self, path: str) -> dict[str, Attributes]:
         try:
@@ -206,24 +246,32 @@ def _split_listing(top: str, listing: list[Info]) -> tuple[dict[str, Info], dict
     return directories, files
 
 
-def _handle(error: OSError, on_error: str | Callable[[OSError], None] | None) -> None:
-    """Treat a failed listing as the caller of `walk` has asked. A broken link hides nothing."""
-    if on_error == "raise" or isinstance(error, NoFileServer):
-        raise error
-    if callable(on_error):
-        on_error(error)
-    elif on_error is None and error.errno not in (*ABSENT, errno.ENOLINK):
-        raise error
+def _is_unresolved(info: Info) -> bool:
+    return info.get("type") == "link" and not info.get("alias")
+
+
+def _is_hidden(path: str, root: str) -> bool:
+    return any(name.startswith((".", "_")) for name in path.removeprefix(root).split("/"))
+
+
+def _is_table_part(path: str, root: str) -> bool:
+    """Return whether `root` is being read as a table, and `path` may hold some of its rows."""
+    return not _is_hidden(path, root) and is_called_by(TABLE_READERS)
+
+
+def _is_spelled_out(path: str, pattern: str) -> bool:
+    """Return whether `pattern` reaches the depth of `path` before any `**`."""
+    return path.count("/") <= pattern.partition("/**")[0].count("/")
 
 
 def _link_as_file(info: Info) -> Info:
     """Call an unresolved link a file, which fails when it is read. Readers of tables skip any other type."""
-    if info.get("type") == "link":
+    if _is_unresolved(info):
         return info | {"type": "file"}
     return info
 
 
-def _report_skipped(links: list[Info], pattern: str) -> None:
+def _report_skipped(links: list[Info], root: str, pattern: str) -> None:
     """Warn about the links that might hide matches of `pattern`, or raise if the caller needs what is behind one.
 
     The server never looks outside, so a partition on another disk cannot be told from a venv's `bin/python`. A pattern
@@ -232,10 +280,8 @@ def _report_skipped(links: list[Info], pattern: str) -> None:
     links = [link for link in links if _may_match_below(pattern, link["name"])]
     if not links:
         return
-    reads_table = is_called_by(DASK_PARQUET)
-    explicit_depth = pattern.partition("/**")[0].count("/")
     for link in links:
-        is_needed = reads_table or link["name"].count("/") <= explicit_depth
+        is_needed = _is_table_part(link["name"], root) or _is_spelled_out(link["name"], pattern)
         if is_needed and not link.get("broken"):
             raise link_error(link["name"])
     log.warning("symbolic links were not followed: %r (%d in all)", links[0]["name"], len(links))

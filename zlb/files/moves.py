@@ -6,6 +6,7 @@ Paths here are absolute within the server.
 from __future__ import annotations
 
 import errno
+import logging
 import posixpath
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -14,6 +15,8 @@ from zlb.core.files import Attributes, FileKind
 from zlb.drivers.file_names import decode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
+
+log = logging.getLogger(__name__)
 
 
 class Pair(NamedTuple):
@@ -57,6 +60,11 @@ def check_sources_survive(pairs: list[Pair]) -> None:
                 raise pair.refuse(errno.EEXIST, f"this would change {path!r}, which is a later source")
 
 
+def warn_of_linked_target(target: str) -> None:
+    """A shell would write into the directory, so a loop that expects that would overwrite its own files."""
+    log.warning("%r is a symbolic link: a file replaces it, and does not go into its directory", target)
+
+
 def choose_target(client: FileClient, source: str, target: str) -> str:
     """Return the new name of `source` after `mv SOURCE TARGET`."""
     kind = client.stat(source).kind
@@ -65,7 +73,9 @@ def choose_target(client: FileClient, source: str, target: str) -> str:
         is_directory = target.endswith("/") and kind is not FileKind.DIRECTORY
     else:
         if existing.kind is FileKind.SYMLINK and kind is not FileKind.SYMLINK:
-            existing = _find(client, target, follow_links=True) or existing
+            linked = _find(client, target, follow_links=True)
+            if linked is not None and linked.kind is FileKind.DIRECTORY:
+                warn_of_linked_target(target)
         is_directory = target.endswith("/") or existing.kind is FileKind.DIRECTORY
     if is_directory:
         return posixpath.join(normalize(target), posixpath.basename(normalize(source)))
