@@ -18,6 +18,7 @@ from zlb.core.capacity import Capacity, Needs
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.limits import SECOND
 from zlb.drivers.account_locks import DeviceLocks
+from zlb.drivers.lending import LendingPolicy
 from zlb.drivers.system.gpus import CUDA, find_gpus
 
 
@@ -84,20 +85,33 @@ def test_a_worker_whose_call_waits_for_memory_is_not_restarted(machine):
         assert len(pids) == 2 and pool.pids() == pids
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="not applicable: needs inotify")
-@pytest.mark.parametrize("rival", ["process", "plain call", "owner"])
-def test_a_peers_worker_keeps_its_gpu_until_it_is_wanted(monkeypatch, tmp_path, rival):
+@pytest.fixture
+def gpu_call(monkeypatch, tmp_path):
     monkeypatch.setenv(CUDA, "4,5")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr("zlb.calls.pool.worker_pool.GPU_WORKER_IDLE_NS", 0)
-    others = DeviceLocks(find_gpus())
     call = Call(os.getpid)
     call.gpus = WHOLE_DEVICE
     call.devices = ("4",)
+    return call
+
+
+@pytest.mark.slow
+def test_by_default_an_idle_worker_leaves_its_gpu_to_other_software(gpu_call):
     with closing(WorkerPool(1)) as pool:
-        pool.submit(WorkerGroup(device_locks=DeviceLocks(find_gpus())), [call])
-        pid = call.result()
+        pool.submit(WorkerGroup(device_locks=DeviceLocks(find_gpus())), [gpu_call])
+        pid = gpu_call.result()
+        wait_until(lambda: not psutil.pid_exists(pid))
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="not applicable: needs inotify")
+@pytest.mark.parametrize("rival", ["process", "plain call", "owner"])
+def test_a_peers_worker_keeps_its_gpu_until_it_is_wanted(gpu_call, rival):
+    others = DeviceLocks(find_gpus())
+    with closing(WorkerPool(1, LendingPolicy(nice=0, keeps_gpus=True))) as pool:
+        pool.submit(WorkerGroup(device_locks=DeviceLocks(find_gpus())), [gpu_call])
+        pid = gpu_call.result()
         assert others.is_available("5")
         time.sleep(1.2)  # for a check
         assert pool.pids() == [pid]

@@ -30,13 +30,15 @@ class LendingPolicy(Struct, frozen=True):
     """How much of a machine a peer may use, and when.
 
     `share` of the time of each slot may be used. `nice`: of kernel threads. Work is done outside of `quiet` hours, and
-    with `idle_only` only while nobody else uses the machine.
+    with `idle_only` only while nobody else uses the machine. With `keeps_gpus`, an idle worker holds its GPU until
+    other work of zlb may need it; other software has no way to ask for it.
     """
 
     share: float = 1.0
     nice: int = NICE_DEFAULT
     idle_only: bool = False
     quiet: tuple[QuietHours, ...] = ()
+    keeps_gpus: bool = False
 
 
 DEFAULT_LENDING = LendingPolicy()

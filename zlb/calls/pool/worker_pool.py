@@ -97,6 +97,7 @@ class WorkerPool:
         self.slots = slots
         self._nice = lending.nice
         self._share = lending.share
+        self._keeps_gpus = lending.keeps_gpus
         self._idle_ns = idle_ns
         self._lock = threading.RLock()
         self._groups: dict[WorkerGroup, None] = {}
@@ -593,7 +594,7 @@ class WorkerPool:
 
     def _may_keep_gpus(self, worker: WorkerHandle, group: WorkerGroup) -> bool:
         """Return whether nobody else may need an idle worker's GPUs. `_vacate_devices` serves this pool's GPU calls."""
-        if group.capacity or self._freezer.is_paused:  # a local grid's program, or the machine's owner
+        if not self._keeps_gpus or self._freezer.is_paused:
             return False
         if any(not other.gpus for other in self._list_busy()):  # such a call sees all devices
             return False

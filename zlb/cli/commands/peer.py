@@ -133,6 +133,11 @@ On SIGUSR1 it first lets running functions and commands finish.
     help="The GPUs that calls can ask for: indices or UUIDs such as 0,1, or none.",
 )
 @option(
+    "--keep-gpus",
+    is_flag=True,
+    help="Let idle workers keep their GPU memory for 10 minutes instead of 2 s.",
+)
+@option(
     "--label", metavar="NAME", multiple=True, help="A label by which calls can choose this peer; repeatable."
 )
 @option("--max-cpu", type=types.PercentType(), default=100, help="CPU limit per slot, in percent.")
@@ -360,6 +365,7 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
             nice=given["nice"],
             idle_only=given["idle_only"],
             quiet=tuple(dict.fromkeys(given["quiet_hours"])),
+            keeps_gpus=given["keep_gpus"],
         ),
         rtt_ns_max=given["max_rtt"],
         idle_ns_max=given["exit_when_idle"],
