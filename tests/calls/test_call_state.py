@@ -160,6 +160,21 @@ def test_a_cache_outlives_changes_unless_it_made_them(run):
     """)
 
 
+def test_a_cache_that_a_second_function_fills_again_is_reported(run, caplog):
+    run("""
+    import functools
+    @functools.cache
+    def load_model(): return 1
+    @functools.cache
+    def load_unused(): return 2
+    def embed(): return load_model() or load_unused()
+    def rank(): return -embed()
+    assert [call(embed), call(rank), call(embed), call(rank)] == [1, -1, 1, -1]
+    """)
+    assert caplog.text.count("the cache of load_model() starts empty") == 1
+    assert "load_unused" not in caplog.text
+
+
 def test_only_what_an_initializer_sets_belongs_to_the_process(run):
     run("""
     SCALE, MODEL, COUNT, STATE = 1, None, 0, {}

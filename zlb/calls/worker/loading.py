@@ -35,6 +35,7 @@ from zlb.calls.program.common.snapshots import (
     list_reseeded,
 )
 from zlb.calls.worker.initializer import InitializedState
+from zlb.calls.worker.script_caches import report_empty_copies
 from zlb.private_interfaces import MAKE_CLASS, MAKE_ENUM, MAKE_FUNCTION, SET_CLASS_STATE, SET_FUNCTION_STATE
 from zlb.store.buffers import SHARED_MARK, MappedFile, Source, open_source
 from zlb.workspace.directory.running_call import running
@@ -269,6 +270,8 @@ class CallLoader:
             function.check_data(checked_bytes)
         if function is None or function.is_stale:
             function = _Function(self, code, function)
+            others = self._functions.values()
+            report_empty_copies(function.caches, (cache for other in others for cache in other.caches))
             self._main.update(function.helpers)
         self._current = self._functions[key] = function
         if len(self._functions) > FUNCTIONS_MAX:
