@@ -1,13 +1,12 @@
 """Machines of a grid, most of them behind NAT, find feeds by name."""
 
 import signal
-import subprocess
 
 import pytest
 
 from tests.support.grid_machines import GridMachines
 from tests.support.internet import Internet, explain_unavailable
-from tests.support.processes import ENOUGH_S, Peer
+from tests.support.processes import Peer
 from zlb.protocols.membership.permissions import GridRole
 
 pytestmark = pytest.mark.slow
@@ -49,26 +48,13 @@ def add(machines, start):
     return lambda *words, **link: machines.add(*words, peers=(hub.endpoint(7401),), **link)
 
 
-def run(machine, *words):
-    ended = subprocess.run(
-        machine.python(*words),
-        env=machine.environment,
-        capture_output=True,
-        text=True,
-        timeout=2 * ENOUGH_S,
-        check=False,
-    )
-    assert ended.returncode == 0, ended.stderr
-    return ended.stdout
-
-
 @pytest.mark.parametrize("kind", ["publish", "serve"])
 def test_a_worker_follows_a_feed_between_two_nats_and_after_it_has_moved(add, start, kind):
     east, west = add("east", nat=True, rtt_ms=100), add("west")
     first = start(east, "feed", kind, "t", "--command", "echo east", *LISTEN)
     follower = start(add("desk", GridRole.WORKER, nat=True, rtt_ms=100), "feed", "follow", "t", "--wait")
     follower.wait_for("^east$")
-    assert "east" not in run(west, "-m", "zlb", "peers")
+    assert "east" not in west.run("-m", "zlb", "peers")
     first.end(signal.SIGKILL)
     start(west, "feed", kind, "t", "--command", "echo west", *LISTEN)
     follower.wait_for("^west$")
@@ -84,7 +70,7 @@ def test_neither_a_private_feed_nor_a_workers_is_found(add, start):
 def test_calls_read_a_feed_with_the_keys_of_their_peer(add, start):
     home, laptop = add("home", nat=True), add("laptop", nat=True)
     start(home, "peer", "--slots", "1", "--functions-from", laptop.fingerprint).wait_for("integers a second")
-    assert run(laptop, "-c", PROGRAM) == "0 home\n1 home\n"
+    assert laptop.run("-c", PROGRAM) == "0 home\n1 home\n"
 
 
 def test_a_tracker_is_enough_when_every_peer_is_behind_nat(machines, start):
@@ -93,4 +79,4 @@ def test_a_tracker_is_enough_when_every_peer_is_behind_nat(machines, start):
     start(hub, "tracker", *log, "--bootstrap", "--listen", "tcp://*:7101").wait_for("listening")
     options = "--slots", "1", "--functions-from", laptop.fingerprint, "--tracker", hub.endpoint(7101)
     start(machines.add("home", nat=True), "peer", *options).wait_for("enrolled")
-    assert run(laptop, "-c", PROGRAM, hub.endpoint(7101)) == "0 home\n1 home\n"
+    assert laptop.run("-c", PROGRAM, hub.endpoint(7101)) == "0 home\n1 home\n"

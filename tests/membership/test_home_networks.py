@@ -3,7 +3,6 @@
 import json
 import random
 import signal
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -11,7 +10,7 @@ import pytest
 
 from tests.support.grid_machines import GridMachines, Machine
 from tests.support.internet import Internet, explain_unavailable
-from tests.support.processes import ENOUGH_S, Peer
+from tests.support.processes import Peer
 from zlb.protocols.membership.admission import GridRole
 
 pytestmark = pytest.mark.slow
@@ -47,19 +46,6 @@ def start(spawn: Start) -> Start:
     return start
 
 
-def run(machine: Machine, *words: str) -> str:
-    result = subprocess.run(
-        machine.python(*words),
-        env=machine.environment,
-        capture_output=True,
-        text=True,
-        timeout=2 * ENOUGH_S,
-        check=False,
-    )
-    assert result.returncode == 0, result.stderr
-    return result.stdout
-
-
 def sum_by_machine(credit: list[dict[str, str]]) -> dict[str, int]:
     return {line["peer"].split(".")[0]: int(line["integers"]) for line in credit}
 
@@ -71,9 +57,18 @@ def test_a_peer_relays_calls_and_searches_between_two_nats(machines: GridMachine
     start(hub, "peer", "--slots", "1", "--listen", "tcp://*:7401")
     start(home, "peer", "--slots", "1", "--functions-from", laptop.fingerprint, until="integers a second")
 
-    credit = sum_by_machine(json.loads(run(laptop, *SEARCH).splitlines()[-1])["credit"])
+    credit = sum_by_machine(json.loads(laptop.run(*SEARCH).splitlines()[-1])["credit"])
     assert (set(credit), sum(credit.values())) == ({"hub", "home"}, 500)
-    assert run(laptop, "-c", CALL, "200000") == "home\n"
+    assert laptop.run("-c", CALL, "200000") == "home\n"
+
+
+def test_a_named_task_reaches_a_nat_through_a_peer_that_lacks_it(machines, start, words_package, environment):
+    hub = machines.add("hub")
+    home, laptop = (machines.add(name, peers=(hub.endpoint(7401),), nat=True) for name in ("home", "laptop"))
+    start(hub, "peer", "--slots", "1", "--listen", "tcp://*:7401")
+    environment["PYTHONPATH"] = words_package
+    start(home, "peer", "--slots", "1")
+    assert laptop.run("-c", "import zlb; print(zlb.Grid().submit('count_words', 'to be').result())") == "2\n"
 
 
 def test_the_first_count_of_slots_includes_a_distant_peer(machines: GridMachines, start: Start) -> None:
@@ -82,8 +77,8 @@ def test_the_first_count_of_slots_includes_a_distant_peer(machines: GridMachines
     options = "--slots", "1", "--listen", "tcp://*:7401", "--functions-from", laptop.fingerprint
     for machine in (hub, far):
         start(machine, "peer", *options, until="integers a second")
-    run(laptop, *SEARCH, "--peer", hub.endpoint(7401))  # by its end the peers are linked
-    assert run(laptop, "-c", f"import zlb; print(zlb.Grid({hub.endpoint(7401)!r}).count_slots())") == "2\n"
+    laptop.run(*SEARCH, "--peer", hub.endpoint(7401))  # by its end the peers are linked
+    assert laptop.run("-c", f"import zlb; print(zlb.Grid({hub.endpoint(7401)!r}).count_slots())") == "2\n"
 
 
 def test_a_tracker_relays_when_every_peer_is_behind_nat(machines: GridMachines, start: Start) -> None:
@@ -94,9 +89,9 @@ def test_a_tracker_relays_when_every_peer_is_behind_nat(machines: GridMachines, 
         options = "--slots", "1", "--listen", "tcp://*:7401", "--functions-from", laptop.fingerprint
         start(machines.add(name, nat=True), "peer", *options, *tracker, until="enrolled")
 
-    assert run(laptop, "-c", CALL, "5000000", hub.endpoint(7101)) in ("east\n", "west\n")
-    run(laptop, *SEARCH, *tracker)
-    lines = run(laptop, "-m", "zlb", "credit", "--json", *tracker).splitlines()
+    assert laptop.run("-c", CALL, "5000000", hub.endpoint(7101)) in ("east\n", "west\n")
+    laptop.run(*SEARCH, *tracker)
+    lines = laptop.run("-m", "zlb", "credit", "--json", *tracker).splitlines()
     credit = sum_by_machine([json.loads(line) for line in lines])
     assert (set(credit), sum(credit.values())) == ({"east", "west"}, 500)
 
@@ -123,8 +118,8 @@ def test_a_file_crosses_256_kbit_in_both_directions(
     )
 
     url = f"zlb://{server.host.address}/file"
-    run(client, "-m", "zlb", "files", "put", str(tmp_path / "original"), url)
-    run(client, "-m", "zlb", "files", "get", url, str(tmp_path / "copy"))
+    client.run("-m", "zlb", "files", "put", str(tmp_path / "original"), url)
+    client.run("-m", "zlb", "files", "get", url, str(tmp_path / "copy"))
     assert (tmp_path / "copy").read_bytes() == content
 
 
@@ -156,6 +151,6 @@ def test_founders_with_keys_compare_their_lists(machines: GridMachines, start: S
     third = found("c", correct)
     tracker = "--tracker", hosts["b"].endpoint(7101)
     third.wait_for("leads|follows")
-    job = run(hosts["b"], *SEARCH, *tracker, "--detach")
+    job = hosts["b"].run(*SEARCH, *tracker, "--detach")
     first.end(signal.SIGKILL)
-    assert json.loads(job)["job"] in run(hosts["b"], "-m", "zlb", "jobs", *tracker)
+    assert json.loads(job)["job"] in hosts["b"].run("-m", "zlb", "jobs", *tracker)

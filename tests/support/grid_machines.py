@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from tests.support.internet import Host, Internet
+from tests.support.processes import ENOUGH_S
 from zlb.core.endpoints import with_key
 from zlb.drivers.curve import own_curve_key
 from zlb.membership.grid_files import GRID_FILE, GridRecord, change_record
@@ -38,6 +40,19 @@ class Machine:
 
     def python(self, *words: str) -> tuple[str, ...]:
         return self.host.command(sys.executable, "-P", *words)
+
+    def run(self, *words: str) -> str:
+        """Return the output of Python with these arguments. It must succeed."""
+        result = subprocess.run(
+            self.python(*words),
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=2 * ENOUGH_S,
+            check=False,
+        )
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
 
 class GridMachines:

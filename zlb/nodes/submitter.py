@@ -21,8 +21,9 @@ from zlb.core.events import (
     Stopped,
 )
 from zlb.core.ids import Address, Endpoint, NodeId
+from zlb.core.limits import SECOND
 from zlb.core.message import Message
-from zlb.core.work import Oracle, SearchJob
+from zlb.core.work import Oracle, SearchJob, is_named_task
 from zlb.nodes.monitored_node import MonitoredNode
 from zlb.protocols.membership.links import Links
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
@@ -30,6 +31,11 @@ from zlb.protocols.search.coordinator.coordinator import NOTHING_DONE, Coordinat
 from zlb.protocols.search.verification.trust import Trust
 from zlb.wire.messages import ErrorReply, TaskReport, TaskRequest
 from zlb.wire.transport_messages import TransferProgress
+
+UNASKED = "unasked"
+UNASKED_NS = SECOND
+"""If no peer has asked for a named task by then, those behind NAT are reached through relays: a peer passes on only
+the tasks that it has installed. Doing so at once would cost each small job a circuit for each such peer."""
 
 
 class Submitter(MonitoredNode):
@@ -68,6 +74,8 @@ class Submitter(MonitoredNode):
         self.timers.set(UNREACHABLE, now + self.config.connect_ns)
         if self.config.timeout_ns is not None:
             self.timers.set(TIMEOUT, now + self.config.timeout_ns)
+        if is_named_task(self.coordinator.job.kernel):
+            self.timers.set(UNASKED, now + UNASKED_NS)
         self._absorb(now, self.neighbours.on_start(now))
         self._absorb(now, self.coordinator.on_start(now))
         return self.flush()
@@ -85,6 +93,9 @@ class Submitter(MonitoredNode):
         return (self.coordinator,)
 
     def _on_timer(self, now: int, name: str) -> None:
+        if name == UNASKED:
+            self._absorb(now, self.neighbours.use_relays(now))
+            return
         if name == UNREACHABLE:
             self._report_trackers()
         self._absorb(now, self.coordinator.on_cancel(now, name))
@@ -97,6 +108,7 @@ class Submitter(MonitoredNode):
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         if isinstance(message, TaskRequest | TaskReport):
+            self.timers.cancel(UNASKED)
             self._absorb(now, self.coordinator.on_message(now, src, message))
         elif isinstance(message, TransferProgress):
             self.coordinator.supervisor.on_progress(now, src, message)

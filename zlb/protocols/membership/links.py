@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect, HangUp, Link
@@ -213,6 +214,14 @@ class Links(Core):
     def try_dialling(self, now: int, endpoint: Endpoint) -> list[Effect]:
         """Dial an endpoint where a node may listen, and give up if there is no answer."""
         self._dialler.try_dialling(now, endpoint)
+        return self.flush()
+
+    def use_relays(self, now: int) -> list[Effect]:
+        """From now on, also link with the peers that only a neighbour can reach. The next WELCOME names them."""
+        self.config = self._dialler.config = replace(self.config, uses_relays=True)
+        for endpoint, call in self._dialler.calls.items():
+            if call.node is not None and self.route_of(call.node) == endpoint:
+                call.hello_at, call.said = now, None
         return self.flush()
 
     # -- events
