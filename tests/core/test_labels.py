@@ -8,7 +8,7 @@ from zlb.core.labels import match_label, read_labels, read_wanted_labels
 
 
 def test_the_same_choice_is_spelled_the_same():
-    assert read_wanted_labels(["B|a|b", "c|C", "a|b"]) == ("a|b", "c")
+    assert read_wanted_labels(["B|a|b", "c|C", "a | b"]) == ("a|b", "c")
 
 
 def test_only_a_whole_label_matches():
@@ -16,7 +16,7 @@ def test_only_a_whole_label_matches():
     assert match_label("e10|e2", ("e1", "e2")) == "e2"
 
 
-@pytest.mark.parametrize("labels", ["a|", "|", "a | b", [["a", "b"]], 3, "|".join(map(str, range(33)))])
+@pytest.mark.parametrize("labels", ["a|", "|", "a b|c", [["a", "b"]], 3, "|".join(map(str, range(33)))])
 def test_bad_alternatives_are_refused(labels):
     with pytest.raises(ValueError, match="label"):
         read_wanted_labels(labels)

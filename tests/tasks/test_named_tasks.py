@@ -4,11 +4,13 @@ import importlib
 import logging
 import threading
 
+import numpy as np
 import pytest
 
 import zlb
-from zlb.calls.named_tasks import is_installed, load_task
+from zlb.calls.named_tasks import Arguments, TaskSearch, is_installed, load_task, pack_iterables, read_result
 from zlb.kernels import KernelError
+from zlb.wire import values
 
 pytestmark = pytest.mark.slow
 
@@ -36,6 +38,14 @@ def test_a_task_runs_on_this_machine_as_in_a_package(words, state_dir):
             grid.map("shift", [12, 13]).result(DEADLINE_S)
         with pytest.raises(zlb.JobFailed, match="task:die ended its process by SIGABRT"):
             grid.submit(words.die, 1).result(DEADLINE_S)
+
+
+def test_numpy_scalars_are_arguments_and_results():
+    packed = values.pack(pack_iterables([np.array([0.25, 2])], {"decimals": np.int64(1)}))
+    found = TaskSearch(np.round, Arguments(values.unpack(packed))).search(0, 2, (0,), 2)
+    assert [read_result(hit.digest) for hit in found.hits] == [(0.2, ""), (2.0, "")]
+    with pytest.raises(ValueError, match="ndarray"):
+        values.pack(pack_iterables([np.ones((1, 1))], {}))
 
 
 def test_a_map_of_a_task_shows_its_progress(words, state_dir, capsys):

@@ -98,7 +98,7 @@ def pack_iterables(
     for one in iterables:
         short = isinstance(one, range)
         columns.append({"range": [one.start, one.stop, one.step]} if short else list(one))  # type: ignore[attr-defined]
-    return {"columns": columns, "keywords": keywords}
+    return {"columns": values.replace_scalars(columns), "keywords": values.replace_scalars(keywords)}
 
 
 class Arguments:
@@ -193,7 +193,8 @@ class TaskSearch:
         # The arguments stay cached for the job's other calls, and for repeats of this one.
         keywords, *arguments = (deepcopy(part) if type(part) in (list, dict) else part for part in row)
         try:
-            packed = values.pack({"value": self._function(*arguments, **keywords)})
+            result = self._function(*arguments, **keywords)
+            packed = values.pack({"value": values.replace_scalars(result)})
             if len(packed) > TASK_RESULT_BYTES_MAX:
                 raise ValueError(
                     f"a result has {len(packed):,} bytes; the limit is {TASK_RESULT_BYTES_MAX:,}"

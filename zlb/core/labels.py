@@ -32,7 +32,8 @@ def read_wanted_labels(labels: Iterable[str] | str) -> tuple[str, ...]:
     for label in _list_given(labels):
         if not isinstance(label, str):
             raise ValueError(f"a label must be a string, such as 'a', or 'a|b' for either, not {label!r}")
-        wanted.add(SEPARATOR.join(read_labels(label.split(SEPARATOR))))
+        alternatives = [name.strip() for name in label.split(SEPARATOR)]
+        wanted.add(SEPARATOR.join(read_labels(alternatives)))
     return tuple(sorted(wanted))
 
 

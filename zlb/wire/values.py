@@ -44,6 +44,21 @@ def unpack(packed: bytes) -> dict[str, Any]:
     return value
 
 
+def replace_scalars(value: Any, depth: int = DEPTH_MAX) -> Any:
+    """Replace NumPy scalars by the equal Python values. Dates and durations would lose their unit, and stay refused."""
+    kind = type(value)
+    if kind in PLAIN:
+        return value
+    if depth and kind in (list, tuple):
+        return [replace_scalars(inner, depth - 1) for inner in value]
+    if depth and kind is dict:
+        return {replace_scalars(key, 0): replace_scalars(inner, depth - 1) for key, inner in value.items()}
+    is_scalar = kind.__module__ == "numpy" and getattr(value, "shape", None) == () and hasattr(value, "item")
+    if is_scalar and value.dtype.kind in "biufSU":
+        return value.item()
+    return value
+
+
 def _check(value: object, depth: int) -> None:
     if depth < 0:
         raise ValueError(f"nested deeper than {DEPTH_MAX} levels")
