@@ -62,11 +62,13 @@ def test_a_peer_relays_calls_and_searches_between_two_nats(machines: GridMachine
     assert laptop.run("-c", CALL, "200000") == "home\n"
 
 
-def test_a_named_task_reaches_a_nat_through_a_peer_that_lacks_it(machines, start, words_package, environment):
+def test_a_named_task_reaches_a_nat_through_a_peer_that_lacks_it(
+    machines, start, words_package, environment, monkeypatch
+):
     hub = machines.add("hub")
     home, laptop = (machines.add(name, peers=(hub.endpoint(7401),), nat=True) for name in ("home", "laptop"))
     start(hub, "peer", "--slots", "1", "--listen", "tcp://*:7401")
-    environment["PYTHONPATH"] = words_package
+    monkeypatch.setitem(environment, "PYTHONPATH", words_package)
     start(home, "peer", "--slots", "1")
     assert laptop.run("-c", "import zlb; print(zlb.Grid().submit('count_words', 'to be').result())") == "2\n"
 
