@@ -11,7 +11,7 @@ from zlb.core.files import (
     RemoveName,
     WriteFile,
 )
-from zlb.core.job_summary import Attempt, JobSummary
+from zlb.core.job_summary import Attempt, JobSummary, StandbyStatus
 from zlb.core.limits import LOAD_NS_MAX, LOG_NUMBER_MAX
 from zlb.core.message import Message
 from zlb.core.replica import Entry, EntryKind
@@ -31,6 +31,7 @@ from zlb.wire import tracker_messages as t
 from zlb.wire import transport_messages as transport
 from zlb.wire.call_batches import Died, Finished, NotRun, Recalled, RunSetup
 from zlb.wire.capabilities import Software
+from zlb.wire.job_pair import CopyGrants, OrderTimes
 from zlb.wire.mining_messages import PayoutClaim
 
 Grant, Hit, Lease, Pattern, Span = m.LeaseGrant, m.WireHit, m.LeaseReport, m.WirePattern, m.WireInterval
@@ -251,6 +252,11 @@ SAMPLES: list[Message] = [
     j.JobRequest(3, j.ControlRun("r-222222", "retry", GRANT)),
     j.JobRequest(4, j.AskToKeep(b"k" * 32, "3.11")),
     j.JobRequest(5, j.OrderProgram("r-222222", "pause")),
+    j.JobRequest(6, j.SyncJob("r-222222", j.CopyState(
+        JobSummary("r-222222", "map", CallProgress("f", "running", 9, 2, 1, 0, 0.5, 4, 1), standby=StandbyStatus("b")),
+        2, 1, 3, 1, OrderTimes(1, 2, 3, 4), CopyGrants(GRANT, GRANT), "ab", "cd", 5, "full",
+    ))),
+    j.JobRequest(7, j.ControlRun("r-222222", "cancel", pair=j.PairOrder(9))),
     j.JobReply(1, jobs=(JobSummary("r-222222", "commands", CallProgress("xz", "running", 9, 2, 1, 0, 0.5, 4, 1)),)),
     j.JobReply(2, attempts=(Attempt(0, "a.log", "raised", True, "exit code 3", "p1", 1, 2, 3, 3, "out", "err"),)),
     j.JobReply(4, offer=j.KeeperOffer("lab", b"k" * 32, "", True, 1 << 30, "/state")),

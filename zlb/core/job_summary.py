@@ -11,6 +11,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from zlb.core.call_progress import CallProgress, JobKind
+from zlb.core.humanize import count
 from zlb.core.job_phase import OPEN_STATUSES, JobPhase, JobStatus, Waiting, describe_phase
 from zlb.core.legacy_phases import infer_phase
 from zlb.core.limits import (
@@ -95,6 +96,36 @@ class FailureGroup(Struct, array_like=True, frozen=True, gc=False):
     message: Text
 
 
+class StandbyStatus(Struct, array_like=True, frozen=True, gc=False):
+    """The standby of a job, as one of its two machines sees it. See `protocols/jobs/standby.py`."""
+
+    host: Text
+    lag: Count = 0
+    """How many results only the keeper has."""
+    is_linked: bool = True
+    """Whether the two machines hear each other."""
+    problem: Text = ""
+    """Why the standby cannot copy results at present."""
+    term: Count = 0
+    is_from_keeper: bool = True
+    has_successor: bool = False
+    """Whether the other machine could continue the job now."""
+
+    def describe(self) -> str:
+        facts = [self.host]
+        if not self.is_linked and self.is_from_keeper:
+            facts.append("does not answer")
+        elif not self.is_linked:
+            facts.append("has lost its keeper")
+        if self.lag:
+            facts.append(f"{count(self.lag, 'item')} behind")
+        elif self.is_linked:
+            facts.append("up to date")
+        if self.problem:
+            facts.append(self.problem)
+        return ", ".join(facts)
+
+
 class JobSummary(Struct, array_like=True, frozen=True, gc=False):
     """A map or `zlb run` as a whole. Read its `phase`, and change that with `in_phase`."""
 
@@ -123,6 +154,7 @@ class JobSummary(Struct, array_like=True, frozen=True, gc=False):
     """What `--name` has called it."""
     warnings: Annotated[tuple[Text, ...], Meta(max_length=JOB_WARNINGS_MAX)] = ()
     """The first that an attached run would have printed. Only a detached job has them."""
+    standby: StandbyStatus | None = None
 
     @property
     def phase(self) -> JobPhase:

@@ -805,6 +805,17 @@ REPLACEABLE_BYTES_MAX = 1 << 30
 two. Further files count as unchanged only while their times are."""
 KEEPER_CALL_DEPTH = 16
 """The nesting depth whose slots the calls to a keeper's disk use. No program nests that deeply."""
+MIRROR_CALL_DEPTH = KEEPER_CALL_DEPTH + 1
+"""The same for a standby's calls. It makes the first ones within a call of the submitter."""
+MIRROR_BATCH_BYTES = 64 << 20
+"""A standby commits what it has copied after about this much, so that the keeper's loss wastes little of it."""
+JOB_HEARTBEAT_NS = SECOND
+RESTING_HEARTBEAT_NS = 10 * SECOND
+"""The pause between the heartbeats of a job's two copies, and the same while the job is queued or has ended."""
+TAKEOVER_NS = 60 * SECOND
+"""How long a standby waits for its keeper. A restart or a short outage of the network takes less."""
+HEARTBEAT_GAP_NS_MAX = 30 * SECOND
+"""The most that one missed heartbeat counts towards that. A longer gap means that the standby itself was suspended."""
 QUEUE_FRONT_JOBS = 3
 """How many of a submitter's detached jobs wait for the same slots with a runner, which takes 32 MB."""
 RUNNER_CRASHES_MAX = 5

@@ -25,13 +25,14 @@ from zlb.wire.job_messages import (
     ListRuns,
     OrderProgram,
     ReadAttempts,
+    SyncJob,
 )
 from zlb.wire.messages import ErrorReply
 
 REPEAT_NS = 3 * SECOND
 """Longer than a full page of a journal takes at 1 Mbit/s."""
 
-Ask = ListRuns | ReadAttempts | ControlRun | AskToKeep | OrderProgram
+Ask = ListRuns | ReadAttempts | ControlRun | AskToKeep | OrderProgram | SyncJob
 
 
 class JobAnswered(CallEvent, frozen=True):

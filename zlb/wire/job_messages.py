@@ -14,9 +14,11 @@ from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, Pag
 from zlb.core.message import Count, Message, Name, Text
 from zlb.wire.function_messages import PublicKey
 from zlb.wire.job_grant import JobGrant  # submitters of release 0.4.0 pickle it under this module
+from zlb.wire.job_pair import CopyState, PairOrder
 from zlb.wire.status_messages import ProgramStatus
 
 NO_SUCH_JOB = "there is no such job"
+JOB_FORGOTTEN = "the job was collected or forgotten"
 AttemptFilter = Literal["all", "failed", "succeeded"]
 
 
@@ -45,6 +47,8 @@ class ControlRun(JobAsk, frozen=True, tag=3):
     job: Name
     action: JobAction
     grant: JobGrant | None = None
+    pair: PairOrder | None = None
+    """From the submitter of a job with a standby."""
 
 
 class AskToKeep(JobAsk, frozen=True, tag=4):
@@ -61,6 +65,13 @@ class OrderProgram(JobAsk, frozen=True, tag=5):
 
     job: Name
     action: RunAction
+
+
+class SyncJob(JobAsk, frozen=True, tag=6):
+    """The heartbeat between the two machines of a job with a standby. The reply has the receiver's `copy`."""
+
+    job: Name
+    state: CopyState
 
 
 class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
@@ -80,13 +91,14 @@ class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
     """The machines with which it has direct links; None if it does not say, or if they are too many."""
     knows_alternatives: bool = False
     """Whether it matches a label such as `a|b`. An older keeper would wait for a peer of that name."""
+    knows_standby: bool = False
 
 
 class JobRequest(Message, frozen=True):
     """A question or order about jobs. It is repeated until the reply with its `number` arrives."""
 
     number: Count
-    ask: ListRuns | ReadAttempts | ControlRun | AskToKeep | OrderProgram
+    ask: ListRuns | ReadAttempts | ControlRun | AskToKeep | OrderProgram | SyncJob
 
 
 class JobReply(Message, frozen=True):
@@ -102,3 +114,4 @@ class JobReply(Message, frozen=True):
     """What programs have reported to this peer."""
     attempts: Annotated[tuple[Attempt, ...], Meta(max_length=limits.ATTEMPTS_PER_PAGE_MAX)] = ()
     offer: KeeperOffer | None = None
+    copy: CopyState | None = None

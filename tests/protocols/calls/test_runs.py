@@ -240,7 +240,9 @@ def test_only_its_own_key_replaces_a_run(key, replaces, refusal, is_kept):
     assert bool(host.find_terms(1)) == is_kept
 
 
-@pytest.mark.parametrize("other", [{}, {"job": "r-2"}, {"keeper": b"x" * 32}, {"submitter": b"x" * 32}])
+@pytest.mark.parametrize(
+    "other", [{}, {"job": "r-2"}, {"keeper": b"x" * 32, "expires_wall_ns": 1}, {"submitter": b"x" * 32}]
+)
 def test_any_keeper_replaces_the_earlier_run_of_the_same_job(other):
     rng = random.Random(1)
     host = CheckedHost()
@@ -248,6 +250,17 @@ def test_any_keeper_replaces_the_earlier_run_of_the_same_job(other):
     for node, grant in {"old": JobGrant(**fields), "new": JobGrant(**fields | other)}.items():
         host.on_message(0, node, RunOpen(rng.randbytes(16), grant.keeper, PYTHON, bytes(64), grant=grant))
     assert bool(host.find_terms(1)) == ("job" in other or "submitter" in other)
+
+
+@pytest.mark.parametrize("is_linked", [True, False])
+def test_a_standby_replaces_the_run_of_its_keeper_only_if_that_is_gone(is_linked):
+    host = CheckedHost()
+    for node, key in ("keeper", b"k" * 32), ("standby", b"b" * 32):
+        grant = JobGrant("r-1", b"s" * 32, key, 1)
+        host.on_message(0, node, RunOpen(key[:16], key, PYTHON, bytes(64), grant=grant))
+        host.on_link(0, "keeper", is_linked)
+    assert bool(host.find_terms(1)) == is_linked
+    assert host.find_terms(2)
 
 
 def test_former_keeper_is_refused_and_leaves_the_present_ones_run_alone():

@@ -33,6 +33,7 @@ def explain_refusals(
     has_project: bool = False,
     has_parts: bool = False,
     labels: tuple[str, ...] = (),
+    has_standby: bool = False,
 ) -> dict[NodeId, str]:
     """Return why each of the peers that cannot keep a job cannot.
 
@@ -51,6 +52,8 @@ def explain_refusals(
             refusals[node] = offer.refusal
         elif why := explain_unknown_labels(offer, labels):
             refusals[node] = why
+        elif has_standby and not offer.knows_standby:
+            refusals[node] = "a job with a standby needs zlb 0.8.0 or newer there"
         elif has_parts and offer.store_format < PARTS_FORMAT:
             refusals[node] = "a project with included paths needs zlb 0.7.0 or newer there"
         elif has_project and offer.store_format < PROJECT_FORMAT:
@@ -81,12 +84,30 @@ def list_cut_off(offers: Mapping[NodeId, KeeperOffer], keeper: NodeId, submitter
 
     Return none if a peer does not name its links, because it might join them all.
     """
-    if any(offer.linked is None for offer in offers.values()):
-        return []
-    groups = {
-        node: {find_machine(node), *(offer.linked or ())} - {submitter} for node, offer in offers.items()
-    }
-    reached = groups.pop(keeper)
+    return _list_unjoined(offers, find_machine(keeper), without=submitter)
+
+
+def explain_unfit_standby(
+    offers: Mapping[NodeId, KeeperOffer], keeper: NodeId, standby: NodeId, submitter: str
+) -> str:
+    """Return why a peer that could keep the job cannot be its standby; empty if it can."""
+    if standby in list_cut_off(offers, keeper, submitter):
+        return "it has no link with the keeper once this machine is off"
+    if standby in _list_unjoined(offers, submitter, without=find_machine(keeper)):
+        return "it reaches this machine only through the keeper"
+    return ""
+
+
+def _list_unjoined(offers: Mapping[NodeId, KeeperOffer], start: str, without: str) -> list[NodeId]:
+    """Return the peers that no chain of links joins with the machine `start`, if the machine `without` is gone."""
+    groups = {}
+    for node, offer in offers.items():
+        if find_machine(node) == without:
+            continue
+        if offer.linked is None:
+            return []
+        groups[node] = {find_machine(node), *offer.linked} - {without}
+    reached = {start}
     while joined := [node for node, machines in groups.items() if machines & reached]:
         for node in joined:
             reached |= groups.pop(node)

@@ -56,12 +56,15 @@ class KeptJob(NamedTuple):
     """Whether the disk has room for results. Until it has, the job waits without a runner."""
     holds_grant: bool = False
     is_paused: bool = False
+    """Whether it needs no runner for now: the user has paused it, or this copy is its standby."""
     ticket: Ticket | None = None
     """None if an earlier release has stored the job, which then waits for no other."""
     standing: Standing = "unstarted"
     """As its folder has it. Without a runner, only "queued" still holds."""
     has_other_starter: bool = False
     """Whether it is queued, and another process will start its runner."""
+    has_partner: bool = False
+    """Whether another machine has a copy of it."""
 
     @property
     def place(self) -> Place | None:
@@ -80,7 +83,8 @@ class KeptJob(NamedTuple):
             current.progress.done,
             has_room=has_room,
             holds_grant=control.holds_grant,
-            is_paused=control.wanted == "paused",
+            is_paused=control.wanted == "paused" or not control.leads,
+            has_partner=control.pair is not None,
         )
 
 
@@ -172,7 +176,7 @@ class Keeper(Core):
         for job in open_jobs:
             self._supervise(now, job, turns.get(job.job, Turn.GO))
         self.has_open_jobs = bool(open_jobs)
-        if open_jobs:
+        if open_jobs or any(job.has_partner for job in jobs):  # its heartbeats end with its folder
             has_queue = any(turn is not Turn.GO for turn in turns.values())
             self._scan_at = min(self._scan_at, now + (QUEUE_SCAN_NS if has_queue else SCAN_NS))
         return self.on_tick(now)

@@ -18,6 +18,23 @@ from msgspec.structs import replace
 from zlb.core.job_phase import QUEUED, Cancelled, Failed, Halted, JobPhase, Paused, Running, Stopping, Waiting
 from zlb.core.job_summary import JobAction, JobSummary
 from zlb.wire.job_grant import JobGrant
+from zlb.wire.job_pair import CopyGrants, OrderTimes
+
+
+def leads_in(term: int, side: int) -> bool:
+    return term % 2 == side
+
+
+class PairControl(Struct, frozen=True):
+    """What each copy of a job with a standby adds to its control. `standby.py` changes it."""
+
+    side: int
+    """0 on the first keeper, and 1 on the first standby."""
+    permit: JobGrant
+    """`CopyGrants.mirror`. It outlasts the job's end, because the last results are copied afterwards."""
+    for_partner: CopyGrants
+    term: int = 0
+    orders: OrderTimes = OrderTimes()
 
 
 class JobControl(Struct, frozen=True):
@@ -34,6 +51,13 @@ class JobControl(Struct, frozen=True):
     """Whether all items have succeeded and were collected. Nothing but the record is left to keep then."""
     is_expired: bool = False
     """Whether its inputs were deleted, because nobody has retried it within `RETRY_WINDOW_NS` of its collection."""
+    pair: PairControl | None = None
+    """None without a standby, and once the job was released."""
+
+    @property
+    def leads(self) -> bool:
+        """Whether this copy runs the job, and is not its standby."""
+        return self.pair is None or leads_in(self.pair.term, self.pair.side)
 
     @property
     def holds_grant(self) -> bool:
@@ -65,12 +89,18 @@ def _find_phase(
         return Stopping() if has_runner else find_ending(control)
     if control.wanted == "paused":
         return Paused()
+    if not control.leads:  # it has its keeper's summary
+        return _find_written_phase(written)
     if not has_room:
         return Waiting("room")
     if is_queued:
         return QUEUED
     if not has_runner:
         return Waiting("runner")
+    return _find_written_phase(written)
+
+
+def _find_written_phase(written: JobSummary) -> JobPhase:
     if isinstance(written.phase, Running | Waiting):
         return written.phase
     return Running()  # the runner has not yet noticed a resume or a retry
@@ -151,7 +181,7 @@ def end_unused_grant(current: JobSummary, control: JobControl) -> JobControl:
 
 def expire_inputs(current: JobSummary, control: JobControl) -> JobControl:
     """Rule out further rounds of a job that was seen to have rested, unless it has been retried since."""
-    return control if current.is_open else replace(control, is_expired=True)
+    return control if current.is_open else replace(control, is_expired=True, pair=None)
 
 
 def _renews(control: JobControl, grant: JobGrant | None) -> bool:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.ids import NodeId
-from zlb.protocols.calls.host.session import HostedSession, HostedSessionEvent
+from zlb.protocols.calls.host.session import ATTACHED, HostedSession, HostedSessionEvent
 from zlb.protocols.calls.host.shared import HostContext
 from zlb.protocols.calls.host.terms import agree_terms
 from zlb.protocols.calls.latest_grants import LatestGrants
@@ -86,7 +86,7 @@ class SessionTable:
         if earlier := self.find_by_submitter(src):  # it has given up waiting for us
             self.discard(now, earlier, HostedSessionEvent.ENDED)
         for session in list(self.all):
-            if session.terms.is_replaced_by(request):
+            if session.terms.is_replaced_by(request, session.state is ATTACHED):
                 self.discard(now, session, HostedSessionEvent.ENDED)
 
     def _add(self, src: NodeId, request: RunOpen) -> HostedSession:

@@ -30,6 +30,8 @@ class SessionTerms:
     """The key that has signed the request. It differs from `key` if that was a keeper's."""
     job: str
     """The job of the keeper's grant; empty without one."""
+    grant_expiry: int
+    """When that grant ends. Only those of a keeper and its standby end at the same time."""
     python: str
     """The minor version that workers must have; empty if any will do."""
     environment: str
@@ -61,12 +63,14 @@ class SessionTerms:
         """Whether a keeper on this machine adds large outputs to the store, so that the peer need not hash them."""
         return self.is_nearby and bool(self.job)
 
-    def is_replaced_by(self, request: RunOpen) -> bool:
+    def is_replaced_by(self, request: RunOpen, is_attached: bool) -> bool:
         """Return whether an accepted request ends this session."""
         grant = request.grant
         # A job has one runner. That cannot name an earlier one of another keeper, or from before a restore.
         if grant is not None and (grant.submitter, grant.job) == (self.key, self.job):
-            return True
+            # A keeper and its standby that cannot reach each other would end each other's items for ever.
+            is_partner = grant.keeper != self.opener_key and grant.expires_wall_ns == self.grant_expiry
+            return not (is_partner and is_attached)
         return request.key == self.opener_key and self.submitter in request.replaces
 
 
@@ -81,6 +85,7 @@ def agree_terms(submitter: NodeId, request: RunOpen, nonce: bytes, driver: HostD
         key=request.submitter_key,
         opener_key=request.key,
         job=request.grant.job if request.grant else "",
+        grant_expiry=request.grant.expires_wall_ns if request.grant else 0,
         python=request.needed_python,
         environment=request.environment,
         keeps_results=is_trusted and request.keeps_results,

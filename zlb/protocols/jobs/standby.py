@@ -1,0 +1,259 @@
+"""A job that two machines keep, so that it survives the loss of either.
+
+Two machines cannot tell a crash from a cut link, so no rule can ensure that only one of them runs the job. None is
+needed: the submitter counts results by item (`collecting.py`), so running an item twice only costs time. Each machine
+therefore decides alone, and all state is of a kind that two copies can merge in any order:
+
+| State    | Merged by                                                                                    |
+|----------|----------------------------------------------------------------------------------------------|
+| results  | union: each copy fetches the commits of the other's runners (`jobs/standby/commits.py`)      |
+| orders   | the highest round, and the latest time of each kind of order                                 |
+| the lead | the highest *term*. The first keeper leads in even terms, and the first standby in odd ones. |
+
+Only the copy that *leads* has a runner. Users know it as the keeper, and the other as the standby:
+
+```
+             a minute without its partner, or its partner cannot go on: term + 1
+   standby ───────────────────────────────────────────────────────────────────► keeper
+           ◄───────────────────────────────────────────────────────────────────
+             it hears of a higher term, unless it has more to lose (`_weigh`)
+```
+
+Invariants, which `tests/sim_harness/standby.py` checks:
+
+* A copy counts an item as ended only if it has the result, or the submitter has collected it. So either copy is enough.
+* A copy that knows of a cancellation runs nothing until it knows of a later retry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from msgspec import Struct
+from msgspec.structs import astuple, replace
+
+from zlb.core.job_phase import Complete, Failed, Halted, Running, Waiting
+from zlb.core.job_summary import JobAction, JobSummary, StandbyStatus
+from zlb.core.limits import HEARTBEAT_GAP_NS_MAX, TAKEOVER_NS
+from zlb.protocols.jobs.life import JobControl, PairControl, end_grant, leads_in
+from zlb.wire.job_pair import CopyGrants, CopyState, OrderTimes, PairOrder
+
+
+class PartnerNote(Struct, frozen=True):
+    """What a copy last knew of the other. It is stored as `partner.json`, and may be lost."""
+
+    is_linked: bool = True
+    can_lead: bool = True
+    last_copied: str = ""
+    """The latest of our commits that it has."""
+    lag: int = 0
+    problem: str = ""
+    """These two are about the standby, whichever copy that is."""
+
+
+class PartnerSilence:
+    """How long a copy has tried in vain to reach its partner, without the time in which it was suspended."""
+
+    def __init__(self, now: int) -> None:
+        self._counted_until = now
+        self._silent_ns = 0
+
+    def on_heard(self, now: int) -> None:
+        self._counted_until = now
+        self._silent_ns = 0
+
+    def on_missed(self, now: int, control: JobControl, current: JobSummary) -> JobControl:
+        """Return the control after a heartbeat that was not answered."""
+        self._silent_ns += min(now - self._counted_until, HEARTBEAT_GAP_NS_MAX)
+        self._counted_until = now
+        if self._silent_ns >= TAKEOVER_NS and current.is_open:
+            return _take_lead(control)
+        return control
+
+
+# -- orders
+
+
+def apply_order(control: JobControl, action: JobAction, order: PairOrder) -> JobControl:
+    """Return the control after an order that was not refused. It follows all known ones, even if clocks differ."""
+    pair = require_pair(control)
+    issued = max(order.issued_wall_ns, max(astuple(pair.orders)) + 1)
+    if action == "retry":
+        assert order.own is not None and order.for_partner is not None
+        if order.round <= control.retries:  # the partner has passed it on already
+            return control
+        control = replace(control, pair=replace(pair, for_partner=order.for_partner))
+        control = _begin_round(control, order.round, order.own)
+    return _follow_orders(control, replace(pair.orders, **{action: issued}))
+
+
+def _merge_orders(control: JobControl, theirs: CopyState) -> JobControl:
+    known = require_pair(control).orders
+    retried_at = known.retry
+    if theirs.round > control.retries:
+        control = _begin_round(control, theirs.round, theirs.for_partner)
+        retried_at = theirs.orders.retry
+    elif theirs.round == control.retries:
+        # Both may have stamped one retry. The earlier time cannot undo a cancellation that either knows of.
+        retried_at = min(retried_at, theirs.orders.retry)
+    merged = OrderTimes(
+        retried_at,
+        max(known.cancel, theirs.orders.cancel),
+        max(known.pause, theirs.orders.pause),
+        max(known.resume, theirs.orders.resume),
+    )
+    return _follow_orders(control, merged)
+
+
+def _begin_round(control: JobControl, number: int, grants: CopyGrants) -> JobControl:
+    pair = replace(require_pair(control), permit=grants.mirror)
+    return replace(control, retries=number, failure="", grant=grants.run, pair=pair)
+
+
+def _follow_orders(control: JobControl, orders: OrderTimes) -> JobControl:
+    control = replace(control, pair=replace(require_pair(control), orders=orders))
+    if orders.cancel > orders.retry:
+        return replace(end_grant(control), wanted="cancelled", failure="")
+    if control.failure:  # it concerns only this copy, and lasts until a retry
+        return control
+    if orders.pause > max(orders.resume, orders.retry):
+        return replace(control, wanted="paused")
+    return replace(control, wanted="running")
+
+
+# -- the lead
+
+
+def describe_copy(current: JobSummary, control: JobControl) -> CopyState:
+    """The driver adds what it knows of the commits."""
+    pair = require_pair(control)
+    summary = replace(current, running=(), standby=None)
+    running = len(current.running) if current.is_open else 0
+    return CopyState(summary, running, pair.side, pair.term, control.retries, pair.orders, pair.for_partner)
+
+
+def merge_control(
+    control: JobControl, current: JobSummary, theirs: CopyState, has_room: Callable[[], bool]
+) -> JobControl:
+    """Return a copy's control once it has heard from its partner. `has_room` is slow, and seldom needed."""
+    mine = describe_copy(current, control)
+    control = _merge_orders(control, theirs)
+    pair = require_pair(control)
+    control = replace(control, pair=replace(pair, term=max(pair.term, theirs.term)))
+    if _claims_lead(mine, theirs, has_room):
+        return _take_lead(control)
+    return control
+
+
+def _claims_lead(mine: CopyState, theirs: CopyState, has_room: Callable[[], bool]) -> bool:
+    if theirs.term < mine.term:  # it has yet to hear from us
+        return False
+    if not leads_in(theirs.term, theirs.side):
+        return False
+    if leads_in(mine.term, mine.side):
+        # A cut link has healed. If the higher term always won, a standby with a bad link would keep ending long items.
+        has_stake = mine.running > 0 or has_finished(mine.summary)
+        return has_stake and _weigh(mine) > _weigh(theirs)
+    if theirs.round != mine.round or not mine.summary.is_open:
+        return False
+    if _has_broken_down(theirs.summary):
+        return True
+    is_full = theirs.summary.phase == Waiting("room") and not theirs.running
+    return is_full and has_room()
+
+
+class _Stake(NamedTuple):
+    """What a copy would lose with the lead, the most important first."""
+
+    round: int
+    has_finished: bool
+    running: int
+    done: int
+    side: int
+
+
+def _weigh(state: CopyState) -> _Stake:
+    summary = state.summary
+    return _Stake(state.round, has_finished(summary), state.running, summary.progress.done, state.side)
+
+
+def _take_lead(control: JobControl) -> JobControl:
+    if control.leads:
+        return control
+    pair = require_pair(control)
+    return replace(control, pair=replace(pair, term=pair.term + 1))
+
+
+def has_finished(summary: JobSummary) -> bool:
+    """Return whether no item of this round is left to run."""
+    return isinstance(summary.phase, Complete | Halted) or summary.phase == Failed()
+
+
+def _has_broken_down(summary: JobSummary) -> bool:
+    """Return whether a copy has stopped for a reason that the other may not have, such as a damaged input."""
+    return isinstance(summary.phase, Failed) and bool(summary.phase.error)
+
+
+def require_pair(control: JobControl) -> PairControl:
+    assert control.pair is not None, "the job has no standby"
+    return control.pair
+
+
+# -- summaries
+
+
+def adopt_summary(
+    control: JobControl, current: JobSummary, theirs: CopyState, has_their_commits: bool
+) -> JobSummary | None:
+    """Return what a standby stores as its summary; None to keep the present one.
+
+    It must not end before it has all results, because it may yet have to compute them itself.
+    """
+    if control.leads or theirs.summary.retries != control.retries:
+        return None
+    if has_finished(theirs.summary) and has_their_commits:
+        return theirs.summary
+    if not current.is_open:  # its grant has ended
+        return None
+    if theirs.summary.is_open:
+        return theirs.summary
+    return theirs.summary.in_phase(Running())
+
+
+def add_standby(
+    current: JobSummary, control: JobControl, hosts: tuple[str, str], note: PartnerNote
+) -> JobSummary:
+    """Return a copy's summary as people get it. `hosts` are its own machine and its partner's."""
+    keeper, standby = hosts
+    if not control.leads:
+        standby, keeper = hosts
+        is_wanted = current.is_open and control.wanted == "running"
+        if is_wanted and not note.is_linked:
+            current = current.in_phase(Waiting("keeper"))
+    status = StandbyStatus(
+        standby,
+        note.lag,
+        note.is_linked,
+        note.problem,
+        require_pair(control).term,
+        is_from_keeper=control.leads,
+        has_successor=note.is_linked and note.can_lead,
+    )
+    return replace(current, keeper=keeper, standby=status)
+
+
+def await_successor(summary: JobSummary) -> JobSummary:
+    """A copy that has broken down has not ended the job if its partner is about to continue it."""
+    if summary.standby and summary.standby.has_successor and _has_broken_down(summary):
+        return summary.in_phase(Waiting("runner"))
+    return summary
+
+
+def rank_answer(summary: JobSummary) -> tuple[int, ...]:
+    """Of several machines that list a job, the one with the greatest rank speaks for it."""
+    status = summary.standby
+    if status is None:
+        return (summary.retries,)
+    is_intact = not _has_broken_down(summary)
+    return summary.retries, has_finished(summary), is_intact, status.term, status.is_from_keeper
