@@ -151,7 +151,7 @@ class CommandJob:
                 if not self.has_halted:
                     raise
 
-    def detach(self, keeper: str | None, prints_json: bool) -> Submission:
+    def detach(self, keeper: str | None, prints_json: bool, standby: bool | None = None) -> Submission:
         """Hand the run to a keeper. Raise `ZlbError`."""
         from zlb.jobs.submitter.submission import Submission
 
@@ -163,6 +163,7 @@ class CommandJob:
             self._name,
             self._options.project,
             self._options.labels,
+            standby,
         ) as submission:
             if self._needs_peers():
                 submission.require_peers()

@@ -219,6 +219,7 @@ class Grid(Executor):
         key: Callable[..., object] | None = None,
         detach: Literal[True],
         keeper: str | None = None,
+        standby: bool | None = None,
     ) -> DetachedJob: ...
     def map(
         self,
@@ -237,6 +238,7 @@ class Grid(Executor):
         key: Callable[..., object] | None = None,
         detach: bool = False,
         keeper: str | None = None,
+        standby: bool | None = None,
     ) -> Results[Any] | TaskJob | DetachedJob:
         """Call `fn` for each item in other processes, and return an iterator over the results.
 
@@ -262,13 +264,25 @@ class Grid(Executor):
             detach: Hand the whole input to a keeper, which runs the map in this program's place, and return a
                 `zlb.DetachedJob` (docs/guides/jobs.md).
             keeper: The keeper's name. The default is a machine that stays on, or without a grid a background process.
+            standby: Mirror the job on a second machine, which continues it if the keeper is lost. The default is
+                whether `$ZLB_STANDBY` is 1.
         """
         from zlb.api.map_arguments import MapArguments
 
         self._check_process()
         shape = chunksize, buffersize, costs, ordered, return_exceptions
         given = MapArguments(
-            iterables, timeout, *shape, checkpoint, if_changed, progress, version, detach, keeper, key
+            iterables,
+            timeout,
+            *shape,
+            checkpoint,
+            if_changed,
+            progress,
+            version,
+            detach,
+            keeper,
+            key,
+            standby,
         )
         given.check()
         if (task := find_name(fn)) is not None:
@@ -276,7 +290,7 @@ class Grid(Executor):
             return self._map_task(task, iterables, timeout, progress)
         if detach:
             self._calls.check_open()
-            return self._map_detached(self._describe_map(fn, given, self._options), keeper)
+            return self._map_detached(self._describe_map(fn, given, self._options), keeper, standby)
         return self._map_attached(fn, given)
 
     def _map_attached(self, fn: Callable[..., Any], given: MapArguments) -> Results[Any]:
@@ -305,18 +319,23 @@ class Grid(Executor):
             return scan_for_map(self._project, request)
         return request
 
-    def _map_detached(self, request: MapRequest, keeper: str | None) -> DetachedJob:
+    def _map_detached(self, request: MapRequest, keeper: str | None, standby: bool | None) -> DetachedJob:
         from zlb.api.detached_job import DetachedJob
         from zlb.jobs.submitter.submission import Submission
 
         target = self._machines.find_target()
         with Submission(
-            target, keeper, FUNCTIONS.name, project=self._options.project, labels=self._options.labels
+            target,
+            keeper,
+            FUNCTIONS.name,
+            project=self._options.project,
+            labels=self._options.labels,
+            standby=standby,
         ) as submission:
             submission.submit(request, self._calls.program, self._machines.describe_rules(request))
         submission.follow_start()
         if keeper is None and submission.keeper.node:
-            log.warning("%s is kept by %s", submission.folder.job, submission.keeper.host)
+            log.warning("%s is kept by %s", submission.folder.job, submission.keeper.describe())
         return DetachedJob(submission.folder)
 
     def _check_task(self, task: str) -> None:

@@ -33,6 +33,7 @@ class MapArguments(NamedTuple):
     detach: bool = False
     keeper: str | None = None
     key: Callable[..., object] | None = None
+    standby: bool | None = None
 
     def check(self) -> None:
         if not isinstance(self.progress, bool | str):
@@ -49,6 +50,10 @@ class MapArguments(NamedTuple):
             raise TypeError(f"detach must be True or False, not {self.detach!r:.40}")
         if self.keeper is not None and not self.detach:
             raise ValueError("keeper needs detach=True")
+        if not isinstance(self.standby, bool | None):
+            raise TypeError(f"standby must be True or False, not {self.standby!r:.40}")
+        if self.standby and not self.detach:
+            raise ValueError("standby needs detach=True")
 
     def check_for_task(self, task: str) -> None:
         if self.checkpoint is not None or self.return_exceptions or self.detach:

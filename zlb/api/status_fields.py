@@ -124,6 +124,13 @@ def summary_fields(summary: JobSummary) -> dict[str, Any]:
 
     first_number = int(summary.kind == "commands")
     fields = program_fields(ProgramJob.from_summary(summary))
+    if standby := summary.standby:
+        fields["standby"] = {
+            "host": standby.host,
+            "lag": standby.lag,
+            "linked": standby.is_linked,
+            "text": standby.describe(),
+        }
     return fields | {
         "name": summary.name or fields["name"],
         "kind": summary.kind,

@@ -16,6 +16,7 @@
 
 The rules of a map are in `maps/`, and those of a job's life in `protocols/jobs/`. This package moves the bytes.
 `submitter/moving` gives a job to another keeper, and `dismissals` stops the former one.
+`standby/` keeps a second copy on another machine.
 `runner` and `keeper_disk` run on the keeper too, but other releases know them by these names. `attached` runs a
 map without a keeper.
 """

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -23,12 +23,15 @@ from zlb.core.job_summary import JobAction
 from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.process_trees import start_detached
-from zlb.jobs.folder import JobFolder, list_folders
+from zlb.jobs.folder import JobFolder, Partner, list_folders
+from zlb.jobs.standby.tombstones import leave_tombstone
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.life import JobControl, apply_action, explain_refusal
+from zlb.protocols.jobs.standby import apply_order
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_grant import JobGrant
+from zlb.wire.job_pair import CopyGrants, PairOrder
 
 ENVIRONMENT = "environment"
 
@@ -40,7 +43,9 @@ def store_environment(folder: JobFolder) -> None:
     replace_file(folder.path / ENVIRONMENT, SubmitterEnvironment.capture().encode(), 0o600)
 
 
-def control_job(folder: JobFolder, action: JobAction, grant: JobGrant | None = None) -> None:
+def control_job(
+    folder: JobFolder, action: JobAction, grant: JobGrant | None = None, order: PairOrder | None = None
+) -> None:
     """Record a wish, which the job's process then follows. Raise `OSError`, or `ZlbError` if it makes no sense."""
 
     def check(control: JobControl) -> None:
@@ -49,7 +54,13 @@ def control_job(folder: JobFolder, action: JobAction, grant: JobGrant | None = N
 
     def change(control: JobControl) -> JobControl:
         check(control)
-        return apply_action(control, action, grant)
+        if control.pair is None:
+            return apply_action(control, action, grant)
+        stamped = order or PairOrder(time.time_ns())
+        if action == "retry" and not (stamped.own and stamped.for_partner):
+            why = f"{folder.job} has a standby, so only the machine that has submitted it can retry it"
+            raise ZlbError(why, ExitCode.FAILED)
+        return apply_order(control, action, stamped)
 
     if action == "forget":
         check(folder.read_control())
@@ -67,13 +78,31 @@ def follow_order(state_dir: Path, order: RunOrder) -> None:
 
 
 def sign_grant(folder: JobFolder, keeper_key: bytes) -> JobGrant:
-    key = own_key(folder.state_dir)
+    return _sign(folder, folder.job, keeper_key, _choose_expiry(folder))
+
+
+def sign_pair(folder: JobFolder, holders: Sequence[Partner]) -> list[CopyGrants]:
+    """The grants expire together, so that peers refuse neither machine: the lead may pass back and forth."""
+    expires_wall_ns = _choose_expiry(folder)
+    grants = []
+    for holder in holders:
+        run = _sign(folder, folder.job, holder.key, expires_wall_ns)
+        mirror = _sign(folder, f"{folder.job}.mirror", holder.key, expires_wall_ns)
+        grants.append(CopyGrants(run, mirror))
+    return grants
+
+
+def _choose_expiry(folder: JobFolder) -> int:
+    """Peers prefer the later expiry, and the clock may have been set back."""
     expires_wall_ns = time.time_ns() + GRANT_NS
-    if (
-        earlier := folder.read_control().grant
-    ):  # peers prefer the later expiry, and the clock may have been set back
-        expires_wall_ns = max(expires_wall_ns, earlier.expires_wall_ns + 1)
-    grant = JobGrant(folder.job, key.public, keeper_key, expires_wall_ns)
+    if earlier := folder.read_control().grant:
+        return max(expires_wall_ns, earlier.expires_wall_ns + 1)
+    return expires_wall_ns
+
+
+def _sign(folder: JobFolder, subject: str, keeper_key: bytes, expires_wall_ns: int) -> JobGrant:
+    key = own_key(folder.state_dir)
+    grant = JobGrant(subject, key.public, keeper_key, expires_wall_ns)
     grid = find_grid(folder.state_dir)
     return replace(
         grant, signature=key.sign(grant.signed), certificate=grid.record.certificate if grid else None
@@ -102,6 +131,7 @@ def forget_copy(folder: JobFolder) -> None:
         with suppress(OSError, sqlite3.Error, ZlbError), closing(Collected(folder)) as collected:
             if token := collected.read_note().token:
                 remove_token(token)
+    leave_tombstone(folder)
     folder.remove()
 
 
@@ -113,7 +143,8 @@ def explain_revocation(folder: JobFolder) -> str:
         return ""
     if grid.is_revoked:
         return f"this machine was removed from the grid, so {folder.job} has stopped and cannot be collected"
-    if grid.make_keys().rules.is_signer_revoked(grant.keeper):
+    keys = [holder.key for holder in folder.read_record().holders] or [grant.keeper]
+    if all(map(grid.make_keys().rules.is_signer_revoked, keys)):
         return f"the keeper of {folder.job} was removed from the grid: {advise_move(folder)}"
     return ""
 
@@ -124,7 +155,15 @@ def describe_lost_keeper(folder: JobFolder) -> str:
         return f"the move of {folder.job} was interrupted: repeat zlb retry {folder.job} --keeper NAME"
     if record.keeper_state == "dismissed":
         return f"{folder.job} has no keeper any more: {advise_move(folder)}"
-    return explain_revocation(folder) or (
+    if revocation := explain_revocation(folder):
+        return revocation
+    if record.holders:
+        hosts = " nor ".join(humanize.text(holder.host) for holder in record.holders)
+        return (
+            f"neither {hosts} answers for {folder.job}. The job goes on when either returns. "
+            f"If both are lost for good, {advise_move(folder)}"
+        )
+    return (
         f"{humanize.text(record.first_summary.keeper)}, the keeper of {folder.job}, does not answer. The job goes on "
         f"when it returns, unless either machine was revoked. If it is lost for good, {advise_move(folder)}"
     )

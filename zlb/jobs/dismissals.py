@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 FOLDER = "dismissed-keepers"
 POLL_S = 0.2
+DISMISS_S = 3.0
+"""How long a command waits for a former keeper to stop. If that takes longer, the next one deletes its copy."""
 
 
 def add_dismissal(folder: JobFolder, machine: str) -> None:
@@ -68,6 +70,8 @@ def _is_due(folder: JobFolder, machine: str) -> bool:
     if not folder.exists():
         return True
     record = folder.read_record()
+    if machine in (holder.machine for holder in record.holders):
+        return record.keeper_state == "dismissed" or folder.read_control().is_released
     return is_dismissal_due(machine, record.keeper, record.keeper_state)
 
 
@@ -75,7 +79,8 @@ def give_up(folder: JobFolder) -> None:
     """End a job without its keeper. What was collected stays, and nothing more arrives. Raise `OSError`."""
     with folder.suspend_collecting():
         record = folder.read_record()
-        add_dismissal(folder, record.keeper)
+        for machine in record.machines:
+            add_dismissal(folder, machine)
         folder.write_record(replace(record, keeper_state="dismissed"))
 
 

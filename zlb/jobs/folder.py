@@ -5,6 +5,7 @@
     summary        how far it has come; written by the process that runs it, which also holds `lock`
     standing.json  of a detached job: where it is in the queue; written by its runner, or by a peer while it has none
     journal.db     its attempts, unless they are in its checkpoint
+    partner.json   of a job with a standby: what was last heard of the other copy; written by the peer
     warnings.json  on the submitter of a detached job: the warnings that were collected, or that collecting has caused
 
 Processes meet only through these files, and each replaces a file atomically. So a job looks the same to the commands
@@ -48,14 +49,20 @@ from zlb.jobs.stored.file_names import JOURNAL, SPARE
 from zlb.protocols.jobs.life import JobControl, find_current
 from zlb.protocols.jobs.moving import KeeperState
 from zlb.protocols.jobs.queue import Standing, Ticket
+from zlb.protocols.jobs.standby import PartnerNote, add_standby
 
 FORMAT = StoredFormat("job folder", 4)
+PAIRED_FORMAT = FORMAT._replace(version=5)
+"""Format 4 with a standby. An older peer would run both copies."""
 JOB_ID = re.compile(f"{RUN_PREFIX}[{ALPHABET}]{{6}}")
 JOBS = "jobs"
 COLLECTED = "collected.db"
 COLLECTING = "collecting"
 """The lock of whoever changes what was collected, or from whom."""
 LEAVING = "leaving"
+MERGING = "merging"
+"""The lock with which a mirror asks the runner to exit."""
+PARTNER = "partner.json"
 CONTROL = "control.json"
 STANDING = "standing.json"
 WARNINGS = "warnings.json"
@@ -64,6 +71,16 @@ LOCK_RETRY_S = 0.02
 ABANDONED_S = 24 * 3600
 
 T = TypeVar("T")
+
+
+class Partner(Struct, frozen=True):
+    """One of the two machines that hold a job with a standby."""
+
+    machine: str
+    """The fingerprint in its node ids."""
+    host: str
+    key: bytes
+    state_dir: str
 
 
 class JobRecord(Struct, frozen=True):
@@ -90,6 +107,15 @@ class JobRecord(Struct, frozen=True):
     """Only in the submitter's copy is it ever another."""
     unrecorded_in: str = ""
     """From `encode_path`: the submitter's directory, if the job may change it without a record for `zlb undo`."""
+    partner: Partner | None = None
+    """On each machine of a job with a standby: the other one."""
+    holders: tuple[Partner, ...] = ()
+    """In the submitter's copy of such a job: the first keeper and the first standby."""
+
+    @property
+    def machines(self) -> list[str]:
+        """In the submitter's copy: the fingerprints of the other machines that have the job."""
+        return [holder.machine for holder in self.holders] or [self.keeper]
 
     @property
     def checkpoint_path(self) -> str:
@@ -147,11 +173,13 @@ class JobFolder:
     def write_record(self, record: JobRecord, is_durable: bool = True) -> None:
         """It gets the oldest version whose readers can use the folder. Release 0.4.0 cannot use a submitter's copy."""
         stored = FORMAT._replace(version=max(record.store_format, 2 if record.keeper else 1))
+        if record.partner or record.holders:
+            stored = PAIRED_FORMAT
         self._write("job.json", stored.encode_json(record), is_durable)
 
     def read_record(self) -> JobRecord:
         text = (self.path / "job.json").read_bytes()
-        FORMAT.check_json(text, self.path)
+        PAIRED_FORMAT.check_json(text, self.path)
         return self._decode("job.json", lambda: msgspec.json.decode(text, type=JobRecord))
 
     def read_control(self) -> JobControl:
@@ -198,10 +226,28 @@ class JobFolder:
         if record.is_detached:
             starter = self.read_standing().starter
             is_queued = bool(starter) and (is_alive or is_starter_alive(self.state_dir, starter))
-            return find_current(summary, self.read_control(), is_alive, not self.is_disk_full(), is_queued)
+            control = self.read_control()
+            current = find_current(summary, control, is_alive, not self.is_disk_full(), is_queued)
+            if record.partner and control.pair:
+                hosts = record.first_summary.keeper, record.partner.host
+                return add_standby(current, control, hosts, self.read_partner_note())
+            return current
         if summary.is_open and not is_alive:
             return mark_ended_early(summary)
         return summary
+
+    def read_partner_note(self) -> PartnerNote:
+        try:
+            return msgspec.json.decode((self.path / PARTNER).read_bytes(), type=PartnerNote)
+        except (FileNotFoundError, msgspec.MsgspecError):  # not written yet, or lost in a power failure
+            return PartnerNote()
+
+    def write_partner_note(self, note: PartnerNote) -> None:
+        if note != self.read_partner_note():
+            self._write(PARTNER, msgspec.json.encode(note), is_durable=False)
+
+    def is_merge_waiting(self) -> bool:
+        return _is_held(self.path / MERGING)
 
     def read_standing(self) -> StandingNote:
         try:

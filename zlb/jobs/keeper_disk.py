@@ -37,10 +37,11 @@ from zlb.jobs.expiry import release_expired
 from zlb.jobs.folder import JobFolder, JobRecord, prune_records
 from zlb.jobs.keeper_room import explain_full_disk, measure_room, require_room
 from zlb.jobs.queue.ticket import draw_ticket
+from zlb.jobs.standby.tombstones import leave_tombstone, prepare_tombstones
 from zlb.jobs.stored.file_names import INPUT_FILE, JOURNAL, RESULT_FILE
 from zlb.jobs.stored.map_files import read_plan
 from zlb.jobs.stored.pinned_inputs import PinWriter
-from zlb.jobs.stored.result_store import read_pages
+from zlb.jobs.stored.result_store import open_results, read_pages
 from zlb.protocols.jobs.life import JobControl
 
 DATA_FILE = re.compile(f"{INPUT_FILE.pattern}|{ENVIRONMENT}|{RESULT_FILE.pattern}")
@@ -167,6 +168,7 @@ def delete_results(state_dir: str, job: str, names: list[str]) -> None:
 def release_job(state_dir: str, job: str) -> None:
     """Delete all but the record of a job whose items have all succeeded and were collected, and end its grant."""
     folder = JobFolder.locate(Path(state_dir), job)
+    leave_tombstone(folder)
     names = [name for name in os.listdir(folder.path) if DATA_FILE.fullmatch(name)]
     is_format_1 = folder.read_record().store_format == 1
     if not (is_format_1 or folder.is_collected_here()):
@@ -180,7 +182,7 @@ def release_job(state_dir: str, job: str) -> None:
         from zlb.jobs.stored.format_1 import delete_deliveries
 
         delete_deliveries(folder.path)
-    folder.change_control(lambda control: replace(control, grant=None, is_released=True))
+    folder.change_control(lambda control: replace(control, grant=None, is_released=True, pair=None))
 
 
 def _locate(folder: JobFolder, name: str, allowed: re.Pattern[str]) -> Path:
@@ -196,6 +198,9 @@ def commit_job(state_dir: str, job: str, record: JobRecord, control: JobControl)
     folder = JobFolder.locate(Path(state_dir), job)
     if not folder.exists():
         folder.change_control(lambda _: control)
+        if record.partner:
+            prepare_tombstones(folder.state_dir)
+            open_results(folder.path, has_standby=True).close()
         plan = read_plan(folder.path, record.store_format)
         folder.write_record(replace(record, ticket=draw_ticket(record, plan)))
         sync_folder(folder.path.parent)

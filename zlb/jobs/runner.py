@@ -43,6 +43,7 @@ from zlb.wire.call_messages import JOB_MOVED
 CLAIM_S = 5.0
 """How long to wait for an earlier runner that is about to exit."""
 LAST_COMMIT_S = 3.0
+PARTNER_POLL_S = 0.2
 FULL_DISK_S = 30
 """How long to wait after a write has found the disk full. Its items run again then."""
 
@@ -51,12 +52,14 @@ _is_outdated = threading.Event()
 
 
 def run_job(folder: JobFolder) -> None:
+    if folder.read_control().pair:
+        threading.Thread(target=_exit_for_partner, args=[folder], daemon=True).start()
     while claimed := folder.claim(CLAIM_S):
         with claimed:
             if _await_turn(folder) and _run_rounds(folder):
                 return
         # `zlb resume` has started no runner if it came just before this one gave up the job.
-        if not (folder.exists() and folder.read_summary().phase == Waiting("runner")):
+        if not (_is_wanted(folder) and folder.read_summary().phase == Waiting("runner")):
             return
 
 
@@ -105,6 +108,7 @@ def _run_round(folder: JobFolder, round_number: int, follower: StandingFollower)
         read_grant=lambda: folder.read_control().grant,
         is_cancelled=partial(_is_cancelled, folder),
         follow_order=partial(follow_order, folder.state_dir),
+        has_standby=record.partner is not None,
         write_summary=folder.write_summary,
         watch=watch,
         on_committed=_has_committed.set,
@@ -115,7 +119,9 @@ def _run_round(folder: JobFolder, round_number: int, follower: StandingFollower)
 
 
 def _is_wanted(folder: JobFolder) -> bool:
-    return folder.exists() and folder.read_summary().is_open and not _is_cancelled(folder)
+    if not (folder.exists() and folder.read_control().leads):
+        return False
+    return folder.read_summary().is_open and not _is_cancelled(folder)
 
 
 def _is_cancelled(folder: JobFolder) -> bool:
@@ -139,6 +145,14 @@ def _await_commit() -> None:
 def _exit_with_parent(pipe: int) -> None:
     """Store the results that have arrived first: a peer that was drained exits right after its last ones."""
     os.read(pipe, 1)
+    _await_commit()
+    os._exit(0)
+
+
+def _exit_for_partner(folder: JobFolder) -> None:
+    """Exit when the job's other copy has taken the lead, or has results that this runner must not compute again."""
+    while folder.read_control().leads and not folder.is_merge_waiting():
+        time.sleep(PARTNER_POLL_S)
     _await_commit()
     os._exit(0)
 

@@ -223,11 +223,7 @@ class Journal:
 
     def _count_failure(self, note: ItemNote, ending: Ending) -> None:
         with self._lock:
-            cause = clip(ending.cause)
-            if cause not in self._failures and len(self._failures) >= FAILURE_GROUPS_MAX - 1:
-                cause = OTHER_CAUSES
-            group = self._failures.get(cause) or FailureGroup(cause, 0, note.text, clip(ending.message))
-            self._failures[cause] = replace(group, count=group.count + 1)
+            count_failure(self._failures, clip(ending.cause), note.text, ending.message)
 
     @property
     def has_ended(self) -> bool:
@@ -305,6 +301,14 @@ class Journal:
         self._written = self._list_news()
         self._writer.add(db, [self._pending.popleft() for _ in range(len(self._pending))])
         self._writer.save_summary(db, self.summarize())
+
+
+def count_failure(groups: dict[str, FailureGroup], cause: str, item: str, message: str) -> None:
+    """Add a failed item to the group of its cause."""
+    if cause not in groups and len(groups) >= FAILURE_GROUPS_MAX - 1:
+        cause = OTHER_CAUSES
+    group = groups.get(cause) or FailureGroup(cause, 0, item, clip(message))
+    groups[cause] = replace(group, count=group.count + 1)
 
 
 def _describe(

@@ -90,6 +90,8 @@ class RunHandle(JobHandle):
         folder = self.collectable
         if action != "retry" or folder is None:
             self.view.control(action)
+            if folder is None and action != "forget":
+                self._warn_of_partner(action)
             return
         from zlb.jobs.submitter.collected import Collected
         from zlb.jobs.submitter.takeover import warn_of_takeover
@@ -99,6 +101,22 @@ class RunHandle(JobHandle):
             self.view.control(action)
             warn_of_takeover(collected)
             collected.warn_of_changed_inputs()
+
+    def _warn_of_partner(self, action: JobAction) -> None:
+        """Only its submitter tells both machines of a job with a standby. Other orders travel with the heartbeats."""
+        from zlb.jobs.views.job_pair import warn_of_untold
+
+        try:
+            summary = self.view.read_summary()
+        except ZlbError:  # the order has succeeded, and may have ended the job's program
+            return
+        status = summary.standby
+        if status is None or status.is_linked:
+            return
+        if status.is_from_keeper:
+            warn_of_untold(self.job, action, status.host, summary.keeper)
+        else:
+            warn_of_untold(self.job, action, summary.keeper, status.host)
 
     def prioritise(self, priority: int) -> None:
         why = "peers share their slots equally among maps and commands. To let others go first, use zlb pause"

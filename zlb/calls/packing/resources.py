@@ -12,6 +12,7 @@ from zlb.workspace import CONDA_VARIABLE, INCLUDE_VARIABLE, PROJECT_VARIABLE
 
 CORES_VARIABLE = "ZLB_CORES"
 """The number of cores that a call may use, for grids that are created within calls."""
+STANDBY_VARIABLE = "ZLB_STANDBY"
 DEPTH_VARIABLE = "ZLB_CALL_DEPTH"
 SEED_VARIABLE = "PYTHONHASHSEED"
 WORKER_VARIABLES = (*THREAD_VARIABLES, CORES_VARIABLE, DEPTH_VARIABLE)
@@ -46,6 +47,7 @@ def make_worker_environment(
     variables.pop(PROJECT_VARIABLE, None)  # an item that uses zlb is in its copy already
     variables.pop(INCLUDE_VARIABLE, None)
     variables.pop(CONDA_VARIABLE, None)
+    variables.pop(STANDBY_VARIABLE, None)
     if python:
         variables["PATH"] = os.pathsep.join([os.path.dirname(python), *os.get_exec_path(inherited)])
     return variables

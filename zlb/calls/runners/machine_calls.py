@@ -13,12 +13,13 @@ from zlb.calls.client.single_call import SingleCall
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.program.submitter.environment import NamedVariables
 from zlb.calls.program.submitter.program_tracker import ProgramTracker
-from zlb.calls.runners.peer_options import PeerRunOptions
+from zlb.calls.runners.peer_options import Delegation, PeerRunOptions
 from zlb.calls.runners.peer_runner import PeerRunner
 from zlb.core.ids import Endpoint
 from zlb.store.blobs import Blob, intern
 from zlb.store.incoming import IncomingFile
 from zlb.wire.call_batches import RunSetup
+from zlb.wire.job_grant import JobGrant
 from zlb.workspace.inputs.packed_files import PackedFiles
 from zlb.workspace.manifest import ManifestRules, pack_manifest
 
@@ -26,14 +27,27 @@ T = TypeVar("T")
 
 
 class MachineCalls:
-    """A run on the peers of `machine`, in their own version of Python. Its calls take slots at the nesting `depth`."""
+    """A run on the peers of `machine`, in their own version of Python. Its calls take slots at the nesting `depth`.
 
-    def __init__(self, machine: str, endpoints: Sequence[Endpoint], state_dir: Path, depth: int) -> None:
+    With a `grant`, they have the rights of whoever has signed that.
+    """
+
+    def __init__(
+        self,
+        machine: str,
+        endpoints: Sequence[Endpoint],
+        state_dir: Path,
+        depth: int,
+        grant: JobGrant | None = None,
+    ) -> None:
+        delegation = None
+        if grant:
+            delegation = Delegation(lambda: grant)
         program = ProgramTracker(RunSetup(depth=depth), None, None, NamedVariables())
         self._runner: PeerRunner | None = None
 
         def start(feed: NextBatch, on_output: OnOutput) -> PeerRunner:
-            options = PeerRunOptions(only_machine=machine, takes_any_python=True)
+            options = PeerRunOptions(only_machine=machine, takes_any_python=True, delegation=delegation)
             self._runner = PeerRunner(tuple(endpoints), state_dir, feed, on_output, options)
             return self._runner
 

@@ -11,6 +11,7 @@ from zlb.calls.runners.software_answers import FindSoftware
 from zlb.core.call_progress import ProgramProgress
 from zlb.wire.call_batches import RunSetup
 from zlb.wire.call_messages import RunOrder
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.job_grant import JobGrant
 
 CONNECT_S = 5.0
@@ -23,16 +24,16 @@ class Delegation(NamedTuple):
     """What a keeper has from the submitter whose job it runs."""
 
     read_grant: Callable[[], JobGrant | None]
-    banned: frozenset[str]
-    is_resumed: bool
+    banned: frozenset[str] = frozenset()
+    is_resumed: bool = False
     """Whether an earlier runner was cut off. The peers that suited the job then may still be booting."""
-    python: str
+    python: str = CURRENT.python
     """The version that has made the job's pickles."""
-    environment: str
+    environment: str = ""
     """See `RunOpen.environment`."""
-    splits_files: bool
+    splits_files: bool = False
     """False if the job's format has the output files of a call as one file."""
-    on_moved: Callable[[], None]
+    on_moved: Callable[[], None] = lambda: None
     """Is called if a peer that is no volunteer knows of a later keeper."""
 
 

@@ -430,7 +430,7 @@ def move(job: str | None, keeper: str, json: bool) -> None:
     with open_catalog() as catalog:
         run = catalog.retry_on(catalog.find(job, "retry").as_run(), keeper)
         assert run.collectable is not None
-        _confirm(run, f"is kept by {humanize.text(run.collectable.read_record().first_summary.keeper)}", json)
+        _confirm(run, f"is kept by {humanize.text(run.collectable.read_summary().keeper)}", json)
 
 
 def is_interactive() -> bool:

@@ -271,6 +271,13 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     help="The machine that keeps a detached run. By default the one that is most likely to stay on.",
 )
 @shared.option(
+    "--standby/--no-standby",
+    heading=WHERE,
+    default=None,
+    allow_from_autoenv=False,
+    help="Let a second machine continue a detached run if its keeper is lost, as ZLB_STANDBY=1 does.",
+)
+@shared.option(
     "--name", heading=WHERE, metavar="TEXT", help="A name that the job commands accept in place of the id."
 )
 @shared.option("--local", heading=WHERE, is_flag=True, help="Run on this machine, even if it is in a grid.")
@@ -389,16 +396,17 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
 
     flags = ctx.params
     with _interrupt_on_signals(), _open_job(target, request) as commands:
-        submission = commands.detach(flags["keeper"], flags["json"])
+        submission = commands.detach(flags["keeper"], flags["json"], flags["standby"])
     job = submission.folder.job
     keeper = submission.keeper
-    click.echo(
-        shared.as_json({"event": "submitted", "job": job, "keeper": keeper.host}) if flags["json"] else job
-    )
+    fields = {"event": "submitted", "job": job, "keeper": keeper.host}
+    if keeper.holders:
+        fields["standby"] = keeper.holders[1].host
+    click.echo(shared.as_json(fields) if flags["json"] else job)
     start = submission.follow_start()
     if flags["quiet"]:
         return
-    where = f"is kept by {keeper.host}" if keeper.node else "runs in the background on this machine"
+    where = f"is kept by {keeper.describe()}" if keeper.node else "runs in the background on this machine"
     if start in (JobStart.ENDED, JobStart.FAILED) and not keeper.node:
         where = "has already ended"
     shared.complain(ctx, f"{job} {where}: zlb status {job} shows it, and zlb wait {job} collects it")

@@ -326,6 +326,8 @@ def _read_options(flags: dict[str, Any]) -> RunOptions:
         raise ValueError("--if-changed needs --checkpoint")
     if flags["keeper"] is not None and not flags["detach"]:
         raise ValueError("--keeper needs --detach")
+    if flags["standby"] and not flags["detach"]:
+        raise ValueError("--standby needs --detach")
     for pair, why in CONFLICTS.items():
         if all(flags[name] for name in pair):
             names = " and ".join(f"--{name.replace('_', '-')}" for name in pair)

@@ -43,6 +43,8 @@ def list_status_lines(entry: CatalogEntry, may_retry: bool) -> list[str]:
         rows.insert(1, ("name", summary.name))
     if summary.keeper:
         rows.append(("keeper", summary.keeper))
+    if summary.standby:
+        rows.append(("standby", summary.standby.describe()))
     running = []
     for item in summary.running[:RUNNING_SHOWN]:
         duration = humanize.seconds(max(0, now_ns - item.started_wall_ns) / SECOND)

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import IO
+from typing import IO, TYPE_CHECKING
 
 from zlb.calls.host.function_owners import FunctionOwners
 from zlb.core import humanize
@@ -27,9 +27,10 @@ from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.control import ChildRunners, control_job
 from zlb.jobs.expiry import release_expired
-from zlb.jobs.folder import FORMAT, JobFolder, claim_starter, is_starter_alive, list_folders
+from zlb.jobs.folder import FORMAT, JOB_ID, JobFolder, claim_starter, is_starter_alive, list_folders
 from zlb.jobs.keeper_room import measure_room
 from zlb.jobs.queue.scanner import PEER_STARTER, FolderScanner, ScannedJob
+from zlb.jobs.standby.tombstones import has_tombstone
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.protocols.jobs.access import NOT_YOURS, Access, find_access, hide_items
@@ -45,8 +46,10 @@ from zlb.protocols.jobs.keeper import (
 )
 from zlb.protocols.jobs.life import end_unused_grant, fail_job
 from zlb.protocols.jobs.queue import Turn
+from zlb.protocols.membership.permissions import GridRole
 from zlb.wire.job_grant import JobGrant
 from zlb.wire.job_messages import (
+    JOB_FORGOTTEN,
     NO_SUCH_JOB,
     AskToKeep,
     ControlRun,
@@ -54,7 +57,12 @@ from zlb.wire.job_messages import (
     KeeperOffer,
     ListRuns,
     ReadAttempts,
+    SyncJob,
 )
+from zlb.wire.job_pair import CopyState
+
+if TYPE_CHECKING:
+    from zlb.jobs.standby.heartbeats import PartnerHeartbeats
 
 REACTOR_S = 5.0
 """Bounds a wait for the reactor's thread, which may have stopped."""
@@ -89,6 +97,8 @@ class KeeperService:
         self._scanner = FolderScanner(self._state_dir, self._report)
         self._starter_lock: IO[str] | None = None
         """Shows that queued jobs will be started. Of several peers with one state directory, one has it."""
+        self._heartbeats: PartnerHeartbeats | None = None
+        """None until a job has a standby. Most peers never load that code."""
         self._reported: set[str] = set()
         self._expire_at = 0.0
         self._thread = threading.Thread(target=self._run, name="zlb-keeper", daemon=True)
@@ -106,6 +116,7 @@ class KeeperService:
         """End the runners. Their jobs go on when a peer starts here again."""
         self._events.put(None)
         self._thread.join()
+        self._follow_partners([])
         self._runners.end()
         if self._starter_lock:
             self._starter_lock.close()
@@ -129,7 +140,7 @@ class KeeperService:
     def _follow(self, event: KeeperEvent) -> None:
         match event:
             case ScanJobs():
-                self._reactor.call(partial(self._on_scanned, self._scan()))
+                self._reactor.call(partial(self._on_scanned, self._follow_partners(self._scan())))
             case StartRunner(job):
                 self._runners.start(JobFolder.locate(self._state_dir, job))
             case QueueJob(job):
@@ -162,6 +173,28 @@ class KeeperService:
             self._report(str(error))
             return self._scanner.scan()
         return [scanned._replace(job=_add_processes(scanned, alive, starters)) for scanned in found]
+
+    def _follow_partners(self, found: list[ScannedJob]) -> list[ScannedJob]:
+        """Send heartbeats for the jobs with a standby. In the result, those rest that have yet to send one."""
+        paired = [scanned.job.job for scanned in found if scanned.job.has_partner]
+        if paired and self._heartbeats is None:
+            from zlb.jobs.standby.heartbeats import PartnerHeartbeats
+
+            self._heartbeats = PartnerHeartbeats(
+                self._state_dir, self._check_grant, self._scan_again, self._report
+            )
+        if self._heartbeats is None:
+            return found
+        self._heartbeats.follow(paired)
+        jobs = []
+        for scanned in found:
+            if scanned.job.has_partner and not self._heartbeats.has_asked(scanned.job.job):
+                scanned = scanned._replace(job=scanned.job._replace(is_paused=True))
+            jobs.append(scanned)
+        return jobs
+
+    def _scan_again(self) -> None:
+        self._reactor.call(self._peer.on_jobs_changed)
 
     def _become_starter(self) -> None:
         if not (self._starter_lock or is_starter_alive(self._state_dir, PEER_STARTER)):
@@ -211,26 +244,52 @@ class KeeperService:
                     return JobReply(number, attempts=tuple(page))
                 case ControlRun():
                     self._control(self._open(event, ask.job), ask)
-                    self._reactor.call(self._peer.on_jobs_changed)
+                    self._scan_again()
                     return JobReply(number)
+                case SyncJob():
+                    return JobReply(number, copy=self._answer_partner(event, ask))
                 case _:
                     raise AssertionError(f"the peer's core answers {ask}")
         except (OSError, ZlbError) as error:
             why = str(error) if isinstance(error, ZlbError) else f"on {read_host_name()}: {error}"
             return JobReply(number, humanize.clip(why))
 
+    def _answer_partner(self, event: AnswerRequest, ask: SyncJob) -> CopyState:
+        # Only a link with keys has proved the fingerprint in its node id.
+        if not (isinstance(event.role, GridRole) and JOB_ID.fullmatch(ask.job)):
+            raise ZlbError(NO_SUCH_JOB, ExitCode.FAILED)
+        folder = JobFolder.locate(self._state_dir, ask.job)
+        machine = find_machine(event.asker)
+        if has_tombstone(folder, machine):
+            raise ZlbError(JOB_FORGOTTEN, ExitCode.FAILED)
+        if folder.exists() and folder.read_control().pair:
+            self._notice_pair(ask.job)
+        if self._heartbeats is None:
+            raise ZlbError(NO_SUCH_JOB, ExitCode.FAILED)
+        return self._heartbeats.answer(machine, ask)
+
+    def _notice_pair(self, job: str) -> None:
+        """Any question about a new job with a standby starts it. An order to resume it could undo a later pause."""
+        if not (self._heartbeats and self._heartbeats.has_asked(job)):
+            self._follow_partners(self._scan())
+            self._scan_again()
+
     def _control(self, folder: JobFolder, ask: ControlRun) -> None:
         if ask.action == "retry" and ask.grant and (why := self._foresee_obstacle(folder, ask.grant)):
             raise ZlbError(f"{folder.job} cannot be retried, because {why}", ExitCode.FAILED)
-        control_job(folder, ask.action, ask.grant)
+        control_job(folder, ask.action, ask.grant, ask.pair)
 
     def _foresee_obstacle(self, folder: JobFolder, renewed: JobGrant) -> str:
         """Return what the next scan would find if the job were open again."""
-        job = KeptJob(folder.job, True, folder.read_summary().is_open and folder.has_runner(), 0)
+        return self._check_grant(renewed, folder.read_summary().is_open and folder.has_runner())
+
+    def _check_grant(self, grant: JobGrant, has_runner: bool = False) -> str:
+        """`_find_obstacle` for an open job, from any thread but the reactor's."""
+        job = KeptJob(grant.job, True, has_runner, 0)
         obstacle: Future[str] = Future()
 
         def step(now: int) -> list[Effect]:
-            obstacle.set_result(self._find_obstacle(job, renewed))
+            obstacle.set_result(self._find_obstacle(job, grant))
             return []
 
         self._reactor.call(step)
@@ -249,6 +308,8 @@ class KeeperService:
             with suppress(OSError, ZlbError):  # it is being stored or deleted; a scan reports damage
                 if job in ("", folder.job) and (access := self._find_access(event, folder)):
                     summary = folder.read_summary()
+                    if job and summary.standby:
+                        self._notice_pair(job)
                     summaries.append(summary if job and access is Access.CONTROL else hide_items(summary))
         summaries.sort(key=lambda summary: not summary.is_open)
         return tuple(summaries[:JOBS_LISTED_MAX])
@@ -283,6 +344,7 @@ class KeeperService:
             FORMAT.version,
             self._list_linked(),
             knows_alternatives=True,
+            knows_standby=True,
         )
 
     def _list_linked(self) -> tuple[str, ...] | None:

@@ -73,6 +73,13 @@ class ResultFiles:
             path.unlink(missing_ok=True)
             raise
 
+    def adopt(self, pin: KeptPin, fetched: str) -> None:
+        """Give a file from the job's other copy its name and its entry in the store."""
+        found = self._pin(pin.name, fetched)
+        if found.size != pin.size or (pin.digest and found.digest != pin.digest):
+            raise OSError(f"the result {pin.name} has arrived damaged")
+        os.replace(fetched, self._folder / pin.name)
+
     def _add_file(self, name: str, source: str) -> KeptPin:
         target = self._folder / name
         try:

@@ -76,6 +76,7 @@ class Supervisor(NamedTuple):
     """See `WorkerGroup.on_replaced`."""
     on_moved: Callable[[], None]
     """See `Delegation`."""
+    has_standby: bool = False
 
 
 class _Cancelled(Exception):
@@ -109,7 +110,9 @@ class Replay:
         self._splits_files = store_format >= BLAKE3_FORMAT
         grant = supervisor.read_grant()
         key = grant.submitter if grant and self._splits_files else b""
-        self._store = PageWriter(folder, round_number, self._kind, supervisor.measure_room, key)
+        self._store = PageWriter(
+            folder, round_number, self._kind, supervisor.measure_room, key, supervisor.has_standby
+        )
         self._store.lists_pins = self._splits_files
         self._store.embeds_files = self._rules.embeds_files
         self._store.keeps_retried = self._rules.keeps_retried
@@ -135,10 +138,13 @@ class Replay:
         progress = replace(first.progress, done=first.progress.done + ended, failed=failed)
         if last is None:
             return replace(first, progress=progress)
+        failures = last.failures if self._is_resumed else ()
+        if self._supervisor.has_standby:  # the last summary may be that of the other copy
+            failures = self._store.group_failures()
         return replace(
             first,
             progress=replace(progress, elapsed_ns=last.progress.elapsed_ns),
-            failures=last.failures if self._is_resumed else (),
+            failures=failures,
             repeated=last.repeated,
             lost_ns=last.lost_ns,
             warnings=last.warnings,

@@ -24,21 +24,25 @@ from zlb.calls.client.lifecycle import DiskFull
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.packing.pickled_calls import relay_notices
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.job_summary import JobSummary
+from zlb.core.job_summary import FailureGroup, JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, JOURNAL_TEXT_BYTES_MAX
 from zlb.drivers.system.errors import FULL_DISK_ERRORS
+from zlb.jobs.stored.commit_log import COMMITS_SCHEMA, CommitLog, ResultCommit
 from zlb.jobs.stored.file_names import JOURNAL, RESULT_PREFIX
 from zlb.jobs.stored.formats import Delivery, KeptBan, KeptNotice, KeptPin, KeptResults, encode_frame
 from zlb.jobs.stored.inert_pickles import peek_results
 from zlb.jobs.stored.pinned_results import KeptContainer, ResultFiles
 from zlb.maps.checkpoint.journal_tables import (
+    FAILED,
+    find_last_position,
     open_journal_file,
     open_to_read,
     read_summary,
 )
-from zlb.maps.journal import Journal
+from zlb.maps.journal import Journal, count_failure
 from zlb.maps.result_writer import FinishedCalls, ResultWriter
 from zlb.maps.work_kind import WorkKind
+from zlb.protocols.jobs.collecting import ItemEnd
 from zlb.store.blobs import Blob
 from zlb.store.buffers import BUFFER_BYTES_MIN
 from zlb.workspace.outputs.output_files import split_outputs, sync_outputs
@@ -53,6 +57,7 @@ SCHEMA = (
 FAILED_MARK = "_failed"
 TAILS_MAX = 1_000
 PAGES_PER_QUERY = 1_000
+HELD_PAGES_MAX = 100
 MEASURE_S = 60.0
 """How often the room is measured again, which other jobs use too."""
 MEASURE_FULL_S = 1.0
@@ -85,6 +90,18 @@ def read_pages(folder: Path, after: int) -> list[Page]:
     return pages
 
 
+def list_held_pages(folder: Path, deleted_until: int) -> tuple[int, list[str]]:
+    """Return a position up to which all pages were deleted, and the names of the oldest ones that were not."""
+    held: list[str] = []
+    while not held and (rows := _list_pages(folder, deleted_until)):
+        for position, name in rows[:HELD_PAGES_MAX]:
+            if (folder / name).exists():
+                held.append(name)
+            elif not held:
+                deleted_until = position
+    return deleted_until, held
+
+
 def _list_pages(folder: Path, after: int) -> list[tuple[int, str]]:
     if not (folder / JOURNAL).exists():
         return []
@@ -95,6 +112,33 @@ def _list_pages(folder: Path, after: int) -> list[tuple[int, str]]:
             f"SELECT position, name FROM pages WHERE position > ? ORDER BY position LIMIT {PAGES_PER_QUERY}"
         )
         return db.execute(query, [after]).fetchall()
+
+
+def open_results(folder: Path, has_standby: bool) -> sqlite3.Connection:
+    """Open or create the journal for writing. Raise `OSError` or `sqlite3.Error`."""
+    db = open_journal_file(folder / JOURNAL, is_durable=True)
+    for statement in SCHEMA:
+        db.execute(statement)
+    if has_standby:
+        for statement in COMMITS_SCHEMA:
+            db.execute(statement)
+        db.commit()
+    return db
+
+
+def add_page(db: sqlite3.Connection, name: str) -> None:
+    db.execute("INSERT INTO pages VALUES (NULL, ?)", [name])
+
+
+def add_ends(db: sqlite3.Connection, round_number: int, ends: list[tuple[int, bool]]) -> None:
+    """Each end is an item's number, and whether it has failed."""
+    rows = [(number, round_number, has_failed) for number, has_failed in ends]
+    db.executemany("INSERT OR REPLACE INTO items VALUES (?, ?, ?)", rows)
+
+
+def find_end(db: sqlite3.Connection, number: int) -> ItemEnd | None:
+    row = db.execute("SELECT round, has_failed FROM items WHERE number = ?", [number]).fetchone()
+    return ItemEnd(*row) if row else None
 
 
 class PageWriter(ResultWriter):
@@ -118,24 +162,26 @@ class PageWriter(ResultWriter):
         kind: WorkKind,
         measure_room: Callable[[], int],
         key: bytes = b"",
+        has_standby: bool = False,
     ) -> None:
         super().__init__(f"the keeper's folder of {folder.name}")
         self.on_committed: Callable[[], None] = lambda: None
         self.on_full: Callable[[], None] = lambda: None
         self.release_inputs: Callable[[list[int]], int] = lambda numbers: 0
         """Is told the items whose success has been committed, and returns how many bytes that frees."""
-        self._succeeded: list[int] = []
         self._folder = folder
         self._files = ResultFiles(folder, key)
         self._round = round_number
         self._kind = kind
         self._measure_room = measure_room
+        self._has_failed = False
+        """Whether a write has failed since the last commit. SQLite may have rolled back some of `_uncommitted`."""
         self._db_lock = threading.Lock()
         """The thread that reads the input looks items up."""
         with self._using():
-            self._db = open_journal_file(folder / JOURNAL, is_durable=True)
-            for statement in SCHEMA:
-                self._db.execute(statement)
+            self._db = open_results(folder, has_standby)
+        self._has_standby = has_standby
+        self._uncommitted = self._begin_commit()
         self._messages: deque[KeptNotice | KeptBan] = deque()
         """Any thread adds these. They go into the next commit."""
         self._page = bytearray()
@@ -157,6 +203,17 @@ class PageWriter(ResultWriter):
         with self._using():
             ended, failed = self._db.execute(query, [self._round]).fetchone()
         return ended, failed
+
+    def group_failures(self) -> tuple[FailureGroup, ...]:
+        """Describe the items that have failed in this round."""
+        failed = "SELECT number FROM items WHERE round = ? AND has_failed"
+        latest = f"SELECT max(position) FROM attempts WHERE {FAILED} AND number IN ({failed}) GROUP BY number"
+        query = f"SELECT cause, item, message FROM attempts WHERE position IN ({latest}) ORDER BY position"
+        groups: dict[str, FailureGroup] = {}
+        with self._using():
+            for cause, item, message in self._db.execute(query, [self._round]):
+                count_failure(groups, cause, item, message)
+        return tuple(groups.values())
 
     def find_ended(self, numbers: Sequence[int]) -> dict[int, bool]:
         """Return those that need no run in this round, each with whether it has failed."""
@@ -204,6 +261,7 @@ class PageWriter(ResultWriter):
 
     def _add_pins(self, kept: KeptResults, pins: list[KeptPin]) -> None:
         self._unsynced += [pin.name for pin in pins]
+        self._uncommitted.size += sum(pin.size for pin in pins)
         if self.lists_pins:
             kept.pins = kept.pins + pins
 
@@ -230,11 +288,9 @@ class PageWriter(ResultWriter):
                 kept.attempts = self.journal.add_delivery(first, delivery, seen)
                 kept.numbers = [attempt.number for attempt in kept.attempts]
                 self._add_delivery(kept)
-                rows = [
-                    (number, self._round, index in seen.errors) for index, number in enumerate(kept.numbers)
-                ]
-                self._db.executemany("INSERT OR REPLACE INTO items VALUES (?, ?, ?)", rows)
-                self._succeeded += [number for number, _, has_failed in rows if not has_failed]
+                ends = [(number, index in seen.errors) for index, number in enumerate(kept.numbers)]
+                add_ends(self._db, self._round, ends)
+                self._uncommitted.ends += ends
         finally:
             emptied = Unpacked([None] * delivery.calls, {})
             self._deliver(first, delivery._replace(results=emptied, failed=len(seen.errors)))
@@ -289,7 +345,8 @@ class PageWriter(ResultWriter):
         self._take_room(len(self._page))
         self._page.clear()
         self._unsynced.append(name)
-        self._db.execute("INSERT INTO pages VALUES (NULL, ?)", [name])
+        self._uncommitted.pages.append(name)
+        add_page(self._db, name)
 
     def _commit(self, outputs: Sequence[str], has_results: bool, is_last: bool) -> None:
         with self._using():
@@ -299,13 +356,40 @@ class PageWriter(ResultWriter):
                 self._write_page()
             sync_outputs(os.fspath(self._folder), self._unsynced)
             self._unsynced.clear()
-            if self.journal.has_news:
+            commit = self._take_uncommitted()
+            if self._has_standby:
+                self._log_commit(commit)
+            elif self.journal.has_news:
                 self.journal.write(self._db)
             self._db.commit()
-            succeeded, self._succeeded = self._succeeded, []
+            self._uncommitted = self._begin_commit()
+            succeeded = [number for number, has_failed in commit.ends if not has_failed]
             freed = self.release_inputs(succeeded)
             self._room += freed
         self.on_committed()
+
+    def _begin_commit(self) -> ResultCommit:
+        return ResultCommit(secrets.token_hex(8), self._round, [], [])
+
+    def _take_uncommitted(self) -> ResultCommit:
+        commit = self._uncommitted
+        if self._has_failed:
+            self._has_failed = False
+            commit.ends = [
+                (number, has_failed)
+                for number, has_failed in commit.ends
+                if find_end(self._db, number) == ItemEnd(self._round, has_failed)
+            ]
+        return commit
+
+    def _log_commit(self, commit: ResultCommit) -> None:
+        """Write the journal, and tell the other copy what this transaction has added."""
+        commit.attempts_after = find_last_position(self._db)
+        if self.journal.has_news:
+            self.journal.write(self._db)
+        commit.attempts_until = find_last_position(self._db)
+        if commit.pages or commit.attempts_until > commit.attempts_after:
+            CommitLog(self._db).add_own(commit)
 
     def discard(self) -> None:
         with self._db_lock:
@@ -317,7 +401,7 @@ class PageWriter(ResultWriter):
             with self._db_lock:
                 yield
         except (OSError, sqlite3.Error) as error:
-            self._succeeded.clear()  # SQLite may have rolled them back
+            self._has_failed = True
             text = f"{self.name} cannot be written: {getattr(error, 'strerror', None) or error}"
             if _is_disk_full(error):
                 raise DiskFull(text) from None

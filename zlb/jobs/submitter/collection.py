@@ -15,12 +15,12 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.commands.shared_directory import remove_token
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.grid_errors import JobFailed, Unreachable, WorkerLost
+from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
 from zlb.core.ids import Endpoint
 from zlb.core.job_phase import Failed, Paused, Running, Waiting
 from zlb.core.limits import RUNNER_CRASHES_MAX
@@ -30,6 +30,7 @@ from zlb.drivers.system.locks import lock_file
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import advise_move, describe_lost_keeper, explain_revocation, start_runner
 from zlb.jobs.folder import COLLECTING, JobFolder
+from zlb.jobs.standby.partner_disk import mark_collected
 from zlb.jobs.stored.file_names import JOURNAL
 from zlb.jobs.stored.formats import DeliveredFiles, KeptBan, KeptNotice, KeptPin, KeptResults
 from zlb.jobs.stored.result_reader import KeptResultReader, LoadedDelivery, ReceivedItem, fail_unstored
@@ -46,7 +47,11 @@ from zlb.maps.checkpoint.stored_outputs import hash_for_checkpoint
 from zlb.membership.bans import save_ban
 from zlb.membership.grid_target import find_grid_peers
 from zlb.protocols.jobs.collecting import Conclusion, ItemEnd, conclude, count_missing, replaces
+from zlb.protocols.jobs.standby import await_successor
 from zlb.store.digests import BLAKE3, hash_file
+
+if TYPE_CHECKING:
+    from zlb.jobs.submitter.pair_source import PairSource
 
 POLL_S_MIN = 0.05
 POLL_S_MAX = 1.0
@@ -82,6 +87,8 @@ class Collection:
         self._has_project = True
         """False if the job's project is neither at its path nor here."""
         self._link: KeeperLink | None = None
+        self._source: PairSource | None = None
+        """Set with the link, if the job has a standby."""
         self._position: int | None = None
         """Where the keeper's next page begins. None before the first."""
         self._has_read_from_start = False
@@ -139,7 +146,7 @@ class Collection:
             show_warnings(self._folder.job, self._folder.read_warnings())
             while True:
                 try:
-                    has_more = self._collect_page(deadline)
+                    has_more = self._collect_from_either(deadline)
                 except (Unreachable, WorkerLost) as error:
                     is_last = not waits or bool(explain_revocation(self._folder))
                     if not is_last and self._has_last_round():  # so nothing is worth the wait
@@ -195,6 +202,8 @@ class Collection:
     def _on_delay(self) -> None:
         if self._folder.is_collecting_suspended():
             raise Unreachable("another command is taking the job from it")
+        if self._source and self._source.is_outdated():
+            raise Unreachable("its standby has taken over")
         if self._asked_at is not None and time.monotonic() - self._asked_at > SILENCE_S:
             self._say_unreachable("it has fallen silent")
 
@@ -206,7 +215,13 @@ class Collection:
         if self._link is None:
             record = self._record
             state_dir = self._folder.state_dir
-            if record.keeper:
+            if record.holders:
+                from zlb.jobs.submitter.pair_source import PairSource
+
+                source = PairSource(self._folder, self._list_endpoints)
+                self._link = source.connect()
+                self._source = source
+            elif record.keeper:
                 calls = open_calls(record.keeper, self._list_endpoints(), state_dir)
                 self._link = open_link(
                     calls, self.note.keeper_state_dir, self._folder.job, record.store_format
@@ -222,6 +237,10 @@ class Collection:
         if self._link:
             self._link.close()
         self._link = None
+        if self._source:  # the next link may lead to the other machine, which has other positions
+            self._source = None
+            self._position = None
+            self._has_read_from_start = False
 
     def _keep_runner_alive(self) -> None:
         """A job has no runner after a reboot without a peer, or if its submitter died before it could start it."""
@@ -230,10 +249,10 @@ class Collection:
             return
         self._start_runner_at = time.monotonic() + RUNNER_START_S
         if self._record.keeper:
-            from zlb.jobs.views.lookup import JobFinder, KeptRunView
+            from zlb.jobs.views.lookup import JobFinder
 
             with closing(JobFinder(self._folder.state_dir, self._list_endpoints())) as finder:
-                KeptRunView(finder, self._folder).wake()
+                finder.open_kept(self._folder).wake()
             return
         if self._runner_starts >= RUNNER_CRASHES_MAX:
             text = f"the runner of {self._folder.job} keeps crashing: see {self._folder.path}/log"
@@ -242,6 +261,21 @@ class Collection:
         start_runner(self._folder)
 
     # -- pages
+
+    def _collect_from_either(self, deadline: float | None) -> bool:
+        """`_collect_page`, which turns to the other machine of a job with a standby if that now speaks for it."""
+        if self._source and self._source.is_outdated():
+            self._disconnect()
+        try:
+            return self._collect_page(deadline)
+        except TimeoutError:
+            raise
+        except (OSError, ZlbError):
+            if not (self._source and self._source.has_changed()):
+                raise
+        self._collected.rollback()
+        self._disconnect()
+        return True
 
     def _collect_page(self, deadline: float | None) -> bool:
         """Return whether the keeper should be asked again at once."""
@@ -259,12 +293,8 @@ class Collection:
                 return False
             pages = self._read_pages(deadline)
             if pages:
-                try:
-                    with keep_warnings(self._folder):
-                        self._store_pages(pages)
-                except (Unreachable, WorkerLost, OSError):
-                    self._user_files.commit()  # the deliveries so far, which must not be repeated
-                    raise
+                self._take_pages(self._connect(), pages)
+                self._position = pages[-1].position
                 return True
             if not self.summary.is_open:
                 return self._conclude()
@@ -317,11 +347,13 @@ class Collection:
         if self._has_room and not has_room and not reply.pages:
             log.warning("%s waits, because %s", self._folder.job, reply.summary.detail)
         self._has_room = has_room or bool(reply.pages)
-        self.summary = reply.summary
+        self.summary = await_successor(reply.summary)
+        if self._source:
+            self._source.note_summary(self.summary)
         self._report_state()
         self._round = reply.summary.retries
         if self._record.keeper:
-            self._folder.write_summary(reply.summary)
+            self._folder.write_summary(self.summary)
         return reply.pages
 
     def _report_state(self) -> None:
@@ -332,9 +364,20 @@ class Collection:
                 show_warnings(job, [f"{job} is paused: zlb resume {job} continues it"])
             case Waiting("machine"):
                 show_warnings(job, [f"{job} waits: {self.summary.detail}"])
+            case Waiting("keeper") if self.summary.standby:
+                keeper = humanize.text(self.summary.keeper)
+                standby = humanize.text(self.summary.standby.host)
+                show_warnings(job, [f"{keeper} does not answer: {standby} continues {job} within a minute"])
 
-    def _store_pages(self, pages: Sequence[KeptPage]) -> None:
-        link = self._connect()
+    def _take_pages(self, link: KeeperLink, pages: Sequence[KeptPage]) -> None:
+        try:
+            with keep_warnings(self._folder):
+                self._store_pages(link, pages)
+        except (Unreachable, WorkerLost, OSError):
+            self._user_files.commit()  # the deliveries so far, which must not be repeated
+            raise
+
+    def _store_pages(self, link: KeeperLink, pages: Sequence[KeptPage]) -> None:
         news = self._select_news(pages)
         if not self._has_project and any(one.kept.files for one in news):
             raise OSError(explain_missing_project(self.note.destination.project_root))
@@ -352,10 +395,11 @@ class Collection:
         self._collected.write_note(self.note)
         self._user_files.commit()
         self._recalled = self._collected.find_last_arrival()
+        if self._record.holders:
+            link.call(mark_collected, [page.name for page in pages if page.name in spent])
         if link.deletes_collected:
             link.evict([pin for pin in value_pins if pin.name in spent])
             link.delete(list(spent))
-        self._position = pages[-1].position
 
     def _select_news(self, pages: Sequence[KeptPage]) -> list[_News]:
         """Pass on notices and bans, and return the results that are not here yet."""
@@ -420,6 +464,8 @@ class Collection:
 
     def _conclude(self) -> bool:
         """The job has ended, and its keeper has no further page. Return whether to ask it again."""
+        if self._source and self._collected.count_holdings().succeeded != self.summary.progress.total:
+            self._drain_other(self._source)
         holdings = self._collected.count_holdings()
         conclusion = conclude(self.summary, holdings, self._has_read_from_start)
         if conclusion is Conclusion.READ_AGAIN:
@@ -446,6 +492,20 @@ class Collection:
             self._release()
         return False
 
+    def _drain_other(self, source: PairSource) -> None:
+        """Take what only the job's other machine has, as after a cut link, and free its copies of the rest."""
+        link = source.connect_other()
+        if link is None:
+            return
+        position = 0
+        with closing(link):
+            try:
+                while (reply := link.read_pages(position, PAGE_S_MIN)) and reply.pages:
+                    self._take_pages(link, reply.pages)
+                    position = reply.pages[-1].position
+            except (Unreachable, WorkerLost, Refused, TimeoutError) as error:
+                log.warning("the standby of %s may have further results: %s", self._folder.job, error)
+
     def _end_round(self) -> None:
         if self.summary.state == "cancelled":  # its missing outputs are no surprise
             return
@@ -469,6 +529,8 @@ class Collection:
         if self._record.keeper:
             try:
                 self._connect().release()
+                if self._source:
+                    self._source.release_other()
             except (OSError, ZlbError) as error:
                 text = "%s is collected, but its keeper still has its inputs (%s): zlb forget %s deletes them"
                 log.warning(text, job, error, job)

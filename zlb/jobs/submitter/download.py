@@ -15,7 +15,7 @@ import sys
 from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from zlb.core.limits import FILE_SEGMENTS_MAX, FILE_WINDOW_BYTES_MAX
@@ -100,7 +100,7 @@ class Download:
         return {(status.st_dev, status.st_ino): digest for digest, status in statuses.items()}
 
     def _locate(self, name: str) -> str:
-        return os.path.join(self._folder, f"collected-{os.path.basename(name)}")
+        return _locate_fetched(self._folder, name)
 
     def _take_local(self, file: KeptPin) -> None:
         """The second link makes the delivery copy it: the keeper needs its own until that delivery is committed."""
@@ -154,6 +154,18 @@ class Download:
         _write_pieces(path, next(self._link.read_files([file.name])))
         if not has_digest(path, file.digest):
             raise OSError(f"the keeper's copy of a result, {file.name}, is damaged: submit the job again")
+
+
+def _locate_fetched(folder: Path, name: str) -> str:
+    return os.path.join(folder, f"collected-{os.path.basename(name)}")
+
+
+def fetch_files(link: KeeperLink, folder: Path, files: list[KeptPin]) -> dict[str, str]:
+    """Copy files as they are, for a standby. Return the path of each by its name. Nothing is flushed."""
+    together = KeptResults([], pins=files)
+    with closing(Download(link, folder, [together])) as download:
+        download.take(together)
+    return {file.name: _locate_fetched(folder, file.name) for file in files}
 
 
 def copy_file(link: KeeperLink, name: str, folder: Path) -> Path:

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import logging
+import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.host.function_owners import PYTHON
+from zlb.calls.packing.resources import STANDBY_VARIABLE
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Refused, Unreachable
 from zlb.core.ids import NodeId, find_machine
 from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.system.host_name import read_host_name
-from zlb.jobs.folder import FORMAT
+from zlb.jobs.folder import FORMAT, Partner
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.host_routes import warn_of_down_hosts
 from zlb.membership.signing_key import own_key
-from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals, list_cut_off
+from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals, explain_unfit_standby, list_cut_off
 from zlb.protocols.membership.admission import fingerprint_of
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
 from zlb.workspace.parts import ProjectParts
@@ -44,6 +46,13 @@ class KeeperChoice(NamedTuple):
     """The machines that were found."""
     may_lack_python: bool = False
     """Whether some peer runs another minor version of Python than this process."""
+    holders: tuple[Partner, ...] = ()
+    """With a standby: the keeper, and the standby."""
+
+    def describe(self) -> str:
+        if self.holders:
+            return f"{self.host}, with {self.holders[1].host} as its standby"
+        return self.host
 
     @property
     def has_own_and_other_peers(self) -> bool:
@@ -54,7 +63,12 @@ class _Offers:
     """What the peers have answered."""
 
     def __init__(
-        self, peers: JobPeers, key: bytes, project: ProjectParts | None, labels: tuple[str, ...]
+        self,
+        peers: JobPeers,
+        key: bytes,
+        project: ProjectParts | None,
+        labels: tuple[str, ...],
+        has_standby: bool,
     ) -> None:
         replies = peers.ask_each(peers.discover(), AskToKeep(key, PYTHON, FORMAT.version))
         self.all = {
@@ -63,7 +77,7 @@ class _Offers:
         }
         self.others = {node: offer for node, offer in self.all.items() if find_machine(node) != peers.machine}
         self._refusals = explain_refusals(
-            self.others, project is not None, bool(project and project.others), labels
+            self.others, project is not None, bool(project and project.others), labels, has_standby
         )
         self.ranks = {
             node: Rank(offer.stays_on, peers.is_owners_key(offer.key), True, offer.free_bytes)
@@ -76,13 +90,21 @@ class _Offers:
     def name(self, node: NodeId) -> str:
         return humanize.text(self.all[node].host) or node.partition(".")[0]
 
+    def describe(self, node: NodeId) -> Partner:
+        offer = self.all[node]
+        return Partner(find_machine(node), self.name(node), offer.key, offer.state_dir)
+
     def list_refusals(self, nodes: list[NodeId]) -> str:
         refused = [node for node in nodes if node in self._refusals]
         return "; ".join(f"{self.name(node)}: {humanize.text(self._refusals[node])}" for node in refused)
 
 
 def choose_keeper(
-    target: GridTarget, name: str | None, project: ProjectParts | None = None, labels: tuple[str, ...] = ()
+    target: GridTarget,
+    name: str | None,
+    project: ProjectParts | None = None,
+    labels: tuple[str, ...] = (),
+    has_standby: bool = False,
 ) -> KeeperChoice:
     """`name` is a host name, or the name of a machine in the grid. Raise `ZlbError`."""
     here = read_host_name()
@@ -91,26 +113,83 @@ def choose_keeper(
     if grid is not None:
         this = NamedMachine(fingerprint_of(grid.curve.public), grid.record.name, here)
     if not (target.endpoints and grid):
+        why = "it runs on this machine only" if grid else "this machine is in no grid"
+        if has_standby:
+            raise refuse_standby(why)
         if name is not None and not this.is_called(name):
-            why = "it runs on this machine only" if grid else "this machine is in no grid"
             raise ZlbError(f"{name} cannot keep the job, because {why}", ExitCode.USAGE)
         return KeeperChoice(here, has_peers=bool(target.endpoints))
     from zlb.jobs.job_peers import JobPeers
 
     with JobPeers(target.endpoints, target.state_dir) as peers:
-        offers = _Offers(peers, own_key(target.state_dir).public, project, labels)
+        offers = _Offers(peers, own_key(target.state_dir).public, project, labels, has_standby)
         may_lack_python = peers.list_pythons() not in (set(), {PYTHON})
     warn_of_down_hosts(target.state_dir, offers.all)
     has_peers = target.is_named or bool(offers.all)
     answered = frozenset(map(find_machine, offers.all))
     local = KeeperChoice(here, None, None, has_peers, peers.machine, answered, may_lack_python)
-    chosen = _choose_unnamed(offers) if name is None else _find_named(offers, name, this)
+    if name is not None:
+        chosen = _find_named(offers, name, this)
+    elif has_standby:
+        chosen = _choose_other(offers)
+    else:
+        chosen = _choose_unnamed(offers)
+    if chosen is None and has_standby:
+        raise refuse_standby("its keeper must then be another machine than this one")
     if chosen is None:
         return local
     if name is not None and not offers.ranks[chosen].is_owners:
         check_claimed_name(grid, name, NamedMachine.from_node(chosen, offers.all[chosen].host))
+    if has_standby:
+        standby = _choose_standby(offers, chosen, peers.machine)
+        local = local._replace(holders=(offers.describe(chosen), offers.describe(standby)))
     _warn_of_cut_off(offers, chosen, peers.machine)
     return local._replace(host=offers.name(chosen), node=chosen, offer=offers.all[chosen])
+
+
+def is_standby_wanted(given: bool | None) -> bool:
+    if given is not None:
+        return given
+    text = os.environ.get(STANDBY_VARIABLE, "")
+    if text not in ("", "0", "1"):
+        raise ZlbError(f"{STANDBY_VARIABLE} must be 0 or 1, not {text!r:.40}", ExitCode.USAGE)
+    return text == "1"
+
+
+def refuse_standby(why: str) -> ZlbError:
+    text = f"the job cannot have a standby, because {why}"
+    if os.environ.get(STANDBY_VARIABLE) == "1":
+        text += f". --no-standby or standby=False overrides {STANDBY_VARIABLE}"
+    return ZlbError(text, ExitCode.USAGE)
+
+
+def _choose_other(offers: _Offers) -> NodeId:
+    """Return the best keeper that is not this machine."""
+    if not offers.ranks:
+        reasons = offers.list_refusals(list(offers.others)) or "none answers"
+        raise refuse_standby(f"that takes two other machines that can keep it ({reasons})")
+    node = max(offers.ranks, key=offers.ranks.__getitem__)
+    _warn_if_foreign(offers, node)
+    return node
+
+
+def _choose_standby(offers: _Offers, keeper: NodeId, submitter: str) -> NodeId:
+    others = [node for node in offers.others if find_machine(node) != find_machine(keeper)]
+    reasons = [offers.list_refusals(others)]
+    willing = [node for node in others if node in offers.ranks]
+    for node in sorted(willing, key=offers.ranks.__getitem__, reverse=True):
+        why = explain_unfit_standby(offers.others, keeper, node, submitter)
+        if not why:
+            _warn_if_foreign(offers, node)
+            return node
+        reasons.append(f"{offers.name(node)}: {why}")
+    details = "; ".join(filter(None, reasons)) or "no other answers, and this one does not count"
+    raise refuse_standby(f"no second machine suits besides its keeper, {offers.name(keeper)} ({details})")
+
+
+def _warn_if_foreign(offers: _Offers, node: NodeId) -> None:
+    if not offers.ranks[node].is_owners:
+        log.warning(FOREIGN_KEEPER, offers.name(node))
 
 
 def _warn_of_cut_off(offers: _Offers, keeper: NodeId, submitter: str) -> None:
@@ -143,8 +222,7 @@ def _choose_unnamed(offers: _Offers) -> NodeId | None:
         return None
     if not offers.ranks[node].stays_on:
         log.warning("%s may not stay on, and the job waits while its keeper is off", offers.name(node))
-    if not offers.ranks[node].is_owners:
-        log.warning(FOREIGN_KEEPER, offers.name(node))
+    _warn_if_foreign(offers, node)
     return node
 
 

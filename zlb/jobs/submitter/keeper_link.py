@@ -95,6 +95,10 @@ class KeeperLink:
         """Call a function of `keeper_disk`, which gets the keeper's state directory and the job before `arguments`."""
         return self.calls.submit(function, self._state_dir, self._job, *arguments)
 
+    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+        """The same, and wait for its result."""
+        return self._await(self.submit(function, *arguments))
+
     def submit_with_blob(self, blob: Blob, function: Callable[..., T], *arguments: Any) -> Future[T]:
         """The same, once the blob is in the store of the keeper, which must be another machine."""
         assert not isinstance(self.calls, LocalCalls)
@@ -120,10 +124,10 @@ class KeeperLink:
             self._await(self.submit(keeper_disk.evict_results, [(pin.name, pin.digest) for pin in pins]))
 
     def delete(self, names: list[str]) -> None:
-        self._await(self.submit(keeper_disk.delete_results, names))
+        self.call(keeper_disk.delete_results, names)
 
     def release(self) -> None:
-        self._await(self.submit(keeper_disk.release_job))
+        self.call(keeper_disk.release_job)
 
     def read_files(self, names: Sequence[str]) -> Iterator[Iterator[bytes]]:
         """Yield the pieces of each file in turn, through calls. Small files share one."""

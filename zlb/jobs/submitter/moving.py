@@ -10,6 +10,7 @@ moves. `protocols/jobs/moving.py` says why the former keeper does no harm. A mov
 
 from __future__ import annotations
 
+import logging
 import os
 import sqlite3
 from contextlib import closing, nullcontext, suppress
@@ -56,6 +57,8 @@ from zlb.wire.job_messages import ListRuns
 STOP_S = 30.0
 """How long the new keeper may take to stop an earlier copy of the job."""
 
+log = logging.getLogger("zlb")
+
 
 class JobMove:
     """The move of one of this machine's jobs to the machine `name`. Raises `ZlbError`.
@@ -81,14 +84,19 @@ class JobMove:
 
     def is_needed(self) -> bool:
         """Return False if that machine keeps the job already."""
-        if self._machine != self._record.keeper or self._record.keeper_state != "keeping":
+        if self._machine not in self._record.machines or self._record.keeper_state != "keeping":
             return True
         node = self._keeper.node
         if node is None:
             return False
         with JobPeers(self._target.endpoints, self._folder.state_dir) as peers:
             peers.discover(self._machine)
-            return not peers.ask(node, ListRuns(self._folder.job)).jobs
+            listed = peers.ask(node, ListRuns(self._folder.job)).jobs
+        for summary in listed:
+            if summary.standby and not summary.standby.is_from_keeper:
+                text = "%s is the standby of %s, and continues it by itself after a minute without its keeper"
+                log.warning(text, self._keeper.host, summary.job)
+        return not listed
 
     def run(self) -> None:
         """A keeper on another machine has to be woken afterwards."""
@@ -221,8 +229,10 @@ class JobMove:
         folder = self._folder
         former = folder.read_record()
         succeeded = collected.count_holdings().succeeded
-        first = restart_summary(former.first_summary, folder.read_summary(), self._keeper.host, succeeded)
-        for machine in filter(None, [former.keeper, self._machine]):
+        last = folder.read_summary()
+        last = replace(last, retries=max(last.retries, folder.read_control().retries))  # see `JobPair`
+        first = restart_summary(former.first_summary, last, self._keeper.host, succeeded)
+        for machine in filter(None, [*former.machines, self._machine]):
             add_dismissal(folder, machine)
         folder.write_record(replace(former, keeper_state="moving"))
 
@@ -238,8 +248,10 @@ class JobMove:
         collected.commit()
 
         record = replace(
-            former, first_summary=first, keeper="", keeper_state="keeping", is_on_grid=is_on_grid
+            former, first_summary=first, keeper="", keeper_state="keeping", is_on_grid=is_on_grid, holders=()
         )
+        if former.holders:
+            log.warning("%s has no standby after this move", folder.job)
         if self._machine:
             link.commit(replace(record, checkpoint="", unrecorded_in="", endpoints=()), control)
             folder.write_record(replace(record, keeper=self._machine, endpoints=self._named))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -39,10 +39,11 @@ from zlb.jobs.submitter.checkpoint_jobs import collect_for_writing, replace_jobs
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.format_1_link import open_link
 from zlb.jobs.submitter.job_warnings import show_warnings
-from zlb.jobs.submitter.keeper_choice import choose_keeper
+from zlb.jobs.submitter.keeper_choice import choose_keeper, is_standby_wanted, refuse_standby
 from zlb.jobs.submitter.keeper_link import LocalCalls, open_calls
 from zlb.jobs.submitter.pending_files import warn_of_pending_files
 from zlb.jobs.submitter.spare_copy import SpareWriter
+from zlb.jobs.submitter.standby_setup import StandbySetup
 from zlb.jobs.submitter.start_report import JobStart, follow_start
 from zlb.jobs.submitter.upload import JobUpload
 from zlb.jobs.submitter.user_files import SubmissionLedger
@@ -69,11 +70,12 @@ class Submission:
         name: str = "",
         project: ProjectParts | None = None,
         labels: tuple[str, ...] = (),
+        standby: bool | None = None,
     ) -> None:
         if target.engine is not None:
             raise ValueError("a job cannot be detached on an engine, which has no keeper")
         self._target = target
-        self.keeper = choose_keeper(target, keeper, project, labels)
+        self.keeper = choose_keeper(target, keeper, project, labels, is_standby_wanted(standby))
         self._summary = describe_new_job(kind, "", keeper=self.keeper.host, given_name=name)
         self.folder = JobFolder.locate(target.state_dir, self._summary.job)
         self.is_local_only = not self.keeper.has_peers
@@ -92,6 +94,12 @@ class Submission:
             self._keeper_state_dir = os.fspath(self.folder.state_dir)
             self._store_format = FORMAT.version
             self._link = open_link(LocalCalls(), self._keeper_state_dir, self.folder.job, self._store_format)
+        self._links = [self._link]
+        """To each machine that gets the job."""
+        self._standby: StandbySetup | None = None
+        if self.keeper.holders:
+            self._standby = StandbySetup(self.folder, target, self.keeper.holders)
+            self._links.append(self._standby.link)
         self._replaced: list[JobFolder] = []
         """The checkpoint's earlier jobs whose keepers are lost."""
         self._spare: SpareWriter | None = None
@@ -102,7 +110,9 @@ class Submission:
         return self
 
     def __exit__(self, *error: object) -> None:
-        with closing(self._link):
+        with ExitStack() as links:
+            for link in self._links:
+                links.callback(link.close)
             if self._spare:
                 self._spare.close()
             if self._is_stored:
@@ -111,14 +121,18 @@ class Submission:
             if self._token:
                 remove_token(self._token)
             if self._has_begun and self.keeper.node:
-                with suppress(Exception):  # the keeper also deletes unfinished jobs, after a day
-                    self._link.submit(keeper_disk.discard_job).result(timeout=5)
+                for link in self._links:
+                    with suppress(Exception):  # the keeper also deletes unfinished jobs, after a day
+                        link.submit(keeper_disk.discard_job).result(timeout=5)
 
     def require_directory(self, directory: str, reason: str) -> DirectoryAccess:
         """See `RequireDirectory`. The token stays in the directory until the job is collected or forgotten.
 
         A job cannot move to this machine later, so some peer must be sure to run it: that of its keeper.
         """
+        if self._standby:
+            risk = "two machines may run an item at once"
+            raise refuse_standby(f"{risk}, and its commands share {directory} ({reason}): use --project")
         is_kept_here = self.keeper.node is None
         if is_kept_here and not (self._needs_peers or self.keeper.has_own_and_other_peers):
             self.is_local_only = True
@@ -141,7 +155,8 @@ class Submission:
             return True
         with DirectoryToken(directory) as token:
             try:
-                self._link.calls.submit(check_proof, *token.proof).result()
+                for link in self._links:
+                    link.calls.submit(check_proof, *token.proof).result()
             except DirectoryNotShared:
                 return False
         return True
@@ -163,6 +178,8 @@ class Submission:
 
         `display` says how `zlb wait` prints commands, and `scripts` are the paths that those read in place.
         """
+        if self._standby and request.options.retries == 0:
+            raise refuse_standby("it may run an item twice, which retries=0 forbids")
         if request.checkpoint:
             self._replaced = collect_for_writing(self._target.state_dir, request.checkpoint)
         warn_of_pending_files(self._target.state_dir, request.options.project)
@@ -193,12 +210,12 @@ class Submission:
         """Start the job on its keeper, and log what keeps it from running."""
         if not self.keeper.node:
             return follow_start(self.folder.read_summary)
-        from zlb.jobs.views.lookup import JobFinder, KeptRunView
+        from zlb.jobs.views.lookup import JobFinder
 
         job = self.folder.job
         try:
             with closing(JobFinder(self._target.state_dir, self._target.endpoints)) as finder:
-                run = KeptRunView(finder, self.folder)
+                run = finder.open_kept(self.folder)
                 run.wake()
                 return follow_start(run.read_summary, self.keeper.submitter)
         except ZlbError as error:
@@ -226,6 +243,8 @@ class Submission:
         complete_rules = replace(self._complete_rules(rules), embeds_files=True)
         packer.finish(complete_rules, self._gather_software(request, packer.program, complete_rules))
         upload.finish()
+        if self._standby:
+            self._standby.copy_inputs()
         project_root = request.options.project_root
         if self._spare:
             self._spare.finish(project_root)
@@ -295,11 +314,18 @@ class Submission:
         node = self.keeper.node
         offer = self.keeper.offer
         if node and offer:
-            control = JobControl(grant=sign_grant(self.folder, offer.key))
+            grant = self._standby.keeper_grant if self._standby else sign_grant(self.folder, offer.key)
+            control = JobControl(grant=grant)
             self.folder.change_control(lambda _: control)
             named = () if self._target.follows_grid else self._target.endpoints
-            self.folder.write_record(replace(record, keeper=find_machine(node), endpoints=named))
-            self._link.commit(replace(record, checkpoint="", unrecorded_in=""), control)
+            self.folder.write_record(
+                replace(record, keeper=find_machine(node), endpoints=named, holders=self.keeper.holders)
+            )
+            kept = replace(record, checkpoint="", unrecorded_in="")
+            if self._standby:
+                self._standby.commit(self._link, kept)
+            else:
+                self._link.commit(kept, control)
         else:
             self._link.commit(record, JobControl())
         self._is_stored = True

@@ -19,11 +19,13 @@ from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.job_phase import Failed, Waiting
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
-from zlb.jobs.dismissals import add_dismissal, dismiss, list_dismissals, remove_dismissal
+from zlb.jobs.dismissals import DISMISS_S, add_dismissal, dismiss, list_dismissals, remove_dismissal
 from zlb.jobs.folder import JOB_ID, JobFolder, JobRecord, list_folders
+from zlb.jobs.views.job_pair import JobPair
 from zlb.jobs.views.local_run import FolderRunView, RunView
 from zlb.membership.grid_target import find_target
 from zlb.nodes.program_board import ProgramBoard
+from zlb.protocols.jobs.standby import rank_answer
 from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AttemptFilter,
@@ -37,9 +39,6 @@ from zlb.wire.job_messages import (
 if TYPE_CHECKING:
     from zlb.jobs.job_peers import JobPeers
     from zlb.nodes.job_asker import Ask
-
-DISMISS_S = 3.0
-"""How long a command waits for a former keeper to stop. If that takes longer, the next one deletes its copy."""
 
 log = logging.getLogger("zlb")
 
@@ -114,7 +113,7 @@ class JobFinder:
                 named = replace(kept[job], name=run.summary.name)  # a keeper of 0.4.0 drops the name
                 run = run._replace(summary=named, is_stale=False)
             elif run.is_stale and run.summary.is_open:
-                run = self._describe_missing(run, record.keeper in answering)
+                run = self._describe_missing(run, answering.issuperset(record.machines))
             found[job] = run
         return sorted(found.values(), key=lambda run: run.summary.progress.began_wall_ns)
 
@@ -137,7 +136,7 @@ class JobFinder:
         assert run.folder is not None
         if keeper_answers:
             try:
-                return run._replace(summary=KeptRunView(self, run.folder).read_summary(), is_stale=False)
+                return run._replace(summary=self.open_kept(run.folder).read_summary(), is_stale=False)
             except Unreachable:
                 pass
             except ZlbError:
@@ -154,7 +153,7 @@ class JobFinder:
             self._remember(record)
             if record.is_detached and record.submitter and list_dismissals(self._state_dir):
                 self._ask_all(job)  # which finds the former keepers that have returned
-            return KeptRunView(self, folder) if record.keeper else FolderRunView(folder)
+            return self.open_kept(folder) if record.keeper else FolderRunView(folder)
         replies = self._ask_all(job)
         for summary, node in reversed(_list_kept(replies)):
             if summary.job == job:
@@ -164,6 +163,12 @@ class JobFinder:
                 return ProgramRunView(self, job, program.peer)
         where = "on this machine or its peers" if replies else "on this machine, and no peer answers"
         raise ZlbError(f"{job}: {NO_SUCH_JOB} {where}", ExitCode.FAILED)
+
+    def open_kept(self, folder: JobFolder) -> KeptRunView:
+        """Return the view of a job that this machine has submitted to another."""
+        if folder.read_record().holders:
+            return PairedRunView(self, folder)
+        return KeptRunView(self, folder)
 
     def _ask_all(self, job: str) -> dict[NodeId, JobReply]:
         replies = self.peers.ask_each(self.peers.discover(), ListRuns(job)) if self.peers else {}
@@ -188,9 +193,9 @@ class JobFinder:
 
 
 def _list_kept(replies: dict[NodeId, JobReply]) -> list[tuple[JobSummary, NodeId]]:
-    """A former keeper may still list a job. It has an earlier round, and comes before the present one."""
+    """A standby or a former keeper lists a job too. It comes before the present keeper."""
     kept = [(summary, node) for node, reply in replies.items() for summary in reply.jobs]
-    return sorted(kept, key=lambda pair: pair[0].retries)
+    return sorted(kept, key=lambda pair: rank_answer(pair[0]))
 
 
 def _is_done_with_keeper(folder: JobFolder) -> bool:
@@ -300,10 +305,11 @@ class KeptRunView(PeerRunView):
         with suppress(ZlbError):  # the action has succeeded anyway
             self.read_summary()  # which updates this machine's copy
 
-    def _warn_of_dismissal(self) -> None:
-        keeper = humanize.text(self._folder.read_record().first_summary.keeper)
+    def _warn_of_dismissal(self, host: str) -> None:
         effect = f"stops {self._job} there, and deletes its uncollected results"
-        log.warning("%s does not answer. The first job command that reaches it %s", keeper, effect)
+        log.warning(
+            "%s does not answer. The first job command that reaches it %s", humanize.text(host), effect
+        )
 
     def _has_journal(self) -> bool:
         """It is copied when the job's end is collected. Only a retry, which this machine signs, outdates it."""
@@ -326,11 +332,62 @@ class KeptRunView(PeerRunView):
             record = self._folder.read_record()
             if record.keeper_state != "dismissed":
                 add_dismissal(self._folder, record.keeper)
-                self._warn_of_dismissal()
+                self._warn_of_dismissal(record.first_summary.keeper)
         except ZlbError as error:
             if str(error) != NO_SUCH_JOB:
                 raise
         forget_copy(self._folder)
+
+
+class PairedRunView(KeptRunView):
+    """The same with a standby. Whichever machine speaks for the job is asked."""
+
+    def _open_pair(self) -> JobPair:
+        return JobPair(self._folder, self._finder.peers)
+
+    def _ask(self, ask: Ask) -> JobReply:
+        if self._node is not None:
+            with suppress(ZlbError):  # it is gone, or has lost the job
+                return PeerRunView._ask(self, ask)
+        self._node = self._open_pair().ask_both()[0].node
+        return PeerRunView._ask(self, ask)
+
+    def read_summary(self) -> JobSummary:
+        folder = self._folder
+        if _is_done_with_keeper(folder):
+            return folder.read_summary()
+        if not folder.read_record().holders:  # it has just been moved
+            return self._finder.open_kept(folder).read_summary()
+        try:
+            first = self._open_pair().ask_both()[0]
+        except ZlbError:
+            if self._has_journal():
+                return folder.read_summary()
+            raise
+        self._node = first.node
+        if first.summary.retries > folder.read_summary().retries:  # its copy is of an earlier round
+            folder.find_journal().unlink(missing_ok=True)
+        folder.write_summary(first.summary)
+        return folder.add_local_facts(first.summary)
+
+    def control(self, action: JobAction) -> None:
+        folder = self._folder
+        if action == "forget":
+            untold = self._open_pair().forget()
+            if not _is_done_with_keeper(folder):
+                for holder in untold:
+                    self._warn_of_dismissal(holder.host)
+            forget_copy(folder)
+            return
+        if action == "cancel" and folder.read_record().keeper_state == "dismissed":
+            return
+        self._open_pair().order(action)
+        with suppress(ZlbError):  # the action has succeeded anyway
+            self.read_summary()  # which updates this machine's copy
+
+    def wake(self) -> None:
+        """A machine looks at such a job when it is asked for it."""
+        self.read_summary()
 
 
 class ProgramRunView(PeerRunView):

@@ -76,7 +76,7 @@ class JournalWriter:
         """The failures from before this process, by each of their names and then by position."""
 
     def _begin(self, db: sqlite3.Connection) -> None:
-        (self.position,) = db.execute("SELECT coalesce(max(position), 0) FROM attempts").fetchone()
+        self.position = find_last_position(db)
         known = db.execute("SELECT first FROM jobs WHERE job = ?", [self._job]).fetchone()
         self._first = known[0] if known else self.position + 1
         query = f"SELECT item, key, number, position FROM attempts WHERE {FAILED} AND superseded_at IS NULL"
@@ -116,6 +116,10 @@ class JournalWriter:
             "INSERT INTO jobs VALUES (?, ?, ?) ON CONFLICT (job) DO UPDATE SET summary = excluded.summary",
             row,
         )
+
+
+def find_last_position(db: sqlite3.Connection) -> int:
+    return int(db.execute("SELECT coalesce(max(position), 0) FROM attempts").fetchone()[0])
 
 
 def make_durable(db: sqlite3.Connection) -> None:

@@ -12,6 +12,7 @@ import { find, resize, show, table, tint } from "./widgets.js";
  *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
  *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number,
  *   calls: ?import("./programs.js").Calls, kind?: string, submitter?: ?string, keeper?: ?string,
+ *   standby?: {text: string},
  *   submitted: ?string, uncollected: boolean}} Job
  */
 
@@ -144,6 +145,7 @@ export function drawJob(card, job, canChange) {
     job.kind ?? job.kernel,
     job.submitter && `from ${job.submitter}`,
     job.keeper && `kept by ${job.keeper}`,
+    job.standby && `standby ${job.standby.text}`,
     job.uncollected && `to collect it: zlb wait ${job.job}`,
   ];
   show(find(".about", card), about.filter(Boolean).join(" · ") + control);

@@ -1,0 +1,225 @@
+"""Two copies of a job on real disks: what the mirror copies, merges and deletes, and what heartbeats make of it."""
+
+import os
+from contextlib import closing, contextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from tests.sim_harness.job_disks import store_attempt
+from tests.sim_harness.standby import FIRST, JOB, make_control
+from zlb.core.errors import ZlbError
+from zlb.core.job_phase import Complete
+from zlb.jobs import keeper_disk
+from zlb.jobs.control import control_job
+from zlb.jobs.folder import JobFolder, JobRecord, Partner
+from zlb.jobs.standby.job_copy import JobCopy, MirrorProcess
+from zlb.jobs.standby.mirror import ResultMirror
+from zlb.jobs.standby.partner_disk import mark_collected
+from zlb.jobs.standby.tombstones import has_tombstone
+from zlb.jobs.stored.result_store import PageWriter, open_results, read_pages
+from zlb.jobs.submitter.keeper_link import KeeperLink, LocalCalls
+from zlb.jobs.views.local_run import FolderRunView
+from zlb.maps.journal import Journal
+from zlb.maps.work_kind import FUNCTIONS
+
+pytestmark = pytest.mark.slow
+
+
+def make_copy(root, side):
+    folder = JobFolder.locate(root / f"lab{side}", JOB)
+    folder.make()
+    open_results(folder.path, has_standby=True).close()
+    folder.change_control(lambda _: make_control(side))
+    partner = Partner(f"m{1 - side}", f"lab{1 - side}", bytes(32), "")
+    folder.write_record(JobRecord(replace(FIRST, keeper=f"lab{side}"), store_format=4, partner=partner))
+    return folder
+
+
+@pytest.fixture
+def keeper(tmp_path):
+    return make_copy(tmp_path, 0)
+
+
+@pytest.fixture
+def standby(tmp_path):
+    return make_copy(tmp_path, 1)
+
+
+@contextmanager
+def open_writer(folder, round_number=0):
+    writer = PageWriter(folder.path, round_number, FUNCTIONS, lambda: 1 << 40, has_standby=True)
+    writer.journal = Journal(FIRST)
+    writer.lists_pins = True
+    try:
+        yield writer
+    finally:
+        writer.discard()
+
+
+def run_item(folder, number, outcome="succeeded", round_number=0):
+    with open_writer(folder, round_number) as writer:
+        held = store_attempt(writer, number, f"item {number}", outcome)
+        writer._commit([held], has_results=True, is_last=False)
+
+
+def mirror(source, target):
+    copying = ResultMirror(target, KeeperLink(LocalCalls(), str(source.state_dir), JOB), b"")
+    while copying.copy_more():
+        pass
+
+
+def find_ended(folder, round_number=0):
+    with open_writer(folder, round_number) as writer:
+        return writer.find_ended(range(12))
+
+
+def read_results(folder):
+    return {path.name: path.read_bytes() for path in folder.path.glob("result-*") if path.stat().st_size}
+
+
+def collect(folder):
+    mark_collected(str(folder.state_dir), JOB, [page.name for page in read_pages(folder.path, 0)])
+    keeper_disk.delete_results(str(folder.state_dir), JOB, list(read_results(folder)))
+
+
+def list_logged(folder, only="all"):
+    return [attempt.number for attempt in FolderRunView(folder).read_attempts(0, only)]
+
+
+def exchange_heartbeats(*folders):
+    first, second = (
+        JobCopy(
+            folder, folder.read_record().partner, MirrorProcess(folder, lambda _: "not trusted"), lambda: None
+        )
+        for folder in folders
+    )
+    for _ in range(2):
+        second.on_heard(first.describe())
+        first.on_heard(second.describe())
+
+
+def test_results_ends_and_attempts_are_copied_once_and_not_back(keeper, standby):
+    run_item(keeper, 0)
+    mirror(keeper, standby)
+    run_item(keeper, 1, "failed")
+    mirror(keeper, standby)
+    mirror(standby, keeper)
+    assert read_results(standby) == read_results(keeper)
+    assert len(read_pages(keeper.path, 0)) == len(read_pages(standby.path, 0)) == 2
+    assert find_ended(standby) == {0: False, 1: True}
+    assert list_logged(standby) == list_logged(keeper) == [0, 1]
+    with open_writer(standby) as writer:
+        assert [(group.cause, group.count) for group in writer.group_failures()] == [("ValueError", 1)]
+
+
+def test_collected_items_stay_ended_and_take_no_room(keeper, standby):
+    run_item(keeper, 0)
+    mirror(keeper, standby)
+    run_item(keeper, 1)
+    collect(keeper)
+    mirror(keeper, standby)
+    assert find_ended(standby) == {0: False, 1: False}
+    assert list_logged(standby) == [0, 1]
+    assert not read_results(standby)
+
+
+def test_pages_that_vanish_from_a_failing_disk_do_not_count_as_collected(keeper, standby):
+    run_item(keeper, 0)
+    mirror(keeper, standby)
+    copied = read_results(standby)
+    keeper_disk.delete_results(str(keeper.state_dir), JOB, list(copied))
+    mirror(keeper, standby)
+    run_item(keeper, 1)
+    keeper_disk.delete_results(str(keeper.state_dir), JOB, list(read_results(keeper)))
+    with pytest.raises(FileNotFoundError):
+        mirror(keeper, standby)
+    assert read_results(standby) == copied
+    assert find_ended(standby) == {0: False}
+
+
+def test_after_a_cut_link_both_have_each_success(keeper, standby):
+    run_item(keeper, 0)
+    run_item(keeper, 1, "failed")
+    run_item(standby, 0, "failed")
+    run_item(standby, 1)
+    run_item(standby, 2)
+    mirror(keeper, standby)
+    mirror(standby, keeper)
+    for folder in keeper, standby:
+        assert find_ended(folder) == {0: False, 1: False, 2: False}
+        assert not list_logged(folder, "failed")
+
+
+def test_a_result_that_the_keeper_has_too_does_not_wait_for_its_runner(keeper, standby):
+    run_item(keeper, 0)
+    run_item(standby, 0)
+    with closing(keeper.claim()):
+        mirror(standby, keeper)
+    assert list_logged(keeper) == [0]
+
+
+def test_a_retry_supersedes_a_failure_that_is_copied_with_it(keeper, standby):
+    run_item(keeper, 0, "failed")
+    run_item(keeper, 1, "failed")
+    run_item(keeper, 0, round_number=1)
+    mirror(keeper, standby)
+    assert list_logged(standby, "failed") == [1]
+    with open_writer(standby, 1) as writer:
+        assert writer.count_ended() == (1, 0)
+        assert not writer.group_failures()
+
+
+def test_a_keeper_that_was_restored_from_a_backup_is_still_mirrored(keeper, standby):
+    run_item(keeper, 0)
+    backup = keeper.find_journal().read_bytes()
+    run_item(keeper, 1)
+    mirror(keeper, standby)
+    keeper.find_journal().write_bytes(backup)
+    run_item(keeper, 2)
+    mirror(keeper, standby)
+    assert list_logged(standby) == [0, 1, 2]
+
+
+def test_a_truncated_result_does_not_end_its_item(keeper, standby):
+    run_item(keeper, 0)
+    (name,) = read_results(keeper).keys() - {read_pages(keeper.path, 0)[0].name}
+    os.truncate(keeper.path / name, 3)
+    with pytest.raises(OSError, match="damaged"):
+        mirror(keeper, standby)
+    assert not find_ended(standby)
+
+
+def test_a_full_standby_copies_nothing(keeper, standby, monkeypatch):
+    run_item(keeper, 0)
+    monkeypatch.setenv("ZLB_KEEPER_BYTES", "10")
+    with pytest.raises(OSError, match="no room"):
+        mirror(keeper, standby)
+    assert not find_ended(standby) and not read_results(standby)
+
+
+def test_both_show_the_lag_and_the_standby_ends_only_without_any(keeper, standby):
+    run_item(keeper, 0)
+    mirror(keeper, standby)
+    run_item(keeper, 1)
+    keeper.write_summary(FIRST.in_phase(Complete()))
+    exchange_heartbeats(keeper, standby)
+    for folder in keeper, standby:
+        assert folder.read_summary().keeper == "lab0"
+        assert folder.read_summary().standby.describe() == "lab1, 1 item behind, not trusted"
+    assert standby.read_summary().is_open
+    mirror(keeper, standby)
+    exchange_heartbeats(keeper, standby)
+    assert keeper.read_summary().standby.describe() == "lab1, up to date"
+    assert standby.read_summary().phase == Complete()
+
+
+def test_an_order_on_the_standby_reaches_the_keeper_and_forgetting_leaves_a_tombstone(keeper, standby):
+    control_job(standby, "cancel")
+    exchange_heartbeats(keeper, standby)
+    assert keeper.read_summary().state == "cancelled"
+    assert not keeper.read_control().holds_grant
+    with pytest.raises(ZlbError, match="only the machine that has submitted it"):
+        control_job(keeper, "retry", make_control(0).grant)
+    control_job(keeper, "forget")
+    assert has_tombstone(keeper, "m1") and not has_tombstone(keeper, "m2")

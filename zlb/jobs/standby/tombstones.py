@@ -1,0 +1,46 @@
+"""Notes that a job with a standby is over, for a partner that was off when it was collected or forgotten.
+
+Without one, that partner could not tell this from a lost disk, and would continue the job. Each is an empty file
+`forgotten-jobs/JOB.MACHINE` in the state directory. It lasts as long as the partner's grant can.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from zlb.core.errors import ZlbError
+from zlb.core.limits import GRANT_NS
+from zlb.drivers.system.durable_files import replace_file
+from zlb.jobs.folder import JobFolder
+
+FOLDER = "forgotten-jobs"
+
+
+def prepare_tombstones(state_dir: Path) -> None:
+    """Make their directory while the disk has room, and delete those that have expired. Raise `OSError`."""
+    (state_dir / FOLDER).mkdir(0o700, exist_ok=True)
+    for path in (state_dir / FOLDER).iterdir():
+        with suppress(FileNotFoundError):
+            if time.time_ns() - path.stat().st_mtime_ns > GRANT_NS:
+                path.unlink()
+
+
+def leave_tombstone(folder: JobFolder) -> None:
+    """Do nothing unless this is one of a job's two copies. Raise `OSError`."""
+    try:
+        record = folder.read_record()
+    except (FileNotFoundError, ZlbError):  # a damaged job can be forgotten too
+        return
+    if record.partner:
+        prepare_tombstones(folder.state_dir)
+        replace_file(_locate(folder, record.partner.machine), b"", 0o600)
+
+
+def has_tombstone(folder: JobFolder, machine: str) -> bool:
+    return machine.isalnum() and _locate(folder, machine).exists()
+
+
+def _locate(folder: JobFolder, machine: str) -> Path:
+    return folder.state_dir / FOLDER / f"{folder.job}.{machine}"

@@ -1,0 +1,75 @@
+"""Which of a job's two machines the submitter collects from.
+
+One is enough at a time: the keeper has, or will compute, each result that was not collected. But the lead can change
+while `zlb wait` runs, so the choice is checked every few seconds.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+
+from zlb.core.ids import Endpoint
+from zlb.core.job_summary import JobSummary
+from zlb.jobs.folder import JobFolder, Partner
+from zlb.jobs.job_peers import JobPeers
+from zlb.jobs.submitter.keeper_link import KeeperLink, open_calls
+from zlb.jobs.views.job_pair import JobPair
+
+CHECK_S = 10.0
+
+
+class PairSource:
+    """The choice of one `Collection`. Methods raise `OSError` or `ZlbError`."""
+
+    def __init__(self, folder: JobFolder, list_endpoints: Callable[[], Sequence[Endpoint]]) -> None:
+        self._folder = folder
+        self._list_endpoints = list_endpoints
+        self._holder: Partner | None = None
+        self._checked_at = 0.0
+
+    def connect(self) -> KeeperLink:
+        self._holder = self._list_holders()[0]
+        return self._open(self._holder)
+
+    def note_summary(self, summary: JobSummary) -> None:
+        """A keeper that hears its standby needs no check."""
+        status = summary.standby
+        if status and status.is_from_keeper and status.is_linked:
+            self._checked_at = time.monotonic()
+
+    def is_outdated(self) -> bool:
+        """`has_changed`, if it is time to check."""
+        return time.monotonic() - self._checked_at >= CHECK_S and self.has_changed()
+
+    def has_changed(self) -> bool:
+        """Return whether the other machine now speaks for the job."""
+        return self._list_holders()[0] != self._holder
+
+    def connect_other(self) -> KeeperLink | None:
+        """Return None if the machine that was not chosen does not answer."""
+        for holder in self._list_holders():
+            if holder != self._holder:
+                return self._open(holder)
+        return None
+
+    def release_other(self) -> None:
+        assert self._holder is not None
+        with self._open_pair() as pair:
+            pair.dismiss_all_but(self._holder.machine)
+
+    def _list_holders(self) -> list[Partner]:
+        with self._open_pair() as pair:
+            answers = pair.ask_both()
+        self._checked_at = time.monotonic()
+        return [answer.holder for answer in answers]
+
+    @contextmanager
+    def _open_pair(self) -> Iterator[JobPair]:
+        with JobPeers(self._list_endpoints(), self._folder.state_dir) as peers:
+            yield JobPair(self._folder, peers)
+
+    def _open(self, holder: Partner) -> KeeperLink:
+        calls = open_calls(holder.machine, self._list_endpoints(), self._folder.state_dir)
+        return KeeperLink(calls, holder.state_dir, self._folder.job)
