@@ -375,6 +375,72 @@ def spend_night_offline(lab: SshLab, activation: str, script: str) -> None:
     remove_all(laptop, hosts)
 
 
+def standby(lab: SshLab) -> None:
+    """README's night on three hosts without an index. The laptop leaves, and the keeper's disk is lost halfway."""
+    laptop = lab.laptop
+    keeper, *others = hosts = [lab.add_machine(name) for name in HOSTS]
+    activation = create_virtual(lab, "pandas")
+    for host in hosts:
+        host.remove_index()
+    script = (
+        'until [ $1 \\< data/3 -o -e /var/tmp/go ]; do sleep 1; done; python analyse.py "$1"; cksum reference'
+    )
+    write_files(laptop.home / "study", STUDY | {"analyse.sh": f"{script}\necho $1 >>/var/tmp/done\n"})
+
+    def type_line(line: str) -> str:
+        return laptop.run(f"{activation}; cd study; {line}")
+
+    type_line(f"zlb grid add lab1 lab2 lab3 {PEER}")
+    compare_standby_rate(laptop)
+    size = 100_000_000
+    laptop.run(f"head -c {size} /dev/urandom >large")
+    before = count_sent_bytes(laptop)
+    laptop.run("zlb run --detach --standby --send large 'cksum large #' ::: 1 2 3 && zlb wait")
+    sent = (count_sent_bytes(laptop) - before) / size
+    check(f"the laptop uploads each byte once ({sent:.2f} times, with all headers)", sent < 1.2)
+
+    type_line("head -c 10M /dev/urandom >reference; touch /var/tmp/go")
+    expected = type_line("for file in data/*.csv; do sh analyse.sh $file; done")
+    said = type_line(
+        "zlb run --project --detach --standby --keeper lab1 'sh analyse.sh {} > {.}.out' ::: data/*.csv 2>&1"
+    )
+    click.echo(said, nl=False)
+    job = re.findall(r"^r-\w+$", said, re.MULTILINE)[0]
+
+    def ask_hosts() -> str:
+        status = f"{INSTALLED}/*/current/bin/python -m zlb status {job} 2>&1; true"
+        return "".join(host.run(f"ZLB_STATE_DIR=$(echo {INSTALLED}/*/state) {status}") for host in others)
+
+    with laptop.network.outage():
+        wait_until("half of the job is done", lambda: "3/6" in ask_hosts())
+        wait_until("it is mirrored", lambda: ask_hosts().count("up to date") == len(others))
+        keeper.run(f"rm -rf {INSTALLED} .cache; true")
+        keeper.power_off()
+        for host in others:
+            host.run(": >/var/tmp/done; touch /var/tmp/go")
+        wait_until("the job ends without keeper and laptop", lambda: "complete" in ask_hosts())
+    type_line("zlb wait --timeout 30s")
+    check("the files are exact", type_line("cat data/*.out") == expected)
+    repeated = {name for host in others for name in host.run("cat /var/tmp/done").split()}
+    check("no mirrored item has run again", repeated == {f"data/{n}.csv" for n in (3, 4, 5)}, repeated)
+
+
+def compare_standby_rate(laptop: LabMachine) -> None:
+    """Items print the time of their end. All machines have one clock."""
+    spans_s: dict[str, list[float]] = {"--standby": [], "--no-standby": []}
+    for option in [*spans_s] * 2:
+        laptop.run(f"zlb run --detach {option} --workdir ... 'sleep 1; date +%s.%N #' ::: $(seq 60)")
+        ends = sorted(map(float, laptop.run("sleep 20; zlb wait").split()))
+        spans_s[option].append(ends[-1] - ends[0])
+    ratio = sum(spans_s["--no-standby"]) / sum(spans_s["--standby"])
+    click.echo(f"  with a standby, items of 1 s run at {ratio:.2f} of their rate")
+
+
+def count_sent_bytes(machine: LabMachine) -> int:
+    rows = [line.split() for line in machine.run("cat /proc/net/dev").splitlines()[2:]]
+    return sum(int(row[9]) for row in rows if row[0] != "lo:")
+
+
 def moving(lab: SshLab) -> None:
     """The laptop submits in the lab, and collects at home, where only a jump host answers. Then it returns."""
     laptop = lab.laptop
@@ -568,6 +634,7 @@ TRIALS = {
         one_session,
         offline_venv,
         offline_conda,
+        standby,
         moving,
         service,
         environment,

@@ -259,6 +259,8 @@ class Commands(Work):
         words = [self.slots, *more, *(option.replace("DISK", str(disk)) for option in self._list_options())]
         if self.keeper and "--detach" in more:
             words += ["--keeper", self.keeper]
+        if self.standby and "--detach" in more:
+            words.append("--standby")
         if self.harmless != "--line-buffer":  # which is refused together with it
             words.insert(0, "-k")
         if self.style != "no command":

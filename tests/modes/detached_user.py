@@ -7,6 +7,7 @@ from tests.modes.attached_user import KILLED, NEIGHBOUR, AttachedUser
 from tests.modes.maps import Map
 from tests.modes.outcomes import Outcome
 from tests.modes.processes import Process, Stuck, Terminal
+from zlb.core.limits import SECOND, TAKEOVER_NS
 
 STATE = ".local/state/zlb"
 
@@ -24,6 +25,7 @@ class DetachedUser(AttachedUser):
         self.later_terminal = lab.open_other_terminal() if self.morning.from_elsewhere else self.terminal
         self._job = ""
         self._older_job = ""
+        self.work = replace(self.work, standby=scenario.mode.has_standby)
         if len(lab.peers) > 1 and (self.fault.kind or scenario.mode.peer == "own"):
             self.work = replace(self.work, keeper=lab.keeper.machine.name)
 
@@ -70,6 +72,11 @@ class DetachedUser(AttachedUser):
         with self.holding(self.later_items):
             self._submit(self.terminal)
             self.strike(self.choose_victim([keeper] if self.fault.kind.startswith("keeper") else others))
+        if (
+            self.work.standby and self.fault.kind == "peer lost"
+        ):  # a later submission may find no second machine
+            self.work = replace(self.work, standby=False)
+            self.write_programs()
 
     def _restart_keeper(self) -> None:
         """The earlier attempts must end. One that survives writes into a growing file, or else is left behind."""
@@ -198,9 +205,12 @@ class DetachedUser(AttachedUser):
             self.type(["zlb", "result", self._job], self.later_terminal)
             keeper.kill()
             successor = others[0].machine.name if others else "laptop"
-            self._control("retry", self._job, "--keeper", successor)
+            if not self.work.standby:
+                self._control("retry", self._job, "--keeper", successor)
+        if self.work.standby:
+            self.lab.shell(f"sleep {TAKEOVER_NS // SECOND}")
         if self.work.keeper:  # a later submission cannot name the lost one
-            self.work = replace(self.work, keeper=successor)
+            self.work = replace(self.work, keeper=successor, standby=False)
             self.write_programs()
 
     def _restored_keeper(self) -> None:

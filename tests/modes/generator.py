@@ -14,7 +14,7 @@ from tests.modes.work import MIB, SIZES
 Change = tuple[str, dict]
 """A part of a scenario, and a new value for one of its fields."""
 CANDIDATES = 6
-MODE_WEIGHTS = {"upgraded": 1, "upgraded-detached": 1, "from-0.4": 1, "from-0.4-detached": 1, "far-keeper": 6}
+MODE_WEIGHTS = {"upgraded": 1, "upgraded-detached": 1, "from-0.4": 1, "from-0.4-detached": 1, "standby": 2}
 USUAL_WEIGHT = 4
 SHARED_MODES = ("shared-peer", "shared-keeper", "shared-keeper")
 THEMES = (
@@ -59,6 +59,8 @@ def draw_scenario(
     rng = Random(seed)
 
     (mode,) = rng.choices(modes, [MODE_WEIGHTS.get(name, USUAL_WEIGHT) for name in modes])
+    if for_release and MODES[mode].has_standby:
+        mode = "far-keeper"
     kind = ALL_KINDS[rng.choice(kinds)]
 
     def draw(part: str, kind: type, candidate: int = 0) -> list[Change]:
@@ -70,7 +72,7 @@ def draw_scenario(
     if kind.has_project and rng.random() < DELIVERY_KILL_RATE:
         kill = {"kind": "kill collector" if MODES[mode].is_detached else "kill submitter"}
         theme = [] if mentions(kill, without) else [("fault", kill)]
-    start = Scenario(mode, kind())
+    start = Scenario(mode, kind(), shape=Shape(peers=2 if MODES[mode].has_standby else 1))
     if not start.is_valid():  # a far keeper cannot run the simplest command
         start = start.change("work", **rng.choice([{"files": "sent"}] * 5 + [{"body_name": "words"}]))
     theme += [(part, one) for part, one in _draw_lack(rng, kind) if not mentions(one, without)]

@@ -403,6 +403,8 @@ class Map(Work):
             arguments.append(f"if_changed={self.if_changed!r}")
         if self.keeper:
             arguments.append(f"keeper={self.keeper!r} if action == 'submit' else None")
+        if self.standby:
+            arguments.append("standby=action == 'submit'")
         template, call = WITH_ZLB, f"{view}.map({', '.join(arguments)})"
         if self.pool_method:
             template, call = WITH_POOL, POOL_METHODS[self.pool_method].format(arguments[0])

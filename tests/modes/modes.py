@@ -16,6 +16,7 @@ class Mode:
     """For a detached mode: the attached mode that must give the same results and warnings."""
     first_release: str = ""
     """The commit that makes the first submission, unless the checkout does."""
+    has_standby: bool = False
 
     @property
     def is_from_0_4(self) -> bool:
@@ -34,6 +35,7 @@ MODES = {
     "detached": Mode(twin="no-grid"),
     "own-keeper": Mode("own", twin="own-peer"),
     "far-keeper": Mode("far", twin="far-peer"),
+    "standby": Mode("far", twin="far-peer", has_standby=True),
     "shared-keeper": Mode("shared", twin="shared-peer"),
     "upgraded": Mode(first_release=PREVIOUS),
     "upgraded-detached": Mode(twin="no-grid", first_release=PREVIOUS),

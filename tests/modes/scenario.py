@@ -265,6 +265,8 @@ class Scenario:
             and (work.needs_directory or work.body.writes == "elsewhere")
         ):
             return False  # that keeper cannot run it
+        if mode.has_standby and self.shape.peers < 2:
+            return False
         restarts = morning.again == "retry" or morning.meanwhile == "cancel"
         if mode.is_from_0_4 and restarts and morning.from_elsewhere:
             return False  # that release has not stored the environment

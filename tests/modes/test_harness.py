@@ -63,7 +63,7 @@ def test_the_generator_draws_every_choice():
 
 @pytest.mark.slow
 def test_projects_are_drawn_in_all_modes_with_both_copies_and_kills_during_delivery():
-    modes = [name for name in PROJECT_MODES if not MODES[name].first_release]
+    modes = [name for name in PROJECT_MODES if not (MODES[name].first_release or MODES[name].has_standby)]
     scenarios = [draw_scenario(seed, modes, list(PROJECT_KINDS)) for seed in range(250)]
     assert all(one == Scenario.from_json(one.to_json()) for one in scenarios)
     assert len({(one.mode_name, type(one.work), one.work.copy) for one in scenarios}) == 4 * len(modes)

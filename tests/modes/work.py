@@ -61,6 +61,8 @@ class Work:
     """Not drawn: the morning sets it."""
     keeper: str = ""
     """Not drawn: the machine that is to keep the job."""
+    standby: bool = False
+    """Not drawn: the mode sets it."""
 
     has_project = False
     outside = ""
