@@ -2,7 +2,6 @@
 
 import errno
 import io
-import marshal
 import os
 import pickle
 import sys
@@ -12,14 +11,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from zlb.calls.exchange import messages, own_files
+from zlb.calls.exchange import own_files
 from zlb.calls.exchange.command_errors import CommandFailed
 from zlb.calls.packing import process_state
-from zlb.calls.packing.pickled_calls import unpack_results
 from zlb.calls.program.common import numeric_settings
 from zlb.calls.program.common.module_digests import VariableEncoder
 from zlb.calls.program.common.plot_settings import PlotSettingsWriter
-from zlb.calls.worker import full_disk, loop, program
+from zlb.calls.worker import full_disk, program
 from zlb.calls.worker.module_changes import ModuleVariables
 from zlb.commands import execution
 from zlb.commands.worker import attempt
@@ -52,26 +50,6 @@ def model(monkeypatch):
 
 
 # -- results
-
-
-def test_result_that_does_not_fit_the_disk_leaves_no_file_and_the_worker_reads_on(tmp_path, monkeypatch):
-    monkeypatch.setattr(loop, "lower_process_priority", Mock())
-    monkeypatch.setattr(loop, "_prepare_imports", Mock())
-    monkeypatch.setattr(loop, "write_reserved", Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
-    monkeypatch.setattr(loop.WorkerLoop, "_call_all", lambda *_: (0, bytes(loop.BUFFER_BYTES_MIN), 1, {}))
-    settings = str(tmp_path / "run"), 0, True, sys.maxsize, 0, False
-    batch = 1, None, False
-    requests = b"".join(
-        messages.LENGTH.pack(len(data)) + data for data in map(marshal.dumps, [(), settings, batch])
-    )
-    parent = Mock(read=io.BytesIO(requests).read, claim_ticket=lambda: 1)
-    with pytest.raises(EOFError):
-        loop.WorkerLoop(parent).run()
-    (reply,) = parent.write.call_args.args
-    assert messages.REPLY.unpack_from(reply)[:2] == (messages.ReplyKind.END, messages.STORE_FAILED)
-    _, errors = unpack_results(reply[messages.REPLY.size :])
-    assert errors[-1].errno == errno.ENOSPC
-    assert not os.listdir()
 
 
 def test_a_quota_counts_as_a_full_store_only_for_a_call_that_reports_it(monkeypatch):

@@ -13,7 +13,7 @@ from tests.support.programs import on_terminal, read_until
 from zlb import Grid
 from zlb.calls.client.tally import IDLE_TALLIES_MAX, CallTally, ProgramTallies
 from zlb.calls.exchange.messages import ERROR_BYTES_MAX
-from zlb.calls.worker.loop import _shorten
+from zlb.calls.worker.replies import shorten_traceback
 from zlb.core.call_progress import CallProgress, ProgramProgress, summarize_traceback
 from zlb.core.limits import PROGRESS_JOBS_MAX, SECOND, TIMELINE_PEERS_MAX, TRACEBACK_BYTES_MAX
 from zlb.progress import notebook_bar
@@ -98,7 +98,7 @@ def test_a_long_map_stays_in_the_report_beside_many_short_ones():
 def test_a_shortened_traceback_keeps_the_last_frame_and_the_exception(frames, message):
     frame = '  File "a.py", line 1, in {}\n    pass\n'
     text = f"Traceback:\n{frame.format('outer') * frames}{frame.format('inner')}KeyError: {message}\n"
-    short = _shorten(text).decode()
+    short = shorten_traceback(text).decode()
     assert "in inner" in short and summarize_traceback(short).startswith("KeyError: x")
     assert len(short) <= ERROR_BYTES_MAX == TRACEBACK_BYTES_MAX
 

@@ -2,6 +2,9 @@
 
 The pool sends short batches ahead, and must be able to take them back while the worker is busy. So each batch has a
 ticket in a queue that both processes read: whoever gets the ticket owns the batch.
+
+`WorkerLoop._answer` has the steps for one batch, and `replies.py` the routes by which its results travel. The pool
+interrupts a batch with SIGINT, which must stop the user's code but never tear a reply: see `_is_interruptible`.
 """
 
 from __future__ import annotations
@@ -22,20 +25,14 @@ from typing import TYPE_CHECKING, Any
 from zlb.calls.exchange.command_errors import CommandNotFound
 from zlb.calls.exchange.messages import (
     CLEANED,
-    END,
-    ERROR_BYTES_MAX,
     GROWN,
-    HAS_OUTPUTS,
     IMPORT_FAILED,
-    IN_FILE,
     INTERRUPTED,
     LENGTH,
     LOAD_FAILED,
-    REPLY,
     STORE_FAILED,
     ReplyKind,
     pack_interim_reply,
-    result_path,
     work_path,
 )
 from zlb.calls.exchange.process_identity import report_finalizers
@@ -43,15 +40,14 @@ from zlb.calls.exchange.results import IN_PROJECT_REPORT, describe_error, pack_v
 from zlb.calls.program.common.import_hooks import FastImports
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.program import WorkerProgram
+from zlb.calls.worker.replies import WHOLE_BATCH, BatchResults, CallErrors, ReplySender
 from zlb.drivers.system.memory import is_memory_short, measure_memory
 from zlb.drivers.system.peak_memory import PeakMeter
 from zlb.drivers.system.priorities import lower_process_priority
-from zlb.drivers.system.raw_files import COPIED_BYTES, write_reserved
 from zlb.drivers.system.workers.child import ParentLink
-from zlb.store.buffers import BUFFER_BYTES_MIN, Source, join_parts, remove_container
+from zlb.store.buffers import Source
 from zlb.store.digests import installation
 from zlb.version import __version__
-from zlb.workspace.directory.call_files import OutputFile, pack_small_container, write_container
 from zlb.workspace.directory.running_call import RunningBatch, running
 from zlb.workspace.directory.stray_files import StrayFiles
 from zlb.workspace.notices import notices
@@ -60,7 +56,6 @@ if TYPE_CHECKING:
     from zlb.workspace.directory.work_directory import WorkDirectory
 
 MEMORY_CHECK_NS = 1_000_000_000
-KIB_MAX = (1 << 32) - 1
 
 
 class WorkerLoop:
@@ -69,9 +64,13 @@ class WorkerLoop:
     def __init__(self, parent: ParentLink) -> None:
         self._parent = parent
         _prepare_imports(*self._receive())
-        self._scratch, generation, self._uses_files, self._memory_kept, nice, is_confined = self._receive()
+        scratch, generation, uses_files, memory_kept, nice, is_confined = self._receive()
+        self._scratch: str = scratch
+        self._memory_kept: int = memory_kept
+        """A worker that has grown beyond this asks to be replaced when memory is short."""
         self._is_confined: bool = is_confined
-        """Then the peer cannot see our files, and a stored result follows its reply."""
+        """Whether it runs in the sandbox."""
+        self._replies = ReplySender(parent, scratch, uses_files, is_confined)
         lower_process_priority(nice)
         running.work_path = work_path(self._scratch, os.getpid())
         self._program = WorkerProgram(self._scratch, generation, is_confined)
@@ -80,24 +79,29 @@ class WorkerLoop:
         self._setup: tuple[Source, list[Source], list[Source], list[Source]] | None = None
         """Settings, modules, initializer and common files that have not been applied yet."""
         self._common_files: list[Source] = []
+        """The files that every call gets, such as a project."""
         self._directory: WorkDirectory | None = None
         """Set from the start of a batch with files until its outputs have been written."""
-        self._outputs: list[OutputFile] = []
         self._strays = StrayFiles(os.path.realpath(self._scratch))
         self._has_modules = False
+        """Whether the program's modules were sent. Files that calls write beside those copies are strays."""
         self._pid = os.getpid()
-        self._running = False
-        self._check_memory_at = self._began = 0
+        self._is_interruptible = False
+        """True while a batch is loaded or called. An interrupt clears it, and is ignored at other times."""
+        self._began = 0
+        """When the batch's run time began to count."""
+        self._check_memory_at = 0
         parent.handle_interrupts(self._on_interrupt)
 
     def run(self) -> None:
         claimed = 0
         while True:
             ticket, setup, measures_memory, *batch = self._receive()
-            self._setup = setup or self._setup
+            if setup:  # it applies to later batches too, even if this one is taken back
+                self._setup = setup
             if claimed < ticket:
                 claimed = self._parent.claim_ticket()
-            if claimed == ticket:
+            if claimed == ticket:  # else the pool has taken this batch back
                 running.batch = RunningBatch(PeakMeter() if measures_memory else None)
                 self._answer(ticket, batch)
 
@@ -108,79 +112,50 @@ class WorkerLoop:
         return marshal.loads(self._parent.read(*LENGTH.unpack(header)))
 
     def _on_interrupt(self, number: int, frame: FrameType | None) -> None:
-        if self._running:
-            self._running = False
+        if self._is_interruptible:
+            self._is_interruptible = False
             raise KeyboardInterrupt
 
     def _answer(self, ticket: int, batch: list[Any]) -> None:
-        began = self._began = time.perf_counter_ns()
-        large: list[memoryview] | None = [] if self._uses_files else None
-        flags, results, done, errors = self._call_all(large, *batch)
+        """Run a batch, and send its reply."""
+        received_at = time.perf_counter_ns()
+        self._began = received_at
+        results = self._call_all(*batch)
         if os.getpid() != self._pid:  # a call has forked, and the copy has returned
             os._exit(0)
-        if "_work_directory" in vars(self) and self._work_directory.was_cleaned:
-            flags |= CLEANED
-        summary = _shorten(errors[max(errors)][1]) if errors else b""
-        size = len(results)
-        if errors and not (self._directory and self._directory.keeps_failed):
-            self._outputs = []
-        outputs, self._outputs = self._outputs + running.batch.spooled, []
-        is_large = large is not None and bool(large or outputs or size >= BUFFER_BYTES_MIN)
-        piped: list[bytes | memoryview] = []
-        is_plain_success = large == [] and not (flags or errors)
-        if outputs and is_plain_success and (container := pack_small_container(results, outputs)):
-            results = container
-            size = len(container)
-        elif is_large and self._is_confined and not outputs:  # their size is known, so they need no file here
-            piped += join_parts([results, *(large or ())])
-            flags |= IN_FILE
-            results = b""
-            size = sum(map(len, piped))
-        elif is_large:
-            path = result_path(self._scratch, ticket)
-            try:
-                size = _store(path, [results, *(large or ())], outputs, is_split=not self._is_confined)
-                flags |= IN_FILE | HAS_OUTPUTS * bool(outputs)
-                results = b""
-            except OSError as error:
-                remove_container(path)
-                error.add_note(f"the result could not be stored: {_explain_full()}")
-                flags, results = flags | STORE_FAILED, pack_values([], {-1: describe_error(error)})
-                size = len(results)
-        if outputs:
+        self._settle_files(results)
+
+        route = self._replies.choose_route(results)
+        reply = self._replies.build(route, results, ticket)
+
+        if results.outputs:
             running.batch.drop_spooled()
         self._leave_directory()
-        spent = time.perf_counter_ns() - self._began
-        if began > self._check_memory_at:
-            self._check_memory_at = began + MEMORY_CHECK_NS
-            del large
-            flags |= GROWN * (measure_memory() > self._memory_kept and is_memory_short())
-        for stream in (sys.stdout, sys.stderr):
-            try:
-                stream.flush()
-            except (ValueError, AttributeError):  # a call has closed or replaced it
-                continue
-        header = REPLY.pack(END, flags, spent, size, done, len(errors), len(summary))
-        if running.batch.meter:
-            header = (
-                _pack_peak(running.batch.meter) + header
-            )  # a write of its own would wake the parent twice
-        self._parent.wait_until_output_is_read()
-        self._parent.write(header + summary + results)
-        for part in piped:
-            self._parent.write(part)
-        if self._is_confined and flags & HAS_OUTPUTS:
-            self._send_file(result_path(self._scratch, ticket))
+        spent_ns = time.perf_counter_ns() - self._began
+        if received_at > self._check_memory_at:
+            self._check_memory_at = received_at + MEMORY_CHECK_NS
+            del results  # their memory is no growth
+            if measure_memory() > self._memory_kept and is_memory_short():
+                reply.flags |= GROWN
 
-    def _send_file(self, path: str) -> None:
-        with open(path, "rb") as file:
-            os.unlink(path)
-            while piece := file.read(COPIED_BYTES):
-                self._parent.write(piece)
+        _flush_streams()
+        self._replies.send(reply, spent_ns, running.batch.meter)
+
+    def _settle_files(self, results: BatchResults) -> None:
+        """Decide which files go back, and note whether a cleaner has removed inputs under the calls."""
+        has_had_files = "_work_directory" in vars(self)  # reading that property would create it
+        if has_had_files and self._work_directory.was_cleaned:
+            results.flags |= CLEANED
+        if results.errors and not self._keeps_failed_outputs():
+            results.outputs = []
+        if running.batch.spooled:
+            results.outputs = results.outputs + running.batch.spooled
+
+    def _keeps_failed_outputs(self) -> bool:
+        return self._directory is not None and self._directory.keeps_failed
 
     def _call_all(
         self,
-        large: list[memoryview] | None,
         memory: int,
         files: list[Source],
         key: int,
@@ -188,17 +163,13 @@ class WorkerLoop:
         head: list[Source],
         tail: bytes,
         buffers: list[Source],
-    ) -> tuple[int, bytes, int, dict[int, tuple[bytes, str]]]:
-        """Return flags, packed results, the number of successful calls, and the errors.
-
-        A function that `returns_packed` packs its single result itself.
-        """
+    ) -> BatchResults:
+        """Load a batch, make its calls, and pack their results. The parameters are the fields of the pool's request."""
+        results = BatchResults()
         values: list[Any] = []
-        errors: dict[int, tuple[bytes, str]] = {}
-        flags = 0
         function = None
         try:
-            self._running = True
+            self._is_interruptible = True
             if self._setup is not None:
                 self._set_up(*self._setup, files)
             if files or self._common_files:
@@ -208,41 +179,61 @@ class WorkerLoop:
             function, rows, keywords = self._loader.load_calls((head, tail, buffers))
             self._program.report_paths()  # what an import has missed must not fail a call
             call = partial(function, **keywords) if keywords else function
-            flags = self._call_each(self._guard(call, len(rows), memory), rows, values, errors)
-            self._running = False
-            self._collect_files(values, errors)
+            call = self._guard(call, len(rows), memory)
+            results.flags = self._call_each(call, rows, values, results.errors)
+            self._is_interruptible = False
+            self._collect_files(results, len(values))
             report_finalizers()
         except BaseException as error:  # noqa: BLE001 - raised in the submitter
-            flags, self._running = LOAD_FAILED if self._running else INTERRUPTED, False
-            errors[-1] = self._describe_failure(error)
-            if function is not None and isinstance(error, CommandNotFound):  # see `Finished.is_declined`
-                running.batch.drop_spooled()
-                # The submitter may never read these results, so warnings wait for the next ones.
-                return flags | IMPORT_FAILED, pack_values([], errors, takes_notices=False), 0, errors
-            if flags == INTERRUPTED and self._directory and self._directory.keeps_failed:
-                self._collect_files(values, errors)  # a log may say why it has timed out
-        if errors and self._directory and len(values) <= 1 and not self._is_confined:
-            flags |= STORE_FAILED * _report_full_disk(
-                *errors[max(errors)], self._scratch, flags != LOAD_FAILED
-            )
+            results.flags = LOAD_FAILED if self._is_interruptible else INTERRUPTED
+            self._is_interruptible = False
+            results.errors[WHOLE_BATCH] = self._describe_failure(error)
+            if function is not None and isinstance(error, CommandNotFound):
+                _decline(results)
+                return results
+            if results.flags == INTERRUPTED and self._keeps_failed_outputs():
+                self._collect_files(results, len(values))  # a log may say why it has timed out
+
+        if results.errors:
+            self._report_failure(results, len(values))
+        else:
+            if self._program.observer:
+                self._program.observer.end_calls(has_failed=False)
+            self._program.report_paths()
+        self._pack(results, function, values)
+        return results
+
+    def _report_failure(self, results: BatchResults, count: int) -> None:
+        """Add the notices that may explain an error, after `count` calls were made."""
+        is_one_call_with_files = self._directory is not None and count <= 1
+        if is_one_call_with_files and not self._is_confined:
+            _report_full_disk(results, self._scratch)
         if self._program.observer:
-            self._program.observer.end_calls(has_failed=bool(errors))
-            if errors:
-                notices.add_report(IN_PROJECT_REPORT)
+            self._program.observer.end_calls(has_failed=True)
+            notices.add_report(IN_PROJECT_REPORT)
         self._program.report_paths()
-        if errors:
-            notices.note_failure()
+        notices.note_failure()
+
+    def _pack(self, results: BatchResults, function: object, values: list[Any]) -> None:
+        """Pack the values and count the successes. A function that `returns_packed` packs its single result itself."""
+        errors = results.errors
         if getattr(function, "returns_packed", False) is True:
-            return flags, values[0] if values and not errors else b"", int(not errors), errors
-        results = pack_values(values, errors, large)  # which may add errors
-        return flags, results, len(values) - len(errors) + (-1 in errors), errors
+            if not errors:
+                results.packed = values[0] if values else b""
+                results.done = 1
+            return
+        buffers = results.buffers if self._replies.uses_files else None
+        results.packed = pack_values(values, errors, buffers)  # which may add errors
+        results.done = len(values) - len(errors)
+        if WHOLE_BATCH in errors:  # that error has no place in `values`
+            results.done += 1
 
     def _call_each(
         self,
         call: Callable[..., Any],
         rows: Sequence[Sequence[Any]],
         values: list[Any],
-        errors: dict[int, tuple[bytes, str]],
+        errors: CallErrors,
     ) -> int:
         """Fill `values` and `errors`, and return flags. If it stops early, the submitter sends the rest again."""
         flags = 0
@@ -256,9 +247,10 @@ class WorkerLoop:
                     raise
                 break
             except BaseException as error:
-                if not self._running:  # raised by `_on_interrupt`
+                if not self._is_interruptible:  # raised by `_on_interrupt`
                     raise
-                flags |= IMPORT_FAILED * isinstance(error, ImportError)
+                if isinstance(error, ImportError):
+                    flags |= IMPORT_FAILED
                 errors[len(values)] = self._describe_failure(_add_advice(error))
                 values.append(None)
             if read_clock() > end_at:
@@ -331,7 +323,8 @@ class WorkerLoop:
             self._directory.leave()
             self._directory = None
 
-    def _collect_files(self, values: list[Any], errors: dict[int, tuple[bytes, str]]) -> None:
+    def _collect_files(self, results: BatchResults, count: int) -> None:
+        """Find the output files of `count` calls. If that fails, they all do."""
         if self._has_modules:
             self._strays.report()
         if self._program.left_files and not self._strays.patterns:  # else `collect` returns or reports them
@@ -340,24 +333,37 @@ class WorkerLoop:
             self._program.report_written()
             return
         try:
-            self._outputs = self._directory.collect(has_failed=bool(errors))
-            if self._program.observer and not errors:
+            results.outputs = self._directory.collect(has_failed=bool(results.errors))
+            if self._program.observer and not results.errors:
                 self._program.observer.refuse_missed_files()
         except OSError as error:
-            errors |= {index: describe_error(error) for index in range(len(values)) if index not in errors}
+            for index in range(count):
+                if index not in results.errors:
+                    results.errors[index] = describe_error(error)
 
 
-def _pack_peak(meter: PeakMeter) -> bytes:
-    """The worker's own peak counts only if it has run no command."""
-    own_peak = 0 if meter.command_peak else meter.read()
-    command_kib, own_kib = [min(peak >> 10, KIB_MAX) for peak in (meter.command_peak, own_peak)]
-    return pack_interim_reply(ReplyKind.PEAK, command_kib, own_kib)
+def _decline(results: BatchResults) -> None:
+    """Say that this machine lacks the batch's command, so that another may run it. See `Finished.is_declined`."""
+    running.batch.drop_spooled()
+    results.flags |= IMPORT_FAILED
+    # The submitter may never read these results, so warnings wait for the next ones.
+    results.packed = pack_values([], results.errors, takes_notices=False)
+
+
+def _flush_streams() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            stream.flush()
+        except (ValueError, AttributeError):  # a call has closed or replaced it
+            continue
 
 
 def _add_advice(error: BaseException) -> BaseException:
     """Say if the kind of a project's copy may have caused an error."""
-    if isinstance(error, OSError) and running.copy and (advice := running.copy.explain_failure(str(error))):
-        error.add_note(advice)
+    if isinstance(error, OSError) and running.copy:
+        advice = running.copy.explain_failure(str(error))
+        if advice:
+            error.add_note(advice)
     return error
 
 
@@ -373,36 +379,16 @@ def _prepare_imports(
             import_module(name)
 
 
-def _store(path: str, parts: list[bytes | memoryview], outputs: list[OutputFile], is_split: bool) -> int:
-    """Write large results, and any output files, to a file. Return its size."""
-    with open(path, "wb") as file:
-        if not outputs:
-            return sum(write_reserved(file, part) for part in join_parts(parts))
-        return write_container(file, parts, outputs, is_split)
-
-
-def _report_full_disk(error: bytes, traceback: str, scratch: str, has_started: bool) -> bool:
-    """Return whether a call with files has failed for lack of room in the store."""
+def _report_full_disk(results: BatchResults, scratch: str) -> None:
+    """Add a flag and a notice if a call with files has failed for lack of room in the store."""
     from zlb.calls.worker.full_disk import has_lacked_room
 
-    if is_full := has_lacked_room(error, traceback, scratch, has_started):
-        notices.add_again(f"an item has run out of disk space: {_explain_full()}")
-    return is_full
+    error, traceback = results.last_error
+    if has_lacked_room(error, traceback, scratch, has_started=results.flags != LOAD_FAILED):
+        from zlb.store.place import explain_full
 
-
-def _explain_full() -> str:
-    from zlb.store.place import explain_full
-
-    return explain_full()
-
-
-def _shorten(traceback: str) -> bytes:
-    """Keep the innermost frames and the start of the message, which follows the last frame."""
-    text = traceback.strip().encode(errors="backslashreplace")
-    last_frame = max(text.rfind(b'\n  File "'), 0)
-    start = max(min(len(text) - ERROR_BYTES_MAX, last_frame - ERROR_BYTES_MAX // 3), 0)
-    start = start and text.find(b"\n", start)  # keep whole lines
-    return text[start : start + ERROR_BYTES_MAX]
+        notices.add_again(f"an item has run out of disk space: {explain_full()}")
+        results.flags |= STORE_FAILED
 
 
 def _reopen_stream(descriptor: int, name: str) -> None:
