@@ -1,4 +1,4 @@
-"""Gives the program's own modules the variables that the submitter has sent. See `calls/program/module_state.py`.
+"""Gives the program's own modules the variables that the submitter has sent. See `submitter/module_state.py`.
 
 A module gets its changes once a call has imported it, so no module runs here just because it has changed. While a
 module is being imported, all changes are switched off: one that copies a variable sees what it saw in the program,

@@ -18,6 +18,7 @@ from zlb.calls.program.common.module_digests import read_variables
 from zlb.calls.program.common.module_variables import Variable
 from zlb.calls.program.common.snapshots import GLOBAL_GENERATOR, list_reseeded
 from zlb.calls.program.submitter.digests import ValueWalk, name_variable
+from zlb.calls.program.submitter.variable_changes import format_variable
 from zlb.calls.program.submitter.worker_reports import WorkerReports
 from zlb.calls.shared import Shared
 from zlb.private_interfaces import FUNCTION_MARK
@@ -94,6 +95,11 @@ class Doubts:
             if doubt.is_fatal or variable not in self._texts:
                 self._texts[variable] = doubt
             self._warn_about_reached()
+
+    def add_difference(self, variable: Variable, how: str) -> None:
+        """Add the doubt that calls see a variable differently. `how` ends that sentence, and gives the remedy."""
+        name = format_variable(variable)
+        self.add(variable, Doubt(name, f"calls see {name} {how}"))
 
     def count_reached(self) -> int:
         """Return a number that grows whenever calls can reach more."""
