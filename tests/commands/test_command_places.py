@@ -17,6 +17,7 @@ from zlb import Grid
 from zlb.commands.line.references import TEMPORARY_FOLDERS
 from zlb.commands.shared_directory import DirectoryNotShared, DirectoryToken
 from zlb.commands.submitter import placement
+from zlb.workspace.sharing_tokens import SharingTokens
 
 pytestmark = pytest.mark.slow
 DEADLINE_S = 60
@@ -100,7 +101,7 @@ def test_a_copy_at_the_same_path_is_not_the_directory(is_writable, directory, mo
 def test_another_directory_outside_is_compared_too(directory):
     (outside := directory.with_name("data")).mkdir()
     token = DirectoryToken(str(directory))
-    proof = token.proof.add_paths(["../data"])
+    proof = token.proof.add_paths(["../data/new"], SharingTokens(outlive_us=True))
     assert load_elsewhere(proof) == str(directory)
     outside.rename(directory.with_name("moved"))
     outside.mkdir()

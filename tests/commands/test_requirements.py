@@ -12,7 +12,6 @@ from tests.support.commands import zlb_run
 from zlb import Project, pickled_names
 from zlb.calls.exchange.command_errors import CommandNotFound
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
-from zlb.commands.path_evidence import identify, is_identical
 from zlb.commands.submitter.plan import CommandLine, CommandPlan
 from zlb.commands.submitter.requirement_search import RequirementSearch
 from zlb.commands.worker import requirement_checks
@@ -20,6 +19,7 @@ from zlb.commands.worker.requirement_checks import provide_paths
 from zlb.core import limits
 from zlb.workspace import warned
 from zlb.workspace.notices import Notices
+from zlb.workspace.sharing_tokens import SharingTokens
 
 HERE = "some commands run on this machine"
 
@@ -42,7 +42,7 @@ def top(directory, monkeypatch):
 
 def find(line, value="x", is_line=False, trusts_peers=True, **options):
     plan = CommandPlan(CommandLine(line, **{"project": Project(), **options}))
-    search = RequirementSearch(plan, True, trusts_peers)
+    search = RequirementSearch(plan, True, trusts_peers, SharingTokens(outlive_us=True))
     return search.find((value,), plan.make_call((value,), 1), is_line, False)
 
 
@@ -91,7 +91,7 @@ def test_each_spelling_of_an_input_is_required(line, top, monkeypatch):
         ("tool > TOP/out/{}", "shared out"),
         ("tool -o ../out/{}/new", "shared out"),
         ("mkdir -p ../raw", "shared raw"),
-        ("tool | tee ../raw/a.txt", "shared raw/a.txt"),
+        ("tool | tee ../raw/a.txt", "shared raw"),
         ("../bin/tidy", "equal bin/tidy"),
         ("cd sub; cat ../own.txt > ../new", ""),
         ("ln -s ../own.txt sub/{}", ""),
@@ -139,6 +139,10 @@ def test_the_advice_names_all_options_at_once(top):
     assert find("cat $RAW/a.txt", project=None).advice.endswith(f", add --project --include {top}/raw")
 
 
+def copy_tree(source, target):
+    return shutil.copytree(source, target, ignore=shutil.ignore_patterns(".zlb-run-*"))
+
+
 def check(required, **variables):
     try:
         with provide_paths(pickle.loads(pickle.dumps(required)), variables):
@@ -154,7 +158,7 @@ def test_a_replica_qualifies_only_while_it_is_equal(word, whole_bytes, top, monk
     required = find(f"tool {word}")
     replica = top / "peer/raw"
     assert "is missing" in check(required, RAW=str(replica))
-    shutil.copytree(top / "raw", replica)
+    copy_tree(top / "raw", replica)
     assert check(required, RAW=str(replica)) == ""
     with pytest.raises(CommandNotFound, match="has changed"), provide_paths(required, {"RAW": str(replica)}):
         (replica / "a.txt").write_text("longer than before")
@@ -164,7 +168,7 @@ def test_a_replica_qualifies_only_while_it_is_equal(word, whole_bytes, top, monk
 
 
 def test_an_output_needs_the_directory_itself_but_a_peers_own_input_does_not(top):
-    replica = shutil.copytree(top / "raw", top / "peer/raw")
+    replica = copy_tree(top / "raw", top / "peer/raw")
     redirected, named = find("tool > $RAW/new"), find("tool $RAW/new")
     assert "is not shared" in check(named, RAW=str(replica))
     (replica / "new").touch()
@@ -177,7 +181,7 @@ def test_an_output_needs_the_directory_itself_but_a_peers_own_input_does_not(top
 
 
 def test_an_output_beside_a_replica_is_noticed(top):
-    replica = shutil.copytree(top / "raw", top / "peer/raw")
+    replica = copy_tree(top / "raw", top / "peer/raw")
     required = find("index $RAW/a.txt")
     before_ns = replica.stat().st_ctime_ns
 
@@ -193,7 +197,7 @@ def test_an_output_beside_a_replica_is_noticed(top):
 
 def test_an_empty_directory_has_no_replica(top):
     (top / "raw/a.txt").unlink()
-    replica = shutil.copytree(top / "raw", top / "peer/raw")
+    replica = copy_tree(top / "raw", top / "peer/raw")
     assert "is not shared" in check(find("cp {} $RAW"), RAW=str(replica))
 
 
@@ -201,13 +205,6 @@ def test_any_build_of_a_compiled_program_qualifies(top):
     shutil.copy(shutil.which("true"), top / "raw/tool")
     shutil.copy(shutil.which("false"), top / "out/tool")
     assert check(find("$RAW/tool"), RAW=f"{top}/out") == ""
-
-
-def test_an_equal_inode_number_is_no_proof():
-    inode, changed_ns, read_ns = identify(".")
-    later_ns = read_ns + 2 * limits.FILE_CLOCK_SKEW_NS
-    assert is_identical(".", (inode, changed_ns, later_ns))
-    assert not is_identical(".", (inode, changed_ns - 1, later_ns))
 
 
 def test_volunteers_learn_nothing_about_contents():
@@ -335,7 +332,7 @@ def test_a_path_in_a_script_causes_a_warning_where_it_is_missing(line, code, far
     Path(line.split()[-1]).write_text(code)
     assert "outside" not in zlb_run(*near.option, "--project", line, ":::", "a").err
     ended = zlb_run(*far.option, "--project", f"{line} {{}}; rm own.txt", ":::", "a")
-    assert ended.code == 0 and "is missing. To use any machine, add --include ../raw\n" in ended.err
+    assert ended.code == 0 and ". To use any machine, add --include ../raw\n" in ended.err
     assert Path("own.txt").exists() and "a.txt" not in ended.err
 
 
@@ -403,7 +400,8 @@ def test_a_portable_copy_translates_scripts_both_ways(far, top, monkeypatch):
 def test_a_computed_path_is_read_from_stderr(far):
     Path("list").write_text("../out/nowhere ../raw/a.txt")
     ended = zlb_run(*far.option, "--project", ":::", "cat $(cat list) | wc -l")
-    assert ended.err.count("which exists here") == 1 and "/raw\n" in ended.err.partition("add --include")[2]
+    assert ended.out == "2\n"
+    assert ended.err.count(HERE) == 1 and "/raw\n" in ended.err.partition("add --include")[2]
 
 
 @pytest.mark.slow
@@ -434,7 +432,7 @@ def test_one_hint_names_the_program_and_the_data(far, top):
 def test_the_advice_names_few_and_narrow_directories(line, advice, top):
     for name in "123":
         (top / "raw" / name).mkdir()
-    assert find(line).advice == f". To use any machine, {advice}"
+    assert find(line).advice.endswith(f". To use any machine, {advice}")
 
 
 @pytest.mark.slow

@@ -16,8 +16,7 @@ OWN_SIGNATURES = {
     "store/versions.py",
     "membership/host_routes.py",  # this layer lies below the store, and reloads only zlb's own records
     "membership/upkeep.py",
-    "commands/shared_directory.py",  # asks whether two machines see one directory, not whether it has changed
-    "commands/path_evidence.py",  # the same, for an outside path
+    "workspace/sharing.py",  # asks whether two machines see one directory, not whether it has changed
     "software/packages/fingerprints.py",  # compares a file with its RECORD, which has no status
 }
 

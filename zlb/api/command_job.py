@@ -133,7 +133,9 @@ class CommandJob:
             raise ZlbError(str(error), ExitCode.USAGE) from None
         if self._placement is not None:
             require_directory = partial(self._placement.require_directory, self._calls, needs_peers)
-            self._rows = CommandRows(self._run, require_directory, partial(self._can_reach, None))
+            self._rows = CommandRows(
+                self._run, require_directory, partial(self._can_reach, None), self._placement.path_tokens
+            )
         self._choose_shell()
         self._rows.limit_read_ahead(self._calls.count_slots)
         results = self._map.start(self._describe_map(self._rows.pending.__getitem__, shows_progress))
@@ -172,6 +174,7 @@ class CommandJob:
                 self._run,
                 None if submission.is_local_only else submission.require_directory,
                 partial(self._can_reach, submission),
+                submission.path_tokens,
             )
             request = self._describe_map(self._rows.take_item, shows_progress=False)
             rules = self._machines.describe_rules(request)

@@ -1,4 +1,4 @@
-"""The evidence by which a worker recognises one of the submitter's paths: as the same entry, or as an equal replica.
+"""The evidence by which a worker recognises an equal replica of one of the submitter's paths.
 
 The functions raise `OSError`.
 """
@@ -9,18 +9,15 @@ import glob
 import hashlib
 import os
 import stat
-import time
 from contextlib import suppress
 from typing import NamedTuple
 
 from zlb.core import limits
+from zlb.workspace.sharing import TOKEN_PREFIX
 
 SAMPLE_PIECES = 8
 _INCIDENTAL = "__pycache__", ".git", ".zlb-"
 """Entries whose names begin like this differ between equal replicas."""
-
-Identity = tuple[int, int, int]
-"""An inode number, its change time, and the time at which these were read."""
 
 
 class ListedEntry(NamedTuple):
@@ -31,28 +28,10 @@ class ListedEntry(NamedTuple):
     changed_ns: int = 0
 
 
-def identify(path: str) -> Identity:
-    status = os.stat(path)
-    return status.st_ino, status.st_ctime_ns, time.time_ns()
-
-
-def is_identical(path: str, identity: Identity) -> bool:
-    """An inode number alone would not do, because the roots of all ext4 disks have the same one.
-
-    So the change time must be equal too, unless the entry may have changed since the submitter has looked.
-    """
-    inode, changed_ns, read_ns = identity
-    if os.path.isdir(path):
-        with suppress(PermissionError):
-            os.scandir(path).close()  # NFS refreshes its cached attributes on opening
-    status = os.stat(path)
-    has_changed_since = status.st_ctime_ns > read_ns - limits.FILE_CLOCK_SKEW_NS
-    return status.st_ino == inode and (status.st_ctime_ns == changed_ns or has_changed_since)
-
-
 def list_entries(pattern: str) -> tuple[ListedEntry, ...]:
     """Return the first matches of a pattern and what lies below them, breadth first."""
-    paths = sorted(glob.glob(pattern))[: limits.COMPARED_ENTRIES_MAX]
+    matches = (path for path in glob.glob(pattern) if TOKEN_PREFIX not in path)
+    paths = sorted(matches)[: limits.COMPARED_ENTRIES_MAX]
     entries = []
     for path in paths:
         entry = ListedEntry(path)

@@ -16,14 +16,17 @@ from zlb.pickled_names import keep_name
 
 BEFORE_REMEDY = ". To use any machine, "
 """Divides the text of an unmet requirement, so that the machine's name can be inserted."""
+BEFORE_DECLARING = ". To use each machine's own, "
+"""Begins a further remedy, which precedes that one."""
 PRESENT, EQUAL, SHARED = "present", "equal", "shared"
 """A machine needs any entry of that name, at least an equal replica, or the submitter's own entry."""
-_VARIABLE = re.compile(r"\0(\w+)\0")
+_VARIABLE = re.compile(r"\0(?:(\w+)|\?)\0")
+"""It also matches an unknown value, or the text between two of those would pass for a name."""
 _OLD_WORKER_CHECK = r"""
 import os, re
 from zlb.calls.commands.execution import CommandNotFound
 def exists(spelling):
-    return os.path.exists(re.sub("\0(\\w+)\0", lambda name: os.environ.get(name[1], "\0"), spelling))
+    return os.path.exists(re.sub("\0(\\w+|[?])\0", lambda name: os.environ.get(name[1], "\0"), spelling))
 for shown, spelling, _, substitute, _, _, _, _, _, _, script, *_ in paths:
     if not (script or exists(spelling) or exists(substitute) or "\0HOME" not in spelling and exists(shown)):
         raise CommandNotFound(shown + " is missing" + advice, 127, b"", b"")
@@ -40,7 +43,7 @@ class RequiredPath(NamedTuple):
     substitute: str = ""
     """An entry of this directory that the command names, and the submitter lacks. A machine that has it qualifies."""
     identity: tuple[int, int, int] = (0, 0, 0)
-    """See `Identity`. It is that of the directory, if this is a file."""
+    """The first three fields of `evidence`, which are all that release 0.7.0 knows."""
     pattern: str = ""
     read_bytes: int = 0
     digest: bytes = b""
@@ -55,6 +58,14 @@ class RequiredPath(NamedTuple):
     """The name in this directory that the command may create. It may have a `*`."""
     shown_pattern: str = ""
     """For messages, if `shown` is only one match of it."""
+    evidence: tuple[Any, ...] = ()
+    """The fields of an `Evidence` for this directory, or for that of this file."""
+    is_directory: bool = False
+    kind: str = "data"
+    """The value of its `PathKind`."""
+    is_in_cache: bool = False
+    written: str = ""
+    """A pattern for what the command is known to overwrite or delete there."""
 
 
 class ItemNeeds(NamedTuple):
@@ -70,6 +81,8 @@ class ItemNeeds(NamedTuple):
     """These two are for an item that is a command line: see `simple_commands.py`."""
     variables: tuple[tuple[str, str], ...] = ()
     """Those that its scripts read, unless all items get them."""
+    round_mark: bytes = b""
+    """`FIRST_ROUND` if it had better use a peer's own of some path than fail. In the `LAST_ROUND` it then does."""
 
     def __reduce__(self) -> tuple[object, ...]:
         module = _Called(import_module, "zlb.calls.commands.execution")
@@ -98,10 +111,21 @@ def load_requirements(old_check: str, fields: Mapping[str, Any]) -> ItemNeeds:
 
 
 def expand(spelling: str, variables: Mapping[str, str], quote: Callable[[str], str] = str) -> str:
-    return _VARIABLE.sub(lambda found: quote(variables.get(found[1], "")), spelling)
+    """Insert the variables, and leave unknown values as they are."""
+
+    def insert(found: re.Match[str]) -> str:
+        if found[1] is None:
+            return found[0]
+        return quote(variables.get(found[1], ""))
+
+    if "\0" not in spelling:
+        return spelling
+    return _VARIABLE.sub(insert, spelling)
 
 
 def name_machine(error: str, where: str) -> str:
     """Add a text such as `, on lab` to an item's error, so that it still ends with its remedy."""
-    cause, divider, remedy = error.partition(BEFORE_REMEDY)
+    cause, divider, remedy = error.partition(BEFORE_DECLARING)
+    if not divider:
+        cause, divider, remedy = error.partition(BEFORE_REMEDY)
     return cause + where + divider + remedy

@@ -1,27 +1,19 @@
-"""Proves that a worker sees the submitter's directory itself, and not another one at the same path.
-
-The submitter creates an entry with a random name there for as long as the run lasts, and workers look for it. It is an
-empty directory, which git and `find -type f` do not report. Where nothing can be created, the directory's inode number
-and change time are compared instead: copying preserves neither.
-
-`git clean -d` removes empty directories, so in a repository the token has a spare in git's own directory.
-"""
+"""The pickled form in which a command demands the submitter's working directory. `workspace/sharing.py` decides."""
 
 from __future__ import annotations
 
 import operator
 import os
-import subprocess
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
-from typing import NamedTuple
+from functools import lru_cache
+from typing import Any, NamedTuple
 
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.pickled_names import keep_name
-
-TOKEN_PREFIX = ".zlb-run-"
+from zlb.workspace.outside_paths import is_users_path
+from zlb.workspace.sharing import Evidence, Sharing, judge_sharing, may_be_shared
+from zlb.workspace.sharing_tokens import SharingTokens
 
 
 @keep_name
@@ -40,24 +32,35 @@ class DirectoryProof(NamedTuple):
     """Empty if the directory is read-only."""
     inode: int
     changed_ns: int
-    submitter: tuple[str, int] = ("", 0)
-    """Unused. Release 0.4.0 expects a field here."""
+    evidence: Any = None
+    """A dict with the fields of an `Evidence` for some of `others`. Releases before 0.8.0 refuse a further field, but
+    make no use of this one, in which they send a tuple."""
     others: tuple[tuple[str, int], ...] = ()
     """Directories outside it that the command uses, with their inode numbers."""
 
     def __reduce__(self) -> tuple[object, ...]:
         return check_proof, tuple(self)
 
-    def add_paths(self, paths: Sequence[str]) -> DirectoryProof:
+    def add_paths(self, paths: Sequence[str], tokens: SharingTokens) -> DirectoryProof:
         """A peer that mounts this directory need not mount the others that a command names."""
         others = {}
+        evidence = {}
         for path in paths:
             real = os.path.realpath(os.path.join(self.path, path))
-            if not f"{real}{os.sep}".startswith(os.path.join(self.path, "")):
-                folder = real if os.path.isdir(real) else os.path.dirname(real)
-                with suppress(OSError):  # then the command fails here too
-                    others[folder] = os.stat(folder).st_ino
-        return self._replace(others=tuple(others.items())) if others else self
+            if f"{real}{os.sep}".startswith(os.path.join(self.path, "")):
+                continue
+            is_named = os.path.isdir(real)
+            folder = real if is_named else os.path.dirname(real)
+            with suppress(OSError):  # then the command fails here too
+                others[folder] = os.stat(folder).st_ino
+                if _is_users_folder(folder):
+                    evidence[folder] = tuple(tokens.describe(folder, is_named))
+        if not others:
+            return self
+        return self._replace(others=tuple(others.items()), evidence=evidence)
+
+
+_is_users_folder = lru_cache(is_users_path)
 
 
 class OutputProof(NamedTuple):
@@ -74,36 +77,27 @@ class OutputProof(NamedTuple):
 def check_proof(*fields: object) -> str:
     """Return the path. Raise `DirectoryNotShared`. The submitter's own machine needs no token."""
     proof = DirectoryProof(*fields)  # type: ignore[arg-type]
-    with suppress(OSError):
-        status = os.stat(proof.path)
-        if status.st_ino == proof.inode and is_at_home():
-            return proof.path
-        if proof.token:
-            is_shared = _sees_token(proof, status.st_ino) and os.access(proof.path, os.W_OK)
-        else:
-            is_shared = (status.st_ino, status.st_ctime_ns) == (proof.inode, proof.changed_ns)
-        if is_shared and all(os.stat(path).st_ino == inode for path, inode in proof.others):
-            return proof.path
+    if is_at_home() and may_be_shared(proof.path, proof.inode):
+        return proof.path
+    if _shares_directory(proof) and _shares_others(proof):
+        return proof.path
     raise DirectoryNotShared(f"it does not share {proof.path}, or another directory that the command names")
 
 
-def _sees_token(proof: DirectoryProof, inode: int) -> bool:
-    token = os.path.join(proof.path, proof.token)
-    if os.path.isdir(token):
-        return True
-    # The spare shows only that the repository is shared. Another directory may be mounted in it.
-    return inode == proof.inode and any(map(os.path.isdir, _list_places(token)))
+def _shares_directory(proof: DirectoryProof) -> bool:
+    if proof.token and not os.access(proof.path, os.W_OK):  # the submitter can write there
+        return False
+    evidence = Evidence(proof.inode, proof.changed_ns, token=proof.token)
+    return judge_sharing(proof.path, evidence) is Sharing.SHARED
 
 
-def _list_places(token: str) -> list[str]:
-    """Return the path of a token, and that of its spare if it is in a git repository."""
-    for directory in Path(token).parents:
-        git = directory / ".git"
-        with suppress(OSError):  # only in a worktree or submodule is it a file, which names the directory
-            git = directory / os.fsdecode(git.read_bytes().removeprefix(b"gitdir:").strip())
-        if os.path.isdir(git):
-            return [token, os.path.join(git, os.path.basename(token))]
-    return [token]
+def _shares_others(proof: DirectoryProof) -> bool:
+    described = proof.evidence if isinstance(proof.evidence, dict) else {}
+    for path, inode in proof.others:
+        evidence = Evidence.from_fields(described.get(path, (inode,)))
+        if judge_sharing(path, evidence) is Sharing.SEPARATE:
+            return False
+    return True
 
 
 def prove_token(path: str) -> DirectoryProof:
@@ -113,32 +107,12 @@ def prove_token(path: str) -> DirectoryProof:
     return DirectoryProof(directory, name if os.path.isdir(path) else "", status.st_ino, status.st_ctime_ns)
 
 
-def remove_token(token: str) -> None:
-    for path in _list_places(token):
-        with suppress(OSError):  # it was never created, or somebody has removed it
-            os.rmdir(path)
-
-
 class DirectoryToken:
     """The submitter's side. Call `remove` when no peer needs the `proof` any more."""
 
     def __init__(self, directory: str, outlives_us: bool = False) -> None:
-        directory = os.path.realpath(directory)
-        name = f"{TOKEN_PREFIX}{os.urandom(16).hex()}"
-        self.path = os.path.join(directory, name)
-        places = _list_places(self.path)
-        self._cleaner: subprocess.Popen[bytes] | None = None
-        if sys.platform != "win32" and not outlives_us:  # its pipe closes even if this process is killed
-            self._cleaner = subprocess.Popen(
-                ["/bin/sh", "-c", 'read line; command -p rmdir "$0" "$@"', *places],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-                start_new_session=True,
-            )
-        with suppress(OSError):  # it is read-only
-            for path in places:
-                os.mkdir(path)
+        self._tokens = SharingTokens(outlives_us)
+        self.path = self._tokens.create(os.path.realpath(directory))
         self.proof = prove_token(self.path)
 
     def __enter__(self) -> DirectoryToken:
@@ -148,7 +122,4 @@ class DirectoryToken:
         self.remove()
 
     def remove(self) -> None:
-        remove_token(self.path)
-        if self._cleaner is not None:
-            self._cleaner.communicate()
-            self._cleaner = None
+        self._tokens.remove()

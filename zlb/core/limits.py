@@ -352,6 +352,8 @@ COMPARED_ENTRIES_MAX = 1_000
 """The entries that are compared of one directory tree or pattern."""
 SCRIPT_PATHS_MAX = 20
 """The outside paths in a command's scripts that are checked for each item."""
+SHARING_TOKENS_MAX = 32
+"""The outside directories of a run that get a token of their own. Further ones share that of a common parent."""
 FILE_CLOCK_SKEW_NS = 60 * SECOND
 """How far a file server's clock may lag behind the submitter's."""
 DATA_RESULT_BYTES_MAX = 1 << 30

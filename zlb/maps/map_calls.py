@@ -13,13 +13,14 @@ from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.lifecycle import Call, CallSpec, DiskFull, may_prefetch
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import format_error
-from zlb.calls.packing.call_batch import Batch, Returned
+from zlb.calls.exchange.command_errors import FIRST_ROUND, LAST_ROUND
+from zlb.calls.packing.call_batch import Batch, BatchEnd, Returned
 from zlb.core import humanize
 from zlb.drivers.system.this_process import DirectoryReader
 from zlb.maps.input_reader import MapInput, PackedRow, pack_rows
 from zlb.maps.map_buffer import CallRows, MapBuffer
 from zlb.maps.plan import MapPlan
-from zlb.maps.slot_numbers import choose_slot, write_slot
+from zlb.maps.slot_numbers import choose_slot, replace_mark, write_slot
 from zlb.protocols.calls.attempts import AttemptRecord, History
 from zlb.store.buffers import BUFFER_BYTES_MIN
 from zlb.workspace.notices import DISCARDED_TOPIC
@@ -399,6 +400,15 @@ class _MapCall(Call):
             delivery = delivery._replace(attempt=self._last_attempt[0], printed=self._last_attempt[1])
         self._owner.deliver(self._rows.first, delivery, outputs)
         self._owner.remove(self)
+
+    def _may_start_later(self, batch: Batch, end: BatchEnd) -> bool:
+        """A command that all machines have declined may have easier terms to offer: see `FIRST_ROUND`."""
+        if super()._may_start_later(batch, end):
+            return True
+        if not isinstance(end, Returned) or FIRST_ROUND not in self._arguments.join():
+            return False
+        self._arguments = replace_mark(self._arguments, FIRST_ROUND, LAST_ROUND)
+        return True
 
     def _enqueue(self, is_retry: bool) -> None:
         self._owner.enqueue(self)

@@ -22,7 +22,12 @@ def choose_slot(taken: Container[int]) -> int:
 
 
 def write_slot(arguments: PackedArguments, slot: int) -> PackedArguments:
-    pickled = arguments.join().replace(SLOT_MARK, _MARK_FORMAT % slot, 1)
+    return replace_mark(arguments, SLOT_MARK, _MARK_FORMAT % slot)
+
+
+def replace_mark(arguments: PackedArguments, old: bytes, new: bytes) -> PackedArguments:
+    """The two marks have the same length."""
+    pickled = arguments.join().replace(old, new, 1)
     if arguments.head:
         return arguments._replace(head=(intern(memoryview(pickled)),), tail=b"")
     return arguments._replace(tail=pickled)

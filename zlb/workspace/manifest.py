@@ -80,6 +80,8 @@ class ManifestRules(NamedTuple):
     """A program that the command names, and that could not see an overlay."""
     completes_moves: bool = False
     """Whether the submitter removes the spares of a successful item: see `moved_in/`."""
+    peer_paths: tuple[str, ...] = ()
+    """The outside paths of which each machine has its own, so that their use is not reported. `~` is the worker's."""
 
 
 class UserFile(NamedTuple):

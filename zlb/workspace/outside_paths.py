@@ -1,13 +1,22 @@
-"""Decides which paths outside a project matter, and words the option that adds one."""
+"""Classifies the paths that items use, and words the options that change a path's class.
+
+`PathKind` has the rows of the table in docs/reference/outside-paths.md. One row is missing, because its answer differs
+between machines: a worker asks `sharing.py` first, and needs the last three kinds only for a path that it does not share.
+"""
 
 from __future__ import annotations
 
 import os
 import shlex
 from collections.abc import Iterable, Sequence
+from enum import StrEnum
+from functools import lru_cache
 
+from zlb.workspace import PEER_PATH_VARIABLE
+from zlb.workspace.parts import ProjectParts
 from zlb.workspace.places import ENVIRONMENT_MARKS
 from zlb.workspace.project_paths import is_within
+from zlb.workspace.sharing import TOKEN_PREFIX
 
 SYSTEM_DIRECTORIES = (
     *("/bin", "/boot", "/dev", "/etc", "/lib", "/lib32", "/lib64", "/proc", "/sbin", "/sys", "/usr"),
@@ -18,6 +27,125 @@ SYSTEM_DIRECTORIES = (
 SIBLINGS_MAX = 2
 """After this many directories with one parent, the remedy names that parent."""
 _SYSTEM_PREFIXES = tuple(f"{directory}/" for directory in SYSTEM_DIRECTORIES)
+_CACHED_MAX = 1024
+
+
+class PathKind(StrEnum):
+    """What a path is to an item. The first that applies counts. The values travel."""
+
+    INCLUDED = "included"
+    """It belongs to the project."""
+    DECLARED = "declared"
+    """Each machine has its own, by `--peer-path`."""
+    EXEMPT = "exempt"
+    """Each machine has its own: see `is_users_path`."""
+    HIDDEN = "hidden"
+    """A hidden entry of the home that only a script reads. The peer's will do, if the item leaves it unchanged."""
+    EMPTY = "empty"
+    """An empty directory. The peer's will do, if it is empty before and after the item."""
+    DATA = "data"
+    """A machine needs the user's own, or an equal replica."""
+
+
+class PathClassifier:
+    """The kinds of one run's paths, on the user's machine. It reads each directory's links and marks only once."""
+
+    def __init__(self, parts: ProjectParts | None, peer_paths: Sequence[str]) -> None:
+        self._parts = parts
+        self._peer_paths = [*peer_paths, *map(os.path.realpath, peer_paths)]
+        home = os.path.abspath(os.path.expanduser("~"))
+        self._hidden_prefix = os.path.join(home, ".")
+        self._caches = [os.path.join(home, ".cache"), os.path.join(home, "Library", "Caches")]
+        if chosen := os.environ.get("XDG_CACHE_HOME"):
+            self._caches.append(os.path.abspath(chosen))
+        self._resolve_folder = lru_cache(_CACHED_MAX)(os.path.realpath)
+        self._is_users = lru_cache(_CACHED_MAX)(is_users_path)
+        self.resolve = lru_cache(_CACHED_MAX)(self._resolve)
+        self.locate = lru_cache(_CACHED_MAX)(self._locate)
+
+    def classify(self, path: str, is_read_by_script: bool) -> PathKind:
+        kind = self.locate(path)
+        if kind is not PathKind.DATA:
+            return kind
+        if is_read_by_script and os.path.abspath(path).startswith(self._hidden_prefix):
+            return PathKind.HIDDEN
+        if is_empty_directory(path):
+            return PathKind.EMPTY
+        return PathKind.DATA
+
+    def _locate(self, path: str) -> PathKind:
+        """Like `classify`, by the path's place alone: `DATA` stands for the last three kinds."""
+        real = self.resolve(path)
+        if self._parts and self._parts.name_of(real) is not None:
+            return PathKind.INCLUDED
+        if self.find_peer_path(path):
+            return PathKind.DECLARED
+        is_plain_file = real == path and not os.path.isdir(path)
+        if is_plain_file and self._is_users(os.path.dirname(path)):
+            return PathKind.DATA
+        if self._is_users(path):
+            return PathKind.DATA
+        return PathKind.EXEMPT
+
+    def _resolve(self, path: str) -> str:
+        """Like `os.path.realpath`."""
+        folder, name = os.path.split(path)
+        if name in ("", os.curdir, os.pardir) or os.path.islink(path):
+            return os.path.realpath(path)
+        return os.path.join(self._resolve_folder(folder), name)
+
+    def find_peer_path(self, path: str) -> str:
+        """Return the value of `--peer-path` that covers a path; nothing if none does."""
+        for declared in self._peer_paths:
+            if lies_in(os.path.abspath(path), declared) or lies_in(self.resolve(path), declared):
+                return declared
+        return ""
+
+    def is_in_cache(self, path: str) -> bool:
+        """Return whether a path lies in the user's cache directory."""
+        absolute = os.path.abspath(path)
+        return any(is_within(absolute, cache) for cache in self._caches)
+
+
+def lies_in(path: str, declared: str) -> bool:
+    """Like `is_within`, but also for the root directory."""
+    return is_within(path, declared.rstrip(os.sep))
+
+
+def read_peer_paths(given: Iterable[str | os.PathLike[str]] | str | os.PathLike[str]) -> tuple[str, ...]:
+    """Return these paths and those in `$ZLB_PEER_PATH` as absolute ones. Raise `TypeError` or `ValueError`."""
+    if isinstance(given, str | os.PathLike):
+        given = [given]
+    try:
+        texts = list(map(os.fsdecode, given))
+    except TypeError:
+        raise TypeError(f"peer_path must be a path or a list of paths, not {given!r:.40}") from None
+    texts += filter(None, os.environ.get(PEER_PATH_VARIABLE, "").split(os.pathsep))
+    for text in texts:
+        if not text or "\0" in text:
+            raise ValueError(f"a peer path must name a file or directory, not {text!r}")
+    return tuple(dict.fromkeys(os.path.abspath(os.path.expanduser(text)) for text in texts))
+
+
+def spell_peer_paths(paths: Sequence[str]) -> tuple[str, ...]:
+    """Return `ManifestRules.peer_paths`. A path in the user's home also stands for that in a worker's."""
+    home = os.path.abspath(os.path.expanduser("~"))
+    in_home = ["~" + path.removeprefix(home) for path in paths if is_within(path, home)]
+    return tuple(dict.fromkeys([*paths, *map(os.path.realpath, paths), *in_home]))
+
+
+def is_peer_path(path: str, spellings: Sequence[str]) -> bool:
+    """In a worker: return whether a path leads to one of `ManifestRules.peer_paths`."""
+    declared = (os.path.realpath(os.path.expanduser(spelling)) for spelling in spellings)
+    return any(lies_in(os.path.realpath(path), folder) for folder in declared)
+
+
+def is_empty_directory(path: str) -> bool:
+    try:
+        with os.scandir(path) as entries:
+            return all(entry.name.startswith(TOKEN_PREFIX) for entry in entries)
+    except OSError:
+        return False
 
 
 def is_system_path(absolute: str) -> bool:
@@ -106,6 +234,13 @@ def advise_including(
     return advice
 
 
+def advise_declaring(paths: Iterable[str], for_commands: bool) -> str:
+    """Return the option which says that each machine has its own of these paths."""
+    if for_commands:
+        return "pass " + " ".join(f"--peer-path {shlex.quote(path)}" for path in paths)
+    return f"pass peer_path={list(paths)!r} to zlb.Project"
+
+
 def advise_on_own_path(root: str, has_includes: bool) -> str:
     """For an untranslated path of the project. Any include makes a portable copy translate those in modules."""
     advice = "this path does not lead to the project's copy there, so use a relative path"
@@ -115,7 +250,11 @@ def advise_on_own_path(root: str, has_includes: bool) -> str:
 
 
 def _list_temporary() -> set[str]:
-    paths = ["/tmp", "/var/tmp", *map(os.environ.get, ("TMPDIR", "TEMP", "TMP"))]
+    return _resolve_all("/tmp", "/var/tmp", *map(os.environ.get, ("TMPDIR", "TEMP", "TMP")))
+
+
+@lru_cache(1)
+def _resolve_all(*paths: str | None) -> set[str]:
     return {os.path.realpath(path) for path in paths if path}
 
 

@@ -6,6 +6,9 @@ KILLED_BY_SIGNAL = "killed by signal"
 """Begins the text of such a failure in every release. Nothing else tells it from `exit 137`."""
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 """The exit codes of a shell."""
+FIRST_ROUND, LAST_ROUND = b"zlb\0round=1", b"zlb\0round=2"
+"""If all machines decline a row that has the first mark, its map offers it to them again with the second. A keeper does
+not load rows, so the mark is replaced within the pickle."""
 
 
 @keep_name

@@ -158,6 +158,14 @@ Exit codes: 0 all succeeded, 2 wrong option, 5 unreachable, 6 some failed, 130 C
     help="Add an outside or left-out directory or file to the project, besides those in ZLB_INCLUDE. Repeatable.",
 )
 @shared.option(
+    "--peer-path",
+    heading=FILES,
+    metavar="PATH",
+    multiple=True,
+    allow_from_autoenv=False,
+    help="Use each machine's own PATH, like those in ZLB_PEER_PATH. Repeatable.",
+)
+@shared.option(
     "--conda/--no-conda",
     heading=FILES,
     default=None,

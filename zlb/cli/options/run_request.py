@@ -162,6 +162,7 @@ def read_run(ctx: click.Context) -> CommandRun:
             shell=flags["shell"] or "",
             workdir=flags["workdir"] or "",
             env=flags["env"],
+            peer_paths=flags["peer_path"],
             tag_text=os.fsdecode(read_escapes(flags["tagstring"] or "")),
         )
         plan = CommandPlan(line._replace(project=read_project(ctx)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Set
+from collections.abc import Iterator, Sequence, Set
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -52,6 +52,12 @@ class PathWord(NamedTuple):
     """Whether it may be a script that is run or sourced."""
     is_marker: bool = False
     """Whether its program neither reads nor writes its contents."""
+    is_replaced: bool = False
+    """Whether it is an argument that its program overwrites or deletes."""
+
+    @property
+    def is_written(self) -> bool:
+        return self.role is WordRole.OUTPUT or self.is_replaced
 
 
 def list_path_words(line: str, variables: Set[str], directories: tuple[str, ...] = ()) -> Iterator[PathWord]:
@@ -122,10 +128,19 @@ def _list_arguments(
                 is_removed=program == "rm",
                 is_code=is_code,
                 is_marker=program in _MARKING,
+                is_replaced=program in ("rm", "mv") or (is_destination and _ends_with_operands(arguments)),
             )
         if before == "-C" and program in ("make", "git"):
             directories += (_mark(token, known),)
         before = token.text
+
+
+def _ends_with_operands(arguments: Sequence[ShellToken]) -> bool:
+    """Return whether the last two words are a source and its destination, unlike in `cp -t DIR FILE`."""
+    options = [token.text for token in arguments if token.text.startswith("-")]
+    if len(arguments) < 2 or arguments[-2].text in options:
+        return False
+    return not any(re.match(r"-\w*t$|--target", option) for option in options)
 
 
 def _is_text(token: ShellToken, program: str, end: str) -> bool:

@@ -11,7 +11,7 @@ import os
 import re
 import shutil
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from zlb.commands.line.placeholders import Item
@@ -186,13 +186,20 @@ class PathFinder:
 
     An absolute path outside `directory` must exist itself, because each machine has a `/tmp` or `/data` of its own.
     With `takes_any_ancestor` it need not: that finds all that a peer must share besides `directory`.
-    `functions` is the code of the exported functions that the command calls.
+    `functions` is the code of the exported functions that the command calls. An absolute path that `is_peer_path`
+    is never found.
     """
 
     def __init__(
-        self, template: CommandTemplate, directory: str, functions: str = "", takes_any_ancestor: bool = False
+        self,
+        template: CommandTemplate,
+        directory: str,
+        functions: str = "",
+        takes_any_ancestor: bool = False,
+        is_peer_path: Callable[[str], object] = lambda path: False,
     ) -> None:
         self._directory = directory
+        self._is_peer_path = is_peer_path
         self._takes_any_ancestor = takes_any_ancestor
         line = _unify_values(f"{mark_values(template)}\n{functions}", template)
         self._words = list(_list_words(line))
@@ -228,7 +235,7 @@ class PathFinder:
         outputs = [fill_word(word, values) for word in self._outputs]
         if self._runs_items:
             outputs += (output for value in item for output in _list_outputs(value))
-        return list(filter(os.path.isabs, outputs))
+        return [path for path in outputs if os.path.isabs(path) and not self._is_peer_path(path)]
 
     def _is_temporary(self, folder: str) -> bool:
         prefix = os.path.join(os.path.normpath(folder), "")
@@ -244,7 +251,7 @@ class PathFinder:
             paths += (
                 path for path in found if not (_SYSTEM_PATH.fullmatch(path) or INSTALLED.fullmatch(path))
             )
-        return list(dict.fromkeys(paths))
+        return [path for path in dict.fromkeys(paths) if not self._is_peer_path(path)]
 
     def _resolve_all(self, words: Iterable[_Word], values: Sequence[str]) -> list[str]:
         return [path for word in words for path in self._resolve(word, values)]
@@ -262,6 +269,8 @@ class PathFinder:
 
     def _find_nearest(self, path: str) -> list[str]:
         """Return the path, or its nearest ancestor that exists. Devices and installed programs are left out."""
+        if os.path.isabs(path) and self._is_peer_path(path):
+            return []
         nearest = path
         while nearest and not os.path.lexists(os.path.join(self._directory, nearest)):
             nearest = nearest.rpartition("/")[0]

@@ -14,6 +14,7 @@ from zlb.commands.line.references import PathFinder
 from zlb.commands.shared_directory import DirectoryProof, OutputProof
 from zlb.commands.submitter.plan import CommandPlan
 from zlb.workspace.outside_paths import is_temporary
+from zlb.workspace.sharing_tokens import SharingTokens
 
 ANYWHERE = (
     "commands name no path here, so they run anywhere, in an empty directory. "
@@ -65,13 +66,15 @@ class DirectoryChoice:
         has_volunteers: bool,
         cores: int | None,
         items_are_commands: bool,
-        can_reach: CanReach | None = None,
+        can_reach: CanReach | None,
+        tokens: SharingTokens,
     ) -> None:
         self.environment: Shared[dict[str, str]] | None = None
         """What travels with each item from now on."""
         self._plan = plan
         self._require_directory = require_directory
         self._can_reach = can_reach
+        self._tokens = tokens
         self._has_volunteers = has_volunteers
         self._items_are_commands = items_are_commands
         self._assigned = THREAD_VARIABLES if cores else ()
@@ -108,10 +111,11 @@ class DirectoryChoice:
         proof = self._access.proof
         if proof is None:
             return plan.directory
+        outputs = [os.path.join(folder, "*") for folder in folders]  # the command does not list these
         if not self._is_in_directory:
-            return OutputProof(proof.add_paths(folders), "")
+            return OutputProof(proof.add_paths(outputs, self._tokens), "")
         named = [os.path.join(plan.directory, path) for path in self._open_finder(item).find(item, values)]
-        proof = proof.add_paths([plan.directory, *named, *folders])
+        proof = proof.add_paths([plan.directory, *named, *outputs], self._tokens)
         return proof if proof.path == plan.directory else OutputProof(proof, plan.directory)
 
     def _must_leave_output(self, item: Item, values: Sequence[str], folder: str) -> bool:
@@ -154,6 +158,7 @@ class DirectoryChoice:
                 plan.directory,
                 plan.functions,
                 takes_any_ancestor=self._is_in_directory,
+                is_peer_path=plan.paths.find_peer_path,
             )
         return self._finders[len(item)]
 

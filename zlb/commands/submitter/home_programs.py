@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from zlb.commands.line.references import mark_values
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.requirements import BEFORE_REMEDY
-from zlb.commands.submitter.requirement_search import advise
+from zlb.commands.submitter.path_advice import advise
 from zlb.commands.variables import resolve_search_path
 from zlb.commands.worker.missing_programs import ProgramNeeds, list_names, pack_names
 

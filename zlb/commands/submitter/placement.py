@@ -5,6 +5,7 @@ as it does with any call that a peer cannot load. What remains is to tell the us
 if no peer takes them. For both, each peer is asked once, when the first item turns out to need the directory.
 
 An item whose own requirements no peer meets (`requirements.py`) runs on this machine too, but the others stay on peers.
+So does one that turns out to have missed a file (`missed_inputs.py`).
 """
 
 from __future__ import annotations
@@ -21,15 +22,19 @@ from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.packing.call_batch import Batch, BatchEnd, NextBatch, Returned
 from zlb.calls.packing.pickled_calls import pack_calls, pack_function
 from zlb.calls.packing.volunteer_setup import ask_for_data
-from zlb.commands.requirements import BEFORE_REMEDY, name_machine
+from zlb.commands.requirements import BEFORE_DECLARING, BEFORE_REMEDY, name_machine
 from zlb.commands.shared_directory import DirectoryProof, DirectoryToken, check_proof
 from zlb.commands.submitter.directory_choice import DirectoryAccess, describe_access
+from zlb.commands.submitter.missed_inputs import find_missed_input
 from zlb.core import humanize, limits
 from zlb.core.call_progress import summarize_command_failure
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.signals import limit_wait
+from zlb.protocols.calls.attempts import RAISED, AttemptRecord, list_failed_peers
 from zlb.protocols.calls.call_attempt import Eligibility
 from zlb.wire.call_batches import Recalled
+from zlb.workspace.outside_paths import advise_declaring, advise_including, choose_include
+from zlb.workspace.sharing_tokens import SharingTokens
 from zlb.workspace.warned import warn_on_stderr
 
 if TYPE_CHECKING:
@@ -75,11 +80,15 @@ class DirectoryRunner(Runner):
         self._probes: deque[Batch] = deque()
         self._returned: deque[Batch] = deque()
         """Batches that no peer could load."""
+        self._repeated: deque[Batch] = deque()
+        """Batches that have missed a file on one peer, and wait for another because they cannot run here."""
         self._remote_batches: set[Batch] = set()
         self._local_batches: set[Batch] = set()
         self._counting = threading.Lock()
-        """Held while a batch passes from `_returned` to `_local_batches`."""
+        """Held while a batch passes from `_remote_batches` to `_returned`, or on to `_local_batches`."""
         self._token: DirectoryToken | None = None
+        self.path_tokens = SharingTokens()
+        """Those for the outside directories that items name."""
         self._reason = ""
         self._remedies: set[str] = set()
         """Those that were printed."""
@@ -216,7 +225,12 @@ class DirectoryRunner(Runner):
                 return None if ahead_ns else _pop(self._probes)
             if self._has_moved or self._is_full(counts_waiting=True):
                 return None
-            batch = self._feed(ahead_ns)
+            if not self._repeated:
+                batch = self._feed(ahead_ns)
+            elif ahead_ns:
+                return None
+            else:
+                batch = _pop(self._repeated)
             if batch is not None:
                 self._remote_batches.add(batch)
                 batch.on_end = partial(self._on_remote_end, batch.on_end)
@@ -224,13 +238,53 @@ class DirectoryRunner(Runner):
 
     def _on_remote_end(self, on_end: Callable[[Batch, BatchEnd], None], batch: Batch, end: BatchEnd) -> None:
         batch.on_end = on_end
-        if not (isinstance(end, Returned) and end.load_failed and self._take_back(batch, end)):
+        if not self._run_again(batch, end):
             batch.end(end)
-        self._remote_batches.discard(batch)
+            self._remote_batches.discard(batch)
         if self._local:
             self._local.kick()
             if self._limit and self._start_local:
                 self.remote.kick()
+
+    def _run_again(self, batch: Batch, end: BatchEnd) -> bool:
+        """Return whether the batch goes to another machine instead of ending."""
+        if not isinstance(end, Returned):
+            return False
+        if end.load_failed:
+            return self._take_back(batch, end)
+        is_data = batch.data is not None or batch.eligibility is not None  # which must never be unpickled
+        if is_data or end.interrupted or batch.stopped:
+            return False
+        missed = find_missed_input(end.results, batch.where)
+        return bool(missed) and self._move_to_input(batch, missed)
+
+    def _move_to_input(self, batch: Batch, missed: str) -> bool:
+        """This machine is sure to have the file. Peers are tried only if it cannot run the item, and each once."""
+        start_local = self._start_local
+        if start_local is not None:
+            remedy = advise_including(missed, for_commands=True)
+            own = advise_declaring([choose_include(missed) or missed], for_commands=True)
+            error = f"{missed} is missing{BEFORE_DECLARING}{own}{BEFORE_REMEDY}{remedy}"
+            self._announce_unmet(error, remedy, batch.where)
+            self._queue_again(batch, self._returned)
+            self._run_here(start_local, moves_all=False)
+            return True
+        tried = list_failed_peers(batch.history)
+        untried = set(self.remote.list_peers(batch.resources)) - {batch.where, *tried}
+        if batch.where in tried or not untried:
+            return False
+        batch.history += (AttemptRecord(RAISED, batch.where),)  # the scheduler then prefers the others
+        self._queue_again(batch, self._repeated)
+        self.remote.kick()
+        return True
+
+    def _queue_again(self, batch: Batch, queue: deque[Batch]) -> None:
+        batch.where = ""
+        batch.started = False
+        batch.data = None
+        with self._counting:
+            self._remote_batches.discard(batch)
+            queue.append(batch)
 
     def _take_back(self, batch: Batch, end: Returned) -> bool:
         """Run a batch here that no peer has taken, and say why. Return False if that would not help."""
@@ -246,10 +300,7 @@ class DirectoryRunner(Runner):
         elif self._token and not self._has_moved:
             access = DirectoryAccess(None, "no peer that has the files and the program is left")
             log.warning("further commands %s", describe_access(access, self._token.proof.path, self._reason))
-        batch.where = ""
-        batch.started = False
-        batch.data = None
-        self._returned.append(batch)
+        self._queue_again(batch, self._returned)
         self._run_here(start_local, moves_all=not is_unmet)
         return True
 
@@ -285,8 +336,9 @@ class DirectoryRunner(Runner):
             self._local.kick()
 
     def stop(self, batch: Batch, running: bool = True) -> None:
+        waiting = self._repeated if batch in list(self._repeated) else self._returned
         try:
-            self._returned.remove(batch)
+            waiting.remove(batch)
         except ValueError:
             is_remote = self._local is None or batch in self._remote_batches
             (self.remote if is_remote else self._local).stop(batch, running)  # type: ignore[union-attr]
@@ -298,8 +350,9 @@ class DirectoryRunner(Runner):
         self.remote.close()
         if self._local:
             self._local.close()
-        while batch := _pop(self._returned):
+        while batch := _pop(self._returned) or _pop(self._repeated):
             batch.end(Recalled())
+        self.path_tokens.remove()
         if self._token:
             self._token.remove()
 

@@ -45,6 +45,7 @@ from zlb.commands.worker.process import OPTIONLESS_BUILT_INS
 from zlb.drivers.system.private_files import read_umask
 from zlb.store.digests import SHA256, hash_file
 from zlb.workspace.inputs.input_files import OutputPatterns
+from zlb.workspace.outside_paths import PathClassifier, read_peer_paths
 
 if TYPE_CHECKING:
     from zlb.calls.packing.run_packages import RunPackages
@@ -80,6 +81,7 @@ class CommandLine(NamedTuple):
     project: Project | None = None
     tag_text: str = ""
     is_piped: bool = False
+    peer_paths: Sequence[str] = ()
 
 
 class _Variant(NamedTuple):
@@ -100,6 +102,12 @@ class CommandPlan:
         """Empty for bash. The owner sets it if a checkpoint calls for another."""
         self.transfers = Transfers(line.sends, line.returns, line.syntax, line.project)
         self.project = _open_project(line.project, self.transfers) if line.project else None
+        peer_paths = read_peer_paths(line.peer_paths)
+        parts = None
+        if self.project:
+            self.project.peer_paths = peer_paths
+            parts = self.project.parts
+        self.paths = PathClassifier(parts, peer_paths)
         self.directory = _choose_directory(line.workdir, self.transfers.is_used)
         self._forced = _read_forced_variables(line.env)
         self._variables = list_variables(

@@ -5,22 +5,21 @@ from __future__ import annotations
 import glob
 import os
 import re
-from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from itertools import filterfalse, islice
+from typing import Any
 
-from zlb.calls.exchange.virtual_environment import VirtualEnvironment
+from zlb.calls.exchange.command_errors import FIRST_ROUND
 from zlb.commands.command_call import CommandCall
 from zlb.commands.line.path_words import UNKNOWN, PathWord, WordRole, list_path_words
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.references import INSTALLED, fill_word, mark_values
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.line.template import CommandTemplate
-from zlb.commands.path_evidence import digest_entries, identify, list_entries
+from zlb.commands.path_evidence import digest_entries, list_entries
 from zlb.commands.requirements import (
-    BEFORE_REMEDY,
     EQUAL,
     PRESENT,
     SHARED,
@@ -29,17 +28,17 @@ from zlb.commands.requirements import (
     expand,
 )
 from zlb.commands.submitter.called_scripts import APPENDING, CACHED_MAX, ScriptReader
+from zlb.commands.submitter.path_advice import PathAdvice
 from zlb.commands.submitter.plan import CommandPlan
 from zlb.core import limits
 from zlb.workspace.inputs.input_files import File
 from zlb.workspace.outside_paths import (
-    advise_including,
-    choose_include,
+    PathKind,
     is_temporary,
     is_users_path,
-    widen_include,
 )
 from zlb.workspace.project_paths import is_within
+from zlb.workspace.sharing_tokens import SharingTokens
 from zlb.workspace.warned import warn_on_stderr
 
 _FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`\\]+""")
@@ -49,8 +48,10 @@ _COMPILED = b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe"
 class RequirementSearch:
     """The search for one run. Without `trusts_peers`, nothing about the files' contents leaves this machine."""
 
-    def __init__(self, plan: CommandPlan, is_remote: bool, trusts_peers: bool) -> None:
+    def __init__(self, plan: CommandPlan, is_remote: bool, trusts_peers: bool, tokens: SharingTokens) -> None:
         self._plan = plan
+        self._paths = plan.paths
+        self._tokens = tokens
         self._is_remote = is_remote
         self._trusts_peers = trusts_peers
         self._variables = plan.environment
@@ -59,11 +60,11 @@ class RequirementSearch:
         self._has_paths = bool(re.search("[/~$]", plan.line.text + plan.functions))
         # Most words are the same for all items, and most paths lie in a few directories.
         self._resolve = lru_cache(CACHED_MAX)(self._resolve_word)
-        self._describe = lru_cache(CACHED_MAX)(self._describe_replica)
+        self._describe = lru_cache(CACHED_MAX)(self._add_evidence)
         self._require_for_scripts = lru_cache(CACHED_MAX)(self._read_scripts)
         self._scripts = ScriptReader(plan.project.parts, self._variables) if plan.project else None
         self._own_scripts = list(map(os.path.abspath, filterfalse(self._is_outside, plan.script_paths)))
-        self._advised: deque[str] = deque(maxlen=limits.OUTSIDE_WARNINGS_MAX)
+        self._advice = PathAdvice(plan, trusts_peers)
 
     def find(self, item: Item, call: CommandCall, is_line: bool, is_in_directory: bool) -> ItemNeeds | None:
         """With `is_line`, the item is a command line. With `is_in_directory`, a `DirectoryProof` covers its data."""
@@ -85,11 +86,14 @@ class RequirementSearch:
         if not (paths or of_scripts.variables or (is_line and self._is_remote)):
             return None
         appends = of_scripts.appends or APPENDING.search(line or self._plan.line.text)
-        certain = list_certain_programs(line, self._plan.function_names)
-        optional = sorted(list_optional_programs(line))
-        return ItemNeeds(
-            paths, self._advise(paths), bool(appends), tuple(certain), tuple(optional), of_scripts.variables
-        )
+        needs = ItemNeeds(paths, self._advice.advise(paths), bool(appends), variables=of_scripts.variables)
+        if is_line:
+            certain = list_certain_programs(line, self._plan.function_names)
+            optional = sorted(list_optional_programs(line))
+            needs = needs._replace(programs=tuple(certain), optional_programs=tuple(optional))
+        if any(path.is_in_cache or path.kind in (PathKind.HIDDEN, PathKind.EMPTY) for path in paths):
+            needs = needs._replace(round_mark=FIRST_ROUND)
+        return needs
 
     def _read_scripts(self, scripts: tuple[str, ...]) -> ItemNeeds:
         found: list[RequiredPath] = []
@@ -159,7 +163,9 @@ class RequirementSearch:
             is_used_again = any(
                 other.text == word.text and other.role is WordRole.ARGUMENT for other in words
             )
-            if self._plan.project and self._is_remote and not is_used_again:
+            if is_used_again or self._paths.find_peer_path(path.replace(UNKNOWN, "*")):
+                continue
+            if self._plan.project and self._is_remote:
                 text = f"{path.replace(UNKNOWN, '*')} is temporary, so it stays on the machine that writes it"
                 warn_on_stderr("temporary output", f"{text}: to keep it, write it into the project")
         return scratch
@@ -200,6 +206,31 @@ class RequirementSearch:
         path = expand(spelling, self._variables).replace(UNKNOWN, "*")
         if not word.text or spelling.startswith(UNKNOWN) or not (self._plan.project or os.path.isabs(path)):
             return
+        if self._paths.find_peer_path(path) and self._is_outside(path):
+            yield from self._link_peer_path(path)
+            return
+        for required in self._require(word, pattern, spelling, path):
+            details: dict[str, Any] = {"is_in_cache": self._paths.is_in_cache(path)}
+            if word.is_written:
+                folders = list(map(_escape, word.directories))
+                details["is_followed"] = word.is_followed
+                details["written"] = self._join(folders, pattern or _escape(word.text))
+            yield required._replace(**details)
+
+    def _link_peer_path(self, path: str) -> Iterator[RequiredPath]:
+        """Nothing is checked, but a portable copy needs a link if the path leaves it by `..`."""
+        normal = os.path.normpath(path)
+        if not normal.startswith(os.pardir):
+            return
+        declared = self._paths.find_peer_path(path)
+        while os.path.basename(os.path.dirname(normal)) not in ("", os.pardir):
+            normal = os.path.dirname(normal)
+        if glob.has_magic(normal):
+            normal = os.path.relpath(declared)
+        yield RequiredPath(normal, normal, PRESENT, kind=PathKind.DECLARED.value)
+
+    def _require(self, word: PathWord, pattern: str, spelling: str, path: str) -> Iterator[RequiredPath]:
+        """`path` is what the word's `spelling` means on this machine."""
         is_read = word.role in (WordRole.PROGRAM, WordRole.ARGUMENT)
         if is_read and os.path.exists(path):
             yield from self._require_existing(word, spelling, path)
@@ -245,6 +276,9 @@ class RequirementSearch:
         """Handle an output, or a path that does not exist here, which is an output or a peer's own file."""
         nearest = path
         missing = ""
+        if role is WordRole.OUTPUT and self._is_old_output(path):  # it may be gone when the item starts
+            missing = path
+            nearest = os.path.dirname(path)
         while nearest and nearest != missing and not os.path.exists(nearest):
             missing = nearest
             nearest = os.path.dirname(nearest)
@@ -258,6 +292,10 @@ class RequirementSearch:
             required = required._replace(substitute=self._respell(missing, spelling))
         yield required
 
+    def _is_old_output(self, path: str) -> bool:
+        is_file = os.path.isfile(path) and not os.path.islink(path)
+        return is_file and self._matters(path) and self._matters(os.path.dirname(path))
+
     def _respell(self, path: str, model: str) -> str:
         """Return a path with the variables that another spelling has in their common start."""
         while "\0" in model:
@@ -268,14 +306,14 @@ class RequirementSearch:
         return path
 
     def _is_outside(self, path: str) -> bool:
-        return not (self._plan.project and self._plan.project.parts.contains(path))
+        return not (self._plan.project and self._paths.locate(path) is PathKind.INCLUDED)
 
     def _is_installed_outside(self, path: str) -> bool:
         """The project's own `.venv/bin/python` is a link that leads outside."""
         return self._is_outside(os.path.dirname(path)) and self._is_outside(path)
 
     def _matters(self, path: str) -> bool:
-        return self._is_outside(path) and is_users_path(path)
+        return self._paths.locate(path) is PathKind.DATA
 
     def _is_sent(self, path: RequiredPath, call: CommandCall) -> bool:
         """An absolute path that is sent has been replaced by that of its copy, so it is never found."""
@@ -284,18 +322,35 @@ class RequirementSearch:
         files = *self._plan.transfers.common, *call.files
         return any(isinstance(file, File) and file.includes(path.shown) for file in files)
 
-    def _describe_replica(self, path: RequiredPath) -> RequiredPath:
+    def _add_evidence(self, path: RequiredPath) -> RequiredPath:
+        """Add all that a worker needs to tell whether it shares the path, or has something that will do instead."""
         if not self._is_remote or path.level == PRESENT:
             return path
+        meant = os.path.join(path.shown, path.new_entry) if path.new_entry else path.shown
+        is_read_by_script = bool(path.script) and not path.written
+        details: dict[str, Any] = {"kind": self._paths.classify(meant, is_read_by_script).value}
         with suppress(OSError):  # what cannot be read has no replica
-            real = os.path.realpath(path.shown)
-            is_file = os.path.isfile(real)
-            path = path._replace(identity=identify(real if os.path.isdir(real) else os.path.dirname(real)))
-            entries = list_entries(expand(path.pattern, self._variables, glob.escape))
-            if entries and (is_file or len(entries) > 1):  # an empty directory is meant for outputs
-                read_bytes = self._allot([entry.size for entry in entries])
-                path = path._replace(read_bytes=read_bytes, digest=digest_entries(entries, read_bytes))
-        return path
+            real = self._paths.resolve(path.shown)
+            is_directory = os.path.isdir(real)
+            if is_directory:
+                evidence = self._tokens.describe(real, is_named=not path.new_entry)
+            else:
+                evidence = self._tokens.describe(os.path.dirname(real))
+            details["is_directory"] = is_directory
+            details["evidence"] = tuple(evidence)
+            # A worker of 0.7.0 subtracts the skew, and must not accept a change before the submitter's last one.
+            read_ns = max(evidence.read_ns, evidence.changed_ns + limits.FILE_CLOCK_SKEW_NS)
+            details["identity"] = evidence.inode, evidence.changed_ns, read_ns
+            if path.pattern:
+                details |= self._describe_replica(path.pattern, os.path.isfile(real))
+        return path._replace(**details)
+
+    def _describe_replica(self, pattern: str, is_file: bool) -> dict[str, Any]:
+        entries = list_entries(expand(pattern, self._variables, glob.escape))
+        if not entries or (len(entries) == 1 and not is_file):  # an empty directory has its own rule
+            return {}
+        read_bytes = self._allot([entry.size for entry in entries])
+        return {"read_bytes": read_bytes, "digest": digest_entries(entries, read_bytes)}
 
     def _allot(self, sizes: Sequence[int]) -> int:
         """Return how much of each file to read. A run on a shared disk must not wait for all its inputs."""
@@ -305,59 +360,6 @@ class RequirementSearch:
             return limits.COMPARED_SAMPLE_BYTES // len(sizes)
         self._unread_bytes -= sum(sizes)
         return max(sizes)
-
-    def _advise(self, paths: Sequence[RequiredPath]) -> str:
-        """Name the options for all paths at once, so that the next run works."""
-        if not paths:
-            return ""
-        if not self._trusts_peers:  # they get no project
-            return BEFORE_REMEDY + "name the files in --send and --return"
-        steps = []
-        named = []
-        for path in paths:
-            if self._is_outside(path.shown):
-                named.append(self._widen(os.path.join(path.shown, path.new_entry)))
-            elif self._plan.project and self._plan.project.is_mirrored:
-                steps.append(f"use relative paths in {path.script}")
-            else:  # with any include, scripts are translated
-                named.append(path.shown)
-        if named:
-            steps.append(advise(self._plan, named))
-        return BEFORE_REMEDY + ", and ".join(dict.fromkeys(steps))
-
-    def _widen(self, path: str) -> str:
-        include = choose_include(path)
-        if not (include and is_users_path(path)):
-            return path
-        if include not in self._advised:
-            self._advised.append(include)
-        return widen_include(include, self._advised)
-
-
-def advise(plan: CommandPlan, paths: Sequence[str]) -> str:
-    """Return how to give these paths to all machines."""
-    includes = {choose_include(path): path for path in paths if is_users_path(path)}
-    if not includes:
-        if plan.project and any(VirtualEnvironment.around(os.path.abspath(path)) for path in paths):
-            return "activate that environment before you start zlb, and name its programs without a directory"
-        return "install it there. To use only this one, add --local"
-    if len(includes) > 1:
-        includes.pop("", None)  # the home itself, as for `ls ~`
-    folders = tuple(os.path.join(os.path.abspath(include), "") for include in includes)
-    includes = {key: path for key, path in includes.items() if not os.path.abspath(key).startswith(folders)}
-    steps = []
-    options: list[str] = []
-    if plan.line.workdir:
-        steps.append("leave out --workdir")
-    for path in includes.values():
-        advice = advise_including(path, True, has_project=bool(plan.project or options))
-        if advice.startswith("add "):
-            options.append(advice.removeprefix("add "))
-        else:
-            steps.append(advice)
-    if options:
-        steps.append(f"add {' '.join(options)}")
-    return ", and ".join(steps)
 
 
 def _fill(word: PathWord, values: Sequence[str]) -> PathWord:

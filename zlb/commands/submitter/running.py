@@ -24,6 +24,7 @@ from zlb.core.limits import COMMAND_OUTPUT_BYTES_MAX
 from zlb.maps.halting import HaltRule
 from zlb.maps.input_reader import BlockingInput
 from zlb.maps.slot_numbers import SLOT_MARK
+from zlb.workspace.sharing_tokens import SharingTokens
 
 if TYPE_CHECKING:
     from zlb.commands.submitter.blocks import Blocks, BlockWindow
@@ -93,10 +94,15 @@ class CommandRows:
     """The function and the rows of a run. `require_directory` is None if all of it stays on this machine."""
 
     def __init__(
-        self, run: CommandRun, require_directory: RequireDirectory | None, can_reach: CanReach | None = None
+        self,
+        run: CommandRun,
+        require_directory: RequireDirectory | None,
+        can_reach: CanReach | None = None,
+        tokens: SharingTokens | None = None,
     ) -> None:
         self._plan, self._items, self._options = run
         self._is_remote = require_directory is not None
+        tokens = tokens or SharingTokens()  # a local run leaves none
         self._directories = DirectoryChoice(
             run.plan,
             require_directory,
@@ -104,12 +110,13 @@ class CommandRows:
             run.options.cores,
             run.options.items_are_commands,
             can_reach,
+            tokens,
         )
         self._search: RequirementSearch | None = None
         if self._is_remote or run.plan.project:
             from zlb.commands.submitter.requirement_search import RequirementSearch
 
-            self._search = RequirementSearch(run.plan, self._is_remote, not run.options.volunteers)
+            self._search = RequirementSearch(run.plan, self._is_remote, not run.options.volunteers, tokens)
         self._notes: ProjectNotes | None = None
         if run.plan.project:
             from zlb.commands.submitter.project_notes import ProjectNotes

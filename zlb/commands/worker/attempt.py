@@ -23,6 +23,8 @@ class CommandAttempt:
         """The message about a program or path that the command has turned out to lack here."""
         self.may_have_appended = False
         """To an outside file that the submitter shares."""
+        self.has_changed_inputs = False
+        """Whether it has changed or moved such a file that it names. Only known in a project."""
         self.discarded: list[str] = []
         """The names that it has left in `Workplace.EMPTY`."""
 
@@ -52,8 +54,8 @@ def _run_in(directory: str, command: PreparedCommand) -> CommandAttempt:
             from zlb.commands.worker.movable_paths import watch_for_moves
             from zlb.commands.worker.requirement_checks import provide_paths
 
-            variables = command.launch.environment or {**os.environ, **command.launch.additions}
-            paths = watches.enter_context(provide_paths(needs, variables))
+            variables = command.launch.view_variables()
+            paths = watches.enter_context(provide_paths(needs, variables, command.settings.is_live))
             if command.workplace is Workplace.WORKERS:
                 watch_for_moves(needs, command.values, variables)
 
@@ -64,6 +66,7 @@ def _run_in(directory: str, command: PreparedCommand) -> CommandAttempt:
         if paths:
             paths.stderr = attempt.ending.stderr_ends
             attempt.may_have_appended = paths.may_append
+            attempt.has_changed_inputs = paths.has_changed_inputs()
         try:
             watches.close()
         except CommandNotFound as error:

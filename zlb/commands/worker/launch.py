@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -45,13 +46,11 @@ class Launch(NamedTuple):
     sets_variables: bool = True
     """False for a submitter of release 0.3.0, whose commands get the worker's variables as they are."""
 
-    def read_variable(self, name: str) -> str:
-        """Return the value that the command sees."""
+    def view_variables(self) -> Mapping[str, str]:
+        """Return those that the command sees. A copy of the worker's would slow down short commands."""
         if self.environment is not None:
-            return self.environment.get(name, "")
-        if name in self.additions:
-            return self.additions[name]
-        return os.environ.get(name, "")
+            return self.environment
+        return ChainMap(dict(self.additions), os.environ)
 
 
 class Launcher:

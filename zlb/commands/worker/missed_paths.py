@@ -12,6 +12,7 @@ from zlb.calls.exchange.results import REPORT_MARK
 from zlb.core.limits import OUTSIDE_PATHS_MAX
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import notices
+from zlb.workspace.outside_paths import is_peer_path
 from zlb.workspace.path_facts import COMMANDS_ADDRESS, PathFact
 
 _COMPLAINT = re.compile(
@@ -33,13 +34,15 @@ def list_missed(stderr: bytes) -> list[str]:
     return [path for path in paths if not os.path.exists(path)][:OUTSIDE_PATHS_MAX]
 
 
-def report_missed(stderr: bytes) -> None:
-    """The submitter warns of those that it has."""
+def report_missed(stderr: bytes, may_move: bool) -> None:
+    """If the submitter has one of them, it repeats the item elsewhere if that `may_move`, and else warns."""
     assert running.copy is not None
     project = running.copy.paths
     for path in list_missed(stderr):
         copied = project.to_copy(path)
         if project.contains(copied) and not os.path.exists(copied):  # the project itself lacks it
+            continue
+        if not project.contains(copied) and is_peer_path(path, running.copy.rules.peer_paths):
             continue
         real = Path(os.path.realpath(path))
         for depth, parent in enumerate(real.parents, 1):
@@ -50,5 +53,5 @@ def report_missed(stderr: bytes) -> None:
             original = running.copy.find_original(str(real))
             home = running.copy.find_original(os.path.expanduser("~"))
             fact = PathFact("missed", original, 0, time.time_ns(), depth, inode, home, is_at_home())
-            notices.add_report(f"{REPORT_MARK} {COMMANDS_ADDRESS} fact={fact.encode()}")
+            notices.add_report(f"{REPORT_MARK} {COMMANDS_ADDRESS} may_move={may_move:d} fact={fact.encode()}")
             break

@@ -37,7 +37,7 @@ def judge(command: PreparedCommand, attempt: CommandAttempt) -> CommandResult:
         exit_code = NOT_FOUND
 
     if ending.stderr_ends:
-        _report_missed_paths(command, ending.stderr_ends)
+        _report_missed_paths(command, attempt)
     if exit_code:
         _suggest_sending_files(command, ending.stderr)
     if not failure:
@@ -59,11 +59,12 @@ def _can_repeat(command: PreparedCommand, attempt: CommandAttempt) -> bool:
     return not (command.settings.is_live and attempt.ending.has_printed)
 
 
-def _report_missed_paths(command: PreparedCommand, stderr: bytes) -> None:
+def _report_missed_paths(command: PreparedCommand, attempt: CommandAttempt) -> None:
     if running.project and not command.settings.may_be_verified:
         from zlb.commands.worker.missed_paths import report_missed
 
-        report_missed(stderr)
+        may_move = _can_repeat(command, attempt) and not attempt.has_changed_inputs
+        report_missed(attempt.ending.stderr_ends, may_move)
 
 
 def _suggest_sending_files(command: PreparedCommand, stderr: Output) -> None:

@@ -6,6 +6,7 @@ Each record is a MessagePack array. Fields are only appended, with defaults, and
 from __future__ import annotations
 
 import io
+import os
 import struct
 from collections.abc import Iterator
 from typing import IO, Any, Literal, TypeVar, cast
@@ -295,6 +296,11 @@ class SubmissionNote(Record):
     """The latest round whose end was collected."""
     project_inode: int = 0
     """Of the project's root, by which `renamed_project.py` knows it. It is 0 without a project, and before 0.7.0."""
+    path_tokens: tuple[bytes, ...] = ()
+    """Like `token`, for the outside directories that its commands name."""
+
+    def list_tokens(self) -> list[str]:
+        return [os.fsdecode(token) for token in (self.token, *self.path_tokens) if token]
 
 
 def encode(record: object) -> bytes:

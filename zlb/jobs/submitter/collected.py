@@ -150,10 +150,12 @@ class Collected:
     def restore_token(self) -> None:
         """Commands in a shared directory find it by an empty entry there, which `git clean -d` removes."""
         note = self.read_note()
-        if note.token and not note.is_complete:
+        if note.is_complete:
+            return
+        for token in note.list_tokens():
             # If it cannot be made, the job's items say what is wrong.
             with suppress(FileExistsError, FileNotFoundError, PermissionError):
-                os.mkdir(note.token)
+                os.mkdir(token)
 
     # -- items and deliveries
 

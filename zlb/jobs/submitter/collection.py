@@ -17,7 +17,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from zlb.commands.shared_directory import remove_token
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
@@ -49,6 +48,7 @@ from zlb.membership.grid_target import find_grid_peers
 from zlb.protocols.jobs.collecting import Conclusion, ItemEnd, conclude, count_missing, replaces
 from zlb.protocols.jobs.standby import await_successor
 from zlb.store.digests import BLAKE3, hash_file
+from zlb.workspace.sharing_tokens import remove_token
 
 if TYPE_CHECKING:
     from zlb.jobs.submitter.pair_source import PairSource
@@ -524,8 +524,8 @@ class Collection:
 
     def _release(self) -> None:
         job = self._folder.job
-        if self.note.token:
-            remove_token(self.note.token)
+        for token in self.note.list_tokens():
+            remove_token(token)
         if self._record.keeper:
             try:
                 self._connect().release()

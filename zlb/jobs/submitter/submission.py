@@ -17,7 +17,6 @@ from zlb.commands.shared_directory import (
     DirectoryNotShared,
     DirectoryToken,
     check_proof,
-    remove_token,
 )
 from zlb.commands.submitter.directory_choice import TO_RUN_ANYWHERE, DirectoryAccess
 from zlb.core import humanize
@@ -55,6 +54,7 @@ from zlb.protocols.calls.software_notices import BY_NAME
 from zlb.protocols.jobs.life import JobControl
 from zlb.store.blobs import Blob
 from zlb.workspace.parts import ProjectParts
+from zlb.workspace.sharing_tokens import SharingTokens, remove_token
 
 log = logging.getLogger("zlb")
 
@@ -82,6 +82,7 @@ class Submission:
         """Whether the calls run on this machine's cores."""
         self._needs_peers = False
         self._token = ""
+        self.path_tokens = SharingTokens(outlive_us=True)
         self._shared_disk = ""
         node = self.keeper.node
         offer = self.keeper.offer
@@ -118,6 +119,7 @@ class Submission:
             if self._is_stored:
                 return
             self.folder.remove()
+            self.path_tokens.remove()
             if self._token:
                 remove_token(self._token)
             if self._has_begun and self.keeper.node:
@@ -261,6 +263,7 @@ class Submission:
         )
         if project_root:
             note.project_inode = os.stat(project_root).st_ino
+        note.path_tokens = tuple(map(os.fsencode, self.path_tokens.paths))
         collected.write_note(note)
         collected.commit()
         progress = replace(

@@ -20,6 +20,7 @@ from zlb.workspace.directory.stray_files import name_stray
 from zlb.workspace.file_patterns import matches
 from zlb.workspace.manifest import Manifest
 from zlb.workspace.notices import DISCARDED_TOPIC, notices, report_discarded
+from zlb.workspace.sharing import may_be_shared
 
 NAMED_MAX = 3
 
@@ -98,7 +99,7 @@ class DeclaredOutputs:
             if name is None and path.startswith(directory + os.sep):
                 name = os.path.relpath(path, directory).replace(os.sep, "/")
                 # Two file systems may use one number, so a file that can be returned is returned anyway.
-                if not is_returnable(name, opened) and os.stat(directory).st_ino == self._rules.inode:
+                if not is_returnable(name, opened) and may_be_shared(directory, self._rules.inode):
                     continue
             if not name or "__pycache__" in name:
                 continue

@@ -12,22 +12,15 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
-
-
-def identify_directory(path: str) -> int:
-    """Return a number that is the same on machines that share the directory; 0 if there is none."""
-    try:
-        return os.stat(path).st_ino
-    except OSError:
-        return 0
+from zlb.workspace.sharing import may_be_shared
 
 
 class LeftFiles:
-    """A watch on the submitter's `directories`, which come with their `identify_directory` there."""
+    """A watch on the submitter's `directories`, which come with their inode numbers there."""
 
     def __init__(self, directories: Mapping[str, int], scratch: str) -> None:
         self._scratch = scratch
-        unshared = [path for path, inode in directories.items() if identify_directory(path) != inode]
+        unshared = [path for path, inode in directories.items() if not may_be_shared(path, inode)]
         self._empty = [path for path in unshared if not any(_list_files(path))]
         self._occupied = [os.path.join(path, "") for path in unshared if path not in self._empty]
         self._written: set[str] = set()

@@ -9,11 +9,11 @@ import sys
 from zlb.drivers.system import overlays
 from zlb.store.versions import sign_copy
 from zlb.workspace.directory import mount_points
-from zlb.workspace.directory.left_files import identify_directory
 from zlb.workspace.directory.mirror import Mirror
 from zlb.workspace.directory.sent_entries import Entries
 from zlb.workspace.manifest import FileEntry, ManifestRules
 from zlb.workspace.parts import name_below
+from zlb.workspace.sharing import may_be_shared
 
 assert sys.platform == "linux"
 
@@ -57,7 +57,7 @@ def _can_mount(path: str, entry: FileEntry, rules: ManifestRules) -> bool:
     """
     if not os.path.isfile(path):
         return entry.is_directory
-    has_originals = identify_directory(rules.root) == rules.inode != 0
+    has_originals = may_be_shared(rules.root, rules.inode)
     return bool(entry.blob) and not has_originals and sign_copy(os.stat(path)) != entry.signature
 
 

@@ -32,7 +32,7 @@ from zlb.workspace.directory.mentions import (
 from zlb.workspace.directory.project_copy import ProjectCopy
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.moved_in.watch import Naming
-from zlb.workspace.outside_paths import SYSTEM_DIRECTORIES, advise_on_own_path
+from zlb.workspace.outside_paths import SYSTEM_DIRECTORIES, advise_on_own_path, is_peer_path
 from zlb.workspace.path_facts import Access, PathFact, summarize_contents
 
 Use = Literal["probe", "read", "update", "replace", "pass"]
@@ -293,6 +293,8 @@ class PathObserver:
             return False
         if self._is_temporary(path) or self._is_in_copy(path):
             return False
+        if is_peer_path(path, self._project.rules.peer_paths):
+            return self._project.parts.name_of(path) is not None  # the project may lie in a peer path
         return not self._project.find_original(path).startswith(self._scratch)
 
     def _find_meant_path(self, path: str) -> str:

@@ -30,6 +30,7 @@ from zlb.workspace.notices import result_format
 
 if TYPE_CHECKING:
     from zlb.drivers.system.peak_memory import PeakMeter
+    from zlb.workspace.manifest import ManifestRules
     from zlb.workspace.moved_in.watch import MoveWatch
     from zlb.workspace.project_paths import Data, ProjectPaths
 
@@ -51,6 +52,7 @@ class ProjectView(Protocol):
     """The worker's copy of a project. `ProjectCopy` implements it."""
 
     paths: ProjectPaths
+    rules: ManifestRules
 
     def unshare(self, path: str, is_written: bool) -> None:
         """Give the call a file of its own, if `path` leads to a hard link that other workers use too."""

@@ -11,6 +11,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.directories import default_state_dir
 from zlb.pickled_names import keep_name
 from zlb.workspace import CONDA_VARIABLE, INCLUDE_VARIABLE, PROJECT_VARIABLE
+from zlb.workspace.outside_paths import read_peer_paths
 from zlb.workspace.parts import ProjectParts, name_below, name_from
 
 NO_VOLUNTEERS = "volunteers would see all of its files, and could change or delete them"
@@ -37,10 +38,13 @@ class Project:
             those in `$ZLB_INCLUDE`. Calls reach them by the same paths as your program. They must exist.
         conda: Whether the active conda or pixi environment follows, with its Python and its programs
             (docs/guides/conda.md). The default is whether `$ZLB_CONDA` is 1.
+        peer_path: Outside directories and files of which each machine has its own, such as `["/scratch"]`, in addition
+            to those in `$ZLB_PEER_PATH`. Calls use the peer's without a warning. They need not exist here.
     """
 
     _included: Mapping[str, str] = {}  # for the pickles of release 0.6.0
     _conda = ""
+    _peer_paths: tuple[str, ...] = ()
     _inactive_conda: tuple[str, ...] = ()
 
     def __init__(
@@ -49,6 +53,7 @@ class Project:
         ignore: Callable[[str], bool] | None = None,
         include: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] = (),
         conda: bool | None = None,
+        peer_path: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] = (),
     ) -> None:
         if ignore is not None and not callable(ignore):
             raise TypeError(f"ignore must be a function, not {ignore!r:.40}: patterns belong in .zlbignore")
@@ -67,6 +72,8 @@ class Project:
         for real in self._included.values():
             if name_below(real, self.root):
                 self._widen(real)
+        if peer_paths := read_peer_paths(peer_path):  # otherwise its pickle stays as checkpoints know it
+            self._peer_paths = peer_paths
 
     def _widen(self, root: str) -> None:
         """An included directory that contains the root takes its place. `ignore` gets the same names as before."""
@@ -89,6 +96,8 @@ class Project:
             arguments.append(f"include={list(self._included.values())!r}")
         if self._conda:
             arguments.append("conda=True")
+        if self._peer_paths:
+            arguments.append(f"peer_path={list(self._peer_paths)!r}")
         return f"zlb.Project({', '.join(arguments)})"
 
 
@@ -160,6 +169,10 @@ def _find_obstacle(path: str) -> str:
 def list_included(project: Project) -> Mapping[str, str]:
     """Return the real path of all that was included, also inside the root, by the absolute path that was given."""
     return project._included
+
+
+def list_peer_paths(project: Project) -> tuple[str, ...]:
+    return project._peer_paths
 
 
 def find_parts(project: Project) -> ProjectParts:

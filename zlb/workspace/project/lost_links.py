@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from zlb.core import humanize
 from zlb.workspace.inputs.input_files import File
-from zlb.workspace.outside_paths import advise_including, is_users_path
+from zlb.workspace.outside_paths import PathClassifier, PathKind, advise_including
 from zlb.workspace.parts import name_below
 from zlb.workspace.project.scan import Omission, ProjectScan
 from zlb.workspace.warned import warn_on_stderr
@@ -15,13 +15,16 @@ from zlb.workspace.warned import warn_on_stderr
 WARNINGS_MAX = 3
 
 
-def report_lost_links(scan: ProjectScan, added: Sequence[File], for_commands: bool) -> None:
+def report_lost_links(
+    scan: ProjectScan, added: Sequence[File], for_commands: bool, peer_paths: Sequence[str]
+) -> None:
     """Name one link for each option that is needed. All items also get the files `added`."""
+    paths = PathClassifier(None, peer_paths)
     warnings: dict[str, str] = {}
     for name in sorted(filter(scan.parts.has, scan.links)):
         link = os.path.relpath(scan.parts.locate(name))
         lost, where = _find_lost(scan, link)
-        if not lost or _is_added(link, added) or not is_users_path(lost):
+        if not lost or _is_added(link, added) or paths.locate(lost) is not PathKind.DATA:
             continue
         advice = advise_including(lost, for_commands, earlier=scan.parts.paths[1:], root=scan.root)
         warnings.setdefault(

@@ -1,7 +1,7 @@
 """On the user's machine: warns if a call would have found or left something else here than on its worker.
 
 The facts arrive after the call has ended. On a shared disk, other calls or the program may have changed the path since,
-so a difference does not count if the directory has the same inode number here and has changed since the access.
+so a difference does not count if the directory may be shared and the path has changed since the access.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from zlb.core import humanize
 from zlb.core.limits import OUTSIDE_WARNINGS_MAX
 from zlb.store.versions import sign_copy
 from zlb.workspace.outside_paths import (
+    advise_declaring,
     advise_including,
     advise_on_own_path,
     choose_include,
@@ -25,12 +26,11 @@ from zlb.workspace.outside_paths import (
 from zlb.workspace.parts import ProjectParts
 from zlb.workspace.path_facts import PathFact, summarize_contents
 from zlb.workspace.project_paths import is_within
+from zlb.workspace.sharing import ROOT_INODES, may_be_shared
 from zlb.workspace.warned import warn_on_stderr
 
 CLOCK_SLACK_NS = 2_000_000_000
 """For the clocks of a worker and its file server, and for coarse file times."""
-ROOT_INODES = frozenset((1, 2, 128, 256))
-"""Those of the top directory of every tmpfs, ext4, XFS and Btrfs file system."""
 _EFFECTS = {
     "missed": "a {item} on {machine} did not find {path}, which exists here",
     "read": "a {item} on {machine} has read {path}, which has other contents here",
@@ -80,6 +80,16 @@ class PathComparison:
         elif is_users_path(path):
             self._advise(path, effect)
 
+    def find_missed(self, word: str) -> str:
+        """Return the user's path that an encoded fact shows to be missing elsewhere; nothing if there is none."""
+        fact = _decode(word)
+        if fact is None or fact.is_same_machine:
+            return ""
+        path = self._find_here(fact)
+        if is_users_path(path) and _differs(fact, path):
+            return path
+        return ""
+
     def _find_here(self, fact: PathFact) -> str:
         """A path in the worker's home was spelt with `~`, unless this machine has that directory too."""
         if fact.access == "program":
@@ -107,7 +117,8 @@ class PathComparison:
         self._covered.append(include)
         if is_temporary(path) and not self._for_commands:
             advice = f"if it comes from tempfile, pass dir='.' there; otherwise {advice}"
-        self._warn(f"outside {include}", effect, f". It is outside the project: {advice}")
+        own = f"if each machine has its own, {advise_declaring([include], self._for_commands)}"
+        self._warn(f"outside {include}", effect, f". It is outside the project ({own}): {advice}")
 
     def _warn(self, topic: str, effect: str, ending: str) -> None:
         if topic not in self._topics:
@@ -144,21 +155,25 @@ def _differs(fact: PathFact, path: str) -> bool:
         if fact.access == "read" and summarize_contents(path, status) == fact.contents:
             return False
     except OSError:
-        return fact.access == "written" and not _has_changed_on_shared_disk(fact, path, os.path.dirname(path))
+        return fact.access == "written" and not _is_explained_by_later_change(
+            fact, path, os.path.dirname(path)
+        )
     # Some network file systems give each client its own inode numbers.
     if fact.access == "written" and sign_copy(status) == (fact.contents, fact.time_ns):
         return False
-    return not _has_changed_on_shared_disk(fact, path, path)
+    return not _is_explained_by_later_change(fact, path, path)
 
 
-def _has_changed_on_shared_disk(fact: PathFact, path: str, changed: str) -> bool:
+def _is_explained_by_later_change(fact: PathFact, path: str, changed: str) -> bool:
     """`changed` is the fact's `path` on this machine, or its directory."""
     directory = os.path.normpath(os.path.join(path, *[os.pardir] * fact.depth))
-    try:
-        is_same = os.stat(directory).st_ino == fact.inode
-        has_changed = os.stat(changed).st_ctime_ns >= fact.time_ns - CLOCK_SLACK_NS
-    except OSError:
+    if not may_be_shared(directory, fact.inode):
         return False
     # `/tmp`, and a disk such as `/data`, have the same inode number on many machines.
     is_distinctive = is_users_path(directory) and fact.inode not in ROOT_INODES
-    return is_same and has_changed and (fact.is_same_machine or is_distinctive)
+    if not (fact.is_same_machine or is_distinctive):
+        return False
+    try:
+        return os.stat(changed).st_ctime_ns >= fact.time_ns - CLOCK_SLACK_NS
+    except OSError:
+        return False

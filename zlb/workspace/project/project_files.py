@@ -19,6 +19,7 @@ from zlb.workspace import OVERLAY_VARIABLE
 from zlb.workspace.inputs.input_files import CommonFiles, FileSnapshot, locate_file
 from zlb.workspace.manifest import ManifestRules
 from zlb.workspace.open_databases import INDEX_SUFFIX, name_database
+from zlb.workspace.outside_paths import spell_peer_paths
 from zlb.workspace.parts import name_below, name_from
 from zlb.workspace.project.added_files import place_added
 from zlb.workspace.project.definition import (
@@ -29,6 +30,7 @@ from zlb.workspace.project.definition import (
     list_aliases,
     list_conda_prefixes,
     list_included,
+    list_peer_paths,
 )
 from zlb.workspace.project.delivery_gate import gate
 from zlb.workspace.project.description import summarize
@@ -76,6 +78,7 @@ class ProjectFiles(CommonFiles):
             for path, real in list_included(project).items()
         ]
         """Absolute, but through the links that the user has named. Remedies repeat these."""
+        self.peer_paths = list_peer_paths(project)
         self.is_mirrored = bool(self.included)
         """Whether items reach the parts by all their spellings, including `~`."""
         self.service = ""
@@ -214,6 +217,7 @@ class ProjectFiles(CommonFiles):
             home=self.home,
             service=self.service,
             completes_moves=True,
+            peer_paths=spell_peer_paths(self.peer_paths),
         )
         if self.is_mirrored:
             links = [self.parts.locate(name) for name in scan.links if not self.parts.has(name)]
@@ -226,10 +230,14 @@ class ProjectFiles(CommonFiles):
     def _announce(self, scan: ProjectScan) -> None:
         if not self.is_quiet:
             inform_once(f"project {self.root}", summarize(scan))
+        for path in filter(self.parts.contains, self.peer_paths):
+            warn_once(
+                f"peer path {path}", f"the peer path {path} has no effect, because it belongs to the project"
+            )
         if scan.links:
             from zlb.workspace.project.lost_links import report_lost_links
 
-            report_lost_links(scan, self.files, self.is_for_commands)
+            report_lost_links(scan, self.files, self.is_for_commands, self.peer_paths)
 
 
 def _find_home(paths: Sequence[str]) -> str:

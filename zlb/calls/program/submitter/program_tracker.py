@@ -7,6 +7,7 @@ import pickle
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from operator import getitem, methodcaller
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, cast
@@ -42,7 +43,6 @@ from zlb.drivers.system.workers.child import identify_machine
 from zlb.private_interfaces import FUNCTION_MARK
 from zlb.store.blobs import Blob, intern
 from zlb.wire.call_batches import RunSetup
-from zlb.workspace.directory.left_files import identify_directory
 from zlb.workspace.inputs.input_files import CommonFiles, collect_files
 from zlb.workspace.path_facts import ADDRESS_SUFFIX, COMMANDS_ADDRESS
 from zlb.workspace.warned import warn_once
@@ -208,7 +208,12 @@ class ProgramTracker:
             return {}
         script = getattr(sys.modules["__main__"], "__file__", None) or ""
         paths = filter(os.path.isabs, (directory, os.path.dirname(script)))
-        return {path: identify_directory(path) for path in paths if not is_installed(path)}
+        inodes = {}
+        for path in paths:
+            with suppress(OSError):  # it was deleted
+                if not is_installed(path):
+                    inodes[path] = os.stat(path).st_ino
+        return inodes
 
     def check_late_imports(self, checks_all: bool) -> None:
         """Have the next `capture` replace workers whose modules are outdated. See `LateImports`."""

@@ -1,0 +1,144 @@
+"""Decides whether a directory of this machine is the very one that another machine has described.
+
+An equal path says nothing, and an inode number little: the roots of two fresh disks have the same one, while sshfs
+gives each client its own. So the submitter leaves a token, an empty directory with a random name, and workers look for
+it (`sharing_tokens.py`). Where none can be left, the inode number and the exact change time are the proof, because
+copying preserves neither.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from zlb.core.limits import FILE_CLOCK_SKEW_NS
+
+TOKEN_PREFIX = ".zlb-run-"
+ROOT_INODES = frozenset((1, 2, 128, 256))
+"""Those of the top directory of every tmpfs, ext4, XFS and Btrfs file system."""
+
+
+class Sharing(Enum):
+    """The answer of `judge_sharing`."""
+
+    SHARED = auto()
+    SEPARATE = auto()
+    UNPROVED = auto()
+    """No token can tell. The inode number is the same, and a later write may explain the other change time."""
+
+
+class Evidence(NamedTuple):
+    """What one machine says about its directory. It travels as a plain tuple, so fields may only be appended."""
+
+    inode: int
+    changed_ns: int = 0
+    read_ns: int = 0
+    """When those two were read. Both times are 0 if only the inode number is known."""
+    token: str = ""
+    token_depth: int = 0
+    """How many levels above the directory the token was left, on the same mount. It may have moved further up."""
+    names: tuple[str, ...] = ()
+    """Of the directory and its parents, the innermost first."""
+    witness: tuple[str, int, int] | None = None
+    """For the root of a disk without a token: the name, inode number and change time of an entry."""
+    is_read_only: bool = False
+    """Whether no item can change it."""
+
+    @classmethod
+    def from_fields(cls, fields: tuple[Any, ...]) -> Evidence:
+        return cls(*fields[: len(cls._fields)])
+
+
+def judge_sharing(directory: str, evidence: Evidence) -> Sharing:
+    try:
+        if evidence.token:
+            verdict = _look_for_token(directory, evidence)
+            if verdict is not Sharing.UNPROVED:
+                return verdict
+        return _compare_status(directory, evidence)
+    except OSError:  # this machine lacks it
+        return Sharing.SEPARATE
+
+
+def may_be_shared(directory: str, inode: int) -> bool:
+    """For Python calls, whose paths have no token because they are not known beforehand."""
+    return judge_sharing(directory, Evidence(inode)) is not Sharing.SEPARATE
+
+
+def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
+    if not evidence.token_depth and os.path.isdir(os.path.join(directory, evidence.token)):
+        return Sharing.SHARED
+    directory = os.path.realpath(directory)
+    folder = directory
+    depth = 0
+    for name in evidence.names:
+        if os.path.basename(folder) != name or is_mount_point(folder):
+            break
+        folder = os.path.dirname(folder)
+        depth += 1
+        if os.path.isdir(os.path.join(folder, evidence.token)):
+            return Sharing.SHARED
+    if depth < evidence.token_depth:  # this machine may mount the directory without the token's
+        return Sharing.UNPROVED
+    # A spare shows only that the repository is shared. Another directory may be mounted in it.
+    if os.stat(directory).st_ino != evidence.inode:
+        return Sharing.SEPARATE
+    if any(map(os.path.isdir, list_places(os.path.join(directory, evidence.token)))):
+        return Sharing.SHARED
+    return Sharing.SEPARATE
+
+
+def _compare_status(directory: str, evidence: Evidence) -> Sharing:
+    with suppress(PermissionError):
+        os.scandir(directory).close()  # NFS refreshes its cached attributes on opening
+    status = os.stat(directory)
+    if status.st_ino != evidence.inode:
+        return Sharing.SEPARATE
+    if status.st_ctime_ns == evidence.changed_ns:
+        return Sharing.SHARED
+    if evidence.witness:
+        if read_witness(directory, evidence.witness[0]) == evidence.witness:
+            return Sharing.SHARED
+        return Sharing.SEPARATE
+    if status.st_ctime_ns > max(evidence.changed_ns, evidence.read_ns - FILE_CLOCK_SKEW_NS):
+        return Sharing.UNPROVED
+    return Sharing.SEPARATE
+
+
+def read_witness(directory: str, name: str) -> tuple[str, int, int]:
+    status = os.lstat(os.path.join(directory, name))
+    return name, status.st_ino, status.st_ctime_ns
+
+
+def is_mount_point(directory: str) -> bool:
+    """Unlike `os.path.ismount`, this also knows Linux's bind mounts within one disk."""
+    if os.path.ismount(directory):
+        return True
+    try:
+        return _read_mount_id(directory) != _read_mount_id(os.path.dirname(directory))
+    except OSError:  # it does not exist, or this is not Linux
+        return False
+
+
+def _read_mount_id(directory: str) -> list[bytes]:
+    descriptor = os.open(directory, getattr(os, "O_PATH", os.O_RDONLY))
+    try:
+        with open(f"/proc/self/fdinfo/{descriptor}", "rb") as lines:
+            return [line for line in lines if line.startswith(b"mnt_id")]
+    finally:
+        os.close(descriptor)
+
+
+def list_places(token: str) -> list[str]:
+    """Return the path of a token, and in a git repository that of a spare, which `git clean -d` does not remove."""
+    from pathlib import Path
+
+    for directory in Path(token).parents:
+        git = directory / ".git"
+        with suppress(OSError):  # only in a worktree or submodule is it a file, which names the directory
+            git = directory / os.fsdecode(git.read_bytes().removeprefix(b"gitdir:").strip())
+        if os.path.isdir(git):
+            return [token, os.path.join(git, os.path.basename(token))]
+    return [token]

@@ -1,0 +1,165 @@
+"""In the submitter: leaves the tokens of `sharing.py` in the user's directories, and removes them again.
+
+git and `find -type f` do not report an empty directory, but `ls -A` and `tar` do. So if a command names a whole
+directory, the token lies beside that one instead of in it.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+from functools import lru_cache
+from itertools import islice
+from pathlib import PurePath
+
+from zlb.core.limits import COMPARED_ENTRIES_MAX, SHARING_TOKENS_MAX
+from zlb.workspace.outside_paths import is_empty_directory, is_system_path
+from zlb.workspace.project_paths import is_within
+from zlb.workspace.sharing import (
+    ROOT_INODES,
+    TOKEN_PREFIX,
+    Evidence,
+    is_mount_point,
+    list_places,
+    read_witness,
+)
+
+_CLEANER = 'while IFS= read -r path; do set -- "$@" "$path"; done; command -p rmdir "$@"'
+
+
+class SharingTokens:
+    """The tokens of one run. Call `remove` when no peer needs them any more; any thread may do that.
+
+    They also go if this process is killed, unless they `outlive_us`, as those of a detached job do.
+    """
+
+    def __init__(self, outlive_us: bool = False) -> None:
+        self.paths: list[str] = []
+        self._needs_cleaner = sys.platform != "win32" and not outlive_us
+        self._cleaner: subprocess.Popen[bytes] | None = None
+        self._named: set[str] = set()
+        """The directories that commands name as a whole."""
+        self._lock = threading.RLock()
+        self._is_closed = False
+        self._describe_cached = lru_cache(SHARING_TOKENS_MAX)(self._describe)
+
+    def describe(self, directory: str, is_named: bool = False) -> Evidence:
+        """Return the evidence for a real path. With `is_named`, a command may list it. Raise `OSError`."""
+        with self._lock:
+            if is_named and directory not in self._named:
+                self._named.add(directory)
+                self._move_out_of(directory)
+            return self._describe_cached(directory)
+
+    def _describe(self, directory: str) -> Evidence:
+        token = ""
+        if holder := self._choose_holder(directory):
+            token = self._leave(holder)
+        if not token and is_empty_directory(directory):  # it is for outputs, and can have no witness
+            token = self._leave(directory)
+        status = os.stat(directory)
+        evidence = Evidence(status.st_ino, status.st_ctime_ns, time.time_ns())
+        evidence = evidence._replace(is_read_only=not os.access(directory, os.W_OK))
+        if token:
+            names = PurePath(directory).parts
+            depth = len(names) - len(PurePath(token).parent.parts)
+            return evidence._replace(token=os.path.basename(token), token_depth=depth, names=names[::-1])
+        if status.st_ino in ROOT_INODES:
+            return evidence._replace(witness=_choose_witness(directory))
+        return evidence
+
+    def _choose_holder(self, directory: str) -> str:
+        """Return the directory or parent that gets the token; nothing if none can."""
+        way = [directory, *map(str, PurePath(directory).parents)]
+        depth = 0
+        for height, folder in enumerate(way):
+            if folder in self._named:
+                depth = height + 1
+        if len(self.paths) >= SHARING_TOKENS_MAX:  # a common parent serves the rest
+            while depth < len(way) and not any(is_within(token, way[depth]) for token in self.paths):
+                depth += 1
+        is_top = depth >= len(way) - 1
+        if is_top or is_system_path(way[depth]) or any(map(is_mount_point, way[:depth])):
+            return ""
+        return way[depth]
+
+    def _leave(self, holder: str) -> str:
+        """Return the path of a token in this directory; nothing if it is read-only."""
+        for token in self.paths:
+            if os.path.dirname(token) == holder:
+                return token
+        if self._is_closed or not os.access(holder, os.W_OK):
+            return ""
+        token = self.create(holder)
+        return token if token in self.paths else ""
+
+    def create(self, holder: str) -> str:
+        """Return the path of a new token, which exists unless the directory is read-only."""
+        token = os.path.join(holder, TOKEN_PREFIX + os.urandom(16).hex())
+        with suppress(OSError):
+            for path in list_places(token):
+                self._tell_cleaner(path)
+                os.mkdir(path)
+        if os.path.isdir(token):
+            self.paths.append(token)
+        return token
+
+    def _move_out_of(self, directory: str) -> None:
+        """Earlier items may still need these tokens, and find them in any parent."""
+        for token in [token for token in self.paths if is_within(token, directory)]:
+            self._describe_cached.cache_clear()
+            self.paths.remove(token)
+            if holder := self._choose_holder(os.path.dirname(token)):
+                moved = os.path.join(holder, os.path.basename(token))
+                with suppress(OSError):  # the parent is read-only, so they take the directory for a replica
+                    self._tell_cleaner(moved)
+                    os.mkdir(moved)
+                    self.paths.append(moved)
+            remove_token(token)
+
+    def _tell_cleaner(self, path: str) -> None:
+        """The cleaner is a shell that acts when its pipe closes. It reads one path from each line."""
+        if not self._needs_cleaner or "\n" in path:
+            return
+        if self._cleaner is None:
+            self._cleaner = subprocess.Popen(
+                ["/bin/sh", "-c", _CLEANER],
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
+        assert self._cleaner.stdin is not None
+        self._cleaner.stdin.write(os.fsencode(path) + b"\n")
+
+    def remove(self) -> None:
+        with self._lock:
+            self._is_closed = True
+            while self.paths:
+                remove_token(self.paths.pop())
+            if self._cleaner is not None:
+                self._cleaner.communicate()
+                self._cleaner = None
+
+
+def remove_token(token: str) -> None:
+    for path in list_places(token):
+        with suppress(OSError):  # it was never created, or somebody has removed it
+            os.rmdir(path)
+
+
+def _choose_witness(directory: str) -> tuple[str, int, int] | None:
+    """The entry that has not changed for longest is the least likely to change during the run."""
+    witnesses = []
+    with (
+        suppress(OSError),
+        os.scandir(directory) as entries,
+    ):  # it cannot be listed, or an entry has just gone
+        for entry in islice(entries, COMPARED_ENTRIES_MAX):
+            witnesses.append(read_witness(directory, entry.name))  # noqa: PERF401
+    return min(witnesses, key=lambda witness: witness[2], default=None)
