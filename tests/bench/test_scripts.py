@@ -21,6 +21,7 @@ NO_BENCHMARKS = {
     "history",
     "http_suites",
     "lab",
+    "outside_paths",
     "pipeline",
     "project",
     "sklearn_search",

@@ -195,12 +195,6 @@ def test_an_output_beside_a_replica_is_noticed(top):
         write_index()
 
 
-def test_an_empty_directory_has_no_replica(top):
-    (top / "raw/a.txt").unlink()
-    replica = copy_tree(top / "raw", top / "peer/raw")
-    assert "is not shared" in check(find("cp {} $RAW"), RAW=str(replica))
-
-
 def test_any_build_of_a_compiled_program_qualifies(top):
     shutil.copy(shutil.which("true"), top / "raw/tool")
     shutil.copy(shutil.which("false"), top / "out/tool")

@@ -91,6 +91,8 @@ class Oracle(Player):
             reasons += ("several items have written the same lines",)
         if self.scenario.may_miss_path:
             reasons += ("--include |include=",)
+        if self.work.own_path == "hidden":
+            reasons += (r"\.settings differs from yours",)
         if self.scenario.may_miss_program:
             reasons += (r"\bshout\b",)
         return reasons

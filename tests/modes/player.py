@@ -10,7 +10,7 @@ from tests.modes.machines import Lab
 from tests.modes.outcomes import Outcome, read_files, read_other_entries
 from tests.modes.private_packages import create_environment, create_index
 from tests.modes.scenario import Scenario
-from tests.modes.surroundings import IN_HOME, SHOUT
+from tests.modes.surroundings import IN_HOME, OWN_FILES, SHOUT
 
 RIVAL_ITEMS = [f"rival{number}" for number in range(12)]
 """Those of the job that runs at the same time."""
@@ -72,6 +72,8 @@ class Player:
             self.lab.write(self.raw / name, text)
         if self.work.outside == "link":
             self.lab.shell(f"ln -s ../raw {self.lab.project}/linked")
+        if self.work.own_path:
+            self._create_own_paths()
         if not self.work.lacking:
             return
         self.lab.write(self.lab.control / "needs-shout", "")
@@ -82,6 +84,12 @@ class Player:
         for home in (self.lab.home, *desks[lacking:]):
             self.lab.write(home / "bin/shout", SHOUT)
             self.lab.shell(f"chmod +x {home}/bin/shout")
+
+    def _create_own_paths(self) -> None:
+        for home in {self.lab.home, *(peer.machine.home for peer in self.lab.peers)}:
+            self.lab.shell(f"rm -rf {home}/scratch; mkdir {home}/scratch")
+            for name in OWN_FILES:
+                self.lab.write(home / name, f"{home.name}\n")
 
     def _activate_private_package(self) -> None:
         """Its text varies, so that what a peer has cached for an earlier seed is a namesake too."""

@@ -13,7 +13,7 @@ from tests.modes.choices import choice, flag
 from tests.modes.commands import Commands
 from tests.modes.maps import Map
 from tests.modes.private_packages import PACKAGES
-from tests.modes.surroundings import RAW_FILES, SPELLINGS, USES
+from tests.modes.surroundings import OWN_PATH_IN_PYTHON, OWN_PATHS, RAW_FILES, SPELLINGS, USES
 from tests.modes.work import Body
 
 ENTRIES = (
@@ -74,6 +74,7 @@ class InProject:
     outside_use: str = choice(*USES, rate=0.85)
     include: str = choice("option", "variable", "one file", "forgotten", rate=0.5)
     """How the directory `raw`, and that of the items if it is outside, become parts of the project."""
+    own_path: str = choice("", *OWN_PATHS, rate=0.3)
     package: str = choice("", *PACKAGES, rate=0.3)
     """What items import from a virtual environment that only the laptop has."""
     printed_include: str = ""
@@ -112,7 +113,12 @@ class InProject:
     def suits_release_0_6(self) -> bool:
         return not (self.list_includes() or self.package) and super().suits_release_0_6()
 
+    def suits_release_0_7(self) -> bool:
+        return not self.own_path and super().suits_release_0_7()
+
     def _fits_outside(self) -> bool:
+        if self.own_path and (self.outside or self.forgets_include):
+            return False
         if self.forgets_include and self.has_outside_items:
             is_only_read = self.body.writes == "nothing" and not self.sends_items
             if self.outside or self.folder == "one name" or not is_only_read:
@@ -146,6 +152,8 @@ class InProject:
             variables["ZLB_OVERLAY"] = "0"
         if self.include == "variable":
             variables["ZLB_INCLUDE"] = ":".join(self.list_includes())
+        if self.own_path == "declared" and self.by_variable:
+            variables["ZLB_PEER_PATH"] = "~/own-data"
         return variables
 
     def list_files(self, disk: Path) -> dict[str, str]:
@@ -194,6 +202,8 @@ class ProjectCommands(InProject, Commands):
         return COMMAND_BODIES[self.body_name]
 
     def make_outside_step(self) -> str:
+        if self.own_path and self.edition != "draft":
+            return OWN_PATHS[self.own_path]
         if not self.outside or self.edition == "draft":
             return ""
         if self.outside_use == "make":
@@ -211,6 +221,8 @@ class ProjectCommands(InProject, Commands):
         if self.outside_use == "make":
             recipe = self._spell_use().replace("DISK", str(disk)).replace("$", "$$")
             programs["outer.mk"] = f"all:\n\t{recipe}\n"
+        if self.own_path == "hidden":
+            programs["settings.sh"] = "cat ~/.settings | wc -l\n"
         return programs
 
     def _list_options(self) -> list[str]:
@@ -219,6 +231,8 @@ class ProjectCommands(InProject, Commands):
             options += ["--include", path]
         if self.by_variable:
             return options
+        if self.own_path == "declared":
+            options += ["--peer-path", "~/own-data"]
         return ["--project" if self.root == "." else f"--project={self.root}", *options]
 
 
@@ -237,11 +251,15 @@ class ProjectMap(InProject, Map):
         return MAP_BODIES[self.body_name]
 
     def is_valid(self) -> bool:
+        if self.own_path not in ("", "declared"):
+            return False  # the other rules are for commands
         if self.checks_copy and self.pool_method == "apply_async":
             return False  # each call gets the project as it is at its own submission
         return super().is_valid()
 
     def make_outside_step(self) -> str:
+        if self.own_path:
+            return OWN_PATH_IN_PYTHON
         if not self.outside:
             return ""
         raw = f"Path(os.path.expandvars({SPELLINGS[self.outside]!r})).expanduser()"
@@ -249,7 +267,13 @@ class ProjectMap(InProject, Map):
 
     def list_grid_arguments(self) -> list[str]:
         arguments = super().list_grid_arguments()
-        if includes := self.list_typed_includes():
+        includes = self.list_typed_includes()
+        if self.own_path and not self.by_variable:
+            return [
+                *arguments,
+                f"project=zlb.Project({self.root!r}, include={includes!r}, peer_path='~/own-data')",
+            ]
+        if includes:
             return [*arguments, f"project=zlb.Project({self.root!r}, include={includes!r})"]
         if self.by_variable:
             return arguments

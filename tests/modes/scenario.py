@@ -100,6 +100,8 @@ class Scenario:
     @property
     def may_miss_path(self) -> bool:
         """Whether an outside path may lead elsewhere than at home. An absolute one on a shared disk does not."""
+        if self.work.own_path in ("cache", "empty"):  # a killed item may leave a file in the empty directory
+            return self.has_desks
         is_absolute = self.work.outside == "absolute" or self.work.folder == "absolute elsewhere"
         is_shared = self.mode.peer == "shared" or not self.has_desks
         return self.work.forgets_include and not (is_absolute and is_shared)

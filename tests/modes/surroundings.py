@@ -43,6 +43,17 @@ USES = {
 RAW_FILES = {"table": "one\ntwo\n", "tool.sh": "echo tool\n"}
 """There is also a `KEY.old` for each item."""
 
+OWN_PATHS = {
+    "declared": "cat ~/own-data/table | wc -l; echo {#} > ~/own-data/left",
+    "hidden": "bash settings.sh",
+    "empty": 'part=$(mktemp -p ~/scratch) && rm "$part" && echo used',
+    "cache": "cat ~/.cache/model/table | wc -l",
+}
+"""Uses of what each machine has in its own home. They give the same result with any machine's."""
+OWN_FILES = "own-data/table", ".settings", ".cache/model/table"
+"""Each has one line, which differs between machines."""
+OWN_PATH_IN_PYTHON = "value = value, Path('~/own-data/left').expanduser().write_text('new')"
+
 SHOUT = '#!/bin/sh\necho "$1!"\n'
 SHOUT_CALLS = {
     "pipeline": "true | shout {#} | cat",

@@ -157,6 +157,10 @@ RARE_SCENARIOS = {
         "mode": "far-keeper",
         "project commands": {"count": 2, "outside": "tilde", "outside_use": "replace"},
     },
+    "a detached command borrows the keeper's cache": {
+        "mode": "far-keeper",
+        "project commands": {"count": 2, "own_path": "cache"},
+    },
     "a Makefile names an included path": {
         "mode": "far-peer",
         "project commands": {"count": 2, "outside": "absolute", "outside_use": "make", "copy": "portable"},

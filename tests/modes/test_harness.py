@@ -21,7 +21,7 @@ from tests.modes.private_packages import PACKAGES
 from tests.modes.projects import CHANGES
 from tests.modes.scenario import KINDS, PROJECT_KINDS, Fault, Morning, Scenario
 from tests.modes.searches import Search, draw_search, list_hits
-from tests.modes.surroundings import SPELLINGS, USES
+from tests.modes.surroundings import OWN_PATHS, SPELLINGS, USES
 from tests.modes.work import THRESHOLDS
 from zlb.core import limits
 
@@ -71,6 +71,7 @@ def test_projects_are_drawn_in_all_modes_with_both_copies_and_kills_during_deliv
     assert {one.work.entry_change for one in scenarios} == {"", *CHANGES}
     outside = {(one.work.outside, one.work.forgets_include) for one in scenarios}
     assert outside == set(product(["", *SPELLINGS], [False, True]))
+    assert {one.work.own_path for one in scenarios} == {"", *OWN_PATHS}
     assert {one.work.outside_use for one in scenarios} == set(USES)
     assert {one.work.package for one in scenarios if one.has_desks} == {"", *PACKAGES}
     assert {one.work.lacking for one in scenarios} >= {"one peer", "all peers"}

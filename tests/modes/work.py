@@ -66,6 +66,7 @@ class Work:
 
     has_project = False
     outside = ""
+    own_path = ""
     package = ""
     forgets_include = False
 

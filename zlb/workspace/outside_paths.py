@@ -1,7 +1,7 @@
 """Classifies the paths that items use, and words the options that change a path's class.
 
 `PathKind` has the rows of the table in docs/reference/outside-paths.md. One row is missing, because its answer differs
-between machines: a worker asks `sharing.py` first, and needs the last three kinds only for a path that it does not share.
+between machines: a worker asks `sharing.py` first, and needs the last three kinds only for an unshared path.
 """
 
 from __future__ import annotations

@@ -37,6 +37,8 @@ class Evidence(NamedTuple):
     read_ns: int = 0
     """When those two were read. Both times are 0 if only the inode number is known."""
     token: str = ""
+    token_ns: int = 0
+    """Its change time, if that is known."""
     token_depth: int = 0
     """How many levels above the directory the token was left, on the same mount. It may have moved further up."""
     names: tuple[str, ...] = ()
@@ -68,7 +70,7 @@ def may_be_shared(directory: str, inode: int) -> bool:
 
 
 def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
-    if not evidence.token_depth and os.path.isdir(os.path.join(directory, evidence.token)):
+    if not evidence.token_depth and _has_token(directory, directory, evidence):
         return Sharing.SHARED
     directory = os.path.realpath(directory)
     folder = directory
@@ -78,7 +80,7 @@ def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
             break
         folder = os.path.dirname(folder)
         depth += 1
-        if os.path.isdir(os.path.join(folder, evidence.token)):
+        if _has_token(folder, directory, evidence):
             return Sharing.SHARED
     if depth < evidence.token_depth:  # this machine may mount the directory without the token's
         return Sharing.UNPROVED
@@ -88,6 +90,16 @@ def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
     if any(map(os.path.isdir, list_places(os.path.join(directory, evidence.token)))):
         return Sharing.SHARED
     return Sharing.SEPARATE
+
+
+def _has_token(folder: str, directory: str, evidence: Evidence) -> bool:
+    """A newer token may have come with a copy of the directory, as by rsync. Or it was moved, or made anew."""
+    try:
+        changed_ns = os.stat(os.path.join(folder, evidence.token)).st_ctime_ns
+    except OSError:
+        return False
+    is_newer = 0 < evidence.token_ns < changed_ns
+    return not is_newer or os.stat(directory).st_ino == evidence.inode
 
 
 def _compare_status(directory: str, evidence: Evidence) -> Sharing:

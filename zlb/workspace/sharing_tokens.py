@@ -67,7 +67,12 @@ class SharingTokens:
         if token:
             names = PurePath(directory).parts
             depth = len(names) - len(PurePath(token).parent.parts)
-            return evidence._replace(token=os.path.basename(token), token_depth=depth, names=names[::-1])
+            return evidence._replace(
+                token=os.path.basename(token),
+                token_ns=os.stat(token).st_ctime_ns,
+                token_depth=depth,
+                names=names[::-1],
+            )
         if status.st_ino in ROOT_INODES:
             return evidence._replace(witness=_choose_witness(directory))
         return evidence
@@ -90,7 +95,7 @@ class SharingTokens:
     def _leave(self, holder: str) -> str:
         """Return the path of a token in this directory; nothing if it is read-only."""
         for token in self.paths:
-            if os.path.dirname(token) == holder:
+            if os.path.dirname(token) == holder and os.path.isdir(token):
                 return token
         if self._is_closed or not os.access(holder, os.W_OK):
             return ""

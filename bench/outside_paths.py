@@ -1,0 +1,96 @@
+"""Measures commands that name absolute paths, against release 0.6.0, which did not check such paths.
+
+Each item copies a file of 10 kB with `zlb run --workdir ...`, on a peer with two slots. Start-up is included.
+
+    own      only the peer has the directory
+    shell    the same, in a line that needs a shell
+    shared   both machines see the directory
+    none     the command names no path
+
+It needs root, for the peer's namespaces, and the git history.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+
+import click
+from support import common
+
+from tests.compat.releases import CURRENT, RELEASE_0_6, check_out
+
+LINES = {
+    "own": "cp /mnt/data/{} /mnt/data/{}.out",
+    "shell": "cd; cp /mnt/data/{} /mnt/data/{}.out",
+    "shared": "cp TOP/data/{} TOP/data/{}.out",
+    "none": "true {}",
+}
+ZLB = sys.executable, "-P", "-m", "zlb"
+
+
+@contextmanager
+def start_peer(top: Path, variables: dict[str, str]) -> Iterator[str]:
+    """Yield the endpoint of a peer that has another host name, and also sees `top` as /mnt."""
+    set_up = 'hostname lab; mount --bind "$0" /mnt; exec "$@"'
+    command = ["unshare", "-mu", "sh", "-ec", set_up, str(top), *ZLB, "peer"]
+    command += "--slots", "2", "--nice", "0", "--listen", "tcp://127.0.0.1:*"
+    with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, text=True) as peer:
+        try:
+            assert peer.stdout is not None
+            found = re.search(r"listening on ([^\s,]+)", peer.stdout.readline())
+            if found is None:
+                raise click.ClickException("the peer has not started: this needs root")
+            yield found[1]
+        finally:
+            peer.terminate()
+
+
+def time_run(top: Path, variables: dict[str, str], endpoint: str, part: str, items: int) -> float:
+    for output in top.glob("data/*.out"):
+        output.unlink()
+    line = LINES[part].replace("TOP", str(top))
+    command = [*ZLB, "run", "-q", "--peer", endpoint, "--label", "lab", "--workdir", "...", line, ":::"]
+    command += map(str, range(items))
+    return common.time_call(partial(subprocess.run, command, env=variables, cwd=top / "work", check=True))
+
+
+@click.command(help=__doc__)
+@click.argument("parts", nargs=-1, type=click.Choice(list(LINES)))
+@click.option("--rounds", default=3, show_default=True)
+@click.option("--items", default=2000, show_default=True)
+@click.option("--against", default=RELEASE_0_6, show_default=True, help="The commit to compare with.")
+def main(parts: Sequence[str], rounds: int, items: int, against: str) -> None:
+    found: dict[str, list[dict[str, float]]] = {}
+    with ExitStack() as stack:
+        top = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        (top / "work").mkdir()
+        (top / "data").mkdir()
+        for number in range(items):
+            (top / "data" / str(number)).write_bytes(os.urandom(10_000))
+        runs = {}
+        for release in (against, CURRENT):
+            home = top / release
+            home.mkdir()
+            variables = {"PATH": os.defpath, "HOME": str(home), "PYTHONPATH": str(check_out(release, top))}
+            endpoint = stack.enter_context(start_peer(top, variables))
+            runs[release] = partial(time_run, top, variables, endpoint)
+            runs[release]("shared", 2)  # compiles the modules
+        for part in parts or LINES:
+            for _ in range(rounds):
+                before = runs[against](part, items)
+                now = runs[CURRENT](part, items)
+                figures = {f"seconds, {against}": before, "seconds, now": now, "ratio": now / before}
+                found.setdefault(part, []).append(figures)
+    common.print_figures(found)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,166 @@
+"""Each row of the table of outside paths, for commands on a peer that has its own home."""
+
+import os
+from concurrent.futures import ThreadPoolExecutor, wait
+from pathlib import Path
+
+import pytest
+
+import zlb
+from tests.support.commands import start_machine, zlb_run
+from zlb.calls.exchange.command_errors import CommandNotFound
+from zlb.commands.requirements import EQUAL, ItemNeeds, RequiredPath
+from zlb.commands.worker.requirement_checks import provide_paths
+from zlb.workspace import warned
+
+pytestmark = pytest.mark.slow
+ONLY_PEERS = "--label", "lab0|near0"
+
+
+@pytest.fixture(scope="module")
+def lab_home(tmp_path_factory):
+    (home := tmp_path_factory.mktemp("kinds") / "lab0").mkdir()
+    return home
+
+
+@pytest.fixture(scope="module")
+def lab(lab_home, state_dir, user_files):
+    with start_machine(lab_home, state_dir, user_files) as machine:
+        yield machine
+
+
+@pytest.fixture(autouse=True)
+def home(directory, lab, monkeypatch):
+    (home := directory.parent / "home").mkdir()
+    monkeypatch.setenv("HOME", str(home))
+    monkeypatch.setattr(warned, "_warned", set())
+    yield home
+    assert not list(directory.parent.rglob(".zlb-run-*"))
+
+
+@pytest.fixture
+def write_both(home, lab_home):
+    def write(name, mine="mine\n", theirs="theirs\n"):
+        for path, text in ((home / name, mine), (lab_home / name, theirs)):
+            path.parent.mkdir(parents=True, exist_ok=True)
+            if text is not None:
+                path.write_text(text)
+
+    return write
+
+
+@pytest.fixture
+def run(lab):
+    def run(*words):
+        ended = zlb_run(*lab.option, *words, ":::", "a")
+        assert ended.code == 0, ended.err
+        return ended
+
+    return run
+
+
+@pytest.mark.parametrize("options", [["--project"], []])
+def test_a_peer_path_is_read_and_written_on_the_peer(options, run, write_both, home, lab_home):
+    write_both("own/a")
+    ended = run(*options, "--peer-path", "~/own", "cat ~/own/{} | tee ~/own/out")
+    assert ended.out == (lab_home / "own/out").read_text() == "theirs\n"
+    assert not (home / "own/out").exists() and "/own" not in ended.err
+
+
+def test_the_hint_names_both_options_and_an_include_comes_first(run, write_both, home, monkeypatch):
+    write_both("data/a")
+    ended = run("--project", "cat ~/data/{}")
+    assert f"--peer-path {home}/data" in ended.err and f"--include {home}/data" in ended.err
+    monkeypatch.setenv("ZLB_PEER_PATH", "~/data")
+    assert (ended.out, run("--project", "cat ~/data/{}").out) == ("mine\n", "theirs\n")
+    ended = run("--project", "--include=~/data", "cat ~/data/{}")
+    assert ended.out == "mine\n" and "has no effect" in ended.err
+
+
+def test_a_relative_peer_path_leads_out_of_a_portable_copy(home, monkeypatch):
+    monkeypatch.setenv("ZLB_OVERLAY", "0")
+    ended = zlb_run("--project", "--peer-path=../home", "touch ../home/{}", ":::", "a")
+    assert (home / "a").exists(), ended.err
+
+
+def test_an_empty_peer_path_is_refused():
+    assert zlb_run("--peer-path=", "echo", ":::", "a").code == 2
+
+
+@pytest.mark.parametrize("peer_path", ["~/calls", ()])
+def test_a_call_uses_a_peer_path_without_a_warning(peer_path, lab, write_both, caplog):
+    write_both("calls/a")
+    with zlb.Grid(lab.endpoint, project=zlb.Project(peer_path=peer_path), requirements=[]) as grid:
+        code = "__import__('pathlib').Path('~/calls/a').expanduser().write_text('new')"
+        assert grid.submit(eval, code, {}).result() == 3
+    assert ("peer_path=" in caplog.text) == (not peer_path)
+
+
+def test_only_a_script_reads_the_peers_hidden_file(run, write_both):
+    write_both(".settings")
+    Path("a").touch()
+    Path("job.sh").write_text("cat ~/.settings; mv a b")
+    assert run("--project", "bash job.sh").out == "theirs\n"
+    assert not Path("a").exists()
+    assert run("--project", "cat ~/.settings; :").out == "mine\n"
+
+
+def test_an_empty_directory_serves_until_an_item_leaves_something(run, write_both, home):
+    write_both("scratch/a", None, None)
+    Path("a").write_text("1\n")
+    assert run("--project", "sort -T ~/scratch {}; hostname").out == "1\nlab0\n"
+    run("--project", "cp {} ~/scratch")
+    assert os.listdir(home / "scratch") == ["a"]
+
+
+@pytest.mark.parametrize("is_left", [False, True])
+def test_slots_use_an_empty_directory_together(is_left, home):
+    needs = ItemNeeds((RequiredPath(str(home), str(home), EQUAL, kind="empty"),), "")
+    first, second, third = (provide_paths(needs, {}) for _ in range(3))
+    first.__enter__()
+    second.__enter__()
+    (home / "part").touch()
+    with third:
+        pass  # the file was there before it
+    with ThreadPoolExecutor() as pool:
+        ends = [pool.submit(first.__exit__, None, None, None)]
+        assert not wait(ends, 0.1).done
+        if not is_left:
+            (home / "part").unlink()
+        ends.append(pool.submit(second.__exit__, None, None, None))
+    assert [isinstance(end.exception(), CommandNotFound) for end in ends] == [is_left] * 2
+
+
+def test_the_peers_cache_is_used_only_if_the_item_would_fail(run, write_both):
+    write_both(".cache/model/a")
+    assert run("--project", "cat ~/.cache/model/{}").out == "mine\n"
+    ended = run("--project", *ONLY_PEERS, "cat ~/.cache/model/{}")
+    assert ended.out == "theirs\n" and "the peer's cache" in ended.err
+
+
+@pytest.mark.parametrize(
+    ("code", "mine"),
+    [
+        ("echo new > ~/results/${1}_${1}.txt", None),
+        ("cp job.sh ~/results/a_$1.txt", None),
+        ("rm ~/results/a_a.txt", "theirs\n"),
+    ],
+)
+def test_a_discarded_attempt_spares_the_peers_file(code, mine, run, write_both, home, lab_home):
+    write_both("results/a_a.txt", mine)
+    Path("job.sh").write_text(code)
+    run("--project", "bash job.sh")
+    assert (lab_home / "results/a_a.txt").read_text() == "theirs\n"
+    assert (home / "results/a_a.txt").exists() == (mine is None)
+
+
+def test_an_item_that_has_missed_a_file_moves_while_it_can(run, near, lab, home):
+    (home / "raw").write_text("1\n2\n")
+    Path("a").write_text(f"{home}/raw")
+    line = "cat $(cat {}) | wc -l | tee -a log"
+    assert run("--project", line).out == Path("log").read_text() == "2\n"
+    ended = zlb_run(*lab.option, *near.option, "--project", *ONLY_PEERS, line, ":::", *"aaa")
+    assert ended.out == "2\n" * 3
+    assert "which exists here" in run("--project", *ONLY_PEERS, line).err
+    assert run("--project", "--line-buffer", line).out == "0\n"
+    assert run("--project", "--peer-path", f"{home}/raw", line).out == "0\n"
