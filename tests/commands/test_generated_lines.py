@@ -93,6 +93,8 @@ def read(line, item, project, items_are_commands=False):
         if "{" in str(error) or "placeholder" in str(error):  # the user is told what to write instead
             return
         raise
+    if plan.project:
+        plan.project.freeze()
     run = CommandRun(plan, [(item,)], RunOptions(items_are_commands=items_are_commands))
     (row,) = CommandRows(run, lambda *_: DirectoryAccess(None)).open()
     if needs := decode_row(pickle.loads(pickle.dumps(row))).needs:
@@ -121,4 +123,4 @@ def test_generated_lines_and_scripts_are_read(seeds, directory, monkeypatch):
             read(line, rng.choice(PIECES), project)
         except Exception as error:  # noqa: BLE001 - all are reported together
             failures.append(f"{line!r}: {error!r}")
-    assert not failures
+    assert not failures, "\n".join(failures)

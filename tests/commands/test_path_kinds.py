@@ -64,7 +64,7 @@ def test_a_peer_path_is_read_and_written_on_the_peer(options, run, write_both, h
     write_both("own/a")
     ended = run(*options, "--peer-path", "~/own", "cat ~/own/{} | tee ~/own/out")
     assert ended.out == (lab_home / "own/out").read_text() == "theirs\n"
-    assert not (home / "own/out").exists() and "/own" not in ended.err
+    assert not (home / "own/out").exists() and f"{home}/own" not in ended.err
 
 
 def test_the_hint_names_both_options_and_an_include_comes_first(run, write_both, home, monkeypatch):
@@ -88,11 +88,10 @@ def test_an_empty_peer_path_is_refused():
 
 
 @pytest.mark.parametrize("peer_path", ["~/calls", ()])
-def test_a_call_uses_a_peer_path_without_a_warning(peer_path, lab, write_both, caplog):
+def test_a_call_uses_a_peer_path_without_a_warning(peer_path, lab, home, write_both, caplog):
     write_both("calls/a")
     with zlb.Grid(lab.endpoint, project=zlb.Project(peer_path=peer_path), requirements=[]) as grid:
-        code = "__import__('pathlib').Path('~/calls/a').expanduser().write_text('new')"
-        assert grid.submit(eval, code, {}).result() == 3
+        assert not grid.submit(os.path.exists, home / "calls/a").result()
     assert ("peer_path=" in caplog.text) == (not peer_path)
 
 

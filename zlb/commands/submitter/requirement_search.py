@@ -208,14 +208,23 @@ class RequirementSearch:
             return
         if self._paths.find_peer_path(path) and self._is_outside(path):
             yield from self._link_peer_path(path)
+            if word.is_replaced and not (
+                word.is_followed or word.is_removed
+            ):  # see `worker/movable_paths.py`
+                moved = RequiredPath(path, spelling, PRESENT, kind=PathKind.DECLARED.value)
+                yield moved._replace(
+                    pattern=self._join_pattern(word, pattern), shown_pattern=pattern and path
+                )
             return
         for required in self._require(word, pattern, spelling, path):
             details: dict[str, Any] = {"is_in_cache": self._paths.is_in_cache(path)}
             if word.is_written:
-                folders = list(map(_escape, word.directories))
                 details["is_followed"] = word.is_followed
-                details["written"] = self._join(folders, pattern or _escape(word.text))
+                details["written"] = self._join_pattern(word, pattern)
             yield required._replace(**details)
+
+    def _join_pattern(self, word: PathWord, pattern: str) -> str:
+        return self._join(list(map(_escape, word.directories)), pattern or _escape(word.text))
 
     def _link_peer_path(self, path: str) -> Iterator[RequiredPath]:
         """Nothing is checked, but a portable copy needs a link if the path leaves it by `..`."""
@@ -238,7 +247,7 @@ class RequirementSearch:
         if is_read and (pattern or self._matters(path)):
             # An index is named by the common start of its files, as in `bwa mem /ref/hg38`.
             pattern = pattern or f"{glob.escape(word.text)}.*"
-            pattern = self._join([_escape(folder) for folder in word.directories], pattern)
+            pattern = self._join_pattern(word, pattern)
             matches = glob.iglob(expand(pattern, self._variables, glob.escape))
             if first := list(islice(filter(os.path.exists, matches), limits.COMPARED_ENTRIES_MAX)):
                 if match := next(filter(self._matters, first), ""):

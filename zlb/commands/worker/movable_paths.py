@@ -6,9 +6,11 @@ import glob
 import os
 from collections.abc import Mapping, Sequence
 
+from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.requirements import ItemNeeds, expand
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.moved_in.watch import Naming
+from zlb.workspace.outside_paths import PathKind
 
 
 def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[str, str]) -> None:
@@ -19,6 +21,8 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
     named = []
     patterns = []
     for required in needs.paths:
+        if required.kind == PathKind.DECLARED and required.pattern:
+            watch.is_seen_by_submitter = is_at_home()
         if required.shown_pattern:
             patterns.append(expand(required.pattern, variables, glob.escape))
             continue

@@ -138,6 +138,8 @@ class PathObserver:
         for name in sorted(tried) if has_failed else ():
             self._note_lacking("program", name)
         for path, before in mentioned.items():
+            if is_peer_path(path, self._project.rules.peer_paths):
+                continue
             if _find_version(path) is not None:
                 if before is None or not os.path.isdir(path):
                     self._written.setdefault(path, before)
@@ -261,7 +263,7 @@ class PathObserver:
             return
         folder = os.path.dirname(path)
         path = self._find_meant_path(path)
-        if not path or not self._is_outside(path):
+        if not path or not self._is_reported(path):
             return
         parent = os.path.dirname(path)
         version = _find_version(path)
@@ -288,13 +290,18 @@ class PathObserver:
         if path not in self._lacking and len(self._lacking) < OUTSIDE_PATHS_MAX:
             self._lacking[path] = self._describe(access, path, 0, time.time_ns())
 
+    def _is_reported(self, path: str) -> bool:
+        if not self._is_outside(path):
+            return False
+        if not is_peer_path(path, self._project.rules.peer_paths):
+            return True
+        return self._project.parts.name_of(path) is not None  # the project may lie in a peer path
+
     def _is_outside(self, path: str) -> bool:
         if (path + os.sep).startswith(self._ignored) or self._is_in_copy(os.path.dirname(path)):
             return False
         if self._is_temporary(path) or self._is_in_copy(path):
             return False
-        if is_peer_path(path, self._project.rules.peer_paths):
-            return self._project.parts.name_of(path) is not None  # the project may lie in a peer path
         return not self._project.find_original(path).startswith(self._scratch)
 
     def _find_meant_path(self, path: str) -> str:
