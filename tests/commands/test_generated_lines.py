@@ -2,6 +2,7 @@
 
 import os
 import pickle
+import re
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -90,7 +91,7 @@ def read(line, item, project, items_are_commands=False):
     try:
         plan = CommandPlan(CommandLine(line, project=project))
     except ValueError as error:
-        if "{" in str(error) or "placeholder" in str(error):  # the user is told what to write instead
+        if re.search("[{]|placeholder|lacks a closing", str(error)):  # a usage error
             return
         raise
     if plan.project:
