@@ -13,5 +13,5 @@ Both machines run the same code, and each calls the other its *partner*:
 ```
 
 Heartbeats are requests and not calls, so that a busy or paused peer does not look dead, and a queued job needs no
-process. The mirror runs only while there is something to copy. `inputs` makes the first copy, during the submission.
+process. `inputs` makes the first copy, during the submission.
 """

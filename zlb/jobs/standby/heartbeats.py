@@ -26,6 +26,9 @@ from zlb.wire.job_grant import JobGrant
 from zlb.wire.job_messages import JOB_FORGOTTEN, NO_SUCH_JOB, JobReply, SyncJob
 from zlb.wire.job_pair import CopyState
 
+RENEW_S = 300.0
+"""How often the grid's peers are looked up again while a partner is missing. Each new link is a line in their logs."""
+
 
 class PartnerHeartbeats:
     """The copies of all jobs with a standby in one state directory. Only the keeper's thread calls its methods.
@@ -100,6 +103,7 @@ class _HeartbeatSender:
         self._report = report
         self._due_at: dict[JobCopy, int] = {}
         self._peers: JobPeers | None = None
+        self._renew_at = 0.0
         self._nodes: list[NodeId] = []
         """The partner's peers. It is empty from a heartbeat without an answer until the next pass."""
         self._has_changed = threading.Event()
@@ -131,9 +135,10 @@ class _HeartbeatSender:
             self._report(str(error))
 
     def _connect(self) -> None:
-        """Begin anew, because the partner may return at another address or behind another relay."""
-        self._disconnect()
-        self._peers = JobPeers(find_grid_peers(self._state_dir), self._state_dir)
+        if self._peers is None or time.monotonic() > self._renew_at:
+            self._disconnect()
+            self._peers = JobPeers(find_grid_peers(self._state_dir), self._state_dir)
+            self._renew_at = time.monotonic() + RENEW_S
         self._nodes = self._peers.discover(self._machine)
 
     def _disconnect(self) -> None:

@@ -26,6 +26,7 @@ from zlb.protocols.jobs.standby import (
     PartnerSilence,
     adopt_summary,
     describe_copy,
+    expects_results,
     merge_control,
     require_pair,
 )
@@ -45,7 +46,7 @@ class MirrorProcess:
 
     def __init__(self, folder: JobFolder, explain_obstacle: Callable[[JobGrant], str]) -> None:
         self.problem = ""
-        """Why the last one has failed, until something is copied again."""
+        """Why the last one has failed, while results are waiting."""
         self._folder = folder
         self._explain_obstacle = explain_obstacle
         self._child: subprocess.Popen[bytes] | None = None
@@ -134,8 +135,10 @@ class JobCopy:
                 their_lag = commits.count_own_items(theirs.last_copied)
 
             self._mirror.reap()
-            if has_all or last_copied != self._last_copied:
+            if last_copied != self._last_copied:
                 self._mirror.note_progress()
+            elif has_all:
+                self._mirror.problem = ""
             self._last_copied = last_copied
 
             note = PartnerNote(True, theirs.summary.is_open, theirs.last_copied, their_lag, theirs.problem)
@@ -144,7 +147,7 @@ class JobCopy:
             with _despite_full_disk():
                 folder.write_partner_note(note)
                 self._adopt_summary(control, theirs, has_all)
-                if not has_all:
+                if not has_all or expects_results(control, theirs.summary):
                     self._mirror.keep_running(require_pair(control).permit)
             self._note_asked()
 

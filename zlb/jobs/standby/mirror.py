@@ -1,7 +1,7 @@
 """The process that copies a job's results from its partner: `python -m zlb.jobs.standby.mirror FOLDER`.
 
-It is a collector that deletes nothing there, and nothing waits for it. The peer starts it when a heartbeat names a
-commit that is not here. It exits when it is idle, after an error, and when its stdin closes. It may be killed at any
+It is a collector that deletes nothing there, and nothing waits for it. The peer keeps it running while the keeper runs
+the job, or has commits that are not here. It exits after an error, and when its stdin closes. It may be killed at any
 time: as in `PageWriter`, files are durable before the transaction that lists them.
 """
 
@@ -34,11 +34,11 @@ from zlb.jobs.stored.result_store import MEASURE_S, list_held_pages
 from zlb.jobs.submitter.download import fetch_files
 from zlb.jobs.submitter.keeper_link import KeeperLink
 from zlb.membership.bans import save_ban
+from zlb.protocols.jobs.standby import expects_results
 from zlb.store.blobs import Blob
 from zlb.workspace.outputs.output_files import sync_outputs
 
 POLL_S = 1.0
-IDLE_S = 60.0
 TRIES = 3
 STAGED_BATCHES_MAX = 50
 """Bounds the memory for commits that wait while this machine's own runner goes on."""
@@ -143,14 +143,12 @@ def mirror_job(folder: JobFolder) -> None:
     with closing(link_partner(folder, partner, pair.permit)) as link:
         link.on_delay = check_link
         mirror = ResultMirror(folder, link, pair.permit.submitter)
-        busy_at = time.monotonic()
-        while time.monotonic() - busy_at < IDLE_S:
+        while True:
             if _copy_despite_collector(mirror):
-                busy_at = time.monotonic()
-            elif folder.read_summary().is_open:
-                time.sleep(POLL_S)
-            else:
+                continue
+            if not expects_results(folder.read_control(), folder.read_summary()):
                 return
+            time.sleep(POLL_S)
 
 
 def _copy_despite_collector(mirror: ResultMirror) -> bool:

@@ -185,6 +185,13 @@ def _take_lead(control: JobControl) -> JobControl:
     return replace(control, pair=replace(pair, term=pair.term + 1))
 
 
+def expects_results(control: JobControl, keepers: JobSummary) -> bool:
+    """Return whether a copy keeps its mirror ready, given the keeper's summary. Starting one can take seconds."""
+    if control.leads:
+        return False
+    return isinstance(keepers.phase, Running)
+
+
 def has_finished(summary: JobSummary) -> bool:
     """Return whether no item of this round is left to run."""
     return isinstance(summary.phase, Complete | Halted) or summary.phase == Failed()
