@@ -159,7 +159,10 @@ class AppendingIsAnnounced(Documented):
         return scenario.work.declares_files and scenario.work.body.writes == "log"
 
     def do_missing_items(self):
-        return require(super().do_missing_items(), r"calls append to all\.log")
+        outcome = super().do_missing_items()
+        if self.work.count == 1 and self.morning.change == "add item":  # a single item's lines have no order
+            return replace(outcome, may_say=(*outcome.may_say, r"calls append to all\.log"))
+        return require(outcome, r"calls append to all\.log")
 
 
 class UncollectedFilesAreAnnounced(Documented):
@@ -189,7 +192,11 @@ class ChangeBeforeImportIsAnnounced(Documented):
         return isinstance(work, Map) and work.imports_zlb_last and work.feature_name in features
 
     def do_missing_items(self):
-        return require(super().do_missing_items(), r"helper\.(RATE|TABLE|STAGE) .*[Ii]mport zlb")
+        outcome = super().do_missing_items()
+        if self.work.feature_name == "environment at import" and self.scenario.has_desks:
+            # The worker's import has still read its own variable, and may have done more with it.
+            outcome = require(outcome, "reads the environment variable STAGE")
+        return require(outcome, r"helper\.(RATE|TABLE|STAGE) .*[Ii]mport zlb")
 
 
 class UndeclaredFileIsDiscarded(Documented):

@@ -87,6 +87,10 @@ class Oracle(Player):
         reasons = self.work.list_due_messages(self.lab.disk)
         if self.is_second_round and self.work.has_project and self.morning.beside:
             reasons += (r"the project has changed in (project/)?(\w+\.rival|neighbour\.out)",)
+        if self.is_second_round and self.work.has_project and self.morning.change == "add item":
+            reasons += (
+                r"the project has changed in (project/)?list\b",
+            )  # items may read the file that lists them
         if self.work.has_project and self.work.has_duplicates:
             reasons += ("several items have written the same lines",)
         if self.scenario.may_miss_path:

@@ -209,6 +209,9 @@ class Scenario:
         ):
             return False
         is_sent_again = morning.again in ("repeat", "retry") or kind in ("kill submitter", "ctrl-c")
+        shares_outputs = work.copy == "portable" and is_sent_again and 2 * work.size * work.count > 127 << 20
+        if shares_outputs and work.body_name == "mode":
+            return False  # `cp` cannot overwrite a shared file: see "Large projects" in the manual
         if work.checks_copy and is_sent_again:
             return False  # with the first run's changes; the attached twin of a retry is a repetition
         if morning.change == "add item" and not replace(work, count=work.count + 1).is_valid():
