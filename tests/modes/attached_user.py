@@ -1,6 +1,7 @@
 """A user who runs the work with zlb, and waits for it."""
 
 import json
+import re
 import shlex
 import signal
 import zlib
@@ -64,12 +65,20 @@ class AttachedUser(Player):
     def _undo_all(self) -> tuple[str, ...]:
         """Undo one job after the other. The first try is killed, unless it needs fewer writes."""
         words = ["zlb", "undo", "--json"]
+        # After a run that has delivered nothing, the user has to name the job before it.
+        planned = self.lab.run([*words, "--dry-run"], self.terminal)
+        first = [
+            *words,
+            *re.findall(r"has delivered no files\. The last job with a record is (\S+):", planned.stderr),
+        ]
         write = 1 + zlib.crc32(self.scenario.to_json().encode()) % UNDO_WRITES_MAX
         self.lab.note(f"# SIGKILL strikes the next command just before its write number {write}.")
         self.armed.touch()
         wire = self.make_tripwire([self.lab.home, self.lab.disk], in_child=False, write=write)
-        self.lab.run(words, replace(self.terminal, variables=self.terminal.variables | wire))
+        self.lab.run(first, replace(self.terminal, variables=self.terminal.variables | wire))
         self.armed.unlink(missing_ok=True)
+        if first != words:
+            self.lab.run(first, self.terminal)
         printed = ""
         for _ in range(UNDONE_JOBS_MAX):
             undone = self.lab.run(words, self.terminal)

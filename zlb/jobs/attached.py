@@ -15,6 +15,7 @@ from zlb.calls.client.call_queue import CallQueue
 from zlb.maps.entry import MapSink, open_map, pack_map
 from zlb.maps.input_reader import MapInput
 from zlb.maps.plan import MapRequest
+from zlb.workspace.undo import JobDirectories
 
 if TYPE_CHECKING:
     from zlb.core.job_summary import Attempt, JobSummary
@@ -71,7 +72,7 @@ class AttachedMap:
         sink = MapSink(
             checkpoint,
             journal,
-            partial(self._watch, request, request.find_unrecorded_directory() if journal else ""),
+            partial(self._watch, request, request.find_directories() if journal else JobDirectories()),
         )
         return open_map(self._queue, request.plan, spec, rows, sink)
 
@@ -101,7 +102,7 @@ class AttachedMap:
         summary = describe_new_job(kind.name, function_name, given_name=self._name)
         return Journal(summary, request.note_item or note_arguments, read_ending, self._last_attempts)
 
-    def _watch(self, request: MapRequest, unrecorded_in: str, calls: MapCalls) -> None:
+    def _watch(self, request: MapRequest, directories: JobDirectories, calls: MapCalls) -> None:
         self.calls = calls
         if calls.journal is None:
             return
@@ -112,7 +113,7 @@ class AttachedMap:
         warn_of_pending_files(self._state_dir, request.options.project)
         path = request.checkpoint.absolute() if request.checkpoint else None
         record_attached(
-            self._state_dir, calls.journal, calls, path, self._queue.find_grid_name(), unrecorded_in
+            self._state_dir, calls.journal, calls, path, self._queue.find_grid_name(), directories
         )
 
 

@@ -50,6 +50,7 @@ from zlb.protocols.jobs.life import JobControl, find_current
 from zlb.protocols.jobs.moving import KeeperState
 from zlb.protocols.jobs.queue import Standing, Ticket
 from zlb.protocols.jobs.standby import PartnerNote, add_standby
+from zlb.workspace.undo import JobDirectories
 
 FORMAT = StoredFormat("job folder", 4)
 PAIRED_FORMAT = FORMAT._replace(version=5)
@@ -107,6 +108,10 @@ class JobRecord(Struct, frozen=True):
     """Only in the submitter's copy is it ever another."""
     unrecorded_in: str = ""
     """From `encode_path`: the submitter's directory, if the job may change it without a record for `zlb undo`."""
+    started_in: str = ""
+    """Likewise: that directory, if the job may deliver files."""
+    project_root: str = ""
+    """Likewise: the root of its project."""
     partner: Partner | None = None
     """On each machine of a job with a standby: the other one."""
     holders: tuple[Partner, ...] = ()
@@ -116,6 +121,20 @@ class JobRecord(Struct, frozen=True):
     def machines(self) -> list[str]:
         """In the submitter's copy: the fingerprints of the other machines that have the job."""
         return [holder.machine for holder in self.holders] or [self.keeper]
+
+    def with_directories(self, directories: JobDirectories) -> JobRecord:
+        return replace(
+            self,
+            unrecorded_in=encode_path(directories.unrecorded),
+            started_in=encode_path(directories.started_in),
+            project_root=encode_path(directories.project_root),
+        )
+
+    def delivers_to(self, directory: Path) -> bool:
+        """Take a real path."""
+        if self.project_root:
+            return directory.is_relative_to(_decode_path(self.project_root))
+        return str(directory) == _decode_path(self.started_in)
 
     @property
     def checkpoint_path(self) -> str:

@@ -29,6 +29,7 @@ from zlb.jobs.stored.file_names import JOURNAL
 from zlb.maps.checkpoint.journal_tables import FAILED, open_journal_file
 from zlb.maps.journal import Journal
 from zlb.protocols.jobs.life import JobControl, find_ending
+from zlb.workspace.undo import JobDirectories
 
 if TYPE_CHECKING:
     from zlb.maps.map_calls import MapCalls
@@ -209,7 +210,7 @@ def record_attached(
     calls: MapCalls,
     checkpoint: Path | None,
     submitter: str,
-    unrecorded_in: str,
+    directories: JobDirectories,
 ) -> None:
     """Make a map of this process a job. `submitter` is empty unless it runs on this machine's grid."""
     summary = journal.summarize()
@@ -218,7 +219,6 @@ def record_attached(
         submitter,
         bool(submitter),
         encode_path(str(checkpoint or "")),
-        unrecorded_in=encode_path(unrecorded_in),
-    )
+    ).with_directories(directories)
     folder = JobFolder.locate(state_dir, summary.job)
     JobRecorder(folder, journal, calls, writes_journal=checkpoint is None).start(record)

@@ -17,7 +17,7 @@ from zlb.jobs.folder import COLLECTING, JOBS, JobFolder, JobRecord, list_folders
 from zlb.maps.checkpoint.resumption import undo_job
 from zlb.protocols.undo.retention import KEPT_DAYS
 from zlb.workspace import is_undo_wanted
-from zlb.workspace.undo.record import History, UndoRecord, list_records
+from zlb.workspace.undo.record import History, UndoRecord, list_records, read_jobs
 from zlb.workspace.undo.recorder import record_undoing
 from zlb.workspace.undo.reversal import CHANGED, Reversal
 
@@ -40,15 +40,40 @@ def choose_record(state_dir: Path, name: str | None) -> UndoRecord:
     changed_ns, record = _find_last(state_dir, here, skips_undone=True)
     for _, job in _list_jobs(state_dir):
         if job.unrecorded_path and here == Path(job.unrecorded_path) and job.began_wall_ns > changed_ns:
-            earlier = f". The last job with a record is {record.job}: name it to undo it" if record else ""
-            raise ZlbError(_explain_no_record(job) + earlier, ExitCode.FAILED)
+            raise ZlbError(_explain_no_record(job) + _name_earlier(record), ExitCode.FAILED)
+    if record and (idle := _find_idle_run(state_dir, here)):
+        text = f"the last run here, {idle}, has delivered no files"
+        raise ZlbError(text + _name_earlier(record), ExitCode.FAILED)
     if record is None:
         _, record = _find_last(state_dir, here, skips_undone=False)
     if record is None:
         text = f"zlb has no record of a job that has changed files here in the last {KEPT_DAYS} days"
-        moves = [move for job, history in _read_jobs(state_dir) if (move := _explain_move(job, history))]
+        moves = [move for job, history in read_jobs(state_dir) if (move := _explain_move(job, history))]
         raise ZlbError(". ".join([text, *moves[-1:]]), ExitCode.FAILED)
     return record
+
+
+def _name_earlier(record: UndoRecord | None) -> str:
+    if record is None:
+        return ""
+    return f". The last job with a record is {record.job}: name it to undo it"
+
+
+def _find_idle_run(state_dir: Path, here: Path) -> str | None:
+    """Return a job without deliveries, if nothing was delivered or undone here since it began.
+
+    After a mistyped command the user means that one, and must not lose the results of the run before it.
+    """
+    for folder, job in _list_jobs(state_dir):
+        if job.delivers_to(here) and not UndoRecord(state_dir, folder.job).exists():
+            return None if _was_active_since(state_dir, here, job.began_wall_ns) else folder.job
+    return None
+
+
+def _was_active_since(state_dir: Path, here: Path, wall_ns: int) -> bool:
+    """Both a delivery and an undo write to the job's record."""
+    recent = (record for written_s, record in list_records(state_dir) if written_s * SECOND > wall_ns)
+    return any(_find_last_delivery(record.read_history(), here) for record in recent)
 
 
 def _find_last(state_dir: Path, here: Path, skips_undone: bool) -> tuple[int, UndoRecord | None]:
@@ -129,7 +154,7 @@ def undo(record: UndoRecord, is_dry_run: bool) -> Undone:
     if text := _explain_move(record.job, history):
         raise ZlbError(text, ExitCode.FAILED)
     if is_dry_run or history.is_undone:
-        reversal = Reversal(record, history.deliveries).run()
+        reversal = Reversal(record, history.deliveries).run_whole_job()
         _explain_left(record, history, reversal)
         return Undone(reversal, "")
     recorder = record_undoing(record, is_undo_wanted())
@@ -154,21 +179,12 @@ def _explain_left(record: UndoRecord, history: History, reversal: Reversal) -> N
     }
     if not changed_ns:
         return
-    for job, other in _read_jobs(record.state_dir):
+    for job, other in read_jobs(record.state_dir):
         for delivery in other.deliveries if job != record.job else ():
             for path in changed_ns.keys() & {step.path for step in delivery.steps.values()}:
                 if delivery.line.wall_ns > changed_ns[path]:
                     changed_ns[path] = delivery.line.wall_ns
                     reversal.left[path] = f"{CHANGED}, by {job}: undo that job first"
-
-
-def _read_jobs(state_dir: Path) -> Iterator[tuple[str, History]]:
-    """Yield the records that `zlb undo` may choose, the oldest first."""
-    for _, record in list_records(state_dir):
-        with suppress(OSError, ZlbError):  # it is being removed, or is a newer release's
-            header = record.read_header()
-            if not (header.is_reversal or header.is_temporary):
-                yield record.job, record.read_history()
 
 
 def _explain_move(job: str, history: History) -> str:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zlb.maps.work_kind import FUNCTIONS, WorkKind
 from zlb.workspace import is_undo_wanted
+from zlb.workspace.undo import JobDirectories
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -60,9 +62,14 @@ class MapRequest(NamedTuple):
     def is_undoable(self) -> bool:
         return self.keeps_versions and is_undo_wanted()
 
-    def find_unrecorded_directory(self) -> str:
-        """Return the real path of the directory in which files may change without a record; empty if there is none."""
-        may_deliver = self.options.project_root or self.options.outputs or self.plan.kind.is_always_a_job
-        if may_deliver and not self.is_undoable:
-            return os.path.realpath(os.curdir)
-        return self.own_directory and os.path.realpath(self.own_directory)
+    def find_directories(self) -> JobDirectories:
+        started_in = ""
+        if self.options.project_root or self.options.outputs or self.plan.kind.is_always_a_job:
+            with suppress(FileNotFoundError):  # the working directory was deleted
+                started_in = os.path.realpath(os.curdir)
+        unrecorded = ""
+        if started_in and not self.is_undoable:
+            unrecorded = started_in
+        elif self.own_directory:
+            unrecorded = os.path.realpath(self.own_directory)
+        return JobDirectories(unrecorded, started_in, self.options.project_root)

@@ -53,6 +53,7 @@ from zlb.protocols.jobs.life import JobControl
 from zlb.protocols.jobs.moving import restart_summary
 from zlb.store.blobs import Blob
 from zlb.wire.job_messages import ListRuns
+from zlb.workspace.undo import JobDirectories
 
 STOP_S = 30.0
 """How long the new keeper may take to stop an earlier copy of the job."""
@@ -253,7 +254,9 @@ class JobMove:
         if former.holders:
             log.warning("%s has no standby after this move", folder.job)
         if self._machine:
-            link.commit(replace(record, checkpoint="", unrecorded_in="", endpoints=()), control)
+            link.commit(
+                replace(record.with_directories(JobDirectories()), checkpoint="", endpoints=()), control
+            )
             folder.write_record(replace(record, keeper=self._machine, endpoints=self._named))
             remove_dismissal(folder, self._machine)
         else:

@@ -55,6 +55,7 @@ from zlb.protocols.jobs.life import JobControl
 from zlb.store.blobs import Blob
 from zlb.workspace.parts import ProjectParts
 from zlb.workspace.sharing_tokens import SharingTokens, remove_token
+from zlb.workspace.undo import JobDirectories
 
 log = logging.getLogger("zlb")
 
@@ -276,7 +277,7 @@ class Submission:
         summary = replace(self._summary, progress=progress)
         with self._explain_errors():
             replace_jobs(self._replaced)  # first, so that no crash leaves both
-            self._commit(summary, request.checkpoint, request.find_unrecorded_directory())
+            self._commit(summary, request.checkpoint, request.find_directories())
         return summary
 
     def _gather_software(
@@ -304,7 +305,7 @@ class Submission:
         except OSError as error:
             raise JobFailed(f"your software cannot be packed for the job: {error}") from None
 
-    def _commit(self, summary: JobSummary, checkpoint: Path | None, unrecorded_in: str) -> None:
+    def _commit(self, summary: JobSummary, checkpoint: Path | None, directories: JobDirectories) -> None:
         record = JobRecord(
             summary,
             self.keeper.submitter,
@@ -312,8 +313,7 @@ class Submission:
             checkpoint=encode_path(os.fspath(checkpoint.absolute())) if checkpoint else "",
             store_format=self._store_format,
             shared_disk=self._shared_disk,
-            unrecorded_in=encode_path(unrecorded_in),
-        )
+        ).with_directories(directories)
         node = self.keeper.node
         offer = self.keeper.offer
         if node and offer:
@@ -324,7 +324,7 @@ class Submission:
             self.folder.write_record(
                 replace(record, keeper=find_machine(node), endpoints=named, holders=self.keeper.holders)
             )
-            kept = replace(record, checkpoint="", unrecorded_in="")
+            kept = replace(record.with_directories(JobDirectories()), checkpoint="")
             if self._standby:
                 self._standby.commit(self._link, kept)
             else:

@@ -73,10 +73,10 @@ def _undo_all(
         if store and marker:
             write_marker(marker)
             saved_deliveries.remove_results(
-                store, record.job, Reversal(record, history.deliveries).run().items
+                store, record.job, Reversal(record, history.deliveries).run_whole_job().items
             )
             store.commit()
-        reversal.run()
+        reversal.run_whole_job()
         if store:
             _commit(store, history.deliveries, reversal)
         reversal.tidy(history.folders)

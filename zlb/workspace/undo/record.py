@@ -21,6 +21,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zlb.core.errors import ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.drivers.system.locks import lock_descriptor, unlock_descriptor
 from zlb.drivers.system.raw_files import O_BINARY
@@ -362,3 +363,12 @@ def list_records(state_dir: Path) -> Iterator[tuple[float, UndoRecord]]:
                 found.append((record.changes_path.stat().st_mtime, job))
     for written_s, job in sorted(found):
         yield written_s, UndoRecord(state_dir, job)
+
+
+def read_jobs(state_dir: Path) -> Iterator[tuple[str, History]]:
+    """Yield the records that `zlb undo` may choose, the oldest first."""
+    for _, record in list_records(state_dir):
+        with suppress(OSError, ZlbError):  # it is being removed, or is a newer release's
+            header = record.read_header()
+            if not (header.is_reversal or header.is_temporary):
+                yield record.job, record.read_history()

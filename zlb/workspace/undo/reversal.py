@@ -32,6 +32,7 @@ from zlb.workspace.undo.record import (
     UndoRecord,
 )
 from zlb.workspace.undo.recorder import Recorder
+from zlb.workspace.undo.vacated_paths import VacatedPaths
 from zlb.workspace.undo.versions import describe, find_status
 
 CHANGED = "it has changed since"
@@ -60,10 +61,17 @@ class Reversal:
         for delivery in deliveries:
             for step in delivery.steps.values():
                 self._originals.setdefault(step.path, step.before)
+        self._vacated = VacatedPaths(record, ())
         self._timeless: set[str] = set()
         """Files of other accounts that were cut, and could not get their time back."""
         self._removed: MutableMapping[str, str] = {}
         """The paths that a dry run takes as removed, by their names in lower case."""
+
+    def run_whole_job(self) -> Reversal:
+        """Like `run`, for `zlb undo`, which also restores replaced files that the user has since deleted."""
+        if not self._record.read_header().is_reversal:
+            self._vacated = VacatedPaths(self._record, self._deliveries)
+        return self.run()
 
     def run(self) -> Reversal:
         for delivery in reversed(self._deliveries):
@@ -102,6 +110,7 @@ class Reversal:
         """Return a dry run that goes on from here, and does not affect this one."""
         trial = Reversal(self._record, ())
         trial._originals = self._originals
+        trial._vacated = self._vacated
         trial.restored = ChainMap({}, assumed)
         trial.left = ChainMap({}, self.left)
         trial._removed = ChainMap({}, self._removed)
@@ -150,6 +159,11 @@ class Reversal:
             step = replace(step, is_open=True)
         present = self._look(step.path, step)
         verdict = judge(step, present, self._has_version(step))
+        is_vacated = verdict is StepVerdict.CHANGED and present == ABSENT
+        if is_vacated and self._vacated.may_refill(position, delivery):
+            self.items.add(delivery.line.item)
+            # A later append or new mode has gone with the file.
+            verdict = StepVerdict.REVERSE if step.action is Action.PUT else StepVerdict.NOTHING
         if verdict is StepVerdict.REVERSE:
             if self._look(os.path.dirname(step.path)).kind is not Kind.DIRECTORY:
                 return NO_PARENT
