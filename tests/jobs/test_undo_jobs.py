@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.deliveries import enter_project, read_tree, shell
+from tests.support.skips import require_command
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -96,3 +97,44 @@ def test_a_running_job_is_refused(tmp_path):
             assert "is still running" in call("undo", code=2)
         finally:
             shell("touch ../go")
+
+
+def test_after_a_run_without_deliveries_the_job_before_it_must_be_named():
+    before = read_tree()
+    call(*RUN, "rm", ":::", "a")
+    call(*RUN, "rm", ":::", "d/b")
+    call(*RUN, "false", ":::", "a", code=6)
+    said = call("undo", code=6)
+    assert not Path("d/b").exists()
+    call("undo", re.search(r"(\S+): name it", said)[1])
+    call("undo")
+    assert read_tree() == before
+
+
+def run_on_small_disk(script, folder):
+    """The files, the store and the records share 40 MiB. `leave N` fills all but N MiB."""
+    require_command("unshare", "-m", "mount", "-t", "tmpfs", "none", str(folder))
+    start = """
+        mount -t tmpfs -o size=40m none "$1"; mkdir "$1/work"; cd "$1/work"
+        export ZLB_STORE_DIR=$1/store ZLB_STATE_DIR=$1/state
+        zlb() { "$0" -m zlb "$@"; }
+        leave() { head -c $(($(df -k --output=avail . | tail -1) - $1 * 1024))k /dev/zero >> ../filler; }
+        for name in a b c d; do head -c 5M /dev/urandom > $name; done
+    """
+    words = "unshare", "-m", "bash", "-ec", start + script, sys.executable, folder
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+def test_versions_stay_while_no_write_needs_their_room(tmp_path_factory):
+    script = "leave 14; zlb run --local -j1 --halt now,fail=1 --return {} 'head -c 5M /dev/zero > {}' ::: a b; zlb undo"
+    assert "dropped" not in run_on_small_disk(script, tmp_path_factory.mktemp("disk"))
+
+
+def test_versions_make_room_for_local_items_of_their_own_and_a_later_job(tmp_path_factory):
+    script = """
+        leave 14; zlb run --local -j1 --halt now,fail=1 --return {} 'head -c 5M /dev/zero 2> /dev/null > {}' ::: a b c d
+        zlb run --local --return {} 'head -c 6M /dev/zero > {}' ::: new
+    """
+    assert run_on_small_disk(script, tmp_path_factory.mktemp("disk")).count("are dropped") == 2

@@ -5,6 +5,7 @@ import itertools
 import json
 import os
 import shutil
+import struct
 import time
 from pathlib import Path
 from unittest.mock import Mock
@@ -173,7 +174,6 @@ def remove_drafts(folder):
         ("echo item > a", "echo mine > a"),
         ("echo item > a", "cp -p a ../t; echo ITEM > a; touch -r ../t a"),
         ("echo item > a", "chmod 600 a"),
-        ("echo item > a", "rm a"),
         ("echo more >> a", "echo mine >> a"),
         ("echo more >> a", "printf 'A\\nmore\\n' > a; touch -t 200201010000 a"),
         ("chmod 700 a", "chmod 600 a"),
@@ -522,3 +522,52 @@ def test_a_rename_by_case_is_undone_where_both_names_are_one_file():
     run_job("mv a A")
     os.link("A", "a")  # as such a file system shows it
     assert undo("--dry-run").startswith("remove   A\nrestore  a\n")
+
+
+@pytest.mark.parametrize(
+    "lines", [["echo x > a"], ["echo x > a", "echo y > a", "echo z >> a", "chmod 600 a"]]
+)
+def test_a_replaced_file_comes_back_after_the_user_has_deleted_it(lines):
+    before = read_tree()
+    run_job(*lines)
+    os.unlink("a")
+    assert "restore  a" in undo("--dry-run")
+    undo()
+    assert read_tree() == before
+
+
+def test_a_deleted_file_that_was_only_appended_to_is_named():
+    run_job("echo more >> a")
+    os.unlink("a")
+    assert "left a" in undo(code=6)
+
+
+def test_a_file_that_a_later_job_has_deleted_waits_for_that_job():
+    run_job("echo x > a")
+    run_job("rm a", job="r-BBBBBB")
+    assert "by r-BBBBBB: undo that job first" in undo("r-AAAAAA", code=6)
+    assert not os.path.exists("a")
+
+
+def test_versions_stay_if_the_files_of_a_delivery_would_not_fit_without_them(monkeypatch):
+    run_job("rm a")
+    container = run_item("echo small > m; seq 9999 > n")
+    fill_disk(monkeypatch)
+    monkeypatch.setattr("zlb.workspace.outputs.output_drafts.create_file", refuse(errno.ENOSPC))
+    with pytest.raises(OSError, match="No space"):
+        run_job(container)
+    assert list_versions() == ["a\n"]
+
+
+def test_a_replaced_file_keeps_its_acl():
+    name = "system.posix_acl_access"
+    entries = (1, 6, -1), (2, 6, 4711), (4, 0, -1), (16, 6, -1), (32, 0, -1)  # user 4711 may write
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    try:
+        os.setxattr("a", name, acl)
+    except (OSError, AttributeError):
+        pytest.skip("not applicable: the file system has no POSIX ACLs")
+    run_job("echo item > a")
+    assert (Path("a").read_text(), os.getxattr("a", name)) == ("item\n", acl)
+    run_job("echo again > a; chmod 600 a")
+    assert os.stat("a").st_mode & 0o777 == 0o600

@@ -126,6 +126,10 @@ class MapBuffer:
         self._batch = 0
 
     @property
+    def has_further_rows(self) -> bool:
+        return self._input_state == "open" or bool(self._waiting)
+
+    @property
     def is_over(self) -> bool:
         """Whether nothing is left to run."""
         return self._input_state != "open" and not (self._waiting or self._out)

@@ -297,6 +297,10 @@ class MapCalls:
     def _stop(self) -> None:
         self.cancel(running=True)
 
+    @property
+    def has_one_call_left(self) -> bool:
+        return len(self._calls) == 1 and not self.buffer.has_further_rows
+
     def _end_if_over(self) -> None:
         if not self.buffer.is_over:
             return
@@ -390,6 +394,9 @@ class _MapCall(Call):
         with self._queue.state_lock:
             self.is_delivering = is_wanted()
         return self.is_delivering
+
+    def _is_last(self) -> bool:
+        return self._owner.has_one_call_left
 
     def _name_item(self) -> tuple[int, str]:
         journal = self._owner.journal

@@ -259,6 +259,10 @@ class Call(ABC):
         """Return whether to put the files of a successful attempt in place, which then happens at once."""
         return is_wanted()
 
+    def _is_last(self) -> bool:
+        """Return whether it is known to be the last call of a map that has not ended."""
+        return False
+
     def _name_item(self) -> tuple[int, str]:
         """Return the number and the label under which its changes to the user's files are recorded."""
         return 0, ""
@@ -386,6 +390,22 @@ class Call(ABC):
 
     def _on_end(self, batch: Batch, end: BatchEnd) -> None:
         """Called in the runner's thread. Large data and files are passed on to the thread that writes outputs."""
+        is_disk_full = type(end) is Returned and end.store_failed
+        if is_disk_full and self._takes_files and not batch.where:
+            self._queue.open_output_writer().submit(partial(self._make_room, batch, end))
+        else:
+            self._read_end(batch, end)
+
+    def _make_room(self, batch: Batch, end: BatchEnd) -> None:
+        """A local worker has lacked room, which the versions kept for `zlb undo` may give to its next attempt."""
+        open_recorder = self._spec.options.open_recorder or self._queue.open_recorder
+        try:
+            if not has_met_full_disk(batch.history):
+                open_recorder().make_room_for_retry()
+        finally:
+            self._read_end(batch, end)
+
+    def _read_end(self, batch: Batch, end: BatchEnd) -> None:
         has_input_files = self._files or batch.program.setup.files
         is_data = batch.data or self._poll
         if has_input_files and (path := _find_damaged(batch)):
@@ -418,7 +438,11 @@ class Call(ABC):
             results, self.outputs = options.hold_files(whole, has_failed)
             return results
         attempt = ArrivedAttempt(
-            whole, has_failed, is_verified=self._poll is not None, item=self._name_item()
+            whole,
+            has_failed,
+            is_verified=self._poll is not None,
+            item=self._name_item(),
+            is_last=self._is_last(),
         )
         destination = OutputDestination(
             self._directory or os.getcwd(),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import sys
@@ -96,6 +97,21 @@ def set_owner(path: str | Path, user: int, group: int) -> bool:
         except OSError:  # this account is not in the group, or the file system has no owners
             return False
     return True
+
+
+def copy_access_list(source: Path, target: Path) -> bool:
+    """Copy a file's POSIX ACL, on Linux. Return whether it has one. Raise `OSError`."""
+    if sys.platform == "linux":
+        name = "system.posix_acl_access"
+        try:
+            entries = os.getxattr(source, name)
+        except OSError as error:
+            if error.errno in (errno.ENODATA, errno.ENOTSUP, errno.ENOENT):
+                return False
+            raise
+        os.setxattr(target, name, entries)
+        return True
+    return False
 
 
 def read_umask() -> int:

@@ -38,6 +38,9 @@ if TYPE_CHECKING:
     from zlb.maps.checkpoint.project_baseline import ProjectBaseline
     from zlb.workspace.undo.recorder import Recorder
 
+SMALL_RESULT_BYTES = 64 << 10
+"""Such results fit the reserve that former versions leave on a disk."""
+
 log = logging.getLogger("zlb")
 
 
@@ -296,6 +299,9 @@ class MapCheckpoint(MapKeys, ResultWriter):
                 self._baseline.note_delivery(written, described)
             keys = {number: self.take_key(number) for number in range(first, first + delivery.calls)}
             results = list(make_rows(keys, unpacked, self.local_classes, outputs).values())
+            size = sum(len(row.data) for row in results)
+            if written.receipt and size > SMALL_RESULT_BYTES:
+                written.receipt.recorder.make_room(self._store.path.parent, size)
             self._store.add(results, described)
             if written.receipt:
                 self._recorder, position, item = written.receipt

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Container
+from collections.abc import Container, Iterator
+from itertools import takewhile
 
 from zlb.core import limits
 from zlb.protocols.undo.steps import Action, Kind, UndoStep, VersionOrigin
@@ -16,9 +17,9 @@ def is_expired(written_s: float, now_s: float) -> bool:
     return (now_s - written_s) * limits.SECOND > limits.UNDO_NS_MAX
 
 
-def find_reserve(disk_bytes: int, largest_version: int) -> int:
-    """Return the free bytes below which a disk counts as full. The next item may copy such a file, and write one."""
-    return max(min(limits.UNDO_FREE_BYTES_MIN, disk_bytes // 16), 2 * largest_version)
+def find_reserve(disk_bytes: int) -> int:
+    """Return the bytes that versions always leave free, for small writes such as a checkpoint's."""
+    return min(limits.UNDO_FREE_BYTES_MIN, disk_bytes // 16)
 
 
 def _may_be_own_work(step: UndoStep) -> bool:
@@ -48,6 +49,10 @@ class Expendables:
         # A file of the user's remains so if a job only appends to it, or sets its time.
         if step.after.kind is Kind.FILE and (step.action is Action.PUT or is_from_zlb):
             self._delivered.add((step.path, step.after.size, step.after.mtime_ns))
+
+    def list_oldest(self, disk: int, spared: Container[str]) -> Iterator[str]:
+        """Yield what `take_oldest` would return, without taking it."""
+        return takewhile(lambda version: version not in spared, self._queues[disk])
 
     def take_oldest(self, disk: int, spared: Container[str]) -> str | None:
         """`spared` are among the latest."""

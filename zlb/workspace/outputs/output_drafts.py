@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import os
 import stat
+from collections import Counter
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zlb.drivers.system.moved_files import move_over_new
-from zlb.drivers.system.private_files import create_file, read_umask, set_owner
+from zlb.drivers.system.private_files import copy_access_list, create_file, read_umask, set_owner
 from zlb.drivers.system.raw_files import file_type
 from zlb.store.blobs import Blob
 from zlb.workspace.draft_names import blame_target, name_draft
+from zlb.workspace.file_patterns import OUTSIDE, ROOT
 from zlb.workspace.outputs.container import Output, OutputRow, read_pieces
 from zlb.workspace.outputs.split_container import SplitContainer
 from zlb.workspace.places import to_local
@@ -26,15 +29,32 @@ if TYPE_CHECKING:
 class Drafts:
     """The drafts of one container's files. `close` removes those that have not been put in place."""
 
-    def __init__(self, container: Blob) -> None:
+    def __init__(self, container: Blob, for_user: Iterable[Output] = ()) -> None:
         self._container = container
         self._paths: list[Path] = []
+        self._unwritten: Counter[str] = Counter()
+        """The bytes that `write_for_user` has yet to write, by `_name_place`. Room for only some is of no use."""
+        for row, content in for_user:
+            self._unwritten[_name_place(row)] += content.stop - content.start
 
     def write_for_user(self, output: Output, target: Path, folder: Path, changes: FileChanges) -> Path:
         """Like `write`, in one of the user's directories."""
         changes.enter_folder(folder)
+        place = _name_place(output.row)
+        size = output.content.stop - output.content.start
+        needed_bytes = self._unwritten[place]
+        self._unwritten[place] -= size
+        if self._may_move_into(folder):  # the large files need no room then
+            needed_bytes = size
         with blame_target(target):
-            return changes.retry_with_room(partial(self.write, output, target, folder), folder)
+            return changes.retry_with_room(partial(self.write, output, target, folder), folder, needed_bytes)
+
+    def _may_move_into(self, folder: Path) -> bool:
+        container = self._container
+        return (
+            isinstance(container, SplitContainer)
+            and os.stat(container.paths[0]).st_dev == folder.stat().st_dev
+        )
 
     def write(self, output: Output, target: Path, folder: Path) -> Path:
         """Return a draft in `folder`, with the output's contents, mode and time."""
@@ -53,7 +73,7 @@ class Drafts:
             draft.unlink(missing_ok=True)  # it may be written again
             raise
         if existing:
-            _inherit(draft, mode, existing, to_local(row.name))
+            _inherit(draft, mode, target, existing, to_local(row.name))
         is_only_mode_new = row.sent == (content.stop - content.start, row.mtime_ns)
         if is_only_mode_new and row.mode & 0o777 & ~draft.stat().st_mode:
             warn_of_withheld_mode(to_local(row.name))
@@ -73,6 +93,13 @@ class Drafts:
             draft.unlink(missing_ok=True)
 
 
+def _name_place(row: OutputRow) -> str:
+    """Return what is equal for outputs that go to one disk. Each outside folder may be on another."""
+    if row.name.startswith((os.pardir, OUTSIDE, ROOT)):
+        return os.path.dirname(row.name)
+    return os.curdir
+
+
 def _choose_mode(row: OutputRow, existing_mode: int) -> int:
     """A call that was not sent the file has created it. At home, `>` would have left the user's mode."""
     if row.sent is None and row.mode & 0o777 in _list_default_modes():
@@ -86,17 +113,21 @@ def _list_default_modes() -> tuple[int, ...]:
     return 0o644, 0o664, 0o666, 0o666 & ~read_umask()
 
 
-def _inherit(draft: Path, mode: int, existing: os.stat_result, name: str) -> None:
-    """Give a draft the group of the file that it replaces, and then the permissions that the umask has withheld."""
+def _inherit(draft: Path, mode: int, target: Path, existing: os.stat_result, name: str) -> None:
+    """Give a draft the group and ACL of the file that it replaces, and then the mode that the umask has withheld."""
     status = draft.stat()
     if (status.st_uid, status.st_gid) != (existing.st_uid, existing.st_gid):
         has_group = set_owner(draft, existing.st_uid, existing.st_gid) or status.st_gid == existing.st_gid
         if not has_group:
-            warn_once(
-                "lost group", f"replaced files, such as {name}, lose their group, because you are not in it"
-            )
+            text = f"replaced files, such as {name}, lose their group, because you are not in it"
+            warn_once("lost group", f"{text}. An ACL is lost with it")
             return
-    if stat.S_IMODE(status.st_mode) != mode:
+    try:
+        has_list = copy_access_list(target, draft)  # this also sets the target's mode
+    except OSError as error:
+        warn_once("lost ACL", f"replaced files, such as {name}, lose their ACL: {error.strerror}")
+        return
+    if has_list or stat.S_IMODE(status.st_mode) != mode:
         with suppress(PermissionError):  # the file system has no modes
             draft.chmod(mode)
 

@@ -85,6 +85,8 @@ class ArrivedAttempt(NamedTuple):
     """The number and the label by which the record of changes knows the call."""
     late: LateDelivery | None = None
     """Set if it has waited on a keeper, and is now being collected."""
+    is_last: bool = False
+    """Whether it is known that no further results of its map will need room on the disk."""
 
 
 class _Partition(NamedTuple):
@@ -153,7 +155,10 @@ def _prepare_files(
         destination = destination._replace(scope=DeclaredFiles())
     directory = destination.directory
     scope = destination.scope
-    with _record_changes(attempt, destination) as changes, closing(Drafts(attempt.container)) as drafts:
+    with (
+        _record_changes(attempt, destination) as changes,
+        closing(Drafts(attempt.container, outputs)) as drafts,
+    ):
         if isinstance(scope, DeclaredFiles):
             delivery = FileDelivery(directory, scope.patterns, attempt.has_failed, attempt.late, changes)
         else:
@@ -167,6 +172,8 @@ def _prepare_files(
             raise
         if moved_in:
             complete_moves(moved_in, delivery.stored, changes)
+        if not attempt.is_last:
+            changes.make_room_for_next(attempt.container.size)
 
 
 @contextmanager

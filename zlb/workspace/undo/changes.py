@@ -31,6 +31,7 @@ from zlb.drivers.system.errors import NO_ROOM_ERRORS
 from zlb.drivers.system.raw_files import copy_range
 from zlb.protocols.undo.retention import find_reserve
 from zlb.protocols.undo.steps import ABSENT, Action, Kind, PathState, UndoStep, VersionOrigin
+from zlb.store.place import find_store
 from zlb.workspace import UNDO_PREFIX
 from zlb.workspace.draft_names import blame_target
 from zlb.workspace.inputs.file_blobs import preserve_submitted
@@ -86,7 +87,7 @@ class FileChanges:
         try:
             if self.opened and kind is None:
                 self._note(Delivered())
-                self._leave_room()
+                self._restore_reserve()
         finally:
             if self.opened:
                 self.opened.close()
@@ -176,7 +177,7 @@ class FileChanges:
                 os.truncate(target, before.size)
                 raise
 
-        self.retry_with_room(write, target.parent)
+        self.retry_with_room(write, target.parent, count)
         if mtime_ns is not None:
             versions.set_time(target, mtime_ns)
         self._close(position, target)
@@ -226,8 +227,8 @@ class FileChanges:
 
     # -- room
 
-    def retry_with_room(self, write: Callable[[], T], folder: Path) -> T:
-        """Repeat a write in `folder` that finds the disk full, as long as versions can be dropped there."""
+    def retry_with_room(self, write: Callable[[], T], folder: Path, needed_bytes: int = 0) -> T:
+        """Repeat a write in `folder` that finds the disk full, if dropping versions there can free `needed_bytes`."""
         byte_count = FREED_BYTES_MIN
         while True:
             try:
@@ -236,22 +237,45 @@ class FileChanges:
                 if error.errno not in NO_ROOM_ERRORS:
                     raise
                 device = versions.find_device(folder)
-                if not self._free(device, byte_count):
+                missing = 0
+                if needed_bytes:
+                    missing = needed_bytes - shutil.disk_usage(folder).free
+                if not (self._can_free(device, missing) and self._free(device, max(missing, byte_count))):
                     self.recorder.evictor.explain_full(device)
                     raise
             byte_count *= 2
+
+    def make_room_for_next(self, result_bytes: int) -> None:
+        """Let further results of this size fit the store, where workers and transfers write, which drop no versions.
+
+        Two are usually under way at once. This never frees more than twice the largest version of this delivery.
+        """
+        for device, (largest, folder) in self._largest.items():
+            size = min(result_bytes, largest)
+            with suppress(OSError):  # the record has been cleared
+                free = shutil.disk_usage(folder).free
+                if free >= 2 * size or device not in self._list_own_devices():
+                    continue
+                if self._can_free(device, size - free):
+                    self._free(device, 2 * size - free)
+
+    def _list_own_devices(self) -> list[int]:
+        """A detached job's results pass through the state directory."""
+        return [versions.find_device(folder) for folder in (Path(find_store()), self.recorder.record.path)]
+
+    def _can_free(self, device: int, byte_count: int) -> bool:
+        return self.recorder.evictor.can_free(device, byte_count, spared=set(self._versions))
 
     def _free(self, device: int, byte_count: int) -> bool:
         if self.recorder.is_undoing:  # it would drop the versions that it is about to restore
             return False
         return self.recorder.evictor.free(device, byte_count, spared=set(self._versions))
 
-    def _leave_room(self) -> None:
-        """Workers and the checkpoint may write to the same disk, and cannot drop versions."""
-        for device, (largest, folder) in self._largest.items():
+    def _restore_reserve(self) -> None:
+        for device, (_, folder) in self._largest.items():
             with suppress(OSError):  # the record has been cleared
                 usage = shutil.disk_usage(folder)
-                if (missing := find_reserve(usage.total, largest) - usage.free) > 0:
+                if (missing := find_reserve(usage.total) - usage.free) > 0:
                     self._free(device, missing)
 
     # -- the record
@@ -325,7 +349,7 @@ class FileChanges:
         if step.before.kind is Kind.FILE and is_small and status.st_nlink == 1:
             version = self._name_new_version()
             with suppress(OSError):  # the file's own disk may have room
-                self.retry_with_room(partial(versions.copy_version, path, version), folder)
+                self.retry_with_room(partial(versions.copy_version, path, version), folder, status.st_size)
                 return self._add_version(step, version, status.st_size)
         return self._keep_in(self._open_annex(path, status), step, status)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import threading
 import time
 from collections.abc import Iterable
@@ -14,7 +15,8 @@ from typing import NamedTuple
 from zlb.core import limits
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
 from zlb.drivers.system.this_process import name_script
-from zlb.protocols.undo.retention import DAY_S
+from zlb.protocols.undo.retention import DAY_S, find_reserve
+from zlb.store.place import find_existing, find_store
 from zlb.workspace import is_undo_wanted
 from zlb.workspace.undo.record import Header, OpenRecord, UndoRecord
 from zlb.workspace.undo.upkeep import Evictor, remove_expired
@@ -72,6 +74,22 @@ class Recorder:
             self.folders.clear()
             self.annexes.clear()
         return opened
+
+    def make_room(self, folder: Path, size: int) -> None:
+        """Drop versions if a write that cannot be repeated lacks room, and then has it."""
+        with suppress(OSError):  # the write reports that
+            usage = shutil.disk_usage(folder)
+            if usage.free >= size + find_reserve(usage.total):
+                return
+            disk = folder.stat().st_dev
+            with self.lock:
+                if self.evictor.can_free(disk, size - usage.free, ()):
+                    self.evictor.free(disk, size + find_reserve(usage.total) - usage.free, ())
+
+    def make_room_for_retry(self) -> None:
+        """An item on this machine has found the store's disk full."""
+        with self.lock, suppress(OSError):  # the item then fails again, and says why
+            self.evictor.free_for_retry(find_existing(find_store()))
 
     def note_delivery(self, position: int, versions: list[str]) -> None:
         """`versions` is filled while the delivery goes on."""

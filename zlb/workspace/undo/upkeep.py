@@ -13,6 +13,7 @@ from zlb.core.errors import ZlbError
 from zlb.drivers.system.directories import locate_cache_directory
 from zlb.protocols.undo.retention import Expendables, is_expired
 from zlb.protocols.undo.steps import UndoStep
+from zlb.store.tree_usage import BLOCK_BYTES
 from zlb.workspace import UNDO_FOLDER
 from zlb.workspace.notices import DISCARDED_TOPIC
 from zlb.workspace.undo.record import Closed, UndoRecord, close_step, list_records
@@ -65,6 +66,15 @@ def _list_former_archives() -> Iterator[Path]:
         yield from locate_cache_directory().glob(f"{name}/*")
 
 
+def _measure_gain(version: str) -> int:
+    """Return the bytes that dropping a version frees: none if it is gone, or has another link."""
+    with suppress(OSError):
+        status = os.lstat(version)
+        if status.st_nlink == 1:
+            return max(status.st_size + -status.st_size % BLOCK_BYTES, 1)
+    return 0
+
+
 class Evictor:
     """Drops versions early. It reads each line of each record once, however often a disk fills up."""
 
@@ -80,15 +90,34 @@ class Evictor:
         has_dropped = False
         while byte_count > 0 and (version := self._expendables.take_oldest(disk, spared)):
             with suppress(OSError):  # it has been restored, or has expired
-                status = os.lstat(version)
-                if status.st_nlink == 1:  # else dropping it would free nothing
+                if gain := _measure_gain(version):
                     os.unlink(version)
-                    byte_count -= max(status.st_size, 1)
+                    byte_count -= gain
                     has_dropped = True
         if has_dropped:
             text = "the disk is full, so the oldest versions that were kept for zlb undo are dropped"
             warn_once(f"{DISCARDED_TOPIC}: dropped versions", text)
         return has_dropped
+
+    def can_free(self, disk: int, byte_count: int, spared: Container[str]) -> bool:
+        """Return whether `free` would gain so many bytes."""
+        self._read_news()
+        for version in self._expendables.list_oldest(disk, spared):
+            if byte_count <= 0:
+                break
+            byte_count -= _measure_gain(version)
+        return byte_count <= 0
+
+    def free_for_retry(self, folder: str) -> None:
+        """An item has found the disk of `folder` full, and nobody knows how much it needs. Raise `OSError`.
+
+        So it gets room to copy one file like the largest version, and to write one. The latest version stays.
+        """
+        self._read_news()
+        disk = os.stat(folder).st_dev
+        versions = list(self._expendables.list_oldest(disk, ()))
+        largest = max(map(_measure_gain, versions), default=0)
+        self.free(disk, 2 * largest - shutil.disk_usage(folder).free, spared=versions[-1:])
 
     def explain_full(self, disk: int) -> None:
         if disk in self._expendables.disks_with_own_work:
