@@ -259,7 +259,7 @@ class HostedBlobs(Subcore):
 
     def validate_state(self) -> None:
         assert self.present.isdisjoint(self.linking), "a blob is PRESENT and LINKING"
-        for blob in self._fetching:
+        for blob in sorted(self._fetching):
             assert self.find_state(blob) is _State.FETCHING, f"blob {blob} has two states"
             assert blob in self.names, f"blob {blob} is fetched without a name"
         for blob in self.files.queued:
