@@ -59,10 +59,16 @@ REQUIREMENTS_FILE_BYTES_MAX = 1 << 20
 """Generated files are mostly comments."""
 REQUIREMENTS_BYTES_MAX = 32 * 1024
 """They travel in one message. This is over a thousand pinned packages."""
-ENVIRONMENTS_MAX = 8
+ENVIRONMENTS_MAX = 32
 """Cached virtual environments of one user. Those in use are never evicted."""
 ENVIRONMENTS_BYTES_MAX = 10 << 30
 """Their total size. It has to hold a deep learning framework with its GPU libraries."""
+FOREIGN_WHEEL_IDLE_SECONDS_MAX = 30 * 86_400
+"""A submitter drops a package for another platform that no run has used for this long."""
+VIEW_FILES_MAX = 2000
+"""A worker links this many installed files into its view unasked. More would noticeably delay its first item."""
+PACKAGE_ENTRANCES_MAX = 100
+"""The modules and commands that a package's description names, so that the list of packages stays small."""
 PACKAGE_LIST_BYTES_MAX = 1 << 20
 """The description of a submitter's Python packages. This is over ten thousand."""
 PACKAGE_PLATFORMS_MAX = 32

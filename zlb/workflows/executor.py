@@ -27,6 +27,8 @@ from zlb.workflows.sources import collect_sources, record_sources
 from zlb.workflows.workflow_grid import WorkflowGrid
 
 SNAKEMAKE_MIN = "9.27"
+SNAKEMAKE_MAJOR_MAX = 9
+"""zlb patches Snakemake's internals. `setup.cfg` has the same bound, but not every installation obeys it."""
 REFUSALS = WorkflowError, zlb.ZlbError, OSError, ValueError
 POLL_S = 0.02
 """Checking a job only reads its future."""
@@ -199,8 +201,15 @@ def _touch_outputs(job: Any) -> None:
 
 def _check_supported(workflow: Any) -> None:
     """Raise `WorkflowError` for a setting that cannot take effect on a grid."""
-    if Version(version("snakemake")) < Version(SNAKEMAKE_MIN):
+    installed = Version(version("snakemake"))
+    if installed < Version(SNAKEMAKE_MIN):
         raise WorkflowError(f"--executor zlb needs Snakemake {SNAKEMAKE_MIN} or newer")
+    if installed.major > SNAKEMAKE_MAJOR_MAX:
+        logging.getLogger("zlb").warning(
+            "--executor zlb is untested with Snakemake %s: if jobs fail, install 'snakemake<%d'",
+            installed,
+            SNAKEMAKE_MAJOR_MAX + 1,
+        )
     if _hook_failures:
         raise WorkflowError(f"--executor zlb does not support this version of Snakemake: {_hook_failures[0]}")
     if workflow.remote_execution_settings.immediate_submit:

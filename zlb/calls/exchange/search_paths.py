@@ -24,6 +24,16 @@ def list_search_paths(*parts: str) -> dict[str, tuple[list[str], list[str]]]:
     return found
 
 
+def explain_outside_modules(sent: Sequence[str]) -> list[str]:
+    """In the submitter: name the entries of `PYTHONPATH` that lie in none of the directories that are `sent`."""
+    staying = []
+    for entry in filter(os.path.exists, os.environ.get("PYTHONPATH", "").split(os.pathsep)):
+        real = os.path.realpath(entry)
+        if not any(is_within(real, folder) for folder in sent):
+            staying.append(f"the modules that PYTHONPATH adds (include {real} in the project)")
+    return staying
+
+
 def _is_environment(folder: str) -> bool:
     return any(os.path.exists(os.path.join(folder, mark)) for mark in ENVIRONMENT_MARKS)
 

@@ -48,7 +48,17 @@ def describe_conda_commands(
     if packages.origin is None and active and read_python_version(Path(active)):
         python = active
         packages = _describe_python(active, folders, is_for_commands=True)
+        packages = packages._replace(staying=[*packages.staying, *_explain_user_sites(active)])
     return _add_environments(packages, folders[0], active, inactive, python)
+
+
+def _explain_user_sites(prefix: str) -> list[str]:
+    """Name what `pip install --user` has added. conda's Python prefers that to the environment's packages."""
+    if os.environ.get("PYTHONNOUSERSITE"):
+        return []
+    base = os.environ.get("PYTHONUSERBASE") or os.path.expanduser("~/.local")
+    sites = [base / site.relative_to(prefix) for site in list_sites(Path(prefix))]
+    return [f"the packages in {site} (install them in the environment)" for site in sites if any(site.glob("*"))]
 
 
 def _list_real_sites(prefix: str) -> list[str]:

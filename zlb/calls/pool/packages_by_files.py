@@ -53,7 +53,7 @@ class PackagesByFiles:
         if self._lacking_pins:
             link.warn(
                 f"conda or your system has built {humanize.list_some(self._lacking_pins, 8)}, so this machine asks its "
-                "index for the same names. To send your own files, use a virtual environment or conda=True."
+                "index for the same names. To send your own files, use a virtual environment, conda=True or ZLB_CONDA=1."
             )
 
     def plan(self) -> Recipe:

@@ -34,6 +34,7 @@ from zlb.calls.program.common.snapshots import (
     StateSnapshot,
     list_reseeded,
 )
+from zlb.calls.worker.call_values import list_call_values
 from zlb.calls.worker.initializer import InitializedState
 from zlb.calls.worker.script_caches import report_empty_copies
 from zlb.private_interfaces import MAKE_CLASS, MAKE_ENUM, MAKE_FUNCTION, SET_CLASS_STATE, SET_FUNCTION_STATE
@@ -283,9 +284,8 @@ class CallLoader:
         assert self._current is not None
         rows, keywords, snapshot = self._load_arguments(arguments)
         if running.observer:
-            function = self._current.value
-            bound = (function.args, function.keywords) if type(function) is partial else ()
-            running.observer.note_mentioned([*rows[0], keywords, *bound, rows[1:]])
+            first_values = list_call_values(self._current.value, rows[0], keywords)
+            running.observer.note_mentioned([*first_values, rows[1:]])
         if len(rows) == 1 or not (snapshot or self._current.snapshot.may_change):
             return self._current.value, rows, keywords
 

@@ -226,5 +226,5 @@ def main() -> None:
     except (SetupFailed, OSError) as failure:
         text = str(failure)
         if DISK_FULL.search(text):
-            text = f"its disk is full ({text}): free 600 MB, or name another disk with --install-dir"
+            text = f"its disk is full ({text}): free 1 GB, or name another disk with --install-dir"
         send("HostFailure", text=text)

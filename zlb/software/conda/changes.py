@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from zlb.software.conda.description import Archive
+from zlb.software.conda.layout import CACHES
 from zlb.store.digests import READ_BYTES, SHA256, hash_file
 from zlb.store.file_memory import recall_signed, remember_signed
 from zlb.store.signature_trust import SignatureTrust, secure_path
@@ -108,7 +109,8 @@ def apply_changes(path: Path, prefix: Path, former: bytes) -> list[str]:
                 if not _write_relocated(source, target, former, prefix):
                     bound.append(member.name)
                 target.chmod(member.mode & 0o755)
-    return bound + [name for name in links if not (root / name).exists()]
+    bound += [name for name in links if not (root / name).exists()]
+    return [name for name in bound if not name.startswith(CACHES)]
 
 
 def _remove(path: Path) -> None:

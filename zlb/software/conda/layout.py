@@ -6,6 +6,9 @@ import os
 from hashlib import sha256
 from pathlib import Path
 
+CACHES = "var/cache/"
+"""Where libraries keep what they can make again, such as the list of fonts."""
+
 
 def read_python_version(prefix: Path) -> str:
     """Return the minor version; empty if it has no Python."""

@@ -17,7 +17,7 @@ from zlb.software.conda.archives import Downloader
 from zlb.software.conda.changes import Changes
 from zlb.software.conda.description import Archive, CondaList, name_subdir
 from zlb.software.conda.installed import InstalledEnvironment, PackageRecord
-from zlb.software.conda.layout import list_sites, read_python_version
+from zlb.software.conda.layout import CACHES, list_sites, read_python_version
 from zlb.software.conda.micromamba import obtain_micromamba
 from zlb.software.conda.pixi import read_pixi_activation
 from zlb.software.conda.requests import CONDA_ARCHIVE, CONDA_INSTALLER, CONDA_LIST
@@ -112,7 +112,8 @@ class EnvironmentOffer(CondaOffer):
             notes.append(f"has other builds for {name_subdir(platform)}, with {differences}")
             records = self._drop_replaced(solution, changes.removed)
             portable = {name: status for name, status in changes.written.items() if _is_activation(name)}
-            if staying := sorted(changes.written.keys() - portable.keys()):
+            unportable = changes.written.keys() - portable.keys()
+            if staying := sorted(name for name in unportable if not name.startswith(CACHES)):
                 notes.append(f"lacks your changes to {list_some(staying, 3)} on another platform")
             changes = Changes(self._prefix, portable, [], generated)
         return CondaList(

@@ -30,7 +30,11 @@ _DATA_FOLDERS = "share", "etc", "nltk_data"
 _USUAL_FOLDER = re.compile(r"bin|scripts|lib(64)?|include|local|man|src|zlb-packages|[._].*", re.IGNORECASE)
 _PIP_LAUNCHER = re.compile(r"bin/pip[\d.]*(exe)?")
 """Installers add one for the version of Python, which is no entry point."""
-_MADE_WITH_ENVIRONMENT = re.compile(r"site/(_virtualenv\.|~)|bin/((de)?activate|python|pydoc)", re.IGNORECASE)
+_MADE_WITH_ENVIRONMENT = re.compile(
+    r"site/(_virtualenv\.|~)"
+    r"|bin/((de)?activate(_this)?|(pythonw?|pypy|pydoc|\N{MATHEMATICAL ITALIC SMALL PI}thon)[\d.]*[tdm_]*)(\.\w+)?\Z",
+    re.IGNORECASE,
+)
 """Also what an interrupted pip leaves behind, which begins with a tilde."""
 
 
@@ -117,7 +121,7 @@ class Inventory:
             if self._is_generated(name) or _MADE_WITH_ENVIRONMENT.match(name):
                 continue
             if not entry.is_file(follow_symlinks=False):
-                if entry.is_symlink() and not name.startswith("bin/"):
+                if entry.is_symlink():
                     self.staying[name.removeprefix("site/")] = (
                         "zlb does not follow links that no package has installed"
                     )

@@ -13,6 +13,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from zlb.software.conda.layout import CACHES
 from zlb.software.packages.contents import is_executable, list_tree, walk_files
 from zlb.software.packages.installed import list_installed
 from zlb.software.packages.scripts import is_python_script, replace_interpreter
@@ -111,6 +112,7 @@ def _sign_environment(directory: Path) -> bytes:
     for folder in directory.iterdir():
         if folder.name != TREES and folder.is_dir() and not folder.is_symlink():
             for name, entry in walk_files(str(folder), f"{folder.name}/"):
-                signatures[name] = sign_copy(entry.stat(follow_symlinks=False))
+                if not name.startswith(CACHES):
+                    signatures[name] = sign_copy(entry.stat(follow_symlinks=False))
     names = sorted(signatures)
     return hash_bytes(marshal.dumps((names, [signatures[name] for name in names]), 2), BLAKE3)

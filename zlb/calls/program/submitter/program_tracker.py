@@ -76,10 +76,14 @@ class ProgramTracker:
         self.files = files
         self.project = cast("ProjectFiles", files) if files and files.is_project else None
         self._search_paths = {}
+        self._staying = list(packages.staying) if packages else []
         if self.project:
-            from zlb.calls.exchange.search_paths import list_search_paths
+            from zlb.calls.exchange.search_paths import explain_outside_modules, list_search_paths
 
             self._search_paths = list_search_paths(*self.project.parts.paths)
+            # Python calls take such modules along as the program's own.
+            if packages and not env.has_user_objects and "PYTHONPATH" not in env.names:
+                self._staying += explain_outside_modules([*self.project.parts.paths, *packages.sites])
         self.env = env
         self._env_values: Values = {}
         self.reports = WorkerReports(env)
@@ -290,8 +294,8 @@ class ProgramTracker:
         self._scanned.clear()
         self.reports.current_sources.clear()
         if self._is_remote:
-            if self.packages and self.packages.staying and not self.stays_here:
-                text = f"other machines do not get {', '.join(self.packages.staying)}"
+            if self._staying and not self.stays_here:
+                text = f"other machines do not get {', '.join(self._staying)}"
                 warn_once(text, text)
             self._own = list_own_names()
             if not has_packages:
