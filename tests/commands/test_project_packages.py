@@ -155,3 +155,30 @@ def test_uv_run_with_follows_to_a_peer_and_into_a_job_that_outlives_it(bare, whe
     (tmp_path / "gate").touch()
     assert subprocess.check_output([*zlb, "wait", job]) == b"1\n7\n"
     assert subprocess.check_output([*start, *bare.option, *words]) == b"1\n7\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("overlay", ["0", "1"])
+def test_site_packages_has_the_files_and_changes_to_it_stay_private(environment, wheel, monkeypatch, overlay):
+    monkeypatch.setenv("ZLB_OVERLAY", overlay)
+    shared = Path(environment.list_sites()[0])
+    (shared / "tables/inner").mkdir(parents=True)
+    (shared / "tables/inner/size.py").write_text("print('small')")
+    Path("look.py").write_text(
+        "import apple, importlib.metadata as m; print(apple.__file__, len(list(m.distributions(name='apple'))))"
+    )
+    Path("item.sh").write_text(
+        "python look.py; sed -i s/small/large/ $VIRTUAL_ENV/lib/*/site-packages/tables/inner/size.py\n"
+        "python -m tables.inner.size\n"
+        f"{find_uv_bin()} pip install -qn --link-mode=copy --no-index -f {wheel.parent} apple==2; apple\n"
+    )
+    ended = zlb_run("--local", "--project", "sh item.sh", ":::", "a")
+    assert ended.out.splitlines() == [f"{shared}/apple.py 1", "large", "2"], ended.err
+    assert subprocess.check_output("apple; python -m tables.inner.size", shell=True) == b"1\nsmall\n"
+
+
+@pytest.mark.slow
+def test_an_outside_entry_of_pythonpath_is_named(bare, wheel, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", f"src:{wheel.parent}:/absent")
+    said = zlb_run(*bare.option, "--project", "apple", ":::", "a").err
+    assert said.count("PYTHONPATH adds") == 1 and f"include {wheel.parent} " in said

@@ -66,7 +66,7 @@ ENVIRONMENTS_BYTES_MAX = 10 << 30
 FOREIGN_WHEEL_IDLE_SECONDS_MAX = 30 * 86_400
 """A submitter drops a package for another platform that no run has used for this long."""
 VIEW_FILES_MAX = 2000
-"""A worker links this many installed files into its view unasked. More would noticeably delay its first item."""
+"""Installed files that a worker without an overlay links into its view. More would delay its first item."""
 PACKAGE_ENTRANCES_MAX = 100
 """The modules and commands that a package's description names, so that the list of packages stays small."""
 PACKAGE_LIST_BYTES_MAX = 1 << 20

@@ -4,6 +4,7 @@ The environment that has the packages is shared: it is the user's own, the peer'
 must lead to this worker's copy, though, and a command may run `pip install`. So the worker puts a *view* in front of
 it: a small virtual environment that has the editable installation and the scripts, and finds all other packages through
 a `.pth` file. `PYTHONPATH` would be simpler, but a command that sets it would silently import the original project.
+Commands also see the packages' files in the view (`view_files.py`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from pathlib import Path
 
 from zlb.calls.exchange.host_variables import PACKAGES_VARIABLE
 from zlb.calls.exchange.virtual_environment import CONFIG, Activation, VirtualEnvironment
+from zlb.calls.worker.view_files import fill_view
 from zlb.software.conda.activation import PREFIXES_VARIABLE
 from zlb.software.packages.scripts import is_python_script, replace_interpreter
 from zlb.workspace.notices import notices
@@ -69,7 +71,7 @@ class ItemEnvironment:
         scripts = os.path.dirname(self._python)
         if self._has_view:
             assert project is not None, "only a project needs one"
-            self._build_view(project.to_copy)
+            self._build_view(project)
             scripts = str(self._view / "bin")
             if self._activation.place and project.copy != project.root:
                 # Where the original environment exists, its absolute path would lead to the original project.
@@ -85,11 +87,22 @@ class ItemEnvironment:
             return
         os.environ["PATH"] = os.pathsep.join(dict.fromkeys([scripts, *path]))
 
-    def _build_view(self, to_copy: Callable[[str], str]) -> None:
+    def _build_view(self, project: ProjectPaths) -> None:
+        to_copy = project.to_copy
+        import_hook = ""
         if self._shared:
             config = self._shared.config
             sites = self._shared.list_sites()
-            packages = self._view / os.path.relpath(sites[0], self._shared.prefix)
+            shared = Path(self._shared.prefix)
+            relative_site = os.path.relpath(sites[0], shared)
+            packages = self._view / relative_site
+            holds_project = Path(project.root).is_relative_to(shared)  # after `python -m venv .`
+            if (
+                self._activation.is_for_commands
+                and self._shared.version.startswith("3.")
+                and not holds_project
+            ):
+                import_hook = fill_view(shared, relative_site, self._view, project.is_overlay)
         else:
             config = {"home": os.path.dirname(self._python), "include-system-site-packages": "true"}
             config["version"] = sysconfig.get_python_version()
@@ -105,7 +118,7 @@ class ItemEnvironment:
             sys.executable = str(self._view / "bin" / "python")
         # Python reads these files in the order of their names, and the editable ones must come first.
         lines = [f"import site; site.addsitedir({folder!a})\n" for folder in sites]
-        _write(packages / "~shared.pth", "".join(lines))
+        _write(packages / "~shared.pth", "".join(lines) + import_hook)
         if self._shared:  # packages find data and libraries through `sys.prefix`
             _link_missing(Path(self._shared.prefix, "lib"), self._view / "lib")
             _link("lib", self._view / "lib64")
