@@ -9,9 +9,10 @@ from tests.support.conda import make_conda_environment, make_package
 from tests.support.skips import needs_programs
 from tests.support.virtual_environments import make_environment
 from tests.support.wheels import configure_uv, make_wheel
+from zlb.calls.host.software_link import SoftwareLink
 from zlb.calls.pool.environments import NOT_COMPARED
 from zlb.calls.pool.worker_group import WorkerGroup
-from zlb.calls.runners.software_answers import OwnSoftware
+from zlb.calls.runners.software_answers import OwnSoftware, SoftwareAnswers
 from zlb.calls.runners.software_survey import SurveyOutcome
 from zlb.core.capacity import Needs
 from zlb.core.grid_errors import InstallFailed
@@ -24,7 +25,7 @@ from zlb.software.conda.installing import locate_archive
 from zlb.software.conda.providers import offer_environment
 from zlb.software.packages.offer import PackageOffer
 from zlb.software.parts import list_parts
-from zlb.software.supply import read_platform
+from zlb.software.supply import GoneReason, read_platform
 from zlb.wire.call_batches import CondaOrigin, PackageOrigin, RunSetup
 
 HERE = frozenset([read_platform()])
@@ -122,3 +123,17 @@ def test_only_explicit_requirements_are_installed_by_name_without_a_warning(tmp_
     assert group.environment.python.result()
     group.environment.close(wait=True)
     assert warnings == ([NOT_COMPARED] if origin else [])
+
+
+def test_a_peer_goes_on_without_a_lost_package_only_if_it_is_the_only_machine():
+    def fetch(*peers):
+        link = SoftwareLink(lambda item: answers.request(item.wanted))
+        answers = SoftwareAnswers(carry({}).find, lambda *answer: link.on_answer(*answer, ""), lambda: peers)
+        try:
+            return link.fetch([Wanted(PACKAGE, "ab")])[0]
+        finally:
+            answers.close()
+
+    assert isinstance(fetch("lab.aa.1", "lab.aa.2"), GoneReason)
+    with pytest.raises(InstallFailed, match="submit it again"):
+        fetch("lab.aa.1", "pc.bb.1")

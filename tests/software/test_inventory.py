@@ -5,8 +5,9 @@ from zipfile import ZipFile
 
 from tests.support.wheels import make_wheel
 from zlb.software.packages import contents
-from zlb.software.packages.inventory import Inventory
+from zlb.software.packages.inventory import FileGroup, Inventory
 from zlb.software.packages.other_platforms import PlatformChoice
+from zlb.software.packages.stand_ins import list_entrances
 from zlb.software.supply import read_platform
 
 
@@ -55,3 +56,10 @@ def test_a_link_stays_behind_only_if_no_package_has_files_behind_it(tmp_path):
     inventory = Inventory([str(site)])
     assert list(inventory.staying) == ["stray"]
     assert "site/apple-1.dist-info/METADATA" in inventory.groups[0].files
+
+
+def test_the_entrances_of_a_package_spare_its_namespace():
+    names = "site/lab/a/__init__.py", "site/lab/a/b.py", "site/_c.abi3.so", "site/a.libs/d.so", "bin/e"
+    files = dict.fromkeys(names, "")
+    assert list_entrances(FileGroup("a", files)) == ("bin/e", "site/_c.py", "site/lab/a/__init__.py")
+    assert list_entrances(FileGroup("a", files | {"site/a.pth": ""})) == ()

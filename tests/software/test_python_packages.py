@@ -21,6 +21,7 @@ from tests.support.wheels import configure_uv, make_wheel
 from zlb.calls.packing import pickled_calls
 from zlb.calls.packing.run_packages import describe_for_commands
 from zlb.calls.pool.environments import CHANGED_IN_USE, RunEnvironment
+from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.core import limits
 from zlb.core.grid_errors import InstallFailed
 from zlb.core.software import PACKAGE, PACKAGE_LIST, Platform, Wanted
@@ -28,7 +29,7 @@ from zlb.software.packages.contents import unpack_archive
 from zlb.software.packages.description import PackageList
 from zlb.software.packages.installed import InstalledPackage, list_installed
 from zlb.software.packages.other_platforms import suits
-from zlb.software.supply import SoftwareSupplier, SubmitterLink, read_platform
+from zlb.software.supply import GoneReason, SoftwareSupplier, SubmitterLink, read_platform
 
 MAC = Platform("Darwin", "arm64", "14.1")
 LINUX = Platform("Linux", "x86_64", "2.28")
@@ -65,13 +66,13 @@ class Submitter:
         self.asked += [one.kind for one in wanted]
         return self.pack(wanted) if wanted[0].kind == PACKAGE else self.supplier.provide(wanted)
 
-    def prepare(self, **origin):
+    def prepare(self, base=None, **origin):
         """Return the interpreter of a machine, which by default does not see the user's environment."""
         packages = self.start()
         self.asked, self.announced, self.warnings = [], [], []
         link = SubmitterLink(self.fetch, lambda names, _: self.announced.extend(names), self.warnings.append)
         origin = replace(packages.origin, **{"prefix": b""} | origin)
-        run = RunEnvironment(packages.requirements.splitlines(), origin=origin, link=link)
+        run = RunEnvironment(packages.requirements.splitlines(), submitter=base, origin=origin, link=link)
         try:
             return Path(run.python.result(ENOUGH_S))
         finally:
@@ -331,3 +332,96 @@ def test_a_job_warns_if_the_environment_that_it_uses_in_place_changes(user, monk
     (user.site / "apple.py").write_text("edited")
     assert warnings.get(timeout=ENOUGH_S) == CHANGED_IN_USE
     run.close(wait=True)
+
+
+@pytest.fixture
+def peer(user):
+    """The process of a peer that has the user's apple."""
+    twin = make_environment(user.folder / "twin", *user.folder.glob("apple*.whl"))
+    sites = list(map(os.fsencode, twin.list_sites()))
+    return replace(SubmitterEnvironment.capture(), python=os.fsencode(twin.python), path=sites, sites=sites)
+
+
+@pytest.mark.slow
+def test_a_peer_lends_its_equal_packages_until_they_change(user, peer):
+    (user.site / "private.py").touch()
+    own = find_apple(Path(peer.find_python()))
+    own.chmod(0o600)
+    python = user.prepare(peer)
+    assert find_apple(python).resolve() == own and own.stat().st_mode & 0o777 == 0o600
+    assert output(python.with_name("apple")) == "1+cpu"
+    assert user.prepare(peer) == python
+    assert not find_apple(user.prepare()).is_symlink()
+    own.write_text("upgraded")
+    assert output(user.prepare(peer).with_name("apple")) == "1+cpu"
+
+
+@pytest.mark.slow
+def test_a_package_to_which_the_user_has_added_a_file_is_not_lent(user, peer):
+    for site in (user.site, Path(os.fsdecode(peer.sites[0]))):
+        (site / "core").mkdir()
+        (site / "core/__init__.py").touch()
+        with (site / "apple-1+cpu.dist-info/RECORD").open("a") as record:
+            record.write("core/__init__.py,,\n")
+    (user.site / "core/settings").touch()
+    module = find_apple(user.prepare(peer)).parent / "core/__init__.py"
+    assert module.resolve().with_name("settings").exists()
+
+
+@pytest.mark.slow
+def test_a_package_that_is_gone_fails_only_its_users(user, peer):
+    (user.site / "apple.py").write_text("former = True")
+    user.pack = lambda wanted: [GoneReason("it is gone")] * len(wanted)
+    for _ in range(2):
+        python = user.prepare(peer)
+        assert user.warnings == ["items that use apple will fail: it is gone"]
+    for command in (
+        [python.with_name("apple")],
+        [python, "-c", "try: import apple\nexcept ImportError: pass"],
+    ):
+        ended = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert ended.returncode and "cannot use apple: it is gone" in ended.stderr
+    (user.site / "table.csv").touch()
+    with pytest.raises(InstallFailed, match="csv: it is gone"):
+        user.prepare(peer)
+
+
+@pytest.mark.slow
+def test_another_platforms_wheels_are_kept_and_an_unreachable_index_is_named(user):
+    user.install(make_compiled(user.index, "fast", OWN_TAG))
+    make_compiled(user.index, "fast", "macosx_11_0_arm64", "there")
+    make_wheel(user.index, "there", "1")
+    first = user.describe(MAC)
+    Path(os.environ["UV_CONFIG_FILE"]).write_text("offline = true")
+    assert user.describe(MAC) == first and len(first.packages) == 3
+    (user.site / "fast.py").write_text("edited")
+    [warning] = user.describe(MAC).warnings
+    assert warning.endswith("cannot reach its package index")
+
+
+@pytest.mark.parametrize(("glibc", "count"), [("2.9", 1), ("", 1), ("2.28", 0), ("2.40", 0)])
+def test_a_local_build_gets_a_warning_for_an_older_glibc(user, monkeypatch, glibc, count):
+    monkeypatch.setattr("zlb.software.packages.other_platforms.read_platform", lambda: LINUX)
+    user.install(make_compiled(user.folder, "fast", "linux_x86_64"))
+    warnings = user.describe(replace(LINUX, version=glibc)).warnings
+    assert ["build of fast may need glibc 2.28" in text for text in warnings] == [True] * count
+
+
+@pytest.mark.slow
+def test_a_machine_with_another_abi_is_refused(user):
+    other = "abi3" if sysconfig.get_config_var("Py_GIL_DISABLED") else "cp313t"
+    wheel = user.site / "apple-1+cpu.dist-info/WHEEL"
+    wheel.write_text(f"Tag: cp313-{other}-{OWN_TAG}")
+    with pytest.raises(InstallFailed, match="ABI does not suit your build of apple"):
+        user.prepare()
+    wheel.write_text(f"Tag: cp313-abi3.abi3t-{OWN_TAG}")
+    assert find_apple(user.prepare()).exists()
+
+
+def test_links_in_bin_are_named_except_pythons_own(user):
+    for name in ("factor", "python-lint", "python3.14t", "\N{MATHEMATICAL ITALIC SMALL PI}thon"):
+        link = Path(user.environment.prefix, "bin", name)
+        link.unlink(missing_ok=True)
+        link.symlink_to("python")
+    [warning] = user.describe(read_platform()).warnings
+    assert warning.count("bin/") == 2 and "bin/factor" in warning and "bin/python-lint" in warning

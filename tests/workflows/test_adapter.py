@@ -333,6 +333,18 @@ def test_a_setting_that_cannot_work_is_refused(refusal, executor_module, option)
         executor_module._check_supported(workflow)
 
 
+@pytest.mark.parametrize(("version", "warns"), [("9.99", False), ("10.0rc1", True)])
+def test_a_later_major_version_gets_a_warning(executor_module, monkeypatch, caplog, version, warns):
+    monkeypatch.setattr(executor_module, "version", lambda _: version)
+    settings = SimpleNamespace(immediate_submit=False, jobscript=None, cache=None, deployment_method=[])
+    executor_module._check_supported(
+        SimpleNamespace(
+            remote_execution_settings=settings, workflow_settings=settings, deployment_settings=settings
+        )
+    )
+    assert ("snakemake<10" in caplog.text) == warns
+
+
 def test_a_small_input_that_no_job_produces_stays_in_the_project(refusal):
     create({"module.py": SMALL, "reads": LARGE, "made": 1, "parts/a": 1, "../far": 1})
     os.symlink("../far", "link")

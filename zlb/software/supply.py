@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
+import re
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -20,6 +21,12 @@ Provider = Callable[[Wanted, Path], Path]
 
 It raises `OSError`, `ValueError` or `ZlbError` with the reason, or `InstallFailed` if the machine must run no items.
 """
+
+
+class GoneReason(str):
+    """An `Answer` for a package whose files no machine of the run has any more. No namesake may replace it."""
+
+    __slots__ = ()
 
 
 class SubmitterLink(NamedTuple):
@@ -66,3 +73,8 @@ def read_platform() -> Platform:
     with suppress(AttributeError, OSError, ValueError):  # only glibc knows this name
         version = (getattr(os, "confstr")("CS_GNU_LIBC_VERSION") or "").removeprefix("glibc ")  # noqa: B009
     return Platform(platform.system(), platform.machine(), version)
+
+
+def read_version(target: Platform | None) -> list[int]:
+    """Return the numbers of its version, for comparisons."""
+    return list(map(int, re.findall(r"\d+", target.version))) if target else []

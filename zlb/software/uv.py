@@ -20,6 +20,7 @@ from zlb.drivers.system.process_trees import ProcessTree
 GLIBC_MINORS = 17, 28, *range(31, 41)
 """The versions 2.N for which uv has a --python-platform."""
 IMPATIENT = {"UV_HTTP_RETRIES": "0", "UV_HTTP_CONNECT_TIMEOUT": "3"}
+_NOT_ASKED = re.compile(r"network was disabled|could not be queried|401 Unauthorized|403 Forbidden")
 
 
 class Uv:
@@ -106,6 +107,11 @@ def _find_uv() -> str:
     if program := shutil.which("uv"):
         return program
     raise InstallFailed(f"uv is not installed; run there: {install_command('uv')}")
+
+
+def is_absence(error: InstallFailed) -> bool:
+    """Return whether the index has answered that it lacks a package, as opposed to being out of reach."""
+    return "No solution" in str(error) and not _NOT_ASKED.search(str(error))
 
 
 def name_platform(system: str, machine: str, version: str) -> str:

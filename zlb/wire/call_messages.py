@@ -243,6 +243,8 @@ class SoftwareSupplied(CallItem, frozen=True, tag=35):
     reason: Text = ""
     is_fatal: bool = False
     """Whether other machines may have that file, so that this one must not run batches without it."""
+    is_gone: bool = False
+    """Softens `is_fatal` for a Python package, if the run has no other machine: only items that use it must fail."""
 
 
 class SoftwareReport(CallItem, frozen=True, tag=36):

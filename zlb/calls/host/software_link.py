@@ -11,7 +11,7 @@ from typing import Any
 from zlb.core import humanize
 from zlb.core.grid_errors import InstallFailed
 from zlb.core.software import Wanted
-from zlb.software.supply import Answer
+from zlb.software.supply import Answer, GoneReason
 from zlb.store.blobs import Blob, ensure_file
 from zlb.wire.call_messages import SoftwareReport, SoftwareSupplied, SoftwareWanted
 
@@ -64,13 +64,14 @@ class SoftwareLink:
             self._send(SoftwareReport("ready"))
 
     def on_answer(self, answer: SoftwareSupplied, blob: Blob | None, storage_error: str) -> None:
-        if answer.is_fatal:
+        if answer.is_fatal and not answer.is_gone:
             self.close(answer.reason)
         elif answer.blob and blob is None:
             self.close(f"a file from the submitter could not be stored: {storage_error}")
         else:
+            reason = GoneReason(answer.reason) if answer.is_gone else answer.reason
             with self._changed:
-                self._answers.setdefault(answer.wanted, blob or answer.reason)
+                self._answers.setdefault(answer.wanted, blob or reason)
                 self._changed.notify_all()
 
     def close(self, why: str) -> None:

@@ -58,7 +58,9 @@ def _explain_user_sites(prefix: str) -> list[str]:
         return []
     base = os.environ.get("PYTHONUSERBASE") or os.path.expanduser("~/.local")
     sites = [base / site.relative_to(prefix) for site in list_sites(Path(prefix))]
-    return [f"the packages in {site} (install them in the environment)" for site in sites if any(site.glob("*"))]
+    return [
+        f"the packages in {site} (install them in the environment)" for site in sites if any(site.glob("*"))
+    ]
 
 
 def _list_real_sites(prefix: str) -> list[str]:

@@ -86,7 +86,7 @@ class RunEnvironment:
         self._sandbox = sandbox
         self._closed = threading.Event()
         self._leases = ExitStack()
-        """Keeps conda environments in the cache."""
+        """Keeps the run's environments in the cache."""
         self._uv = Uv(self._base.list_variables(), follows_pip=Path(sys.prefix, FOLLOWS_PIP).exists())
         self._thread = threading.Thread(target=self._run, name="zlb-environment", daemon=True)
         self._thread.start()
@@ -213,7 +213,7 @@ class RunEnvironment:
 
     def _provide_by_files(self, link: SubmitterLink, present: Sequence[PresentEnvironment]) -> None:
         from zlb.calls.pool.packages_by_files import PackagesByFiles, fetch_description
-        from zlb.software.packages.gathering import has_packages
+        from zlb.software.packages.gathering import are_loans_unchanged, has_packages
 
         described = fetch_description(link)
         equal = next((one for one in present if has_packages(one.sites, described)), None)
@@ -227,7 +227,16 @@ class RunEnvironment:
             return
         installed = [one.sites for one in present]
         inherited = [] if self._version else list(map(os.fsdecode, self._base.sites))
-        self._use_cached(PackagesByFiles(self._builder, link, described, installed, inherited).plan())
+        lending = next((one.sites for one in present if self._may_lend(one)), [])
+        packages = PackagesByFiles(self._builder, link, described, installed, inherited, lending)
+        directory = self._use_cached(packages.plan())
+        if lending and self._origin.identity == STORED_IDENTITY:
+            self._warn_of_change(link, partial(are_loans_unchanged, directory, described.packages))
+
+    def _may_lend(self, environment: PresentEnvironment) -> bool:
+        """Only the peer's own does, because users go on working in theirs. On Windows, links need a privilege."""
+        can_link = sys.platform != "win32" and not self._sandbox
+        return can_link and not environment.python and not self._is_submitters(environment)
 
     def _is_submitters(self, environment: PresentEnvironment) -> bool:
         """Return whether an environment with equal packages is at the submitter's own path, as on a shared disk."""
@@ -241,16 +250,17 @@ class RunEnvironment:
                 link.warn(CHANGED_IN_USE)
                 return
 
-    def _use_cached(self, recipe: Recipe) -> None:
-        """Provide that environment until `close`."""
+    def _use_cached(self, recipe: Recipe) -> Path:
+        """Provide that environment until `close`, and return its directory."""
         interpreter = self._find_interpreter() if self._version else self._base.find_python()
-        with self._builder.use(interpreter, recipe) as directory:
-            if self._sandbox:
-                from zlb.drivers.system.sandbox.mounts import list_interpreter_paths
+        directory = self._leases.enter_context(self._builder.use(interpreter, recipe))
+        if self._sandbox:
+            from zlb.drivers.system.sandbox.mounts import list_interpreter_paths
 
-                self.paths = [str(directory), *list_interpreter_paths(interpreter)]
-            self.python.set_result(str(locate_python(directory)))
-            self._closed.wait()
+            self.paths = [str(directory), *list_interpreter_paths(interpreter)]
+        self.python.set_result(str(locate_python(directory)))
+        self._leases.callback(self._closed.wait)
+        return directory
 
     def _find_interpreter(self) -> str:
         if self._origin.conda and (python := self._conda.find_python(self._version)):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 import sysconfig
 import tempfile
@@ -61,6 +62,11 @@ def _find_original(
 def _is_protected(path: str, user: int) -> bool:
     """Return whether a directory and its parents belong to this user or root."""
     return all(folder.lstat().st_uid in (0, user) for folder in (Path(path), *Path(path).parents))
+
+
+def is_free_threaded(python: Path) -> bool:
+    code = "import sysconfig; print(sysconfig.get_config_var('Py_GIL_DISABLED'))"
+    return subprocess.check_output([python, "-I", "-c", code], stdin=subprocess.DEVNULL).strip() == b"1"
 
 
 def find_with_uv(uv: Uv, version: str) -> str:

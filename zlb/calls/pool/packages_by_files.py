@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from zlb.calls.pool.environment_builder import EnvironmentBuilder, Recipe, locate_python
+from zlb.calls.pool.interpreters import is_free_threaded
 from zlb.core import humanize
 from zlb.core.grid_errors import InstallFailed
 from zlb.core.software import PACKAGE_LIST, Wanted
@@ -14,7 +15,7 @@ from zlb.drivers.system.directories import cache_directory
 from zlb.software.environment_cache import list_environments
 from zlb.software.packages import linking
 from zlb.software.packages.description import PackageList, explain_staying
-from zlb.software.packages.gathering import Gathering
+from zlb.software.packages.gathering import Gathering, are_loans_unchanged
 from zlb.software.packages.installed import (
     NEVER_SENT,
     list_lacking,
@@ -34,7 +35,8 @@ def fetch_description(link: SubmitterLink) -> PackageList:
 class PackagesByFiles:
     """The described packages of one run.
 
-    `installed` has the sites of each environment that may have copies. The new one also imports from `inherited`.
+    `installed` has the sites of each environment that may have copies. The new one also imports from `inherited`,
+    and links to the equal packages in `lending` instead of copying them.
     """
 
     def __init__(
@@ -44,23 +46,44 @@ class PackagesByFiles:
         described: PackageList,
         installed: Sequence[list[str]] = (),
         inherited: Sequence[str] = (),
+        lending: Sequence[str] = (),
     ) -> None:
         self._builder = builder
         self._link = link
         self._described = described
         self._installed = installed
+        self._inherited = inherited
+        self._lending = lending
         self._lacking_pins = list_lacking(inherited, described.managed)
         if self._lacking_pins:
             link.warn(
                 f"conda or your system has built {humanize.list_some(self._lacking_pins, 8)}, so this machine asks its "
-                "index for the same names. To send your own files, use a virtual environment, conda=True or ZLB_CONDA=1."
+                "index for the same names. To send your own files, use a virtual environment, "
+                "conda=True or ZLB_CONDA=1."
             )
 
     def plan(self) -> Recipe:
         digests = [package.digest.hex() for package in self._described.packages]
-        return Recipe(digests + self._lacking_pins, self._fill, linking.is_intact)
+        return Recipe([*digests, *self._lacking_pins, *self._lending], self._fill, self._is_intact)
+
+    def _is_intact(self, directory: Path) -> bool:
+        return linking.is_intact(directory) and are_loans_unchanged(directory, self._described.packages)
+
+    def _check_abi(self, python: Path) -> None:
+        """Raise `InstallFailed`. This starts the interpreter, so its environment must still be empty."""
+        compiled = [package for package in self._described.packages if package.abi_tags]
+        if not compiled:
+            return
+        is_free = is_free_threaded(python)
+        unsuited = [one.name for one in compiled if all(("t" in tag) != is_free for tag in one.abi_tags)]
+        if unsuited:
+            raise InstallFailed(
+                f"the machine's Python is {'' if is_free else 'not '}free-threaded, so its ABI does not suit your "
+                f"build of {humanize.list_some(unsuited, 8)}: use the same kind of Python on both machines"
+            )
 
     def _fill(self, directory: Path) -> None:
+        self._check_abi(locate_python(directory))
         is_whole = self.add_to(directory, self._builder.find_site(directory))
         self._builder.add_own_packages(directory)
         if is_whole:  # else the next run tries again, and warns again
@@ -71,6 +94,7 @@ class PackagesByFiles:
         python = locate_python(directory)
         gathering = Gathering(self._described.packages, directory)
         gathering.take_cached(list_environments(cache_directory()))
+        gathering.take_lent(self._lending)
         for sites in self._installed:
             gathering.take_installed(sites)
         if missing := gathering.missing:
@@ -78,13 +102,17 @@ class PackagesByFiles:
         gathering.take_indexed(partial(self._download, python, "--no-deps"))
         gathering.take_supplied(self._link)
         gathering.take_named(self._lacking_pins, partial(self._download_with_dependencies, python))
+        gathering.add_stand_ins(self._inherited)
+        gathering.copy_entangled()
         trees = gathering.list_trees()
         linking.add_launchers(trees, python, site, self._builder.uv)
         for tree in trees:
             linking.link_tree(tree, python, site)
         for warning in explain_staying(gathering.staying):
             self._link.warn(warning)
-        return not gathering.staying
+        for package, reason in gathering.gone.items():
+            self._link.warn(f"items that use {package.name} will fail: {reason}")
+        return not (gathering.staying or gathering.gone)
 
     def _download_with_dependencies(self, python: Path, pins: Sequence[str], folder: Path) -> None:
         """A wheel may need more than conda's build. What the submitter has must not come in as a dependency."""

@@ -132,7 +132,7 @@ class PeerConnection(SchedulerDriver):
         self._software: SoftwareAnswers | None = None
         """Only this refers to `find_software`, whose archives are deleted when it is dropped."""
         if options.find_software:
-            self._software = SoftwareAnswers(options.find_software, self._supply)
+            self._software = SoftwareAnswers(options.find_software, self._supply, self._find_all_peers)
         self._work = ConnectionWork()
         self.failure = ""
         """Why the thread has ended; empty until then."""
@@ -254,6 +254,10 @@ class PeerConnection(SchedulerDriver):
             return self.node.dispatch(now)
 
         self._reactor.call(step)
+
+    def _find_all_peers(self) -> list[NodeId]:
+        self.discover()
+        return list(self.node.calls.sessions)
 
     def _supply(self, answer: SoftwareSupplied, blob: Blob | None) -> None:
         def step(now: int) -> list[Effect]:

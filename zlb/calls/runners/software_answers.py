@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from zlb.core.grid_errors import InstallFailed
 from zlb.core.humanize import clip
+from zlb.core.ids import NodeId, find_machine
 from zlb.core.limits import STORED_FILE_BYTES_MIN
 from zlb.core.software import Wanted
 from zlb.drivers.step_thread import StepThread
@@ -29,6 +30,10 @@ FindSoftware = Callable[[Wanted], Blob | str]
 """Returns a file, or the reason why that part of the software cannot follow. It may take minutes.
 
 It raises `InstallFailed` or `OSError` if the part could follow, but is not at hand. The peer then runs nothing."""
+
+
+class PackageGone(InstallFailed):
+    """A job has lost a Python package. A machine goes on without it only if no other could take the items."""
 
 
 class OwnSoftware:
@@ -58,14 +63,22 @@ class OwnSoftware:
 
 def link_locally(find: FindSoftware) -> SubmitterLink:
     """Return the link for a detached job that runs without peers."""
-    from zlb.software.supply import SubmitterLink
+    from zlb.software.supply import GoneReason, SubmitterLink
 
     blobs = []  # a blob's file exists only as long as the blob
 
+    def answer(wanted: Wanted) -> Answer:
+        try:
+            found = find(wanted)
+        except PackageGone as error:
+            return GoneReason(error)
+        if isinstance(found, str):
+            return found
+        blobs.append(ensure_file(found))
+        return Path(blobs[-1].path)
+
     def fetch(wanted: Sequence[Wanted]) -> list[Answer]:
-        answers = [found if isinstance(found, str) else ensure_file(found) for found in map(find, wanted)]
-        blobs.extend(answers)
-        return [answer if isinstance(answer, str) else Path(answer.path) for answer in answers]
+        return list(map(answer, wanted))
 
     return SubmitterLink(fetch, lambda names, size: None, logging.getLogger("zlb").warning)
 
@@ -95,7 +108,13 @@ def _remove_folder(pid: int, folder: str) -> None:
 class SoftwareAnswers:
     """The thread that answers the requests of a run's peers, in order. It starts with the first, and calls `send`."""
 
-    def __init__(self, find: FindSoftware, send: Callable[[SoftwareSupplied, Blob | None], None]) -> None:
+    def __init__(
+        self,
+        find: FindSoftware,
+        send: Callable[[SoftwareSupplied, Blob | None], None],
+        list_peers: Callable[[], Sequence[NodeId]],
+    ) -> None:
+        self._list_peers = list_peers
         self._find = find
         self._send = send
         self._thread: StepThread | None = None
@@ -113,12 +132,18 @@ class SoftwareAnswers:
         except Exception as error:  # the peer waits for an answer
             if not isinstance(error, InstallFailed | OSError):
                 logging.getLogger("zlb").exception("cannot send software to a peer")
-            self._send(SoftwareSupplied(wanted, reason=clip(str(error)), is_fatal=True), None)
+            is_gone = isinstance(error, PackageGone) and self._has_one_machine()
+            self._send(
+                SoftwareSupplied(wanted, reason=clip(str(error)), is_fatal=True, is_gone=is_gone), None
+            )
             return
         if isinstance(found, str):
             self._send(SoftwareSupplied(wanted, reason=clip(found)), None)
         else:
             self._send(SoftwareSupplied(wanted, found.id), found)
+
+    def _has_one_machine(self) -> bool:
+        return len(set(map(find_machine, self._list_peers()))) == 1
 
     def close(self) -> None:
         self._is_closed = True

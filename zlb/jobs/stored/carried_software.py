@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING
 
 from zlb.calls.exchange.virtual_environment import VirtualEnvironment
-from zlb.calls.runners.software_answers import OwnSoftware
+from zlb.calls.runners.software_answers import OwnSoftware, PackageGone
 from zlb.core.grid_errors import InstallFailed
-from zlb.core.software import Platform, Wanted
+from zlb.core.software import PACKAGE, Platform, Wanted
 from zlb.jobs.stored.formats import SOFTWARE, BlobPlace, StoredPlan
+from zlb.software.supply import read_version
 from zlb.store.blobs import Blob
 from zlb.wire.call_batches import PackageOrigin
 
@@ -43,10 +43,12 @@ class CarriedSoftware:
         if wanted in self._answers:
             return self._open(wanted)
         if older := [carried for carried in self._answers if _also_serves(carried, wanted)]:
-            return self._open(max(older, key=lambda carried: _read_version(carried.platform)))
+            return self._open(max(older, key=lambda carried: read_version(carried.platform)))
         copy = self._copies.find(wanted)
         if isinstance(copy, str):
             logging.getLogger("zlb").debug("this machine has no copy of %s: %s", wanted, copy)
+            if wanted.kind.rpartition(".")[2] == PACKAGE:
+                raise PackageGone(NOT_CARRIED)
             raise InstallFailed(NOT_CARRIED)
         return copy
 
@@ -81,8 +83,4 @@ def _also_serves(carried: Wanted, wanted: Wanted) -> bool:
     if not (old and new and old.version):
         return False
     is_alike = carried == Wanted(wanted.kind, wanted.name, Platform(new.system, new.machine, old.version))
-    return is_alike and _read_version(old) <= _read_version(new)
-
-
-def _read_version(platform: Platform | None) -> list[int]:
-    return list(map(int, re.findall(r"\d+", platform.version))) if platform else []
+    return is_alike and read_version(old) <= read_version(new)

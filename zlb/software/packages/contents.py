@@ -123,7 +123,7 @@ def unpack_archive(source: Path, tree: Path, size: int) -> None:
         with tarfile.open(source, "r:gz") as archive:
             for member in archive:
                 content = archive.extractfile(member) if member.isfile() else None
-                if content is None or not _is_valid_name(member.name):
+                if content is None or not is_valid_name(member.name):
                     raise ValueError(f"its archive has the invalid entry {member.name[:80]!a}")
                 size -= member.size
                 if size < 0:
@@ -137,7 +137,7 @@ def unpack_archive(source: Path, tree: Path, size: int) -> None:
         raise ValueError(f"its archive is damaged: {error}") from None
 
 
-def _is_valid_name(name: str) -> bool:
+def is_valid_name(name: str) -> bool:
     if sys.platform == "win32" and re.search(r"[\\:]|[. ](/|\Z)", name):
         return False
     return bool(_NAME.fullmatch(name)) and "/__pycache__/" not in name  # no digest would cover that

@@ -24,6 +24,10 @@ class Package(Struct, array_like=True, frozen=True):
     size: Count
     may_be_indexed: bool
     """Whether it is worth asking a package index."""
+    abi_tags: tuple[str, ...] = ()
+    """Those of its wheel, such as "cp313t". Empty if it suits any ABI."""
+    entrances: tuple[str, ...] = ()
+    """See `stand_ins.py`."""
 
     @property
     def wanted(self) -> Wanted:

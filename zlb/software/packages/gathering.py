@@ -5,6 +5,9 @@ submitter. Each fills a tree, which counts only once its digest is right. No cod
 
 A cached environment keeps its trees, and a new one takes hard links to them. So a package is on the disk once, and
 leaves with the last environment that has it.
+
+A peer *lends* the packages of its own environment: their trees have symbolic links instead of copies. Its owner may
+change them at any time, so each run compares them again.
 """
 
 from __future__ import annotations
@@ -25,7 +28,8 @@ from zlb.software.packages.description import Package, PackageList
 from zlb.software.packages.installed import list_installed, list_lacking
 from zlb.software.packages.inventory import FileGroup, Inventory, list_downloaded
 from zlb.software.packages.linking import TREES, link_file
-from zlb.software.supply import SubmitterLink
+from zlb.software.packages.stand_ins import write_stand_in
+from zlb.software.supply import GoneReason, SubmitterLink
 
 _PIN = re.compile(r"[a-z0-9][a-z0-9-]*==[0-9][A-Za-z0-9.+!]*")
 """A name from the network must not become an option, a path or a URL."""
@@ -61,6 +65,8 @@ class Gathering:
         self.missing: list[Package] = []
         self.staying: dict[str, str] = {}
         """Why packages cannot follow, by name."""
+        self.gone: dict[Package, str] = {}
+        """The packages that need a stand-in, with the reason."""
         room = limits.ENVIRONMENTS_BYTES_MAX * 0.95  # directories need some too
         for package in sorted({one.digest: one for one in packages}.values(), key=lambda one: one.size):
             room -= package.size
@@ -79,10 +85,34 @@ class Gathering:
         for environment in set(environments) - {self._directory}:
             for package in list(self.missing):
                 with suppress(FileNotFoundError):  # it lacks the package, or is being evicted
-                    self._take(package, list_tree(find_tree(environment, package)), link_file)
+                    tree = find_tree(environment, package)
+                    if not _locate_loan_mark(tree).exists():
+                        self._take(package, list_tree(tree), link_file)
+
+    def take_lent(self, sites: Sequence[str]) -> None:
+        if not self.missing:
+            return
+        groups = Inventory(sites).groups
+        for package in list(self.missing):
+            equal = [files for files in select_files(groups, package) if has_digest(files, package.digest)]
+            if equal:
+                _lend_files(equal[0], find_tree(self._directory, package))
+                self.missing.remove(package)
+
+    def copy_entangled(self) -> None:
+        """Copy lent packages that share a directory with other files, which `Path(__file__).resolve()` would miss."""
+        tops = {tree: {path.name for path in tree.glob("site/*")} for tree in self.list_trees()}
+        lent = [tree for tree in tops if _locate_loan_mark(tree).exists()]
+        others = {name for tree in tops.keys() - lent for name in tops[tree]}
+        for tree in lent:
+            if tops[tree] & others:
+                for link in filter(os.path.islink, list_tree(tree).values()):
+                    source = os.readlink(link)
+                    os.unlink(link)
+                    _copy_file(source, link)
 
     def take_installed(self, sites: Sequence[str]) -> None:
-        """These are copied, because an item must not reach the owner's files through a link."""
+        """These are copied, so that neither an item nor the owner can change the other's files."""
         if self.missing:
             self._take_groups(Inventory(sites).groups, _copy_file)
 
@@ -126,6 +156,9 @@ class Gathering:
         packages = list(self.missing)
         answers = link.fetch([package.wanted for package in packages]) if packages else ()
         for package, answer in zip(packages, answers, strict=True):
+            if isinstance(answer, GoneReason):
+                self.gone[package] = answer
+                continue
             if isinstance(answer, str):
                 self.staying[package.name] = answer
                 continue
@@ -138,6 +171,15 @@ class Gathering:
             if not has_digest(list_tree(tree), package.digest, remembers=False):
                 raise InstallFailed(f"{package.name}: its files have changed since the run began")
             self.missing.remove(package)
+
+    def add_stand_ins(self, inherited: Sequence[str]) -> None:
+        """Raise `InstallFailed` if items could miss a package that is gone without failing."""
+        trees = self.list_trees()
+        for package, reason in self.gone.items():
+            is_shadowed = any((tree / name).exists() for tree in trees for name in package.entrances)
+            if is_shadowed or not package.entrances:
+                raise InstallFailed(f"{package.name}: {reason}")
+            write_stand_in(package, reason, find_tree(self._directory, package), inherited)
 
     def _take_groups(self, groups: Sequence[FileGroup], place: Callable[[str, str], None]) -> None:
         for package in list(self.missing):
@@ -171,6 +213,31 @@ def select_files(groups: Sequence[FileGroup], package: Package) -> list[Files]:
 
 def find_tree(environment: Path, package: Package) -> Path:
     return environment / TREES / package.digest.hex()[:18]  # Windows paths must stay short
+
+
+def are_loans_unchanged(environment: Path, packages: Sequence[Package]) -> bool:
+    """Return whether the packages that the peer has lent to a cached environment still have the same files."""
+    for package in packages:
+        tree = find_tree(environment, package)
+        if _locate_loan_mark(tree).exists() and not has_digest(list_tree(tree), package.digest):
+            return False
+    return True
+
+
+def _locate_loan_mark(tree: Path) -> Path:
+    return tree.with_suffix(".lent")
+
+
+def _lend_files(files: Files, tree: Path) -> None:
+    """Scripts and data are copied, because they find their environment by their real path."""
+    for folder in set(map(os.path.dirname, files)):
+        os.makedirs(tree / folder, exist_ok=True)
+    _locate_loan_mark(tree).touch()
+    for name, path in files.items():
+        if name.startswith("site/"):
+            os.symlink(path, f"{tree}/{name}")
+        else:
+            _copy_file(path, f"{tree}/{name}")
 
 
 def _copy_file(source: str, target: str) -> None:

@@ -29,9 +29,12 @@ _LAUNCHERS = "zlb_launchers-0"
 
 def link_file(source: str, target: str) -> None:
     try:
-        os.link(source, target)
+        if os.path.islink(source):
+            os.link(source, target, follow_symlinks=False)
+        else:  # Windows lacks that argument
+            os.link(source, target)
     except OSError:  # a file system without hard links; any other error occurs again
-        shutil.copy(source, target)
+        shutil.copy(source, target, follow_symlinks=False)
 
 
 def add_launchers(trees: Sequence[Path], python: Path, site: Path, uv: Uv) -> None:
@@ -79,7 +82,8 @@ def link_tree(tree: Path, python: Path, site: Path) -> None:
             Path(target).write_bytes(replace_interpreter(Path(source).read_bytes(), str(python)))
         else:
             link_file(source, target)
-        os.chmod(target, 0o755 if is_executable(name, os.stat(source)) else 0o644)
+        if not os.path.islink(target):  # else it is the peer's own file
+            os.chmod(target, 0o755 if is_executable(name, os.stat(source)) else 0o644)
     for metadata in tree.glob("site/*.dist-info/METADATA"):
         _write_record(site / metadata.parent.name / "RECORD", recorded)
 

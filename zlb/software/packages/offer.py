@@ -41,7 +41,8 @@ class PackageOffer:
         from zlb.software.packages.contents import measure_files
         from zlb.software.packages.description import Package, PackageList, explain_staying
         from zlb.software.packages.inventory import Inventory
-        from zlb.software.packages.other_platforms import PlatformChoice
+        from zlb.software.packages.other_platforms import PlatformChoice, list_abi_tags
+        from zlb.software.packages.stand_ins import list_entrances
 
         if wanted.platform is None or wanted.name:
             raise ValueError("a request for the list of packages must name only a platform")
@@ -61,13 +62,20 @@ class PackageOffer:
                 staying[group.name] = str(error)
                 continue
             may_be_indexed = group.distribution is not None and not group.distribution.is_direct
-            package = Package(group.name, group.version, digest, size, may_be_indexed)
+            package = Package(
+                group.name,
+                group.version,
+                digest,
+                size,
+                may_be_indexed,
+                list_abi_tags(group),
+                list_entrances(group),
+            )
             self._described[package.wanted] = group.files
             packages.append(package)
+        warnings = explain_staying(staying) + choice.explain_local_builds()
         file = folder / "packages"
-        file.write_bytes(
-            msgspec.msgpack.encode(PackageList(packages, explain_staying(staying), tuple(choice.managed)))
-        )
+        file.write_bytes(msgspec.msgpack.encode(PackageList(packages, warnings, tuple(choice.managed))))
         return file
 
     def _pack(self, wanted: Wanted, folder: Path) -> Path:

@@ -14,22 +14,30 @@ import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from zlb.core.grid_errors import InstallFailed
+from zlb.core.humanize import list_some
 from zlb.core.software import Platform
 from zlb.software.packages.contents import has_digest, measure_files
+from zlb.software.packages.foreign_wheels import recall_or_fill
 from zlb.software.packages.installed import NEVER_SENT, normalize_name
 from zlb.software.packages.inventory import FileGroup, list_downloaded
-from zlb.software.supply import read_platform
-from zlb.software.uv import Uv, exclude_packages, name_platform
+from zlb.software.supply import read_platform, read_version
+from zlb.software.uv import Uv, exclude_packages, is_absence, name_platform
 
 _COMPILED = re.compile(r"\.(so(\.\d+)*|pyd|dll|dylib|exe)\Z")
+_NOT_INDEXED = "is not from your package index"
 _OLD_TAGS = {
     "manylinux1": "manylinux_2_5",
     "manylinux2010": "manylinux_2_12",
     "manylinux2014": "manylinux_2_17",
 }
+
+
+class NoWheel(Exception):
+    """The index has not supplied a package. The text is for peers, so it lacks uv's error with the index's address."""
 
 
 def suits(tag: str, target: Platform) -> bool:
@@ -46,11 +54,11 @@ def suits(tag: str, target: Platform) -> bool:
         return False
     if family == "musllinux":
         return not target.version
-    return [int(major), int(minor)] <= [*map(int, re.findall(r"\d+", target.version)), 0]
+    return [int(major), int(minor)] <= [*read_version(target), 0]
 
 
 class PlatformChoice:
-    """What a machine of the platform `target` gets for the `installed` packages. Downloads go into `folder`."""
+    """What a machine of the platform `target` gets for the `installed` packages. `folder` is for scratch files."""
 
     def __init__(self, installed: Sequence[FileGroup], target: Platform, python: str, folder: Path) -> None:
         self.groups: list[FileGroup] = []
@@ -64,8 +72,6 @@ class PlatformChoice:
         self._is_same_kind = (target.system, target.machine) == (self._own.system, self._own.machine)
         self._python = python
         self._folder = folder
-        self._indexed: set[str] = set()
-        """The packages that are known to come from the index."""
         unneeded = set() if self._is_same_kind else self._list_needed(self._own) - self._list_needed(target)
         for group in installed:
             if group.distribution and group.distribution.is_managed and not _is_pure(group):
@@ -84,30 +90,58 @@ class PlatformChoice:
             return any(suits(tag, self._target) for tag in tags)
         return self._is_same_kind or not any(map(_COMPILED.search, group.files))
 
-    def _replace(self, group: FileGroup) -> None:
-        if not self._is_from_index(group):
-            self.staying[group.name] = (
-                f"your build does not suit {self._name_target()}, and is not from your package index"
-            )
-        elif found := self._download(self._target, [f"{group.name}=={group.version}"], "--no-deps"):
-            self.groups += found
-        else:
-            self.staying[group.name] = f"your package index supplies no wheel for {self._name_target()}"
+    def explain_local_builds(self) -> list[str]:
+        """Return a warning if builds that name no version of glibc go to an older one, or to another C library."""
+        if self._target.system != "Linux" or read_version(self._target) >= read_version(self._own):
+            return []
+        names = [group.name for group in self.groups if _is_local_build(group)]
+        if not names:
+            return []
+        library = f"glibc {self._target.version}" if self._target.version else "another C library"
+        return [
+            f"your build of {list_some(names, 8)} may need glibc {self._own.version}, and the machine has {library}"
+        ]
 
-    def _is_from_index(self, group: FileGroup) -> bool:
+    def _replace(self, group: FileGroup) -> None:
+        try:
+            digest = self._verify(group)
+            self.groups += self._fetch([digest], [f"{group.name}=={group.version}"], None)
+        except (NoWheel, PermissionError) as error:
+            self.staying[group.name] = f"your build does not suit {self._name_target()}, and {error}"
+
+    def _verify(self, group: FileGroup) -> bytes:
+        """Return its digest if the index has the same files, or has had them. Else raise `NoWheel`."""
         if group.distribution is None or group.distribution.is_direct:
-            return False
-        if group.name in self._indexed:
-            return True
-        for found in self._download(self._own, [f"{group.name}=={group.version}"], "--no-deps"):
-            if has_digest(group.files, measure_files(found.files, remembers=False)[0]):
-                self._indexed.add(group.name)
-        return group.name in self._indexed
+            raise NoWheel(_NOT_INDEXED)
+        digest = measure_files(group.files)[0]
+
+        def compare(entry: Path) -> None:  # the empty entry records the success
+            prefix = Path(tempfile.mkdtemp(dir=self._folder))
+            self._download(self._own, [f"{group.name}=={group.version}"], "--no-deps", prefix)
+            if not any(has_digest(found.files, digest, remembers=False) for found in list_downloaded(prefix)):
+                raise NoWheel(_NOT_INDEXED)
+
+        recall_or_fill(digest, compare)
+        return digest
+
+    def _fetch(
+        self, verified: list[bytes], requirements: list[str], present: list[str] | None
+    ) -> list[FileGroup]:
+        """Return the target's wheels on behalf of the packages with the `verified` digests. Raise `NoWheel`.
+
+        They come with the dependencies that are not `present`, or with none.
+        """
+        option = "--no-deps" if present is None else exclude_packages(present, self._folder)
+        key = verified, requirements, present, self._target, self._python
+        return list_downloaded(
+            recall_or_fill(key, partial(self._download, self._target, requirements, option))
+        )
 
     def _add_dependencies(self) -> None:
         """Add what packages require there but not here, as PyTorch does CUDA's libraries on Linux."""
         present = {*self._installed, *NEVER_SENT}
         wanted: list[tuple[str, str]] = []
+        verified = []
         for group in self.groups:
             original = self._installed.get(group.name)
             if original is None or (self._is_same_kind and group is original):
@@ -116,18 +150,17 @@ class PlatformChoice:
             for name, requirement in self._list_required(group, self._target):
                 if name in known:
                     continue
-                if self._is_from_index(original):
+                try:
+                    verified.append(self._verify(original))
                     wanted.append((name, requirement))
-                else:
-                    self.staying[name] = f"{group.name} requires it there, but is not from your package index"
+                except (NoWheel, PermissionError) as error:
+                    self.staying[name] = f"{group.name} requires it there, but {error}"
         if not wanted:
             return
-        found = self._download(
-            self._target, [text for _, text in wanted], exclude_packages(present, self._folder)
-        )
-        self.groups += found
-        if not found:
-            reason = f"your package index supplies no wheels of these dependencies for {self._name_target()}"
+        try:
+            self.groups += self._fetch(verified, [text for _, text in wanted], sorted(present))
+        except NoWheel as error:
+            reason = f"your packages require that on {self._name_target()}, but {error}"
             self.staying |= {name: reason for name, _ in wanted}
 
     def _list_needed(self, platform: Platform) -> set[str]:
@@ -164,29 +197,44 @@ class PlatformChoice:
                     requirement.marker = None
                     yield normalize_name(requirement.name), str(requirement)
 
-    def _download(self, platform: Platform, requirements: Iterable[str], *options: str) -> list[FileGroup]:
-        """Return nothing if that fails. uv's error is not for peers, because it may have the index's address."""
+    def _download(self, platform: Platform, requirements: Iterable[str], option: str, prefix: Path) -> None:
+        """Raise `NoWheel`."""
         variables = dict(os.environ)
         if platform.system == "Darwin":
             variables["MACOSX_DEPLOYMENT_TARGET"] = platform.version
         name = name_platform(platform.system, platform.machine, platform.version)
-        options += f"--python-version={self._python}", f"--python-platform={name}"
-        prefix = Path(tempfile.mkdtemp(dir=self._folder))
+        options = option, f"--python-version={self._python}", f"--python-platform={name}"
         try:
             Uv(variables, follows_pip=True).download(requirements, sys.executable, prefix, *options)
         except InstallFailed as error:
             logging.getLogger("zlb").info("no wheel for %s: %s", name, error)
-            return []
-        return list_downloaded(prefix)
+            if not is_absence(error):
+                raise NoWheel("your machine cannot reach its package index") from None
+            if platform == self._own:
+                raise NoWheel(_NOT_INDEXED) from None
+            raise NoWheel("your package index supplies no wheel for that platform") from None
 
     def _name_target(self) -> str:
         return name_platform(self._target.system, self._target.machine, self._target.version)
 
 
-def _list_tags(group: FileGroup) -> list[str]:
-    """Return the platform tags of its wheel."""
+def _list_tags(group: FileGroup, kind: str = "platform") -> list[str]:
+    """Return the "platform" or "abi" tags of its wheel."""
     wheel = group.distribution.read("WHEEL") if group.distribution else ""
-    return [tag for tags in re.findall(r"(?m)^Tag:.*-(\S+)", wheel) for tag in tags.split(".")]
+    lines = re.finditer(r"(?m)^Tag:.*-(?P<abi>\S+)-(?P<platform>\S+)", wheel)
+    return [tag for line in lines for tag in line[kind].split(".")]
+
+
+def list_abi_tags(group: FileGroup) -> tuple[str, ...]:
+    """Return `Package.abi_tags`."""
+    tags = set(_list_tags(group, "abi"))
+    return () if "none" in tags else tuple(sorted(tags))
+
+
+def _is_local_build(group: FileGroup) -> bool:
+    if tags := _list_tags(group):
+        return all(tag.startswith("linux_") for tag in tags)
+    return any(map(_COMPILED.search, group.files))
 
 
 def _is_pure(group: FileGroup) -> bool:
