@@ -227,16 +227,13 @@ class RunEnvironment:
             return
         installed = [one.sites for one in present]
         inherited = [] if self._version else list(map(os.fsdecode, self._base.sites))
-        lending = next((one.sites for one in present if self._may_lend(one)), [])
-        packages = PackagesByFiles(self._builder, link, described, installed, inherited, lending)
+        can_link = sys.platform != "win32" and not self._sandbox  # Windows needs a privilege for it
+        lending = installed[0] if installed and can_link else []
+        is_users = bool(lending) and self._is_submitters(present[0])
+        packages = PackagesByFiles(self._builder, link, described, installed, inherited, lending, is_users)
         directory = self._use_cached(packages.plan())
         if lending and self._origin.identity == STORED_IDENTITY:
             self._warn_of_change(link, partial(are_loans_unchanged, directory, described.packages))
-
-    def _may_lend(self, environment: PresentEnvironment) -> bool:
-        """Only the peer's own does, because users go on working in theirs. On Windows, links need a privilege."""
-        can_link = sys.platform != "win32" and not self._sandbox
-        return can_link and not environment.python and not self._is_submitters(environment)
 
     def _is_submitters(self, environment: PresentEnvironment) -> bool:
         """Return whether an environment with equal packages is at the submitter's own path, as on a shared disk."""

@@ -36,7 +36,8 @@ class PackagesByFiles:
     """The described packages of one run.
 
     `installed` has the sites of each environment that may have copies. The new one also imports from `inherited`,
-    and links to the equal packages in `lending` instead of copying them.
+    and links to the equal packages in `lending` instead of copying them. `prefers_copies` is for the user's own
+    environment, which may change again. It lends only if a package is gone, because each run then builds anew.
     """
 
     def __init__(
@@ -47,6 +48,7 @@ class PackagesByFiles:
         installed: Sequence[list[str]] = (),
         inherited: Sequence[str] = (),
         lending: Sequence[str] = (),
+        prefers_copies: bool = False,
     ) -> None:
         self._builder = builder
         self._link = link
@@ -54,6 +56,7 @@ class PackagesByFiles:
         self._installed = installed
         self._inherited = inherited
         self._lending = lending
+        self._prefers_copies = prefers_copies
         self._lacking_pins = list_lacking(inherited, described.managed)
         if self._lacking_pins:
             link.warn(
@@ -64,7 +67,8 @@ class PackagesByFiles:
 
     def plan(self) -> Recipe:
         digests = [package.digest.hex() for package in self._described.packages]
-        return Recipe([*digests, *self._lacking_pins, *self._lending], self._fill, self._is_intact)
+        lenders = () if self._prefers_copies else self._lending
+        return Recipe([*digests, *self._lacking_pins, *lenders], self._fill, self._is_intact)
 
     def _is_intact(self, directory: Path) -> bool:
         return linking.is_intact(directory) and are_loans_unchanged(directory, self._described.packages)
@@ -94,16 +98,17 @@ class PackagesByFiles:
         python = locate_python(directory)
         gathering = Gathering(self._described.packages, directory)
         gathering.take_cached(list_environments(cache_directory()))
-        gathering.take_lent(self._lending)
+        gathering.reserve_equal(self._lending)
         for sites in self._installed:
-            gathering.take_installed(sites)
+            if sites != self._lending:
+                gathering.take_installed(sites)
         if missing := gathering.missing:
             self._link.announce([one.name for one in missing], sum(one.size for one in missing))
         gathering.take_indexed(partial(self._download, python, "--no-deps"))
         gathering.take_supplied(self._link)
         gathering.take_named(self._lacking_pins, partial(self._download_with_dependencies, python))
+        gathering.place_reserved(may_lend=bool(gathering.gone) or not self._prefers_copies)
         gathering.add_stand_ins(self._inherited)
-        gathering.copy_entangled()
         trees = gathering.list_trees()
         linking.add_launchers(trees, python, site, self._builder.uv)
         for tree in trees:

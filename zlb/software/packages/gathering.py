@@ -65,6 +65,7 @@ class Gathering:
         self.missing: list[Package] = []
         self.staying: dict[str, str] = {}
         """Why packages cannot follow, by name."""
+        self._reserved: dict[Package, Files] = {}
         self.gone: dict[Package, str] = {}
         """The packages that need a stand-in, with the reason."""
         room = limits.ENVIRONMENTS_BYTES_MAX * 0.95  # directories need some too
@@ -89,27 +90,30 @@ class Gathering:
                     if not _locate_loan_mark(tree).exists():
                         self._take(package, list_tree(tree), link_file)
 
-    def take_lent(self, sites: Sequence[str]) -> None:
+    def reserve_equal(self, sites: Sequence[str]) -> None:
+        """Set aside the packages that an environment could lend. `place_reserved` follows after all other sources."""
         if not self.missing:
             return
         groups = Inventory(sites).groups
         for package in list(self.missing):
             equal = [files for files in select_files(groups, package) if has_digest(files, package.digest)]
             if equal:
-                _lend_files(equal[0], find_tree(self._directory, package))
+                self._reserved[package] = equal[0]
                 self.missing.remove(package)
 
-    def copy_entangled(self) -> None:
-        """Copy lent packages that share a directory with other files, which `Path(__file__).resolve()` would miss."""
-        tops = {tree: {path.name for path in tree.glob("site/*")} for tree in self.list_trees()}
-        lent = [tree for tree in tops if _locate_loan_mark(tree).exists()]
-        others = {name for tree in tops.keys() - lent for name in tops[tree]}
-        for tree in lent:
-            if tops[tree] & others:
-                for link in filter(os.path.islink, list_tree(tree).values()):
-                    source = os.readlink(link)
-                    os.unlink(link)
-                    _copy_file(source, link)
+    def place_reserved(self, may_lend: bool) -> None:
+        """A package that shares a directory with other files is copied: `Path(__file__).resolve()` would miss them."""
+        taken = tuple(f"site/{path.name}/" for tree in self.list_trees() for path in tree.glob("site/*"))
+        for package, files in self._reserved.items():
+            if may_lend and not any(name.startswith(taken) for name in files):
+                _lend_files(files, find_tree(self._directory, package))
+                continue
+            self.missing.append(package)
+            self._take(package, files, _copy_file)
+            if package in self.missing:
+                raise InstallFailed(
+                    f"{package.name}: the machine's files have changed while they were copied"
+                )
 
     def take_installed(self, sites: Sequence[str]) -> None:
         """These are copied, so that neither an item nor the owner can change the other's files."""
