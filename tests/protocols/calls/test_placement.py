@@ -6,6 +6,7 @@ from tests.sim_harness.calls import MEMORY, Call, CallsScenario
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.calls.call_times import STALE_CALLS, CallTimes
 from zlb.protocols.calls.placement import AVOID_NS
+from zlb.protocols.calls.scheduler_config import SchedulerConfig
 from zlb.wire.call_batches import Finished, NotRun
 
 
@@ -168,3 +169,11 @@ def test_a_peer_that_was_slow_is_tried_again_later():
         scenario.world.run(scenario.world.now + pause_ns)
         scenario.submit([Call(200 * MS, 2) for _ in range(2)])
         assert set(finish(scenario)[-2:]) == peers
+
+
+def test_no_more_batches_run_at_once_than_the_program_allows():
+    scenario = CallsScenario(1, [Call(SECOND, 1) for _ in range(5)], peers=2)
+    scenario.config = SchedulerConfig(scenario.config.signer, batches_max=3)
+    scenario.world.run(900 * MS)
+    assert sum(call.starts for call in scenario.calls) == 3
+    scenario.finish()
