@@ -1,4 +1,4 @@
-"""zlb runs shell commands, Python functions and hash searches on a peer-to-peer grid.
+"""zlb is a peer-to-peer compute grid over ZeroMQ for hash searches, mining, functions and commands.
 
 `zlb.Grid` runs your Python functions. Names are loaded when they are first used, so that `import zlb` costs nothing.
 """

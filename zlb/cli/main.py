@@ -10,11 +10,11 @@ import click
 from zlb.cli.options import command as shared
 
 SECTIONS = {
-    "Run commands and searches": {
-        "run": ("run", "Run a command for each item, locally or on a grid."),
+    "Search, mine and run commands": {
         "submit": ("submit", "Search for a hash, locally or on a grid."),
         "demo": ("demo", "Watch a search survive three crashes."),
         "mine": ("mine", "Mine Bitcoin for a node or a pool, and pay peers."),
+        "run": ("run", "Run a command for each item, locally or on a grid."),
         "bench": ("bench", "Measure this machine's hash rate."),
         "tasks": ("tasks", "Run a file of short tasks, balanced across peers."),
         "kernels": ("kernels", "List the installed search kernels."),
@@ -137,7 +137,7 @@ class Sections(shared.CliGroup):
     "zlb", cls=Sections, epilog="Run 'zlb help' for all commands, or 'zlb help COMMAND' for its options."
 )
 def zlb(**_: Any) -> None:
-    """zlb runs shell commands, Python functions and hash searches on a peer-to-peer grid."""
+    """zlb is a peer-to-peer compute grid over ZeroMQ for hash searches, mining, functions and commands."""
 
 
 def main() -> None:
