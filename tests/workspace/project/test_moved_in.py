@@ -11,9 +11,12 @@ from pathlib import Path
 import pytest
 
 import zlb
-from tests.support.deliveries import refuse, shell
+from tests.support.deliveries import deliver, pack, refuse, shell
 from tests.support.project_trees import write_files
 from tests.support.waiting import wait_until
+from zlb.workspace.change_rows import describe_file, mark_moved_in
+from zlb.workspace.directory.call_files import Writing
+from zlb.workspace.moved_in import MovedIn
 from zlb.workspace.moved_in.spares import rescue_unsurveyed
 from zlb.workspace.moved_in.watch import MoveWatch, Naming
 
@@ -114,6 +117,7 @@ def test_an_interrupt_puts_the_file_back(inbox):
 def test_failed_and_killed_attempts_put_their_files_back(inbox):
     lines = f"mv {inbox}/x* . && false", f"mv {inbox}/d . && kill -9 $PPID"
     assert "cannot stat" not in call(*RUN, "--retries", "1", ":::", *lines, code=6)
+    assert not os.path.exists("x")
     assert read(inbox) == INBOX
 
 
@@ -135,3 +139,31 @@ def test_a_call_moves_a_file_only_if_it_is_delivered(inbox, monkeypatch):
         grid.submit(take, inbox / "d").result()
         grid.submit(lambda: take(inbox / "y")).result()
     assert (os.listdir(inbox), Path("x").read_text()) == ([], "one")
+
+
+@pytest.mark.slow
+def test_a_file_that_items_compete_for_is_taken_once(inbox, project):
+    call(*RUN, "--detach", f"mv {inbox}/x taken-{{}} || true", ":::", "first", "second")
+    call(*ZLB, "wait")
+    assert ([path.name for path in project.glob("taken-*")], sorted(os.listdir(inbox))) == (
+        ["taken-first"],
+        ["d", "y"],
+    )
+
+
+@pytest.mark.parametrize(("spare", "stays"), [("one", False), ("new", True)])
+def test_a_delivery_removes_only_a_spare_that_equals_its_file(spare, stays, inbox):
+    write_files({"../moved": "one", "../inbox/x": spare})
+    rows = [describe_file("x", "../moved", os.stat("../moved"), Writing.UNKNOWN)]
+    mark_moved_in(rows, {"x": MovedIn(str(inbox / "x"), str(inbox / "x"))})
+    deliver(pack(rows))
+    assert (inbox / "x").exists() == stays
+
+
+@pytest.mark.slow
+def test_a_script_names_its_file_by_the_item_and_an_equal_file_is_moved_too(inbox):
+    shutil.copy2(inbox / "y", "y")
+    Path("take.sh").write_text(f"mv {inbox}/$1 . && [ $1 = y ] || gzip $1\n")
+    call(*RUN, "sh take.sh {}", ":::", "x", "y")
+    assert os.listdir(inbox) == ["d"]
+    assert "left x.gz: it may be the last copy" in call(*ZLB, "undo", code=6)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import re
 from collections.abc import Mapping, Sequence
 
 from zlb.calls.exchange.host_variables import is_at_home
@@ -12,19 +13,23 @@ from zlb.workspace.directory.running_call import running
 from zlb.workspace.moved_in.watch import Naming
 from zlb.workspace.outside_paths import PathKind
 
+_WORD = re.compile(r"[^\W_]+")
+
 
 def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[str, str]) -> None:
     """Call this just before the command starts, when its paths lead where they will lead for it."""
     if running.batch.directory is None:
         return
     watch = running.batch.directory.moves
-    named = []
+    named: list[str] = []
     patterns = []
     for required in needs.paths:
         if required.kind == PathKind.DECLARED and required.pattern:
             watch.is_seen_by_submitter = is_at_home()
         if required.shown_pattern:
             patterns.append(expand(required.pattern, variables, glob.escape))
+            if required.script:  # as in `mv ~/inbox/$1 .`
+                named += (patterns[-1].replace("*", value, 1) for value in values if value)
             continue
         path = expand(required.spelling, variables)
         watch.add_destination(os.path.join(path, required.new_entry))
@@ -34,12 +39,19 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
         for path in named:
             watch.add(path, _find_naming(path, values))
         for pattern in patterns:  # last, because the first naming of a path counts
-            watch.add_matches(pattern)
+            naming = _find_naming(pattern, values)
+            watch.add_matches(pattern, Naming.OWN if naming is Naming.OWN else Naming.POSSIBLE)
 
 
 def _find_naming(path: str, values: Sequence[str]) -> Naming:
     """A value may be a part of the path, or a whole command line."""
-    for value in values:
-        if value in path or path in value:
+    words = _join_words(path)
+    for value in map(_join_words, values):
+        if value in words or words in value:
             return Naming.OWN
     return Naming.COMMON
+
+
+def _join_words(text: str) -> str:
+    """The item `1` is a part of `/in/1.dat`, but not of `/in/10.dat`."""
+    return f" {' '.join(_WORD.findall(text))} "

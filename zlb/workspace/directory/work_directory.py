@@ -234,22 +234,35 @@ class WorkDirectory:
             files = self._declare(survey).collect()
         check_data_size(sum(map(len, files)))
         if self.moves.paths and survey.changed:
-            self._leave_spares(survey, files, has_failed)
+            with running.call.unfollowed():
+                if has_failed:
+                    files = self._take_moves_back(survey, files)
+                else:
+                    self._leave_spares(survey, files)
         self.moves.end()
         return files
 
-    def _leave_spares(self, survey: TreeSurvey, files: list[OutputFile], has_failed: bool) -> None:
-        """Keep what the call has moved in from outside safe until it is delivered."""
+    def _take_moves_back(self, survey: TreeSurvey, files: list[OutputFile]) -> list[OutputFile]:
+        """Put back what a failed call has moved in from outside, and return its other files."""
         from zlb.workspace.moved_in.spares import ItemMoves
 
-        with running.call.unfollowed():
-            moves = ItemMoves(self.moves, survey.changed)
-            if has_failed:
-                moves.rescue()
-            else:
-                is_completed = self._common_rules.completes_moves and self.moves.is_seen_by_submitter
-                marks = moves.mark_outputs({str(file.row[0]) for file in files}, leaves_spares=is_completed)
-                mark_moved_in(files, marks)
+        moves = ItemMoves(self.moves, survey.changed)
+        restored = moves.rescue()
+        _warn_of_spares(moves.warnings)
+        return [file for file in files if file.row[0] not in restored]
+
+    def _leave_spares(self, survey: TreeSurvey, files: list[OutputFile]) -> None:
+        """Keep what a successful call has moved in from outside safe until it is delivered."""
+        from zlb.workspace.moved_in.spares import ItemMoves
+
+        returned = {str(file.row[0]) for file in files}
+        written = dict(survey.changed)
+        if self.project:
+            for name in filter(self._files.find, written.keys() - returned):
+                del written[name]  # the submitter has an equal file already
+        moves = ItemMoves(self.moves, written)
+        is_completed = self._common_rules.completes_moves and self.moves.is_seen_by_submitter
+        mark_moved_in(files, moves.mark_outputs(returned, leaves_spares=is_completed))
         _warn_of_spares(moves.warnings)
 
     def _declare(self, survey: TreeSurvey) -> DeclaredOutputs:

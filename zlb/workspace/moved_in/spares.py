@@ -101,18 +101,21 @@ class ItemMoves:
                 arrived.add(present)
         return arrived, list(filter(os.path.isdir, self._watch.destinations))
 
-    def rescue(self) -> None:
-        """Leave spares for good, because the item has not succeeded."""
+    def rescue(self) -> set[str]:
+        """Leave spares for good, because the item has not succeeded. Return the names that have gone back."""
+        restored: set[str] = set()
         for name, watched in self._half_moved.items():
             self._find_deleted_parts(name, watched)
-        for name, watched in self._intact.items():
-            self._put_back(name, watched.path)
+        for top, watched in self._intact.items():
+            if self._put_back(top, watched.path):
+                restored.update(name for name, _ in self._walk(top, watched.path))
         if self._consumed:
             origin = self._consumed[0]
             if folder := self._keep_written(origin, os.path.basename(origin)[:NAME_CHARACTERS_MAX]):
                 self.warnings.append(
                     f"an item has removed {origin} and has not succeeded: its files are in {folder}"
                 )
+        return restored
 
     def mark_outputs(self, returned: Container[str], leaves_spares: bool) -> dict[str, MovedIn]:
         """Return the marks for the rows of an item that has succeeded, by name."""

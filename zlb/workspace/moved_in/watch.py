@@ -93,13 +93,13 @@ class MoveWatch:
             path = os.path.realpath(path)
         self.destinations.append(path.rstrip("/"))
 
-    def add_matches(self, pattern: str) -> None:
+    def add_matches(self, pattern: str, naming: Naming) -> None:
         try:
             folder = os.stat(os.path.dirname(pattern))
         except OSError:  # the pattern covers several directories
-            self._add_all(_describe_matches(pattern))
+            self._add_all(_describe_matches(pattern, naming))
         else:
-            self._add_all(_recall_matches(pattern, folder.st_ino, folder.st_ctime_ns))
+            self._add_all(_recall_matches(pattern, naming, folder.st_ino, folder.st_ctime_ns))
 
     def _add_all(self, entries: list[WatchedPath]) -> None:
         new = [entry for entry in entries if entry.path not in self.paths]
@@ -154,11 +154,11 @@ def _describe(paths: Iterable[str], naming: Naming) -> list[WatchedPath]:
     return entries
 
 
-def _describe_matches(pattern: str) -> list[WatchedPath]:
-    return _describe(islice(glob.iglob(pattern), COMPARED_ENTRIES_MAX), Naming.POSSIBLE)
+def _describe_matches(pattern: str, naming: Naming) -> list[WatchedPath]:
+    return _describe(islice(glob.iglob(pattern), COMPARED_ENTRIES_MAX), naming)
 
 
 @lru_cache(16)
-def _recall_matches(pattern: str, *folder_version: int) -> list[WatchedPath]:
+def _recall_matches(pattern: str, naming: Naming, *folder_version: int) -> list[WatchedPath]:
     """Often all items have the same pattern. `folder_version` only renews the cache."""
-    return _describe_matches(pattern)
+    return _describe_matches(pattern, naming)
