@@ -48,7 +48,8 @@ def fill_view(shared: Path, site: str, view: Path, may_mount: bool) -> str:
 
 
 def _mount_overlay(shared: Path, upper: Path, view: Path, rewritten: Sequence[Path]) -> bool:
-    assert sys.platform == "linux"
+    if sys.platform != "linux":
+        return False
     from zlb.drivers.system import overlays
 
     for status in map(os.stat, rewritten):  # a user namespace cannot copy up what other users or groups own
