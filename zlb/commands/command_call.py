@@ -41,7 +41,7 @@ class CommandCall(NamedTuple):
     returns: Any = ()
     """The patterns of `--return`. In the submitter they are `OutputPatterns`."""
     files: Sequence[object] = ()
-    """Those of `--send` that only this item gets."""
+    """Those of `--send` that only this item gets. They travel only if `returns` is set, even to no patterns."""
     directory: Any = ""
     """The submitter's directory, if it runs there. In the submitter it may be a `DirectoryProof`."""
     environment: Any = None

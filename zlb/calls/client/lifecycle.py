@@ -232,7 +232,7 @@ class Call(ABC):
 
     @abstractmethod
     def _enqueue(self, is_retry: bool) -> None:
-        """Have `take` called when there is a slot."""
+        """Have `make_batch` called when there is a slot."""
 
     @abstractmethod
     def _on_returned(self, batch: Batch, returned: Returned) -> None:
@@ -516,8 +516,8 @@ class Call(ABC):
         self, batch: Batch, end: BatchEnd, error: Exception | None, answer: PeerAnswer | None
     ) -> BatchVerdict:
         """Record an attempt, and return how it has ended."""
-        has_returned = _has_returned(batch, end, answer)
-        if not has_returned:
+        has_succeeded = _has_succeeded(batch, end, answer)
+        if not has_succeeded:
             attempt = _record_attempt(batch, end, answer)
             if error is None and self._should_repeat(batch, end, attempt):
                 self._log_attempt(batch, attempt, is_repeated=True)
@@ -537,7 +537,7 @@ class Call(ABC):
                 return "unverified"
             if poll.fallback:  # no machine has run it, but the poll has an earlier answer to settle for
                 return "unverified"
-        if has_returned or _has_results(end, batch):
+        if has_succeeded or _has_results(end, batch):
             return "returned"
         return "failed"
 
@@ -628,6 +628,10 @@ class Call(ABC):
             self._release()
 
     def _should_repeat(self, batch: Batch, end: BatchEnd, attempt: AttemptRecord | None) -> bool:
+        """`retries` is for crashes and faults of a peer. The call's own exception or timeout needs `tries` above 1.
+
+        With `verify`, a failure that is not repeated here is an answer, so `_weigh` may still ask another machine.
+        """
         if attempt is None:
             return self._may_start_later(batch, end)
         if type(end) is Returned and end.interrupted and not batch.expired:  # somebody wants it to stop
@@ -679,7 +683,7 @@ def _has_results(end: BatchEnd, batch: Batch) -> TypeGuard[Returned]:
     return type(end) is Returned and not (end.interrupted or batch.expired)
 
 
-def _has_returned(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> bool:
+def _has_succeeded(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> bool:
     """Return whether all calls of an attempt have succeeded."""
     if type(end) is not Returned or batch.expired:
         return False
@@ -694,7 +698,7 @@ def _record_attempt(batch: Batch, end: BatchEnd, answer: PeerAnswer | None) -> A
     blames_peer = batch.blames_peer
     if type(end) is Returned:
         duration_ns = end.busy_ns or duration_ns
-        if _has_returned(batch, end, answer):
+        if _has_succeeded(batch, end, answer):
             outcome, cause = RETURNED, ""
         elif batch.expired:
             outcome, cause = TIMED_OUT, "a timeout"

@@ -254,7 +254,7 @@ class BatchTracker(ConnectionWork):
             if isinstance(received, UnreceivedResults):
                 batch.dropped_bytes = received.size
                 batch.disk_error = received.disk_error
-                batch.end(INTERRUPTED_END)
+                batch.end(INTERRUPTED_END)  # this prevents a retry, and the two fields above choose the error
                 return
             results = received
             if not is_data and not batch.eligibility:

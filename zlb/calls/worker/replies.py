@@ -10,6 +10,8 @@ take over a file as it is. A file, in turn, costs far more than a short call. So
 | PIPE      | the large results of a confined worker | in the pipe, after the reply | IN_FILE                |
 | FILE      | all other results and output files     | at `result_path`             | IN_FILE, [HAS_OUTPUTS] |
 
+*Small* means below `BUFFER_BYTES_MIN`. The output files of a failed batch take FILE, however small they are.
+
 The pool cannot see the files of a confined worker, so that worker copies a FILE into the pipe, after the reply.
 `exchange/messages.py` defines the reply and its flags. The classes here are plain ones, because defining an `Enum` or a
 dataclass would delay each worker's start.

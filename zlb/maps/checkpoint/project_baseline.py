@@ -184,24 +184,31 @@ class ProjectBaseline:
         self._table.replace(entries)
 
     def is_outdated(self, stored: StoredRow, texts: Sequence[str]) -> bool:
-        """Return whether a file that a call's arguments name has changed since its result was computed."""
+        """Return whether a file that a call's arguments name has changed since its result was computed.
+
+        The caller also drops a result whose output files have changed: see `check_output` in `stored_outputs.py`.
+        """
         files = decode_item_files(stored.inputs)
         if files is None:
             return False
         names = self._state.list_names(texts) | files.digests.keys()
-        suspects = [name for name in names if self._is_changed(name, files) or self._is_edited(name, files)]
+        suspects = [
+            name
+            for name in names
+            if self._differs_from_sent(name, files) or self._differs_from_delivered(name, files)
+        ]
         if not suspects:  # the usual case, which need not resolve the paths of the outputs
             return False
         outputs = self._state.list_names(output.name for output in stored.outputs)
         for name in suspects:
             if name in outputs:  # as in `sed -i`: the call itself has changed it, so only a later edit counts
-                if self._is_edited(name, files):
+                if self._differs_from_delivered(name, files):
                     return True
-            elif self._is_changed(name, files):
+            elif self._differs_from_sent(name, files):
                 return True
         return False
 
-    def _is_changed(self, name: str, files: ItemFiles) -> bool:
+    def _differs_from_sent(self, name: str, files: ItemFiles) -> bool:
         """Return whether a file differs from the one that the call was sent."""
         then = files.digests.get(name)
         now = self._state.digests.get(name)
@@ -209,7 +216,7 @@ class ProjectBaseline:
             return False
         return then != now
 
-    def _is_edited(self, name: str, files: ItemFiles) -> bool:
+    def _differs_from_delivered(self, name: str, files: ItemFiles) -> bool:
         """Return whether a file that the call was sent differs from what the job has made of it.
 
         `check_output` does not tell: of a file to which the call has appended, it only asks whether it exists.

@@ -6,6 +6,8 @@ A peer's `BatchEnded` is not always the end of the attempt, and a failure is not
     no call has started                      it is placed again, unless the program wants it back
     its machine has left, or was upgraded    it is *lost*: it ends as `Died`, which uses up no retry
     its calls have failed or crashed         `Quarantine` ends it, now or after comparing the peer with others
+
+A lost call may have started, so with `retries=0` it is not repeated. `attempts.py` limits the repeats of other calls.
 """
 
 from __future__ import annotations

@@ -52,7 +52,10 @@ class WorkStealer:
         self.stalled = [session for session in sessions if session.attempts and session.stalled_at != NEVER]
 
     def recall_queued(self, now: int, only_alternatives: bool = False) -> None:
-        """Recall the later half of each queue, or its batches with alternative labels."""
+        """Recall the later half of each queue, or all of it if its peer reports that batches are held up.
+
+        With `only_alternatives`, recall the batches with alternative labels instead. A batch without a thief stays.
+        """
         victims = list(filter(PeerSession.has_queue, self._peers.sessions.values()))
         if not victims:
             return
@@ -61,9 +64,10 @@ class WorkStealer:
             return
         for session in victims:
             queued = session.list_queued()
+            is_advancing = not session.status.reason
             if only_alternatives:
                 queued = [attempt for attempt in queued if attempt.has_alternatives]
-            elif not session.status.reason:  # else its queue does not advance, and it loses all
+            elif is_advancing:
                 queued = queued[len(queued) // 2 :]
             unrecalled = [attempt for attempt in queued if not attempt.assignment.is_recalled]
             wanted = [attempt for attempt in unrecalled if self._find_thief(now, attempt, thieves)]

@@ -7,7 +7,8 @@ A command, an unpickled object or an audit hook gets no argument from the worker
     running.batch    RunningBatch    from the arrival of a batch to its reply. `WorkerLoop` replaces it.
     running.call     RunningCall     one call in a private directory. `WorkDirectory` begins and ends it.
 
-A record is replaced as a whole, so a new field needs no code that resets it.
+A record is replaced as a whole, so a new field needs no code that resets it. Calls are followed only if they have a
+project, declared outputs or linked inputs. Those of one batch share a `RunningCall` until their directory is restored.
 
 A call does not see the submitter's version of an output file. If it leaves `log.txt` with one line, should that replace
 the user's file, or be added to it? Only the way in which the call has opened the file tells. `RunningCall` learns that
@@ -210,6 +211,7 @@ class WorkerContext:
         self.call = RunningCall(is_followed=True)
 
     def end_call(self) -> None:
+        """Stop following. This also runs without a `begin_call`, before a directory is prepared."""
         self.call = RunningCall()
 
 

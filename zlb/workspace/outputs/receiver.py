@@ -93,6 +93,7 @@ class _Partition(NamedTuple):
     """The outputs of an attempt, by where they go."""
 
     for_user: list[Output]
+    """In a project, these include deletions, directories, links and changes of mode: see `Change`."""
     for_spool: list[Output]
 
 
@@ -101,7 +102,7 @@ def write_outputs(
 ) -> tuple[Blob, Written]:
     """Return the results without the files, and the names of these. Raise `OSError` or `ValueError`.
 
-    `is_wanted` is asked exactly once, just before the commit. Drafts that are not committed are removed.
+    `is_wanted` is asked once, when all drafts are ready. Drafts that are not committed are removed.
     """
     result_parts, outputs = read_container(attempt.container)
     results = join_results(attempt.container, result_parts)

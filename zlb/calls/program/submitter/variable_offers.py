@@ -106,7 +106,8 @@ class Offers:
             is_derived = name in derived
             if is_derived and known.is_changed:  # `from config import cfg` elsewhere derives only that copy
                 is_derived = self._is_made_from(variable, unrepeatable)
-            if is_derived or not known.is_recorded:
+            may_have_changed_unseen = not known.is_recorded
+            if is_derived or may_have_changed_unseen:
                 bytes_max = self._modules[module].unrecorded.get(variable, OFFERED_BYTES_MAX)
             elif offers_all_data and not is_code(known.value):
                 bytes_max = LOCAL_BYTES_MAX
@@ -122,7 +123,7 @@ class Offers:
             return False
         if name in self.set_by_env:
             return False
-        if self._env.has_volunteers:
+        if self._env.has_volunteers:  # but these calls stay on this machine, or `choose` would have returned
             return self.may_be_early_setting(known)
         return True
 

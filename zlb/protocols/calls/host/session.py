@@ -122,7 +122,7 @@ class HostedSession(Subcore):
         self.terms = terms
         self.state = ATTACHED
         self.expires_at = NEVER
-        """In DETACHED: the end of the grace period."""
+        """In DETACHED: the end of the grace period. Only `CallHost.on_tick` enforces it, so a link may return first."""
         self.channel = CallChannel(derive_token(terms.token))
         """Delivers items once and in order, also across a lost link."""
         self.blobs = HostedBlobs(host, number, terms, self.channel)
