@@ -18,7 +18,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -26,6 +26,7 @@ import click
 from support import common
 
 from tests.compat.releases import CURRENT, RELEASE_0_6, check_out
+from zlb.drivers.system.process_usage import list_processes
 
 LINES = {
     "own": "cp /mnt/data/{} /mnt/data/{}.out",
@@ -53,13 +54,30 @@ def start_peer(top: Path, variables: dict[str, str]) -> Iterator[str]:
             peer.terminate()
 
 
-def time_run(top: Path, variables: dict[str, str], endpoint: str, part: str, items: int) -> float:
+def read_cpu_s() -> float:
+    """Return the CPU time of this process and all its descendants, including those that have ended."""
+    ticks = 0
+    for pid in list_processes(os.getpid())[0]:
+        with suppress(OSError):  # it has just ended
+            fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+            ticks += sum(map(int, fields[11:15]))
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def time_run(
+    top: Path, variables: dict[str, str], endpoint: str, part: str, items: int
+) -> tuple[float, float]:
+    """Return the elapsed seconds and the CPU seconds."""
     for output in top.glob("data/*.out"):
         output.unlink()
     line = LINES[part].replace("TOP", str(top))
     command = [*ZLB, "run", "-q", "--peer", endpoint, "--label", "lab", "--workdir", "...", line, ":::"]
     command += map(str, range(items))
-    return common.time_call(partial(subprocess.run, command, env=variables, cwd=top / "work", check=True))
+    cpu_s = read_cpu_s()
+    elapsed_s = common.time_call(
+        partial(subprocess.run, command, env=variables, cwd=top / "work", check=True)
+    )
+    return elapsed_s, read_cpu_s() - cpu_s
 
 
 @click.command(help=__doc__)
@@ -85,9 +103,14 @@ def main(parts: Sequence[str], rounds: int, items: int, against: str) -> None:
             runs[release]("shared", 2)  # compiles the modules
         for part in parts or LINES:
             for _ in range(rounds):
-                before = runs[against](part, items)
-                now = runs[CURRENT](part, items)
-                figures = {f"seconds, {against}": before, "seconds, now": now, "ratio": now / before}
+                before, cpu_before = runs[against](part, items)
+                now, cpu_now = runs[CURRENT](part, items)
+                figures = {
+                    f"{part}: seconds with {against}": before,
+                    f"{part}: ratio of times": now / before,
+                    f"{part}: CPU seconds with {against}": cpu_before,
+                    f"{part}: ratio of CPU times": cpu_now / cpu_before,
+                }
                 found.setdefault(part, []).append(figures)
     common.print_figures(found)
 

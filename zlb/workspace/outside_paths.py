@@ -55,21 +55,25 @@ class PathClassifier:
         self._peer_paths = [*peer_paths, *map(os.path.realpath, peer_paths)]
         home = os.path.abspath(os.path.expanduser("~"))
         self._hidden_prefix = os.path.join(home, ".")
-        self._caches = [os.path.join(home, ".cache"), os.path.join(home, "Library", "Caches")]
+        caches = [os.path.join(home, ".cache"), os.path.join(home, "Library", "Caches")]
         if chosen := os.environ.get("XDG_CACHE_HOME"):
-            self._caches.append(os.path.abspath(chosen))
+            caches.append(os.path.abspath(chosen))
+        self._cache_prefixes = tuple(cache + os.sep for cache in caches)
         self._resolve_folder = lru_cache(_CACHED_MAX)(os.path.realpath)
         self._is_users = lru_cache(_CACHED_MAX)(is_users_path)
         self.resolve = lru_cache(_CACHED_MAX)(self._resolve)
         self.locate = lru_cache(_CACHED_MAX)(self._locate)
 
-    def classify(self, path: str, is_read_by_script: bool) -> PathKind:
+    def classify(self, path: str, new_entry: str, is_read_by_script: bool) -> PathKind:
+        """With a `new_entry`, the item means that name in `path`, which does not exist yet."""
         kind = self.locate(path)
         if kind is not PathKind.DATA:
             return kind
-        if is_read_by_script and os.path.abspath(path).startswith(self._hidden_prefix):
+        if is_read_by_script and os.path.abspath(os.path.join(path, new_entry)).startswith(
+            self._hidden_prefix
+        ):
             return PathKind.HIDDEN
-        if is_empty_directory(path):
+        if not new_entry and is_empty_directory(path):
             return PathKind.EMPTY
         return PathKind.DATA
 
@@ -103,8 +107,7 @@ class PathClassifier:
 
     def is_in_cache(self, path: str) -> bool:
         """Return whether a path lies in the user's cache directory."""
-        absolute = os.path.abspath(path)
-        return any(is_within(absolute, cache) for cache in self._caches)
+        return (os.path.abspath(path) + os.sep).startswith(self._cache_prefixes)
 
 
 def lies_in(path: str, declared: str) -> bool:

@@ -70,8 +70,11 @@ def may_be_shared(directory: str, inode: int) -> bool:
 
 
 def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
-    if not evidence.token_depth and _has_token(directory, directory, evidence):
-        return Sharing.SHARED
+    if not evidence.token_depth:
+        if _has_token(directory, directory, evidence):
+            return Sharing.SHARED
+        if os.stat(directory).st_ino != evidence.inode:  # then neither a moved token nor a spare would count
+            return Sharing.SEPARATE
     directory = os.path.realpath(directory)
     folder = directory
     depth = 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 import glob
 import os
 import re
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -30,6 +31,7 @@ from zlb.commands.requirements import (
 from zlb.commands.submitter.called_scripts import APPENDING, CACHED_MAX, ScriptReader
 from zlb.commands.submitter.path_advice import PathAdvice
 from zlb.commands.submitter.plan import CommandPlan
+from zlb.commands.worker.missing_programs import list_names
 from zlb.core import limits
 from zlb.workspace.inputs.input_files import File
 from zlb.workspace.outside_paths import (
@@ -62,6 +64,8 @@ class RequirementSearch:
         self._resolve = lru_cache(CACHED_MAX)(self._resolve_word)
         self._describe = lru_cache(CACHED_MAX)(self._add_evidence)
         self._require_for_scripts = lru_cache(CACHED_MAX)(self._read_scripts)
+        self._list_sorted = lru_cache(lambda folder: sorted(list_names(folder)))
+        self._require_missing = lru_cache(CACHED_MAX)(self._require_missing_folder)
         self._scripts = ScriptReader(plan.project.parts, self._variables) if plan.project else None
         self._own_scripts = list(map(os.path.abspath, filterfalse(self._is_outside, plan.script_paths)))
         self._advice = PathAdvice(plan, trusts_peers)
@@ -145,6 +149,8 @@ class RequirementSearch:
 
     def _find_removed(self, words: Sequence[PathWord]) -> set[str]:
         """Return the words for new paths that are removed again."""
+        if not any(word.is_removed for word in words):
+            return set()
         last_uses = {word.text: word for word in words}.values()
         removed = [
             word for word in last_uses if word.is_removed and word.text and not glob.has_magic(word.text)
@@ -186,7 +192,8 @@ class RequirementSearch:
     def _resolve_word(self, word: PathWord, pattern: str) -> list[RequiredPath]:
         """A path may also follow an option, as in `--in=a.txt` or `-Idir`, or be in the code for an interpreter."""
         whole = list(self._resolve_path(word, pattern))
-        if word.role is not WordRole.ARGUMENT or self._exists(word):
+        is_one_path = word.text.startswith("/") and _FRAGMENT.fullmatch(word.text)
+        if is_one_path or word.role is not WordRole.ARGUMENT or self._exists(word):
             return whole
         after_option = re.sub(r"^[\w.-]+=|^-\w", "", word.text)
         texts = [after_option]
@@ -217,11 +224,13 @@ class RequirementSearch:
                 )
             return
         for required in self._require(word, pattern, spelling, path):
-            details: dict[str, Any] = {"is_in_cache": self._paths.is_in_cache(path)}
+            details: dict[str, Any] = {}
+            if self._paths.is_in_cache(path):
+                details["is_in_cache"] = True
             if word.is_written:
                 details["is_followed"] = word.is_followed
                 details["written"] = self._join_pattern(word, pattern)
-            yield required._replace(**details)
+            yield required._replace(**details) if details else required
 
     def _join_pattern(self, word: PathWord, pattern: str) -> str:
         return self._join(list(map(_escape, word.directories)), pattern or _escape(word.text))
@@ -241,11 +250,15 @@ class RequirementSearch:
     def _require(self, word: PathWord, pattern: str, spelling: str, path: str) -> Iterator[RequiredPath]:
         """`path` is what the word's `spelling` means on this machine."""
         is_read = word.role in (WordRole.PROGRAM, WordRole.ARGUMENT)
+        folder = os.path.dirname(path)
+        is_plain = spelling == path and not pattern and word.role is WordRole.ARGUMENT
+        if is_plain and folder and not os.access(folder, os.F_OK):
+            yield from self._require_missing(folder)
+            return
         if is_read and os.path.exists(path):
             yield from self._require_existing(word, spelling, path)
             return
-        if is_read and (pattern or self._matters(path)):
-            # An index is named by the common start of its files, as in `bwa mem /ref/hg38`.
+        if is_read and (pattern or self._may_name_index(path)):
             pattern = pattern or f"{glob.escape(word.text)}.*"
             pattern = self._join_pattern(word, pattern)
             matches = glob.iglob(expand(pattern, self._variables, glob.escape))
@@ -263,6 +276,18 @@ class RequirementSearch:
                 warn_on_stderr("marker", f"{text}: to share it, put it into a project")
         elif word.role is not WordRole.PROGRAM:
             yield from self._require_directory(word.role, spelling, path)
+
+    def _may_name_index(self, path: str) -> bool:
+        """An index is named by the common start of its files, as in `bwa mem /ref/hg38`."""
+        folder, name = os.path.split(path)
+        if not glob.has_magic(
+            folder
+        ):  # listing a directory for each of its outputs would take quadratic time
+            names = self._list_sorted(folder or os.curdir)
+            place = bisect_left(names, f"{name}.")
+            if place == len(names) or not names[place].startswith(f"{name}."):
+                return False
+        return self._matters(path)
 
     def _join(self, directories: Sequence[str], text: str) -> str:
         for directory in reversed(directories):
@@ -293,13 +318,19 @@ class RequirementSearch:
             nearest = os.path.dirname(nearest)
         if not (nearest and self._matters(nearest)):
             return
-        required = RequiredPath(nearest, self._respell(nearest, spelling), SHARED)
-        required = required._replace(new_entry=os.path.basename(missing))
+        new_entry = os.path.basename(missing)
+        output = ""
+        substitute = ""
         if role is WordRole.OUTPUT and missing == path:
-            required = required._replace(output=os.path.basename(path))
+            output = new_entry
         elif missing and role is not WordRole.NEW_DIRECTORY:
-            required = required._replace(substitute=self._respell(missing, spelling))
-        yield required
+            substitute = self._respell(missing, spelling)
+        spelling = self._respell(nearest, spelling)
+        yield RequiredPath(nearest, spelling, SHARED, substitute, output=output, new_entry=new_entry)
+
+    def _require_missing_folder(self, folder: str) -> list[RequiredPath]:
+        """All arguments in a directory that does not exist here have the same requirement."""
+        return list(self._require_directory(WordRole.ARGUMENT, folder, folder))
 
     def _is_old_output(self, path: str) -> bool:
         is_file = os.path.isfile(path) and not os.path.islink(path)
@@ -335,9 +366,10 @@ class RequirementSearch:
         """Add all that a worker needs to tell whether it shares the path, or has something that will do instead."""
         if not self._is_remote or path.level == PRESENT:
             return path
-        meant = os.path.join(path.shown, path.new_entry) if path.new_entry else path.shown
         is_read_by_script = bool(path.script) and not path.written
-        details: dict[str, Any] = {"kind": self._paths.classify(meant, is_read_by_script).value}
+        details: dict[str, Any] = {
+            "kind": self._paths.classify(path.shown, path.new_entry, is_read_by_script).value
+        }
         with suppress(OSError):  # what cannot be read has no replica
             real = self._paths.resolve(path.shown)
             is_directory = os.path.isdir(real)
@@ -386,14 +418,16 @@ def _make_pattern(text: str, values: Sequence[str]) -> str:
 
 
 def _escape(text: str) -> str:
+    if not glob.has_magic(text):
+        return text
     return "*".join(map(glob.escape, text.split(UNKNOWN)))
 
 
 def _is_built_for_machine(path: str) -> bool:
     """Machines may have different builds of a compiled program, or of a directory of programs."""
-    if not os.path.isfile(path):
-        return os.path.basename(path) == "bin"
     if not os.access(path, os.R_OK | os.X_OK):
         return False
+    if not os.path.isfile(path):
+        return os.path.basename(path) == "bin"
     with open(path, "rb") as file:
         return file.read(4) in _COMPILED

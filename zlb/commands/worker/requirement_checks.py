@@ -51,6 +51,8 @@ class PathAttempt:
     def compare(self, is_live: bool) -> None:
         for check in self._checks:
             check.compare()
+        if self._is_settled():
+            return
         if self._needs.round_mark == LAST_ROUND:
             for check in self._select(Standing.UNMET, Standing.REPLICA, Standing.EMPTY):
                 if check.required.is_in_cache:
@@ -60,6 +62,10 @@ class PathAttempt:
                 check.reject("is not shared")
         self._require_named()
         self._protect_own_files()
+
+    def _is_settled(self) -> bool:
+        """Return whether no path needs a further look, as for most items."""
+        return self._select(Standing.SHARED, Standing.ACCEPTED) == self._checks
 
     def _may_try(self, is_live: bool) -> bool:
         """Return whether the command may try an empty directory, although it may then have to be repeated."""
@@ -111,6 +117,8 @@ class PathAttempt:
                 raise decline(check.problem + self._needs.advice)
 
     def conclude(self) -> None:
+        if self._is_settled():
+            return
         advice = self._needs.advice
         changed = [check for check in self._select(Standing.REPLICA) if check.has_changed()]
         changed += [check for check in self._select(Standing.EMPTY) if check.has_leftovers()]
