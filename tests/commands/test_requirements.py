@@ -195,6 +195,30 @@ def test_an_output_beside_a_replica_is_noticed(top):
         write_index()
 
 
+def test_a_shared_file_may_be_deleted_before_its_item_starts(top):
+    lines = "tool > $RAW/a.txt", "tool -o $RAW/a.txt"
+    found = list(map(find, lines))
+    (top / "raw/a.txt").unlink()
+    assert [check(required, RAW=f"{top}/raw") for required in found] == ["", ""]
+
+
+@pytest.mark.parametrize(("program", "is_tried"), [("cp", True), ("mv", False)])
+def test_a_shared_file_is_never_moved_into_a_peers_empty_directory(program, is_tried, top, monkeypatch):
+    monkeypatch.setenv("OUT", f"{top}/out")
+    (top / "other").mkdir()
+    required = find(f"{program} $RAW/{{}} $OUT", "a.txt")
+    assert (check(required, RAW=f"{top}/raw", OUT=f"{top}/other") == "") == is_tried
+
+
+@pytest.mark.parametrize(
+    ("line", "is_tried"),
+    [("cp {} $RAW/a.txt", False), ("cp -t {} $RAW/a.txt", True), ("rm $RAW/*.txt", False)],
+)
+def test_a_command_that_would_overwrite_a_replica_does_not_start(line, is_tried, top):
+    replica = copy_tree(top / "raw", top / "peer/raw")
+    assert (check(find(line), RAW=str(replica)) == "") == is_tried
+
+
 def test_any_build_of_a_compiled_program_qualifies(top):
     shutil.copy(shutil.which("true"), top / "raw/tool")
     shutil.copy(shutil.which("false"), top / "out/tool")

@@ -10,16 +10,18 @@ import struct
 
 from zlb.calls.exchange.results import REPORT_MARK
 from zlb.calls.packing.pickled_calls import relay_notices, report_receivers
+from zlb.commands.requirements import BEFORE_DECLARING, BEFORE_REMEDY
 from zlb.store.blobs import Blob
 from zlb.store.buffers import locate_parts
 from zlb.workspace.outputs.written_files import has_outputs
+from zlb.workspace.outside_paths import advise_declaring, advise_including, choose_include
 from zlb.workspace.path_facts import COMMANDS_ADDRESS
 
 _BEFORE_FACT = f"{REPORT_MARK} {COMMANDS_ADDRESS} may_move=1 fact="
 
 
-def find_missed_input(results: bytes | Blob, where: str) -> str:
-    """Return such a path if the item may run again. The results must come from a trusted peer, `where`."""
+def explain_missed_input(results: bytes | Blob, where: str) -> str:
+    """Return the error for such a path, if the item may run again. The peer `where` must be a trusted one."""
     comparison = report_receivers.get(COMMANDS_ADDRESS)
     if comparison is None:  # the run has no project
         return ""
@@ -29,9 +31,15 @@ def find_missed_input(results: bytes | Blob, where: str) -> str:
     _, _, _, *notices = pickle.loads(pickled)  # see `pack_values`
     facts = [text.removeprefix(_BEFORE_FACT) for _, text in notices if text.startswith(_BEFORE_FACT)]
     missed: str = next(filter(None, map(comparison.find_missed, facts)), "")
-    if missed:  # a worker sends each warning only once, so they must not be discarded with these results
-        relay_notices([(topic, text) for topic, text in notices if topic], where, warns=True)
-    return missed
+    if not missed:
+        return ""
+    # A worker sends each warning only once, so they must not be discarded with these results.
+    relay_notices([(topic, text) for topic, text in notices if topic], where, warns=True)
+    if comparison.parts.contains(missed):  # a portable copy has not translated it
+        return f"{missed} is missing{BEFORE_REMEDY}use a relative path"
+    declaring = advise_declaring([choose_include(missed) or missed], for_commands=True)
+    including = advise_including(missed, for_commands=True)
+    return f"{missed} is missing{BEFORE_DECLARING}{declaring}{BEFORE_REMEDY}{including}"
 
 
 def _read_pickle(results: bytes | Blob) -> bytes:

@@ -22,10 +22,10 @@ from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.packing.call_batch import Batch, BatchEnd, NextBatch, Returned
 from zlb.calls.packing.pickled_calls import pack_calls, pack_function
 from zlb.calls.packing.volunteer_setup import ask_for_data
-from zlb.commands.requirements import BEFORE_DECLARING, BEFORE_REMEDY, name_machine
+from zlb.commands.requirements import BEFORE_REMEDY, name_machine
 from zlb.commands.shared_directory import DirectoryProof, DirectoryToken, check_proof
 from zlb.commands.submitter.directory_choice import DirectoryAccess, describe_access
-from zlb.commands.submitter.missed_inputs import find_missed_input
+from zlb.commands.submitter.missed_inputs import explain_missed_input
 from zlb.core import humanize, limits
 from zlb.core.call_progress import summarize_command_failure
 from zlb.core.errors import ExitCode, ZlbError
@@ -33,7 +33,6 @@ from zlb.drivers.system.signals import limit_wait
 from zlb.protocols.calls.attempts import RAISED, AttemptRecord, list_failed_peers
 from zlb.protocols.calls.call_attempt import Eligibility
 from zlb.wire.call_batches import Recalled
-from zlb.workspace.outside_paths import advise_declaring, advise_including, choose_include
 from zlb.workspace.sharing_tokens import SharingTokens
 from zlb.workspace.warned import warn_on_stderr
 
@@ -255,16 +254,14 @@ class DirectoryRunner(Runner):
         is_data = batch.data is not None or batch.eligibility is not None  # which must never be unpickled
         if is_data or end.interrupted or batch.stopped:
             return False
-        missed = find_missed_input(end.results, batch.where)
-        return bool(missed) and self._move_to_input(batch, missed)
+        error = explain_missed_input(end.results, batch.where)
+        return bool(error) and self._move_to_input(batch, error)
 
-    def _move_to_input(self, batch: Batch, missed: str) -> bool:
+    def _move_to_input(self, batch: Batch, error: str) -> bool:
         """This machine is sure to have the file. Peers are tried only if it cannot run the item, and each once."""
         start_local = self._start_local
         if start_local is not None:
-            remedy = advise_including(missed, for_commands=True)
-            own = advise_declaring([choose_include(missed) or missed], for_commands=True)
-            error = f"{missed} is missing{BEFORE_DECLARING}{own}{BEFORE_REMEDY}{remedy}"
+            _, _, remedy = error.partition(BEFORE_REMEDY)
             self._announce_unmet(error, remedy, batch.where)
             self._queue_again(batch, self._returned)
             self._run_here(start_local, moves_all=False)

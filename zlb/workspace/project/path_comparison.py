@@ -51,7 +51,7 @@ class PathComparison:
         self, parts: ProjectParts, included: Sequence[str], effects: list[str], for_commands: bool = False
     ) -> None:
         self._for_commands = for_commands
-        self._parts = parts
+        self.parts = parts
         self._included = included
         self._effects = effects
         self._covered: list[str] = []
@@ -73,7 +73,7 @@ class PathComparison:
         machine = humanize.shorten(where) or "this machine"
         item = "command" if self._for_commands else "call"
         effect = _EFFECTS[fact.access].format(item=item, machine=machine, path=path, name=fact.path)
-        if fact.access == "program" and (self._parts.contains(path) or not is_users_path(path)):
+        if fact.access == "program" and (self.parts.contains(path) or not is_users_path(path)):
             self._warn(f"program {path}", effect, ": install it there")
         elif fact.access == "program":  # an included directory stays in PATH
             self._advise(os.path.dirname(path), effect)
@@ -103,8 +103,8 @@ class PathComparison:
         return fact.path
 
     def _advise(self, path: str, effect: str) -> None:
-        root = self._parts.root
-        if self._parts.contains(path):
+        root = self.parts.root
+        if self.parts.contains(path):
             self._warn(f"own path of {root}", effect, f": {advise_on_own_path(root, bool(self._included))}")
             return
         include = choose_include(path, root)
