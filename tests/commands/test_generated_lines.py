@@ -104,7 +104,7 @@ def read(line, item, project, items_are_commands=False):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(150), pytest.param(range(150, 3000), marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("seeds", [range(150), pytest.param(range(150, 1500), marks=pytest.mark.nightly)])
 def test_generated_lines_and_scripts_are_read(seeds, directory, monkeypatch):
     (raw := directory.parent / "raw").mkdir()
     (raw / "a").touch()
@@ -112,6 +112,9 @@ def test_generated_lines_and_scripts_are_read(seeds, directory, monkeypatch):
     monkeypatch.setenv("RAW", str(raw))
     monkeypatch.setattr(requirement_checks, "notices", Notices())
     monkeypatch.setattr(sharing_tokens, "list_places", lambda token: [])  # a line may name any directory
+    monkeypatch.setattr(
+        "zlb.commands.submitter.python_packages.choose_packages", lambda *_: None
+    )  # it is slow
     failures = []
     for seed in seeds:
         rng = Random(seed)

@@ -9,8 +9,8 @@ from pathlib import Path
 from tests.modes.messages import find_traceback, list_warnings
 
 JOB_LOG = "job.tsv"
-NOT_RESULTS = re.compile(r"c\.db|__pycache__|/program\.py$|/\.zlb-undo-")
-"""The checkpoint, former versions, and what differs between the oracle's program and zlb's."""
+NOT_RESULTS = re.compile(r"c\.db|__pycache__|/program\.py$|/\.zlb-(undo|run)-")
+"""The checkpoint, former versions, a failed job's tokens, and what differs between the oracle's program and zlb's."""
 SHOWN_MAX = 200
 
 
