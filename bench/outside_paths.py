@@ -25,7 +25,8 @@ from pathlib import Path
 import click
 from support import common
 
-from tests.compat.releases import CURRENT, RELEASE_0_6, check_out
+# mypy takes the folder of that name for the module.
+from tests.compat.releases import CURRENT, RELEASE_0_6, check_out  # type: ignore[attr-defined]
 from zlb.drivers.system.process_usage import list_processes
 
 LINES = {

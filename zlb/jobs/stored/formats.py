@@ -300,7 +300,7 @@ class SubmissionNote(Record):
     """Like `token`, for the outside directories that its commands name."""
 
     def list_tokens(self) -> list[str]:
-        return [os.fsdecode(token) for token in (self.token, *self.path_tokens) if token]
+        return [token for token in (self.token, *map(os.fsdecode, self.path_tokens)) if token]
 
 
 def encode(record: object) -> bytes:
