@@ -124,6 +124,13 @@ def test_a_new_marker_in_the_home_is_each_machines_own(line, expected, top, monk
     assert ("tests or touches its own" in capsys.readouterr().err) == (not expected)
 
 
+@pytest.mark.parametrize("name", ["${a}_${b}", "${a}7${b}", "{}?{}", "$RAW?$RAW", "${a}?${b}"])
+def test_text_between_two_variables_is_only_text(name, top):
+    required = find(f"cp ../out/{name}/a ../out/{name}/b")
+    assert describe(required, top) == "shared out"
+    assert check(required) == ""
+
+
 def test_what_is_sent_is_not_required(top):
     assert find("cat ../raw/a.txt", project=Project(include="../raw")) is None
     assert find("cat", "../raw/a.txt", sends=["{}"]) is None

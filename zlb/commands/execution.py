@@ -28,7 +28,7 @@ from zlb.commands.released_forms import decode_row, encode_result
 from zlb.commands.settings import CommandSettings
 from zlb.commands.variables import choose_additions
 from zlb.commands.worker.attempt import run
-from zlb.commands.worker.launch import Launch, Launcher, find_program
+from zlb.commands.worker.launch import CommandLaunch, Launcher, find_program
 from zlb.commands.worker.preparation import prepare
 from zlb.commands.worker.verdict import judge
 from zlb.pickled_names import keep_name
@@ -53,7 +53,7 @@ class ShellCommand:
         """The submitter's PATH, if some items may bring its environment."""
         self.program_needs: tuple[Any, ...] = ()
         """The fields of `ProgramNeeds`, if commands may run on other machines."""
-        self._launches: dict[str, Launch] = {}
+        self._launches: dict[str, CommandLaunch] = {}
         """By `CommandCall.directory`. All items with one directory bring the same environment."""
 
     @classmethod
@@ -108,14 +108,14 @@ class ShellCommand:
             raise decline(add_path_advice(str(error), call.needs, variables)) from None
         return encode_result(result)
 
-    def _find_launch(self, call: CommandCall) -> Launch:
+    def _find_launch(self, call: CommandCall) -> CommandLaunch:
         """Raise `CommandNotFound`."""
         if call.directory in self._launches:
             return self._launches[call.directory]
         if running.pool:
             running.pool.announce_commands()
         if self._settings is None:
-            launch = Launch(sets_variables=False)
+            launch = CommandLaunch(sets_variables=False)
         else:
             launch = self._make_launcher(self._settings).make_launch(call.environment, call.directory)
         self._launches[call.directory] = launch

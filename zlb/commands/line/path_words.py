@@ -85,6 +85,17 @@ def list_path_words(line: str, variables: Set[str], directories: tuple[str, ...]
             directories = outer.pop()
 
 
+def split_at_unknown(text: str) -> list[str]:
+    """Unlike `text.split(UNKNOWN)`, this leaves a question mark between two other marks, as in `$A?$B`."""
+    parts = [""]
+    for piece in re.split("(\0[^\0]*\0)", text):
+        if piece == UNKNOWN:
+            parts.append("")
+        else:
+            parts[-1] += piece
+    return parts
+
+
 def list_script_words(name: str, code: str, variables: Set[str]) -> Iterator[PathWord]:
     """In other languages than the shell's, these are the strings that begin like an outside path."""
     is_sourced = not (is_script(name, os.fsencode(code[:2])) or name.endswith((".js", ".lua", ".php")))

@@ -151,7 +151,12 @@ def _list_implied_paths(word: _Word) -> Iterator[str]:
 
 
 def fill_word(word: str, values: Sequence[str]) -> str:
-    return _VALUE.sub(lambda found: values[int(found[1])], word)
+    """A word may have other marks between NULs too. The text between two marks is none, as in `${a}1${b}`."""
+    pieces = word.split("\0")
+    for place in range(1, len(pieces), 2):
+        mark = pieces[place]
+        pieces[place] = values[int(mark)] if mark.isdecimal() else f"\0{mark}\0"
+    return "".join(pieces)
 
 
 def list_inputs(template: CommandTemplate) -> list[str]:

@@ -14,7 +14,7 @@ from typing import Any
 
 from zlb.calls.exchange.command_errors import FIRST_ROUND
 from zlb.commands.command_call import CommandCall
-from zlb.commands.line.path_words import UNKNOWN, PathWord, WordRole, list_path_words
+from zlb.commands.line.path_words import UNKNOWN, PathWord, WordRole, list_path_words, split_at_unknown
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.references import INSTALLED, fill_word, mark_values
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
@@ -303,7 +303,7 @@ class RequirementSearch:
         elif _is_built_for_machine(path):
             yield RequiredPath(path, spelling, PRESENT)
         else:
-            pattern = glob.escape(spelling)
+            pattern = _escape(spelling)
             yield RequiredPath(path, spelling, EQUAL, pattern=pattern, is_followed=word.is_followed)
 
     def _require_directory(self, role: WordRole, spelling: str, path: str) -> Iterator[RequiredPath]:
@@ -414,13 +414,13 @@ def _make_pattern(text: str, values: Sequence[str]) -> str:
     """Return nothing unless the word may stand for several paths. A value never does."""
     if not glob.has_magic(text):
         return ""
-    return fill_word(text.replace(UNKNOWN, "*"), list(map(glob.escape, values)))
+    return fill_word("*".join(split_at_unknown(text)), list(map(glob.escape, values)))
 
 
 def _escape(text: str) -> str:
     if not glob.has_magic(text):
         return text
-    return "*".join(map(glob.escape, text.split(UNKNOWN)))
+    return "*".join(map(glob.escape, split_at_unknown(text)))
 
 
 def _is_built_for_machine(path: str) -> bool:

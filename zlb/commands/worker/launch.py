@@ -32,7 +32,7 @@ FAILED_WITHOUT_PROJECT = (
 )
 
 
-class Launch(NamedTuple):
+class CommandLaunch(NamedTuple):
     """What starting a command takes on this machine."""
 
     shell: str = "sh"
@@ -81,7 +81,7 @@ class Launcher:
             raise
         self._find_programs(path)
 
-    def make_launch(self, submitted: Mapping[str, str] | None, directory: str) -> Launch:
+    def make_launch(self, submitted: Mapping[str, str] | None, directory: str) -> CommandLaunch:
         """The arguments are an item's `environment` and `directory`."""
         settings = self._settings
         if submitted is None or is_at_home():
@@ -90,13 +90,13 @@ class Launcher:
             path = resolve_search_path(os.environ | additions, directory)
             if programs := self._watch_programs(path):
                 additions |= programs.list_variables()
-            return Launch(*self._find_programs(path), additions, programs=programs)
+            return CommandLaunch(*self._find_programs(path), additions, programs=programs)
         environment = adopt_environment(settings, submitted)
         report_differences(settings, environment)
         path = resolve_search_path(environment, directory)
         if programs := self._watch_programs(path):
             environment |= programs.list_variables()
-        return Launch(*self._find_programs(path), environment=environment, programs=programs)
+        return CommandLaunch(*self._find_programs(path), environment=environment, programs=programs)
 
     def _watch_programs(self, path: str) -> ProgramWatch | None:
         """Raise `CommandNotFound` if only the submitter has a program that each item needs."""
@@ -110,7 +110,7 @@ class Launcher:
         return watch
 
     def _find_programs(self, path: str) -> tuple[str, str]:
-        """Return `Launch.shell` and `Launch.executable`. Raise `CommandNotFound`."""
+        """Return `CommandLaunch.shell` and `CommandLaunch.executable`. Raise `CommandNotFound`."""
         if self._program:
             find_program(self._program, path)
         words = self._words

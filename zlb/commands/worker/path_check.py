@@ -25,7 +25,7 @@ _digest = lru_cache(64)(digest_entries)
 """The entries include the change times."""
 
 
-class Standing(Enum):
+class PathStanding(Enum):
     """What this machine has at a required path."""
 
     SHARED = auto()
@@ -47,7 +47,7 @@ class PathCheck:
 
     def __init__(self, required: RequiredPath, variables: Mapping[str, str]) -> None:
         self.required = required
-        self.standing = Standing.SHARED
+        self.standing = PathStanding.SHARED
         self.problem = ""
         self._variables = variables
         self._typed = expand(required.spelling, variables)
@@ -62,7 +62,7 @@ class PathCheck:
         """The change time of the directory, if a replica is a file."""
 
     def reject(self, problem: str) -> None:
-        self.standing = Standing.UNMET
+        self.standing = PathStanding.UNMET
         self.problem = f"{self.required.shown_pattern or self.required.shown} {problem}"
 
     # -- before the command
@@ -72,15 +72,15 @@ class PathCheck:
         required = self.required
         try:
             if self._is_in_overlay():
-                self.standing = Standing.ACCEPTED
+                self.standing = PathStanding.ACCEPTED
             elif required.level != PRESENT and self._is_shared():
-                self.standing = Standing.SHARED
+                self.standing = PathStanding.SHARED
             elif required.kind == PathKind.DECLARED:
-                self.standing = Standing.ACCEPTED
+                self.standing = PathStanding.ACCEPTED
             elif not os.path.exists(self.path):
                 self.reject("is missing")
             elif required.level == PRESENT:
-                self.standing = Standing.ACCEPTED
+                self.standing = PathStanding.ACCEPTED
             else:
                 self._compare_own()
         except OSError as error:
@@ -108,14 +108,14 @@ class PathCheck:
         required = self.required
         substitute = locate(expand(required.substitute, self._variables), self._start)
         if os.path.isfile(substitute):  # it may be the output of an earlier run
-            self.standing = Standing.REPLICA
+            self.standing = PathStanding.REPLICA
             self._watch(glob.escape(substitute))
         elif self._has_match(substitute):
-            self.standing = Standing.ACCEPTED
+            self.standing = PathStanding.ACCEPTED
         elif required.digest:
             self._compare_replica()
         elif required.kind == PathKind.EMPTY and self._is_vacant():
-            self.standing = Standing.EMPTY
+            self.standing = PathStanding.EMPTY
         else:
             self.reject("is not shared")
 
@@ -133,7 +133,7 @@ class PathCheck:
         if _digest(self._before, self.required.read_bytes) != self.required.digest:
             self.reject("differs from yours")
             return
-        self.standing = Standing.REPLICA
+        self.standing = PathStanding.REPLICA
         if os.path.isfile(self.path):
             self._folder_ns = os.stat(os.path.dirname(os.path.abspath(self.path))).st_ctime_ns
 
@@ -162,17 +162,17 @@ class PathCheck:
 
     def link(self, held: ExitStack) -> None:
         """Let the command reach the path, for as long as `held` is open."""
-        if not self._start or self.standing is Standing.UNMET:
+        if not self._start or self.standing is PathStanding.UNMET:
             return
         if problem := link_outside(self.required, self._typed, self._start, held):
             self.reject(problem)
 
     def begin(self, held: ExitStack) -> None:
         """Note the state just before the command. Close `held` when that has ended."""
-        if self.standing is Standing.EMPTY:
+        if self.standing is PathStanding.EMPTY:
             held.enter_context(mark_directory(self.path))
             self._watch(glob.escape(self.path))
-        elif self.standing is Standing.UNMET:
+        elif self.standing is PathStanding.UNMET:
             has_workers_files = any(map(self._contains, (os.getcwd(), running.work_path)))
             self._watch("" if has_workers_files else os.path.normpath(self._name_meant()))
 

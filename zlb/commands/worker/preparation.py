@@ -16,7 +16,7 @@ from zlb.calls.exchange.command_errors import CommandFailed
 from zlb.commands.command_call import CommandCall, CommandCode
 from zlb.commands.settings import CommandSettings
 from zlb.commands.variables import choose_additions, report_differences
-from zlb.commands.worker.launch import Launch
+from zlb.commands.worker.launch import CommandLaunch
 from zlb.workspace.directory.running_call import note_opened, running
 from zlb.workspace.file_patterns import ROOT
 from zlb.workspace.notices import notices, restore_text
@@ -43,7 +43,7 @@ class PreparedCommand:
     """An item as this machine runs it. `call` stays as it has arrived, and `prepare` adapts the other attributes."""
 
     def __init__(
-        self, call: CommandCall, code: CommandCode, settings: CommandSettings, launch: Launch
+        self, call: CommandCall, code: CommandCode, settings: CommandSettings, launch: CommandLaunch
     ) -> None:
         self.call = call
         self.settings = settings
@@ -65,7 +65,7 @@ class PreparedCommand:
 
 
 def prepare(
-    call: CommandCall, code: CommandCode, settings: CommandSettings, launch: Launch
+    call: CommandCall, code: CommandCode, settings: CommandSettings, launch: CommandLaunch
 ) -> PreparedCommand:
     """`code` and `settings` are those of the whole run. Raise `CommandFailed`."""
     command = PreparedCommand(call, code, settings, launch)

@@ -20,7 +20,7 @@ from zlb.calls.exchange.command_errors import KILLED_BY_SIGNAL, NOT_EXECUTABLE, 
 from zlb.calls.exchange.messages import CLEAN_UP_S
 from zlb.commands.item_extras import open_stdin
 from zlb.commands.worker.capture import Output, OutputCapture, OutputTooLarge, StreamRules
-from zlb.commands.worker.launch import Launch
+from zlb.commands.worker.launch import CommandLaunch
 from zlb.commands.worker.preparation import PreparedCommand
 from zlb.drivers.system.process_usage import list_processes
 from zlb.workspace.directory.running_call import running
@@ -91,7 +91,7 @@ def _fill_words(command: PreparedCommand) -> list[str]:
     return arguments
 
 
-def _can_skip_shell(launch: Launch, arguments: list[str]) -> bool:
+def _can_skip_shell(launch: CommandLaunch, arguments: list[str]) -> bool:
     if not arguments:
         return False
     if sys.platform == "win32":
@@ -105,7 +105,7 @@ def _can_skip_shell(launch: Launch, arguments: list[str]) -> bool:
     return bool(launch.executable)
 
 
-def _apply_variables(launch: Launch, directory: str) -> dict[str, str] | None:
+def _apply_variables(launch: CommandLaunch, directory: str) -> dict[str, str] | None:
     """Return `env` for `Popen`. Additions change what children inherit instead, which is cheaper than passing it."""
     given = (launch.environment or os.environ).get("PWD", directory)
     if given != directory and _is_same_file(given, directory):

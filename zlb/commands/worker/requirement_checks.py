@@ -1,6 +1,6 @@
 """Decides in a worker whether an item may run with what this machine has at its outside paths, and whether it counts.
 
-`path_check.py` gives each path a `Standing`. If one is `UNMET`, the item is declined before it starts, with two
+`path_check.py` gives each path a `PathStanding`. If one is `UNMET`, the item is declined before it starts, with two
 exceptions. A path that only a script names may go unused, so the item is tried. And a cache is borrowed once all
 machines have declined the item. The functions raise `CommandNotFound` to decline it.
 """
@@ -15,7 +15,7 @@ from zlb.calls.exchange.command_errors import LAST_ROUND, decline
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.requirements import BEFORE_REMEDY, EQUAL, SHARED, ItemNeeds
 from zlb.commands.worker.missed_paths import list_missed
-from zlb.commands.worker.path_check import PathCheck, Standing
+from zlb.commands.worker.path_check import PathCheck, PathStanding
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 from zlb.workspace.outside_paths import PathKind
@@ -34,7 +34,7 @@ class PathAttempt:
         self.stderr = b""
         """The caller sets it when the command has ended."""
 
-    def _select(self, *standings: Standing) -> list[PathCheck]:
+    def _select(self, *standings: PathStanding) -> list[PathCheck]:
         return [check for check in self._checks if check.standing in standings]
 
     @property
@@ -42,7 +42,7 @@ class PathAttempt:
         """Whether the command may append to a file of the submitter's."""
         if not self._needs.appends:
             return False
-        return any(check.required.level == SHARED for check in self._select(Standing.SHARED))
+        return any(check.required.level == SHARED for check in self._select(PathStanding.SHARED))
 
     def has_changed_inputs(self) -> bool:
         """Return whether another attempt would find other shared files than this one has."""
@@ -54,10 +54,10 @@ class PathAttempt:
         if self._is_settled():
             return
         if self._needs.round_mark == LAST_ROUND:
-            for check in self._select(Standing.UNMET, Standing.REPLICA, Standing.EMPTY):
+            for check in self._select(PathStanding.UNMET, PathStanding.REPLICA, PathStanding.EMPTY):
                 if check.required.is_in_cache:
-                    check.standing = Standing.BORROWED
-        for check in self._select(Standing.EMPTY):
+                    check.standing = PathStanding.BORROWED
+        for check in self._select(PathStanding.EMPTY):
             if not self._may_try(is_live):
                 check.reject("is not shared")
         self._require_named()
@@ -65,11 +65,11 @@ class PathAttempt:
 
     def _is_settled(self) -> bool:
         """Return whether no path needs a further look, as for most items."""
-        return self._select(Standing.SHARED, Standing.ACCEPTED) == self._checks
+        return self._select(PathStanding.SHARED, PathStanding.ACCEPTED) == self._checks
 
     def _may_try(self, is_live: bool) -> bool:
         """Return whether the command may try an empty directory, although it may then have to be repeated."""
-        for check in self._select(Standing.SHARED):
+        for check in self._select(PathStanding.SHARED):
             if check.required.written and not check.required.is_followed:  # it may move the user's file there
                 return False
         if self._needs.round_mark == LAST_ROUND:
@@ -77,16 +77,16 @@ class PathAttempt:
         return not (is_live or self.may_append)
 
     def _require_named(self) -> None:
-        for check in self._select(Standing.UNMET):
+        for check in self._select(PathStanding.UNMET):
             if not check.required.script:
                 raise decline(check.problem + self._needs.advice)
 
     def _protect_own_files(self) -> None:
         """Discarding an attempt would not bring them back."""
-        at_risk = self._select(Standing.UNMET, Standing.REPLICA)
-        if any(check.required.level == SHARED for check in self._select(Standing.UNMET)):
+        at_risk = self._select(PathStanding.UNMET, PathStanding.REPLICA)
+        if any(check.required.level == SHARED for check in self._select(PathStanding.UNMET)):
             at_risk += self._select(
-                Standing.ACCEPTED
+                PathStanding.ACCEPTED
             )  # as for a directory that a script creates, and then fills
         for check in at_risk:
             if check.would_overwrite():
@@ -99,17 +99,17 @@ class PathAttempt:
         self._require_named()
         for check in self._checks:
             check.begin(held)
-        for check in self._select(Standing.UNMET):
+        for check in self._select(PathStanding.UNMET):
             if check.required.kind != PathKind.HIDDEN:
                 running.call.may_lose_output = True
         if running.project:  # see `report_missed`
-            for check in self._select(Standing.SHARED):
+            for check in self._select(PathStanding.SHARED):
                 if check.required.level == EQUAL and os.path.isfile(check.path):
                     self._inputs[check.path] = _read_change_time(check.path)
 
     def require_unused(self) -> None:
         """Decline the item if it has used a path that only a script names, and that is unmet."""
-        for check in self._select(Standing.UNMET):
+        for check in self._select(PathStanding.UNMET):
             if check.has_changed():
                 raise decline(check.problem + self._needs.advice)
             may_miss = check.required.kind == PathKind.HIDDEN and self._needs.round_mark == LAST_ROUND
@@ -120,15 +120,15 @@ class PathAttempt:
         if self._is_settled():
             return
         advice = self._needs.advice
-        changed = [check for check in self._select(Standing.REPLICA) if check.has_changed()]
-        changed += [check for check in self._select(Standing.EMPTY) if check.has_leftovers()]
+        changed = [check for check in self._select(PathStanding.REPLICA) if check.has_changed()]
+        changed += [check for check in self._select(PathStanding.EMPTY) if check.has_leftovers()]
         if changed:
             changed[0].reject(_CHANGED)
             raise decline(changed[0].problem + advice)
-        for check in self._select(Standing.UNMET):
+        for check in self._select(PathStanding.UNMET):
             text = f"{check.required.script} names an outside path: {check.problem}{advice}"
             notices.add(text, f"{DISCARDED_TOPIC}: script, {check.required.kind}")
-        for check in self._select(Standing.BORROWED):
+        for check in self._select(PathStanding.BORROWED):
             cache = os.path.join(check.required.shown, check.required.new_entry).rstrip(os.sep)
             text = (
                 f"no machine that can run the commands has your {cache}, so they use the peer's cache{advice}"
@@ -159,7 +159,7 @@ def add_path_advice(error: str, needs: ItemNeeds, variables: Mapping[str, str]) 
     for path in needs.paths:
         check = PathCheck(path, variables)
         check.compare()
-        if check.standing is Standing.UNMET:
+        if check.standing is PathStanding.UNMET:
             return error + needs.advice.partition(adding)[2]
     return error
 
