@@ -64,6 +64,10 @@ class PathClassifier:
         self.resolve = lru_cache(_CACHED_MAX)(self._resolve)
         self.locate = lru_cache(_CACHED_MAX)(self._locate)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Leave out the caches."""
+        return PathClassifier, (self._parts, self._peer_paths)
+
     def classify(self, path: str, new_entry: str, is_read_by_script: bool) -> PathKind:
         """With a `new_entry`, the item means that name in `path`, which does not exist yet."""
         kind = self.locate(path)

@@ -66,15 +66,15 @@ class DirectoryChoice:
         has_volunteers: bool,
         cores: int | None,
         items_are_commands: bool,
-        can_reach: CanReach | None,
-        tokens: SharingTokens,
+        can_reach: CanReach | None = None,
+        tokens: SharingTokens | None = None,
     ) -> None:
         self.environment: Shared[dict[str, str]] | None = None
         """What travels with each item from now on."""
         self._plan = plan
         self._require_directory = require_directory
         self._can_reach = can_reach
-        self._tokens = tokens
+        self._tokens = tokens or SharingTokens()
         self._has_volunteers = has_volunteers
         self._items_are_commands = items_are_commands
         self._assigned = THREAD_VARIABLES if cores else ()
