@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from tests.sim_harness.job_disks import store_attempt
 from tests.sim_harness.standby import FIRST, JOB, make_control
 from zlb.core.errors import ZlbError
-from zlb.core.job_phase import Complete
+from zlb.core.job_phase import Complete, Failed
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import control_job
 from zlb.jobs.folder import JobFolder, JobRecord, Partner
@@ -22,6 +22,7 @@ from zlb.jobs.submitter.keeper_link import KeeperLink, LocalCalls
 from zlb.jobs.views.local_run import FolderRunView
 from zlb.maps.journal import Journal
 from zlb.maps.work_kind import FUNCTIONS
+from zlb.protocols.jobs.life import fail_job
 
 pytestmark = pytest.mark.slow
 
@@ -144,11 +145,13 @@ def test_after_a_cut_link_both_have_each_success(keeper, standby):
     run_item(standby, 0, "failed")
     run_item(standby, 1)
     run_item(standby, 2)
+    keeper.write_summary(FIRST.in_phase(Failed()))
     mirror(keeper, standby)
     mirror(standby, keeper)
     for folder in keeper, standby:
         assert find_ended(folder) == {0: False, 1: False, 2: False}
         assert not list_logged(folder, "failed")
+    assert keeper.read_summary().phase == Complete()
 
 
 def test_a_result_that_the_keeper_has_too_does_not_wait_for_its_runner(keeper, standby):
@@ -223,3 +226,29 @@ def test_an_order_on_the_standby_reaches_the_keeper_and_forgetting_leaves_a_tomb
         control_job(keeper, "retry", make_control(0).grant)
     control_job(keeper, "forget")
     assert has_tombstone(keeper, "m1") and not has_tombstone(keeper, "m2")
+
+
+def test_a_copy_that_has_broken_down_is_forgotten_alone(keeper):
+    keeper.change_control(lambda control: fail_job(control, "an input is damaged"))
+    control_job(keeper, "forget")
+    assert not keeper.exists() and not has_tombstone(keeper, "m1")
+
+
+def test_a_copy_that_has_broken_down_passes_a_cancellation_on(keeper, standby):
+    keeper.change_control(lambda control: fail_job(control, "an input is damaged"))
+    control_job(keeper, "cancel")
+    exchange_heartbeats(keeper, standby)
+    assert standby.read_summary().state == "cancelled"
+
+
+def test_a_copy_on_a_read_only_disk_sends_no_heartbeat(keeper, standby, monkeypatch):
+    monkeypatch.setattr(os, "access", lambda path, mode: path != keeper.path)
+    with pytest.raises(OSError, match="read-only"):
+        exchange_heartbeats(keeper, standby)
+
+
+def test_the_rest_of_an_interrupted_fetch_is_deleted(keeper, standby):
+    (standby.path / "collected-result-00.part").write_bytes(b"half")
+    run_item(keeper, 0)
+    mirror(keeper, standby)
+    assert not list(standby.path.glob("collected-*"))

@@ -123,6 +123,19 @@ def test_orders_reach_a_keeper_that_was_off_and_so_does_the_collection(lab):
     lab.wait_until(lambda: not lab.kept(job).exists())
 
 
+@pytest.mark.parametrize("side", [0, pytest.param(1, marks=pytest.mark.nightly)])
+def test_a_job_is_collected_although_one_copy_is_damaged(lab, side):
+    job = submit(lab, "echo {}; test {} = a", "ab")
+    open_gates(lab, "b")
+    lab.wait_until(lambda: mirrored(lab, job).read_summary().state == "failed")
+    (lab.kept(job), mirrored(lab, job))[side].find_journal().write_bytes(b"damaged" * 1000)
+    said = lab.zlb("laptop", "wait", job, code=6)
+    assert said.out == "a\nb\n"
+    assert "journal.db cannot be read" in said.err
+    lab.zlb("laptop", "forget", job)
+    assert not lab.kept(job).exists() and not mirrored(lab, job).exists()
+
+
 @pytest.mark.nightly
 def test_after_a_cut_link_one_runner_stops_and_each_result_arrives_once(lab):
     job = submit(lab, "echo {} | tee -a table", "abc")

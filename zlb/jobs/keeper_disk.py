@@ -28,6 +28,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from zlb.core.errors import ZlbError
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES
 from zlb.drivers.system.durable_files import sync_file, sync_folder
@@ -126,7 +127,13 @@ def read_results(state_dir: str, job: str, after: int) -> tuple[bytes, list[tupl
     if not folder.exists():
         return None
     summary = msgspec.msgpack.encode(folder.read_summary())
-    return summary, [(page.position, page.name, page.data) for page in read_pages(folder.path, after)]
+    try:
+        pages = read_pages(folder.path, after)
+    except ZlbError as error:
+        if folder.read_record().partner:  # the collector then turns to the other copy
+            raise OSError(str(error)) from None
+        raise
+    return summary, [(page.position, page.name, page.data) for page in pages]
 
 
 def read_pieces(state_dir: str, job: str, names: list[str], offset: int) -> list[tuple[bytes, bool]]:

@@ -9,11 +9,12 @@ from itertools import groupby
 
 from msgspec.structs import replace
 
+from zlb.core.job_phase import Complete, Failed
 from zlb.drivers.system.locks import lock_file
 from zlb.jobs.folder import MERGING, JobFolder
 from zlb.jobs.standby.partner_disk import SentCommit
 from zlb.jobs.stored.commit_log import CommitLog
-from zlb.jobs.stored.result_store import add_ends, add_page, find_end, open_results
+from zlb.jobs.stored.result_store import add_ends, add_page, find_end, group_failures, open_results
 from zlb.maps.checkpoint.journal_tables import JournalWriter, NewAttempt
 from zlb.protocols.jobs.collecting import ItemEnd, replaces
 
@@ -38,6 +39,21 @@ def merge_commits(folder: JobFolder, commits: Sequence[SentCommit]) -> None:
             if writes_journal:
                 _add_items(db, folder, commits)
             db.commit()
+            if has_news:
+                _recount_failures(db, folder)
+
+
+def _recount_failures(db: sqlite3.Connection, folder: JobFolder) -> None:
+    """A job that has ended gets no further runner, but an item that has failed here may have succeeded there."""
+    summary = folder.read_summary()
+    if summary.phase != Failed():
+        return
+    failures = group_failures(db, summary.retries)
+    progress = replace(summary.progress, failed=sum(group.count for group in failures))
+    summary = replace(summary, progress=progress, failures=failures, standby=None)
+    if not failures:
+        summary = summary.in_phase(Complete())
+    folder.write_summary(summary)
 
 
 @contextmanager

@@ -113,6 +113,10 @@ class JobCopy:
 
     def describe(self) -> CopyState:
         state = describe_copy(self.folder.read_summary(), self._read_control())
+        if not os.access(
+            self.folder.path, os.W_OK
+        ):  # it cannot even record a failure, so it has to fall silent
+            raise OSError(f"{self.folder.path} is read-only")
         with read_commit_log(self.folder.path) as commits:
             return replace(
                 state,

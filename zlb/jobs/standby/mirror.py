@@ -13,7 +13,7 @@ import sqlite3
 import sys
 import threading
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 from zlb.core.errors import ZlbError
@@ -31,8 +31,8 @@ from zlb.jobs.stored.commit_log import read_commit_log
 from zlb.jobs.stored.formats import KeptBan, KeptPin, KeptResults, decode, decode_page
 from zlb.jobs.stored.pinned_results import ResultFiles
 from zlb.jobs.stored.result_store import MEASURE_S, list_held_pages
-from zlb.jobs.submitter.download import fetch_files
-from zlb.jobs.submitter.keeper_link import KeeperLink
+from zlb.jobs.submitter.download import fetch_files, remove_fetched_results
+from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink
 from zlb.membership.bans import save_ban
 from zlb.protocols.jobs.standby import expects_results
 from zlb.store.blobs import Blob
@@ -55,6 +55,8 @@ class ResultMirror:
             self._last_copied = commits.find_last(is_own=False)
         self._deleted_until = 0
         """No page up to this position is here any more."""
+        self._may_have_leftovers = True
+        """Whether a fetch was interrupted. Its files may never be needed, if the submitter has collected them."""
         self._room = 0
         self._measured_at = time.monotonic()
 
@@ -104,6 +106,8 @@ class ResultMirror:
         pins = [pin for page in pages.values() for pin in _list_pins(page)]
         missing = [pin for pin in pins if not (folder / check_result_name(pin.name)).exists()]
         self._take_room(sum(pin.size for pin in missing) + sum(map(len, pages.values())))
+        had_leftovers = self._may_have_leftovers
+        self._may_have_leftovers = True
         fetched = fetch_files(self._link, folder, missing)
         for name, page in pages.items():
             (folder / check_result_name(name)).unlink(missing_ok=True)
@@ -116,6 +120,9 @@ class ResultMirror:
             self._files.adopt(pin, fetched[pin.name])
         if missing:
             sync_folder(folder)
+        if had_leftovers:
+            remove_fetched_results(folder)
+        self._may_have_leftovers = False
 
     def _take_room(self, size: int) -> None:
         if size > self._room or time.monotonic() - self._measured_at > MEASURE_S:
@@ -154,11 +161,8 @@ def mirror_job(folder: JobFolder) -> None:
 def _copy_despite_collector(mirror: ResultMirror) -> bool:
     """The submitter may collect a page, and delete its files, after we have read it. It then has a receipt."""
     for _ in range(TRIES - 1):
-        try:
+        with suppress(KeeperDiskError):
             return mirror.copy_more()
-        except OSError as error:
-            if isinstance(error, ZlbError) or error.errno:  # the link, or this machine's disk
-                raise
     return mirror.copy_more()
 
 

@@ -14,6 +14,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.durable_files import replace_file
 from zlb.jobs.folder import JobFolder
+from zlb.protocols.jobs.life import has_broken_down
 
 FOLDER = "forgotten-jobs"
 
@@ -28,14 +29,17 @@ def prepare_tombstones(state_dir: Path) -> None:
 
 
 def leave_tombstone(folder: JobFolder) -> None:
-    """Do nothing unless this is one of a job's two copies. Raise `OSError`."""
+    """Do nothing unless this is one of a job's two copies, and speaks for both. Raise `OSError`."""
     try:
-        record = folder.read_record()
+        partner = folder.read_record().partner
+        if partner is None or has_broken_down(
+            folder.read_summary()
+        ):  # its partner may have continued the job
+            return
     except (FileNotFoundError, ZlbError):  # a damaged job can be forgotten too
         return
-    if record.partner:
-        prepare_tombstones(folder.state_dir)
-        replace_file(_locate(folder, record.partner.machine), b"", 0o600)
+    prepare_tombstones(folder.state_dir)
+    replace_file(_locate(folder, partner.machine), b"", 0o600)
 
 
 def has_tombstone(folder: JobFolder, machine: str) -> bool:

@@ -141,6 +141,17 @@ def find_end(db: sqlite3.Connection, number: int) -> ItemEnd | None:
     return ItemEnd(*row) if row else None
 
 
+def group_failures(db: sqlite3.Connection, round_number: int) -> tuple[FailureGroup, ...]:
+    """Describe the items that have failed in a round."""
+    failed = "SELECT number FROM items WHERE round = ? AND has_failed"
+    latest = f"SELECT max(position) FROM attempts WHERE {FAILED} AND number IN ({failed}) GROUP BY number"
+    query = f"SELECT cause, item, message FROM attempts WHERE position IN ({latest}) ORDER BY position"
+    groups: dict[str, FailureGroup] = {}
+    for cause, item, message in db.execute(query, [round_number]):
+        count_failure(groups, cause, item, message)
+    return tuple(groups.values())
+
+
 class PageWriter(ResultWriter):
     """The writer of one round of a job: its first run, or a retry. Set `journal` before it starts.
 
@@ -205,15 +216,8 @@ class PageWriter(ResultWriter):
         return ended, failed
 
     def group_failures(self) -> tuple[FailureGroup, ...]:
-        """Describe the items that have failed in this round."""
-        failed = "SELECT number FROM items WHERE round = ? AND has_failed"
-        latest = f"SELECT max(position) FROM attempts WHERE {FAILED} AND number IN ({failed}) GROUP BY number"
-        query = f"SELECT cause, item, message FROM attempts WHERE position IN ({latest}) ORDER BY position"
-        groups: dict[str, FailureGroup] = {}
         with self._using():
-            for cause, item, message in self._db.execute(query, [self._round]):
-                count_failure(groups, cause, item, message)
-        return tuple(groups.values())
+            return group_failures(self._db, self._round)
 
     def find_ended(self, numbers: Sequence[int]) -> dict[int, bool]:
         """Return those that need no run in this round, each with whether it has failed."""

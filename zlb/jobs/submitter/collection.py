@@ -11,7 +11,7 @@ import logging
 import os
 import sqlite3
 import time
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -28,7 +28,7 @@ from zlb.drivers.system.durable_files import move_into_place
 from zlb.drivers.system.locks import lock_file
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import advise_move, describe_lost_keeper, explain_revocation, start_runner
-from zlb.jobs.folder import COLLECTING, JobFolder
+from zlb.jobs.folder import COLLECTING, JobFolder, Partner
 from zlb.jobs.standby.partner_disk import mark_collected
 from zlb.jobs.stored.file_names import JOURNAL
 from zlb.jobs.stored.formats import DeliveredFiles, KeptBan, KeptNotice, KeptPin, KeptResults
@@ -38,7 +38,7 @@ from zlb.jobs.submitter.download import Download, copy_file, list_kept_files
 from zlb.jobs.submitter.format_1_link import open_link
 from zlb.jobs.submitter.item_cursor import ItemCursor
 from zlb.jobs.submitter.job_warnings import keep_warnings, show_warnings
-from zlb.jobs.submitter.keeper_link import KeeperLink, KeptPage, LocalCalls, open_calls
+from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink, KeptPage, LocalCalls, open_calls
 from zlb.jobs.submitter.renamed_project import explain_missing_project, follow_project
 from zlb.jobs.submitter.takeover import find_takeover
 from zlb.jobs.submitter.user_files import UserFiles
@@ -89,6 +89,7 @@ class Collection:
         self._link: KeeperLink | None = None
         self._source: PairSource | None = None
         """Set with the link, if the job has a standby."""
+        self._damaged: set[Partner] = set()
         self._position: int | None = None
         """Where the keeper's next page begins. None before the first."""
         self._has_read_from_start = False
@@ -218,7 +219,7 @@ class Collection:
             if record.holders:
                 from zlb.jobs.submitter.pair_source import PairSource
 
-                source = PairSource(self._folder, self._list_endpoints)
+                source = PairSource(self._folder, self._list_endpoints, self._damaged)
                 self._link = source.connect()
                 self._source = source
             elif record.keeper:
@@ -270,8 +271,12 @@ class Collection:
             return self._collect_page(deadline)
         except TimeoutError:
             raise
-        except (OSError, ZlbError):
-            if not (self._source and self._source.has_changed()):
+        except (OSError, ZlbError) as error:
+            if self._source is None:
+                raise
+            if isinstance(error, KeeperDiskError):
+                self._source.note_damage(error)
+            if not self._source.has_changed():
                 raise
         self._collected.rollback()
         self._disconnect()
@@ -367,7 +372,7 @@ class Collection:
             case Waiting("keeper") if self.summary.standby:
                 keeper = humanize.text(self.summary.keeper)
                 standby = humanize.text(self.summary.standby.host)
-                show_warnings(job, [f"{keeper} does not answer: {standby} continues {job} within a minute"])
+                show_warnings(job, [f"{standby} cannot reach {keeper}, and continues {job} within a minute"])
 
     def _take_pages(self, link: KeeperLink, pages: Sequence[KeptPage]) -> None:
         try:
@@ -387,7 +392,9 @@ class Collection:
         self._user_files.begin_page()
         with closing(Download(link, self._folder.path, [one.kept for one in news])) as download:
             for page, kept, offsets in news:
-                own_files = [page.name, *(file.name for file in list_kept_files(kept))]
+                own_files: Iterable[str] = [page.name, *(file.name for file in list_kept_files(kept))]
+                if self._record.holders:  # a mirror copies only whole pages
+                    own_files = _list_files(page)
                 if not self._store_delivery(kept, offsets, download):
                     for name in own_files:  # the user may remove the obstacle
                         spent.pop(name, None)
@@ -494,17 +501,17 @@ class Collection:
 
     def _drain_other(self, source: PairSource) -> None:
         """Take what only the job's other machine has, as after a cut link, and free its copies of the rest."""
-        link = source.connect_other()
-        if link is None:
-            return
-        position = 0
-        with closing(link):
-            try:
+        try:
+            link = source.connect_other()
+            if link is None:
+                return
+            position = 0
+            with closing(link):
                 while (reply := link.read_pages(position, PAGE_S_MIN)) and reply.pages:
                     self._take_pages(link, reply.pages)
                     position = reply.pages[-1].position
-            except (Unreachable, WorkerLost, Refused, TimeoutError) as error:
-                log.warning("the standby of %s may have further results: %s", self._folder.job, error)
+        except (Unreachable, WorkerLost, Refused, TimeoutError, KeeperDiskError) as error:
+            log.warning("the other copy of %s may have further results: %s", self._folder.job, error)
 
     def _end_round(self) -> None:
         if self.summary.state == "cancelled":  # its missing outputs are no surprise

@@ -20,8 +20,9 @@ from pathlib import Path
 
 from zlb.core.limits import FILE_SEGMENTS_MAX, FILE_WINDOW_BYTES_MAX
 from zlb.drivers.system.durable_files import sync_file, sync_folder
+from zlb.jobs.stored.file_names import RESULT_PREFIX
 from zlb.jobs.stored.formats import KeptPin, KeptResults
-from zlb.jobs.submitter.keeper_link import KeeperLink, LocalCalls
+from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink, LocalCalls
 from zlb.store.blobs import Blob
 from zlb.store.buffers import name_separate
 from zlb.store.digests import has_digest
@@ -153,11 +154,19 @@ class Download:
         remove_file(path + PARTIAL_SUFFIX)
         _write_pieces(path, next(self._link.read_files([file.name])))
         if not has_digest(path, file.digest):
-            raise OSError(f"the keeper's copy of a result, {file.name}, is damaged: submit the job again")
+            raise KeeperDiskError(
+                f"the keeper's copy of a result, {file.name}, is damaged: submit the job again"
+            )
 
 
 def _locate_fetched(folder: Path, name: str) -> str:
     return os.path.join(folder, f"collected-{os.path.basename(name)}")
+
+
+def remove_fetched_results(folder: Path) -> None:
+    """Delete what unfinished calls of `fetch_files` have left."""
+    for path in folder.glob(f"collected-{RESULT_PREFIX}*"):
+        path.unlink(missing_ok=True)
 
 
 def fetch_files(link: KeeperLink, folder: Path, files: list[KeptPin]) -> dict[str, str]:

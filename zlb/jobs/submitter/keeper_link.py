@@ -33,6 +33,10 @@ DELAY_S = 1.0
 T = TypeVar("T")
 
 
+class KeeperDiskError(OSError):
+    """An error of the keeper's disk, and not of this machine's."""
+
+
 class LocalCalls:
     """The counterpart of `MachineCalls` for a keeper that is this machine."""
 
@@ -166,4 +170,4 @@ class KeeperLink:
         except OSError as error:
             if isinstance(error, ZlbError):
                 raise
-            raise OSError(f"the keeper reports: {error}") from None
+            raise KeeperDiskError(f"the keeper reports: {error}") from None

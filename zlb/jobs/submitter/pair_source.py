@@ -6,24 +6,32 @@ while `zlb wait` runs, so the choice is checked every few seconds.
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
+from zlb.core import humanize
 from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.folder import JobFolder, Partner
 from zlb.jobs.job_peers import JobPeers
-from zlb.jobs.submitter.keeper_link import KeeperLink, open_calls
+from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink, open_calls
 from zlb.jobs.views.job_pair import JobPair
 
 CHECK_S = 10.0
+
+log = logging.getLogger("zlb")
 
 
 class PairSource:
     """The choice of one `Collection`. Methods raise `OSError` or `ZlbError`."""
 
-    def __init__(self, folder: JobFolder, list_endpoints: Callable[[], Sequence[Endpoint]]) -> None:
+    def __init__(
+        self, folder: JobFolder, list_endpoints: Callable[[], Sequence[Endpoint]], damaged: set[Partner]
+    ) -> None:
+        self._damaged = damaged
+        """The machines whose disks have failed during this collection. They come last."""
         self._folder = folder
         self._list_endpoints = list_endpoints
         self._holder: Partner | None = None
@@ -38,6 +46,13 @@ class PairSource:
         status = summary.standby
         if status and status.is_from_keeper and status.is_linked:
             self._checked_at = time.monotonic()
+
+    def note_damage(self, error: KeeperDiskError) -> None:
+        assert self._holder is not None
+        self._damaged.add(self._holder)
+        log.warning(
+            "cannot collect %s from %s: %s", self._folder.job, humanize.text(self._holder.host), error
+        )
 
     def is_outdated(self) -> bool:
         """`has_changed`, if it is time to check."""
@@ -63,7 +78,7 @@ class PairSource:
         with self._open_pair() as pair:
             answers = pair.ask_both()
         self._checked_at = time.monotonic()
-        return [answer.holder for answer in answers]
+        return sorted((answer.holder for answer in answers), key=self._damaged.__contains__)
 
     @contextmanager
     def _open_pair(self) -> Iterator[JobPair]:

@@ -113,6 +113,8 @@ class JobPair:
         number = max(folder.read_control().retries, summary.retries) + 1
         grants = sign_pair(folder, self._holders)
         folder.change_control(lambda old: replace(old, wanted="running", retries=number, grant=grants[0].run))
+        if summary.progress.failed:  # the copy of the journal shows `zlb wait` that it has the last round
+            folder.find_journal().unlink(missing_ok=True)
         issued = time.time_ns()
         orders = {}
         for holder, own, for_partner in zip(self._holders, grants, reversed(grants), strict=True):

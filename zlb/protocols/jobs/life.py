@@ -111,6 +111,11 @@ def find_ending(control: JobControl) -> JobPhase:
     return Failed(control.failure) if control.failure else Cancelled()
 
 
+def has_broken_down(summary: JobSummary) -> bool:
+    """Return whether a job has stopped for a reason that its standby may not have, such as a damaged input."""
+    return isinstance(summary.phase, Failed) and bool(summary.phase.error)
+
+
 def explain_refusal(
     current: JobSummary, control: JobControl, action: JobAction, grant: JobGrant | None
 ) -> str:
@@ -124,6 +129,8 @@ def explain_refusal(
         return ""
     is_repeated = action == "cancel" and current.phase == Cancelled()
     if current.is_open or is_repeated:
+        return ""
+    if action == "cancel" and control.pair and has_broken_down(current):  # its partner may have continued it
         return ""
     why = f"{job} has already ended, as {current.state}"
     if current.keeper and current.state != "complete":

@@ -36,7 +36,7 @@ from msgspec.structs import astuple, replace
 from zlb.core.job_phase import Complete, Failed, Halted, Running, Waiting
 from zlb.core.job_summary import JobAction, JobSummary, StandbyStatus
 from zlb.core.limits import HEARTBEAT_GAP_NS_MAX, TAKEOVER_NS
-from zlb.protocols.jobs.life import JobControl, PairControl, end_grant, leads_in
+from zlb.protocols.jobs.life import JobControl, PairControl, end_grant, has_broken_down, leads_in
 from zlb.wire.job_pair import CopyGrants, CopyState, OrderTimes, PairOrder
 
 
@@ -157,7 +157,7 @@ def _claims_lead(mine: CopyState, theirs: CopyState, has_room: Callable[[], bool
         return has_stake and _weigh(mine) > _weigh(theirs)
     if theirs.round != mine.round or not mine.summary.is_open:
         return False
-    if _has_broken_down(theirs.summary):
+    if has_broken_down(theirs.summary):
         return True
     is_full = theirs.summary.phase == Waiting("room") and not theirs.running
     return is_full and has_room()
@@ -195,11 +195,6 @@ def expects_results(control: JobControl, keepers: JobSummary) -> bool:
 def has_finished(summary: JobSummary) -> bool:
     """Return whether no item of this round is left to run."""
     return isinstance(summary.phase, Complete | Halted) or summary.phase == Failed()
-
-
-def _has_broken_down(summary: JobSummary) -> bool:
-    """Return whether a copy has stopped for a reason that the other may not have, such as a damaged input."""
-    return isinstance(summary.phase, Failed) and bool(summary.phase.error)
 
 
 def require_pair(control: JobControl) -> PairControl:
@@ -252,7 +247,7 @@ def add_standby(
 
 def await_successor(summary: JobSummary) -> JobSummary:
     """A copy that has broken down has not ended the job if its partner is about to continue it."""
-    if summary.standby and summary.standby.has_successor and _has_broken_down(summary):
+    if summary.standby and summary.standby.has_successor and has_broken_down(summary):
         return summary.in_phase(Waiting("runner"))
     return summary
 
@@ -262,5 +257,5 @@ def rank_answer(summary: JobSummary) -> tuple[int, ...]:
     status = summary.standby
     if status is None:
         return (summary.retries,)
-    is_intact = not _has_broken_down(summary)
+    is_intact = not has_broken_down(summary)
     return summary.retries, has_finished(summary), is_intact, status.term, status.is_from_keeper
