@@ -195,7 +195,7 @@ class ChangeBeforeImportIsAnnounced(Documented):
         outcome = super().do_missing_items()
         if self.work.feature_name == "environment at import" and self.scenario.has_desks:
             # The worker's import has still read its own variable, and may have done more with it.
-            outcome = require(outcome, "reads the environment variable STAGE")
+            outcome = require(outcome, "the environment variable STAGE")  # a resumed checkpoint repeats it
         return require(outcome, r"helper\.(RATE|TABLE|STAGE) .*[Ii]mport zlb")
 
 

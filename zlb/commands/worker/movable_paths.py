@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 
+from zlb.calls.exchange.command_errors import LAST_ROUND
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.requirements import ItemNeeds, expand
 from zlb.workspace.directory.running_call import running
@@ -24,6 +25,8 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
     named: list[str] = []
     patterns = []
     for required in needs.paths:
+        if required.is_in_cache and needs.round_mark == LAST_ROUND:  # it may be using this machine's own
+            watch.is_seen_by_submitter = False
         if required.kind == PathKind.DECLARED and required.pattern:
             watch.is_seen_by_submitter = is_at_home()
         if required.shown_pattern:

@@ -212,6 +212,8 @@ class PathObserver:
                 destination = os.path.abspath(os.fsdecode(destination))
                 if self._is_outside(destination):
                     watch.add_destination(destination)
+                    if destination != path:  # it stays outside, as when a library updates its cache
+                        naming = Naming.POSSIBLE
             if path in self._written and self._written[path] is None:  # the call has made it itself
                 return
             if self._mentioned.get(path):
