@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from tests.sim_harness.job_disks import store_attempt
 from tests.sim_harness.standby import FIRST, JOB, make_control
+from zlb.api.catalog.handles import RunHandle
 from zlb.core.errors import ZlbError
 from zlb.core.job_phase import Complete, Failed
 from zlb.jobs import keeper_disk
@@ -252,3 +253,14 @@ def test_the_rest_of_an_interrupted_fetch_is_deleted(keeper, standby):
     run_item(keeper, 0)
     mirror(keeper, standby)
     assert not list(standby.path.glob("collected-*"))
+
+
+def test_a_followed_log_shows_each_attempt_once_when_the_other_machine_answers(keeper, standby):
+    run_item(keeper, 0)
+    mirror(keeper, standby)
+    run_item(keeper, 1)
+    run_item(standby, 2)
+    standby.write_summary(FIRST.in_phase(Complete()))
+    run = RunHandle(JOB, FolderRunView(keeper))
+    attempts = run.list_attempts(False, True, print, lambda _: setattr(run, "view", FolderRunView(standby)))
+    assert [attempt.number for attempt, _ in attempts] == [0, 1, 2]

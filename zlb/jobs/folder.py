@@ -32,6 +32,7 @@ from msgspec.structs import replace
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.core.humanize import clip
+from zlb.core.ids import Endpoint
 from zlb.core.job_phase import Cancelled, Failed
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import (
@@ -82,6 +83,8 @@ class Partner(Struct, frozen=True):
     host: str
     key: bytes
     state_dir: str
+    endpoint: str = ""
+    """Where the submitter has reached it directly. The grid's usual peer may be the machine that is lost."""
 
 
 class JobRecord(Struct, frozen=True):
@@ -116,6 +119,12 @@ class JobRecord(Struct, frozen=True):
     """On each machine of a job with a standby: the other one."""
     holders: tuple[Partner, ...] = ()
     """In the submitter's copy of such a job: the first keeper and the first standby."""
+
+    @property
+    def known_endpoints(self) -> list[Endpoint]:
+        """In the submitter's copy: what to dial besides the grid's usual peers."""
+        direct = [holder.endpoint for holder in self.holders if holder.endpoint]
+        return [Endpoint(one) for one in (*self.endpoints, *direct)]
 
     @property
     def machines(self) -> list[str]:

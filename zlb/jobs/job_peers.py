@@ -12,6 +12,7 @@ from typing import Self, TypeVar
 
 from zlb.core import humanize
 from zlb.core.effects import Effect
+from zlb.core.endpoints import is_relayed
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event
 from zlb.core.grid_errors import Unreachable
@@ -114,6 +115,12 @@ class JobPeers:
         return self._in_thread(
             lambda: {neighbours.software_of(node).python for node in neighbours.linked}
         ) - {""}
+
+    def list_direct_routes(self) -> dict[NodeId, str]:
+        """Return the endpoints of the peers that are linked without a relay."""
+        neighbours = self._node.neighbours
+        routes = self._in_thread(lambda: {node: neighbours.route_of(node) for node in neighbours.linked})
+        return {node: route for node, route in routes.items() if not is_relayed(route)}
 
     def is_owners_key(self, key: bytes) -> bool:
         """Return whether a linked peer's certificate gives that signing key to one of the owner's machines."""

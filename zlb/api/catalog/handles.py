@@ -160,19 +160,34 @@ class RunHandle(JobHandle):
     ) -> Iterator[Attempt]:
         after = 0
         said = ""
+        source = None
+        shown: set[tuple[int, int, bool]] = set()
         while True:
             summary = self.view.read_summary() if follows else None
             is_last = not (summary and summary.is_open)
             if summary and not is_last and summary.detail not in ("", said):
                 said = summary.detail
                 say(said)
+            if summary and summary.standby:
+                # The two machines of such a job may have their attempts in different orders.
+                earlier, source = source, (summary.keeper, summary.standby.is_from_keeper)
+                if source != earlier:
+                    after = 0
             while page := self.view.read_attempts(after, only):
-                yield from page
+                yield from _skip_shown(page, shown) if source else page
                 after = page[-1].position
             if is_last:
                 return
             on_wait(self.view.read_summary())
             time.sleep(POLL_S)
+
+
+def _skip_shown(attempts: list[Attempt], shown: set[tuple[int, int, bool]]) -> Iterator[Attempt]:
+    for attempt in attempts:
+        key = attempt.number, attempt.started_wall_ns, attempt.is_last
+        if key not in shown:
+            shown.add(key)
+            yield attempt
 
 
 class TrackedHandle(JobHandle):

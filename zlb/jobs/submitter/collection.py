@@ -198,7 +198,10 @@ class Collection:
     def _say_unreachable(self, why: str) -> None:
         if not self._has_said_unreachable:
             self._has_said_unreachable = True
-            log.warning("%s. Waiting for it (%s)", describe_lost_keeper(self._folder), why)
+            if self._record.holders:
+                log.warning("%s. Waiting for them", describe_lost_keeper(self._folder))
+            else:
+                log.warning("%s. Waiting for it (%s)", describe_lost_keeper(self._folder), why)
 
     def _on_delay(self) -> None:
         if self._folder.is_collecting_suspended():
@@ -209,7 +212,7 @@ class Collection:
             self._say_unreachable("it has fallen silent")
 
     def _list_endpoints(self) -> list[Endpoint]:
-        named = map(Endpoint, self._record.endpoints)
+        named = self._record.known_endpoints
         return list(dict.fromkeys([*named, *find_grid_peers(self._folder.state_dir)]))
 
     def _connect(self) -> KeeperLink:

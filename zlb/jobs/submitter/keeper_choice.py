@@ -79,6 +79,7 @@ class _Offers:
         self._refusals = explain_refusals(
             self.others, project is not None, bool(project and project.others), labels, has_standby
         )
+        self._routes = peers.list_direct_routes()
         self.ranks = {
             node: Rank(offer.stays_on, peers.is_owners_key(offer.key), True, offer.free_bytes)
             for node, offer in self.others.items()
@@ -92,7 +93,9 @@ class _Offers:
 
     def describe(self, node: NodeId) -> Partner:
         offer = self.all[node]
-        return Partner(find_machine(node), self.name(node), offer.key, offer.state_dir)
+        return Partner(
+            find_machine(node), self.name(node), offer.key, offer.state_dir, self._routes.get(node, "")
+        )
 
     def list_refusals(self, nodes: list[NodeId]) -> str:
         refused = [node for node in nodes if node in self._refusals]

@@ -144,7 +144,7 @@ class JobFinder:
         return run._replace(summary=run.summary.in_phase(Waiting("keeper")))
 
     def _remember(self, record: JobRecord) -> None:
-        self._remembered += [Endpoint(one) for one in record.endpoints if one not in self._remembered]
+        self._remembered += [one for one in record.known_endpoints if one not in self._remembered]
 
     def find(self, job: str) -> RunView:
         """Raise `ZlbError`."""

@@ -54,5 +54,7 @@ def hide_items(summary: JobSummary) -> JobSummary:
     """Return what `Access.WATCH` may see."""
     if isinstance(summary.phase, Running):  # a warning may name a file
         summary = summary.in_phase(Running())
+    if summary.standby:
+        summary = replace(summary, standby=replace(summary.standby, problem=""))
     progress = replace(summary.progress, last_error="")
     return replace(summary, running=(), failures=(), warnings=(), progress=progress)
