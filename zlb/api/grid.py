@@ -390,7 +390,7 @@ class Grid(Executor):
                 volunteers' calls on trusted machines. `"none"` checks nothing (docs/guides/checking.md).
             cores: The slots that a call reserves.
             outputs: Glob patterns of the files to bring back from a call (docs/guides/overnight.md).
-            gpus: The number of devices that a call gets, or its share of one (docs/guides/gpus.md).
+            gpus: The number of devices that a call gets, or its share of one (docs/guides/reserving-gpus.md).
             labels: Run only on machines that have all of these labels. With `"a|b"`, the first free peer that has
                 either takes the call.
         """
