@@ -119,6 +119,7 @@ def test_orders_reach_a_keeper_that_was_off_and_so_does_the_collection(lab):
 
     lab.peers["keeper"].end(signal.SIGKILL)
     assert lab.zlb("laptop", "wait", job).out == "a\nb\n"
+    assert "standby" not in json.loads(lab.zlb("laptop", "status", job, "--json").out)
     lab.start_peer("keeper")
     lab.wait_until(lambda: not lab.kept(job).exists())
 

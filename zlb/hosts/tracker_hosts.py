@@ -184,7 +184,7 @@ def _conclude(trackers: Trackers, hosts: Sequence[TrackerHost]) -> None:
     deadline = time.monotonic() + REGISTER_S
     while len(trackers.list_peers()) < len(members) and time.monotonic() < deadline:
         time.sleep(POLL_S)
-    keeps = "Trackers keep searches; a detached zlb run or map still depends on its keeper"
+    keeps = "Trackers keep searches; a detached zlb run or map needs --standby to outlive its keeper"
     note = f"{_describe_tolerance(_read_state(trackers))}. {keeps}"
     for host in members:
         host.visit.report.notes.append(note)

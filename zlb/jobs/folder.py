@@ -249,6 +249,8 @@ class JobFolder:
             summary = self.add_local_facts(summary)
         if record.keeper_state == "dismissed":
             return replace(summary.in_phase(Cancelled()), running=())
+        if summary.standby and self.read_control().is_released:
+            summary = replace(summary, standby=None)
         if record.keeper:
             return summary
         if record.is_detached:

@@ -232,7 +232,8 @@ def add_standby(
         standby, keeper = hosts
         is_wanted = current.is_open and control.wanted == "running"
         if is_wanted and not note.is_linked:
-            current = current.in_phase(Waiting("keeper"))
+            progress = replace(current.progress, done=max(0, current.progress.done - note.lag))
+            current = replace(current, progress=progress).in_phase(Waiting("keeper"))
     status = StandbyStatus(
         standby,
         note.lag,
