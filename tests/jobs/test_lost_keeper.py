@@ -133,3 +133,14 @@ def test_new_run_of_a_checkpoint_replaces_the_job(lab):
     lab.zlb("laptop", "wait")
     assert (lab.home / "table").read_text() == "a\nb\n"
     assert not lab.kept(job).exists()
+
+
+def test_a_map_without_packages_does_not_wait_for_peers_that_have_its_python(lab):
+    """One peer with another Python makes the submission ask all of them what they lack."""
+    program = """if True:
+        import zlb
+        from zlb.jobs.job_peers import JobPeers
+        JobPeers.list_pythons = lambda self: {"3.99"}
+        print(zlb.Grid().map(abs, [-1], detach=True).result())
+    """
+    assert lab.python("laptop", "-c", program).out == "[1]\n"

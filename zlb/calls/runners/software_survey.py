@@ -23,6 +23,7 @@ from zlb.core.limits import SOFTWARE_SURVEY_SECONDS_MAX
 from zlb.core.software import Platform
 from zlb.protocols.calls.session import PeerSession
 from zlb.wire.call_batches import RunSetup
+from zlb.wire.capabilities import CURRENT
 
 POLL_S = 0.02
 
@@ -58,6 +59,8 @@ class SoftwareSurvey:
             if self._connection.failure:
                 raise Unreachable(self._connection.failure)
             sessions = [one for one in list(self._peers.sessions.values()) if self._matters(one, needs)]
+            if not only_software.has_software:  # a peer with nothing to prepare reports nothing
+                sessions = list(filter(self._has_other_python, sessions))
             for session in sessions:
                 if met.get(session.node) is not session:
                     self._connection.call(partial(self._send_setup, session, only_software))
@@ -76,6 +79,9 @@ class SoftwareSurvey:
             return False
         is_here = find_machine(session.node) == find_machine(self._connection.me)
         return not is_here and not session.explain_misfit(needs)
+
+    def _has_other_python(self, session: PeerSession) -> bool:
+        return self._connection.node.neighbours.software_of(session.node).python != CURRENT.python
 
     def _send_setup(self, session: PeerSession, setup: RunSetup, now: int) -> list[Effect]:
         session.channel.put(setup, len(repr(setup)))
