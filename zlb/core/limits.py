@@ -815,6 +815,8 @@ KEEPER_CALL_DEPTH = 16
 """The nesting depth whose slots the calls to a keeper's disk use. No program nests that deeply."""
 MIRROR_CALL_DEPTH = KEEPER_CALL_DEPTH + 1
 """The same for a standby's calls. It makes the first ones within a call of the submitter."""
+MIRROR_GRACE_NS = 15 * SECOND
+"""`RUN_GRACE_NS` for those calls. They only read, so no worker needs to wait for a lost standby."""
 MIRROR_BATCH_BYTES = 64 << 20
 """A standby commits what it has copied after about this much, so that the keeper's loss wastes little of it."""
 JOB_HEARTBEAT_NS = SECOND

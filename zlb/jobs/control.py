@@ -30,7 +30,7 @@ from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.life import JobControl, apply_action, explain_refusal
 from zlb.protocols.jobs.standby import apply_order
 from zlb.wire.call_messages import RunOrder
-from zlb.wire.job_grant import JobGrant
+from zlb.wire.job_grant import MIRROR_SUFFIX, JobGrant
 from zlb.wire.job_pair import CopyGrants, PairOrder
 
 ENVIRONMENT = "environment"
@@ -87,7 +87,7 @@ def sign_pair(folder: JobFolder, holders: Sequence[Partner]) -> list[CopyGrants]
     grants = []
     for holder in holders:
         run = _sign(folder, folder.job, holder.key, expires_wall_ns)
-        mirror = _sign(folder, f"{folder.job}.mirror", holder.key, expires_wall_ns)
+        mirror = _sign(folder, folder.job + MIRROR_SUFFIX, holder.key, expires_wall_ns)
         grants.append(CopyGrants(run, mirror))
     return grants
 

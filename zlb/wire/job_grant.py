@@ -11,6 +11,9 @@ from zlb.core.message import Count, Name
 from zlb.wire.function_messages import PublicKey
 from zlb.wire.membership_messages import SignedByGrid
 
+MIRROR_SUFFIX = ".mirror"
+"""Follows the job's id in a grant with which a keeper or standby reads the other's copy."""
+
 
 class JobGrant(Struct, array_like=True, frozen=True, gc=False):
     """A permit that lets the key `keeper` open runs with the rights of the key `submitter`, which has signed this."""

@@ -263,6 +263,16 @@ def test_a_standby_replaces_the_run_of_its_keeper_only_if_that_is_gone(is_linked
     assert host.find_terms(2)
 
 
+@pytest.mark.parametrize(("job", "is_kept"), [("r-1", True), ("r-1.mirror", False)])
+def test_the_run_of_a_lost_mirror_ends_soon(job, is_kept):
+    host = CheckedHost()
+    grant = JobGrant(job, b"s" * 32, b"k" * 32, 1)
+    host.on_message(0, "standby", RunOpen(bytes(16), grant.keeper, PYTHON, bytes(64), grant=grant))
+    host.on_link(0, "standby", False)
+    host.on_tick(60 * 10**9)
+    assert bool(host.find_terms(1)) == is_kept
+
+
 def test_former_keeper_is_refused_and_leaves_the_present_ones_run_alone():
     rng = random.Random(1)
     host = CheckedHost()

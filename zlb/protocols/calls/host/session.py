@@ -152,7 +152,7 @@ class HostedSession(Subcore):
         self.state = TRANSITIONS[self.state][event]
         self.expires_at = NEVER
         if self.state is DETACHED:
-            self.expires_at = now + limits.RUN_GRACE_NS
+            self.expires_at = now + self.terms.grace_ns
 
     def on_link(self, now: int, is_up: bool) -> None:
         self.channel.probe(now)

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from zlb.core import limits
 from zlb.core.ids import NodeId
 from zlb.protocols.calls.host.driver import HostDriver
 from zlb.wire.call_messages import RunOpen, derive_token
+from zlb.wire.job_grant import MIRROR_SUFFIX
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,6 +64,13 @@ class SessionTerms:
     def are_outputs_pinned(self) -> bool:
         """Whether a keeper on this machine adds large outputs to the store, so that the peer need not hash them."""
         return self.is_nearby and bool(self.job)
+
+    @property
+    def grace_ns(self) -> int:
+        """How long the session outlasts its link."""
+        if self.job.endswith(MIRROR_SUFFIX):
+            return limits.MIRROR_GRACE_NS
+        return limits.RUN_GRACE_NS
 
     def is_replaced_by(self, request: RunOpen, is_attached: bool) -> bool:
         """Return whether an accepted request ends this session."""
