@@ -3,13 +3,14 @@
 from collections import Counter
 
 import pytest
+from msgspec.structs import replace
 
 from tests.sim_harness import standby
-from tests.sim_harness.standby import TOTAL, PairWorld
-from zlb.core.job_phase import Cancelled, Complete, Paused, Waiting
+from tests.sim_harness.standby import FIRST, TOTAL, PairWorld, make_control
+from zlb.core.job_phase import Cancelled, Complete, Failed, Paused, Running, Waiting
 from zlb.protocols.jobs.choice import explain_refusals, explain_unfit_standby
 from zlb.protocols.jobs.life import fail_job
-from zlb.protocols.jobs.standby import await_successor
+from zlb.protocols.jobs.standby import adopt_summary, await_successor, describe_copy
 from zlb.wire.job_messages import KeeperOffer
 
 
@@ -146,6 +147,33 @@ def test_a_retry_that_reached_only_the_standby_brings_the_keeper_its_grant(world
     world.order("retry")
     finish(world)
     assert list_leaders(world) == [0]
+
+
+def test_a_retry_that_both_have_stamped_does_not_undo_the_next_cancellation(world):
+    world.cut("partner", 40)
+    world.order("cancel")
+    world.wait(5)
+    world.cut(1, 1)
+    world.order("cancel", clock_error_s=1000)  # so the keeper stamps all later orders ahead
+    world.wait(5)
+    world.order("retry")
+    world.cut(0, 5)
+    world.order("cancel")
+    world.wait(80)
+    assert list_phases(world) == [Cancelled(), Cancelled()]
+
+
+def test_a_late_heartbeat_from_an_earlier_round_does_not_reopen_a_job():
+    late = describe_copy(FIRST.in_phase(Failed()), make_control(0))
+    current = replace(FIRST, retries=1).in_phase(Complete())
+    assert adopt_summary(replace(make_control(1), retries=1), current, late, has_their_commits=True) is None
+
+
+def test_during_a_cut_the_machine_that_has_finished_speaks_for_the_job(world):
+    world.cut("partner", 1000)
+    world.wait(120)
+    assert list_leaders(world) == [0, 1]
+    assert list_phases(world) == [Complete(), Running()]
 
 
 @pytest.mark.slow
