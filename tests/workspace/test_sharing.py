@@ -32,7 +32,7 @@ def data(tmp_path):
 @pytest.mark.parametrize("is_named", [False, True])
 def test_the_token_decides_whatever_the_inode_number(is_named, tokens, data):
     evidence = tokens.describe(data, is_named)
-    assert (os.listdir(data) == ["a"]) == is_named
+    assert os.listdir(data) == ["a"]
     assert judge_sharing(data, evidence._replace(inode=1)) is Sharing.SHARED
     assert judge_sharing(data, evidence._replace(token=".zlb-run-other")) is Sharing.SEPARATE
 
@@ -43,8 +43,10 @@ def test_a_token_beside_a_directory_proves_nothing_about_its_siblings_or_parent(
         assert judge_sharing(other, evidence) is Sharing.SEPARATE
 
 
-def test_a_copied_token_is_no_proof(tokens, data):
+def test_a_copied_token_is_no_proof(tokens, data, monkeypatch):
+    monkeypatch.setattr(sharing_tokens, "is_mount_point", data.__eq__)
     evidence = tokens.describe(data)
+    assert evidence.token in os.listdir(data)
     copy = shutil.copytree(data, f"{data}2")
     earlier = evidence._replace(token_ns=evidence.token_ns - 1)  # file times are coarse
     assert judge_sharing(copy, earlier) is Sharing.SEPARATE
@@ -52,15 +54,16 @@ def test_a_copied_token_is_no_proof(tokens, data):
 
 
 def test_a_token_leaves_a_directory_that_a_later_item_names(tokens, data):
-    earlier = tokens.describe(data)
-    tokens.describe(data, is_named=True)
-    assert os.listdir(data) == ["a"]
-    assert judge_sharing(data, earlier) is Sharing.SHARED
+    os.mkdir(inner := f"{data}/inner")
+    earlier = tokens.describe(inner)
+    tokens.describe(data)
+    assert sorted(os.listdir(data)) == ["a", "inner"]
+    assert judge_sharing(inner, earlier) is Sharing.SHARED
 
 
 def test_many_directories_share_the_token_of_their_parent(tokens, data):
     for number in range(SHARING_TOKENS_MAX + 5):
-        os.mkdir(folder := f"{data}/{number}")
+        os.makedirs(folder := f"{data}/{number}/inner")
         evidence = tokens.describe(folder)
     assert judge_sharing(folder, evidence._replace(inode=1)) is Sharing.SHARED
     assert len(tokens.paths) == SHARING_TOKENS_MAX + 1

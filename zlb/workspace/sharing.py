@@ -70,11 +70,16 @@ def may_be_shared(directory: str, inode: int) -> bool:
 
 
 def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
-    if not evidence.token_depth:
-        if _has_token(directory, directory, evidence):
+    holder = os.path.join(directory, *[os.pardir] * evidence.token_depth)
+    has_same_inode = os.stat(directory).st_ino == evidence.inode
+    if _has_token(holder, directory, evidence):
+        is_distinctive = has_same_inode and evidence.inode not in ROOT_INODES
+        if (
+            is_distinctive or not evidence.token_depth
+        ):  # else another directory may be mounted below the token
             return Sharing.SHARED
-        if os.stat(directory).st_ino != evidence.inode:  # then neither a moved token nor a spare would count
-            return Sharing.SEPARATE
+    elif not has_same_inode:  # then neither a moved token nor a spare would count
+        return Sharing.SEPARATE
     directory = os.path.realpath(directory)
     folder = directory
     depth = 0
@@ -88,7 +93,7 @@ def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
     if depth < evidence.token_depth:  # this machine may mount the directory without the token's
         return Sharing.UNPROVED
     # A spare shows only that the repository is shared. Another directory may be mounted in it.
-    if os.stat(directory).st_ino != evidence.inode:
+    if not has_same_inode:
         return Sharing.SEPARATE
     if any(map(os.path.isdir, list_places(os.path.join(directory, evidence.token)))):
         return Sharing.SHARED

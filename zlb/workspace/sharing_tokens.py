@@ -1,7 +1,8 @@
 """In the submitter: leaves the tokens of `sharing.py` in the user's directories, and removes them again.
 
-git and `find -type f` do not report an empty directory, but `ls -A` and `tar` do. So if a command names a whole
-directory, the token lies beside that one instead of in it.
+git and `find -type f` do not report an empty directory, but `ls -A`, `tar` and `rmdir` notice it, and a program may
+list the directory of any file that it gets. So the token lies beside a directory. Where that is impossible it lies in
+it, unless a command names that directory as a whole.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from itertools import islice
 from pathlib import PurePath
 
 from zlb.core.limits import COMPARED_ENTRIES_MAX, SHARING_TOKENS_MAX
-from zlb.workspace.outside_paths import is_empty_directory, is_system_path
+from zlb.workspace.outside_paths import is_empty_directory, is_system_path, is_users_path
 from zlb.workspace.project_paths import is_within
 from zlb.workspace.sharing import (
     ROOT_INODES,
@@ -41,8 +42,8 @@ class SharingTokens:
         self.paths: list[str] = []
         self._needs_cleaner = sys.platform != "win32" and not outlive_us
         self._cleaner: subprocess.Popen[bytes] | None = None
-        self._named: set[str] = set()
-        """The directories that commands name as a whole."""
+        self._clear: set[str] = set()
+        """The directories that must hold no token."""
         self._lock = threading.RLock()
         self._is_closed = False
         self._describe_cached = lru_cache(SHARING_TOKENS_MAX)(self._describe)
@@ -50,12 +51,18 @@ class SharingTokens:
     def describe(self, directory: str, is_named: bool = False) -> Evidence:
         """Return the evidence for a real path. With `is_named`, a command may list it. Raise `OSError`."""
         with self._lock:
-            if is_named and directory not in self._named:
-                self._named.add(directory)
-                self._move_out_of(directory)
+            if is_named:
+                self._keep_clear(directory)
             return self._describe_cached(directory)
 
+    def _keep_clear(self, directory: str) -> None:
+        if directory not in self._clear:
+            self._clear.add(directory)
+            self._move_out_of(directory)
+
     def _describe(self, directory: str) -> Evidence:
+        if _has_room_beside(directory):
+            self._keep_clear(directory)
         token = ""
         if holder := self._choose_holder(directory):
             token = self._leave(holder)
@@ -82,7 +89,7 @@ class SharingTokens:
         way = [directory, *map(str, PurePath(directory).parents)]
         depth = 0
         for height, folder in enumerate(way):
-            if folder in self._named:
+            if folder in self._clear:
                 depth = height + 1
         if len(self.paths) >= SHARING_TOKENS_MAX:  # a common parent serves the rest
             while depth < len(way) and not any(is_within(token, way[depth]) for token in self.paths):
@@ -156,6 +163,11 @@ def remove_token(token: str) -> None:
     for path in list_places(token):
         with suppress(OSError):  # it was never created, or somebody has removed it
             os.rmdir(path)
+
+
+def _has_room_beside(directory: str) -> bool:
+    parent = os.path.dirname(directory)
+    return is_users_path(parent) and os.access(parent, os.W_OK) and not is_mount_point(directory)
 
 
 def _choose_witness(directory: str) -> tuple[str, int, int] | None:
