@@ -114,11 +114,11 @@ def test_an_interrupt_puts_the_file_back(inbox):
 
 
 @pytest.mark.slow
-def test_failed_and_killed_attempts_put_their_files_back(inbox):
+def test_each_retry_finds_its_file_and_only_a_delivered_failure_moves_it(inbox):
     lines = f"mv {inbox}/x* . && false", f"mv {inbox}/d . && kill -9 $PPID"
     assert "cannot stat" not in call(*RUN, "--retries", "1", ":::", *lines, code=6)
-    assert not os.path.exists("x")
-    assert read(inbox) == INBOX
+    assert not (inbox / "x").exists()
+    assert read(inbox) | {"x": Path("x").read_text()} == INBOX
 
 
 @pytest.mark.slow

@@ -73,6 +73,10 @@ class WorkDirectory:
     def keeps_failed(self) -> bool:
         return self._manifest.rules.keeps_failed or self._common_rules.keeps_failed
 
+    @property
+    def _completes_moves(self) -> bool:
+        return self._common_rules.completes_moves and self.moves.is_seen_by_submitter
+
     def set_common(self, sources: Sequence[Source], first_own: Sequence[Source] = ()) -> None:
         """Take the common files, or a new snapshot of them. The first call's files may rule out an overlay."""
         self._common_sources = sources
@@ -236,23 +240,29 @@ class WorkDirectory:
         if self.moves.paths and survey.changed:
             with running.call.unfollowed():
                 if has_failed:
-                    files = self._take_moves_back(survey, files)
+                    files = self._settle_failed_moves(survey, files)
                 else:
                     self._leave_spares(survey, files)
         self.moves.end()
         return files
 
-    def _take_moves_back(self, survey: TreeSurvey, files: list[OutputFile]) -> list[OutputFile]:
-        """Put back what a failed call has moved in from outside, and return its other files."""
+    def _settle_failed_moves(self, survey: TreeSurvey, files: list[OutputFile]) -> list[OutputFile]:
+        """Put back what a failed call has moved in from outside, and return the files to deliver.
+
+        A command's move holds although it fails, as in a shell. So its delivery completes the move where it can.
+        """
         from zlb.workspace.moved_in.spares import ItemMoves
 
         moves = ItemMoves(self.moves, survey.changed)
+        if self.keeps_failed and self._completes_moves and moves.is_reversible:
+            self._leave_spares(survey, files)
+            return files
         restored = moves.rescue()
         _warn_of_spares(moves.warnings)
         return [file for file in files if file.row[0] not in restored]
 
     def _leave_spares(self, survey: TreeSurvey, files: list[OutputFile]) -> None:
-        """Keep what a successful call has moved in from outside safe until it is delivered."""
+        """Keep what a call has moved in from outside safe until it is delivered."""
         from zlb.workspace.moved_in.spares import ItemMoves
 
         returned = {str(file.row[0]) for file in files}
@@ -261,8 +271,7 @@ class WorkDirectory:
             for name in filter(self._files.find, written.keys() - returned):
                 del written[name]  # the submitter has an equal file already
         moves = ItemMoves(self.moves, written)
-        is_completed = self._common_rules.completes_moves and self.moves.is_seen_by_submitter
-        mark_moved_in(files, moves.mark_outputs(returned, leaves_spares=is_completed))
+        mark_moved_in(files, moves.mark_outputs(returned, leaves_spares=self._completes_moves))
         _warn_of_spares(moves.warnings)
 
     def _declare(self, survey: TreeSurvey) -> DeclaredOutputs:

@@ -20,6 +20,8 @@ from typing import NamedTuple
 
 SPARE_MARK = ".zlb-kept-"
 """Occurs in the name of a spare directory."""
+NAME_CHARACTERS_MAX = 50
+"""So much of a file's name occurs in that of its spare, which must still be a valid name."""
 MOVES_NOTE = "named-paths"
 """A file in the worker's directory, which is empty between items: see `MoveWatch`."""
 

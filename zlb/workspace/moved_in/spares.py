@@ -16,11 +16,8 @@ from pathlib import Path
 
 from zlb.drivers.system.directories import default_state_dir
 from zlb.workspace.draft_names import name_draft, remove_draft
-from zlb.workspace.moved_in import SPARE_MARK, MovedIn
+from zlb.workspace.moved_in import NAME_CHARACTERS_MAX, SPARE_MARK, MovedIn
 from zlb.workspace.moved_in.watch import MoveSignature, MoveWatch, Naming, WatchedPath, resolve_parent
-
-NAME_CHARACTERS_MAX = 50
-"""So much of a file's name begins that of its spare directory, which must still be a valid name."""
 
 
 class ItemMoves:
@@ -101,6 +98,13 @@ class ItemMoves:
                 arrived.add(present)
         return arrived, list(filter(os.path.isdir, self._watch.destinations))
 
+    @property
+    def is_reversible(self) -> bool:
+        """Whether `mark_outputs` would put everything back, so that a retry finds it."""
+        if self._consumed or self._half_moved:
+            return False
+        return all(_can_wait_in_place(watched) for watched in self._intact.values())
+
     def rescue(self) -> set[str]:
         """Leave spares for good, because the item has not succeeded. Return the names that have gone back."""
         restored: set[str] = set()
@@ -118,15 +122,15 @@ class ItemMoves:
         return restored
 
     def mark_outputs(self, returned: Container[str], leaves_spares: bool) -> dict[str, MovedIn]:
-        """Return the marks for the rows of an item that has succeeded, by name."""
+        """Return the marks for the rows that may be delivered, by name."""
         marks = {}
-        withheld = []  # if they were put back, a further item might take them too
+        withheld = []
         for top, watched in self._intact.items():
             if not any(name in returned for name, _ in self._walk(top, watched.path)):
                 self._put_back(top, watched.path)  # for good, because the private directory has the only copy
                 continue
             is_back = False
-            if leaves_spares and watched.naming is Naming.OWN:
+            if leaves_spares and _can_wait_in_place(watched):
                 is_back = self._put_back(top, watched.path)
             for name, origin in self._walk(top, resolve_parent(watched.path)):
                 if is_back:
@@ -226,6 +230,11 @@ def _list_written(watch: MoveWatch) -> dict[str, os.stat_result]:
                 if path in renamed or status.st_ctime_ns >= watch.began_ns:
                     written[os.path.relpath(path, watch.tree).replace(os.sep, "/")] = status
     return written
+
+
+def _can_wait_in_place(watched: WatchedPath) -> bool:
+    """Return False if a further item might take it too, or if the item has removed its directory."""
+    return watched.naming is Naming.OWN and os.path.isdir(os.path.dirname(watched.path))
 
 
 def _sign(path: str) -> MoveSignature | None:
