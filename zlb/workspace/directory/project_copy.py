@@ -25,6 +25,7 @@ from zlb.workspace.directory.untranslated_data import DataCheck
 from zlb.workspace.file_patterns import PARENTS_MAX
 from zlb.workspace.manifest import FileEntry, ManifestRules
 from zlb.workspace.notices import notices
+from zlb.workspace.outside_paths import is_peer_path
 from zlb.workspace.parts import ProjectParts, is_outside
 from zlb.workspace.project_paths import ProjectPaths, is_within
 
@@ -247,6 +248,8 @@ class ProjectCopy:
             if is_within(path, self._private):  # the worker's own, such as its view of an environment
                 continue
             if is_within(path, parent) and not self.paths.contains(path):
+                if is_peer_path(path, self.rules.peer_paths):
+                    continue
                 name = os.path.relpath(path, self.files.path)
                 if "/." not in name and "__pycache__" not in name and os.path.isfile(path):
                     names.append(name)
