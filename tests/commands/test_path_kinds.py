@@ -163,3 +163,31 @@ def test_an_item_that_has_missed_a_file_moves_while_it_can(run, near, lab, home)
     assert "which exists here" in run("--project", *ONLY_PEERS, line).err
     assert run("--project", "--line-buffer", line).out == "0\n"
     assert run("--project", "--peer-path", f"{home}/raw", line).out == "0\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "program", "mine"), [("edited", "sed -i s/i/o/", "mine\n"), ("sorted", "sort job.sh -o", None)]
+)
+def test_a_peers_file_that_an_unknown_program_replaces_is_kept(
+    name, program, mine, run, write_both, lab_home
+):
+    write_both(f"{name}/a", mine)
+    Path("job.sh").write_text(f"{program} ~/{name}/a")
+    ended = run("--project", "bash job.sh")
+    (kept,) = (lab_home / name).glob(".zlb-kept-*")
+    assert kept.read_text() == "theirs\n" and kept.name in ended.err
+
+
+def test_an_item_lists_and_removes_the_shared_directory_of_its_input(near, home):
+    (home / "inbox").mkdir()
+    (home / "inbox/a").write_text("1")
+    line = "ls -A $(dirname {}) && mv {} . && rmdir $(dirname {})"
+    ended = zlb_run(*near.option, *ONLY_PEERS, "--project", line, ":::", f"{home}/inbox/a")
+    assert (ended.code, ended.out, Path("a").read_text()) == (0, "a\n", "1")
+    assert not (home / "inbox").exists() and not list(home.glob(".zlb-*"))
+
+
+def test_writing_to_a_peer_path_beside_the_project_loses_no_output(run):
+    Path("a").touch()
+    ended = run("--project", "--peer-path=../scratch", "mkdir -p ../scratch; cat {} > ../scratch/b && rm {}")
+    assert "not returned" not in ended.err and not Path("a").exists()

@@ -13,6 +13,7 @@ from functools import lru_cache
 
 from zlb.commands.path_evidence import ListedEntry, digest_entries, list_entries
 from zlb.commands.requirements import PRESENT, RequiredPath, expand
+from zlb.commands.worker.former_files import FormerFiles
 from zlb.commands.worker.outside_links import find_original_directory, link_outside, locate
 from zlb.drivers.system.directory_marks import is_directory_marked, mark_directory
 from zlb.workspace.directory.running_call import running
@@ -60,6 +61,8 @@ class PathCheck:
         """Its entries before the command."""
         self._folder_ns = 0
         """The change time of the directory, if a replica is a file."""
+        self._former: FormerFiles | None = None
+        """Set if this machine has files there of which the user has no equal."""
 
     def reject(self, problem: str) -> None:
         self.standing = PathStanding.UNMET
@@ -175,6 +178,9 @@ class PathCheck:
         elif self.standing is PathStanding.UNMET:
             has_workers_files = any(map(self._contains, (os.getcwd(), running.work_path)))
             self._watch("" if has_workers_files else os.path.normpath(self._name_meant()))
+            self._former = FormerFiles(self._before)
+        elif self.standing is PathStanding.REPLICA and not self.required.digest:
+            self._former = FormerFiles(self._before)
 
     def _name_meant(self) -> str:
         """Return a pattern for what the command means, as it reaches that."""
@@ -194,6 +200,12 @@ class PathCheck:
     def has_changed(self) -> bool:
         """For `REPLICA` and `UNMET`."""
         return list_entries(self._watched) != self._before or self._has_new_sibling()
+
+    def keep_former(self) -> str:
+        """Call this if the attempt does not count. Return the end of a message about the path."""
+        if self._former is None:
+            return ""
+        return self._former.keep_changed()
 
     def _has_new_sibling(self) -> bool:
         """Programs put an output beside their input, such as `a.bam.bai` beside `a.bam`."""

@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 
-from zlb.calls.exchange.command_errors import LAST_ROUND, decline
+from zlb.calls.exchange.command_errors import LAST_ROUND, CommandNotFound, decline
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.requirements import BEFORE_REMEDY, EQUAL, SHARED, ItemNeeds
 from zlb.commands.worker.missed_paths import list_missed
@@ -111,10 +111,17 @@ class PathAttempt:
         """Decline the item if it has used a path that only a script names, and that is unmet."""
         for check in self._select(PathStanding.UNMET):
             if check.has_changed():
-                raise decline(check.problem + self._needs.advice)
+                raise self._discard(check)
             may_miss = check.required.kind == PathKind.HIDDEN and self._needs.round_mark == LAST_ROUND
             if not may_miss and any(map(check.covers, list_missed(self.stderr))):
-                raise decline(check.problem + self._needs.advice)
+                raise self._discard(check)
+
+    def _discard(self, cause: PathCheck) -> CommandNotFound:
+        return decline(cause.problem + self.keep_former() + self._needs.advice)
+
+    def keep_former(self) -> str:
+        """See `former_files.py`. Return the end of a message."""
+        return "".join(check.keep_former() for check in self._checks)
 
     def conclude(self) -> None:
         if self._is_settled():
@@ -124,7 +131,7 @@ class PathAttempt:
         changed += [check for check in self._select(PathStanding.EMPTY) if check.has_leftovers()]
         if changed:
             changed[0].reject(_CHANGED)
-            raise decline(changed[0].problem + advice)
+            raise self._discard(changed[0])
         for check in self._select(PathStanding.UNMET):
             text = f"{check.required.script} names an outside path: {check.problem}{advice}"
             notices.add(text, f"{DISCARDED_TOPIC}: script, {check.required.kind}")
@@ -146,7 +153,11 @@ def provide_paths(
         attempt.compare(is_live)
     with ExitStack() as held:
         attempt.begin(held)
-        yield attempt
+        try:
+            yield attempt
+        except BaseException:  # such as an interrupt
+            attempt.keep_former()
+            raise
         attempt.require_unused()
     attempt.conclude()
 
