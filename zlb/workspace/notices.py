@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -21,6 +22,7 @@ class Notices:
         self._pending: list[tuple[str, str]] = []
         self._topics: set[str] = set()
         self._for_failure: dict[str, str] = {}
+        self._for_marks: dict[str, str] = {}
         self.before_next: list[Callable[[], None]] = []
         """Each is called once, when the running batch has ended, and may add notices."""
 
@@ -38,6 +40,10 @@ class Notices:
         """For a difference from a run at home that is usually harmless. It waits for `note_failure`."""
         self._for_failure[topic] = text
 
+    def add_on_mark(self, text: str, mark: str) -> None:
+        """For a difference that concerns only some subprocesses. It waits until one creates the file `mark`."""
+        self._for_marks[mark] = text
+
     def note_failure(self) -> None:
         for topic, text in self._for_failure.items():
             self._topics.discard(topic)  # see `add_again`
@@ -51,6 +57,9 @@ class Notices:
     def take(self) -> list[tuple[str, str]]:
         while self.before_next:
             self.before_next.pop()()
+        for mark, text in self._for_marks.items():
+            if text not in self._topics and os.path.exists(mark):
+                self.add(text)
         if not self._pending:
             return []
         count = result_format.notices_max if result_format.is_data else len(self._pending)

@@ -25,6 +25,11 @@ from zlb.software.packages.scripts import is_python_script, replace_interpreter
 from zlb.workspace.notices import notices
 from zlb.workspace.project_paths import ProjectPaths
 
+LOOKS_EMPTY = (
+    "a Python that an item starts can import your packages, but its site-packages directory looks empty: "
+    "if it needs their files, find them with importlib.resources"
+)
+
 
 class ItemEnvironment:
     """The Python environment of one worker's items. Its view, if it needs one, is the new directory `view`."""
@@ -118,11 +123,18 @@ class ItemEnvironment:
             sys.executable = str(self._view / "bin" / "python")
         # Python reads these files in the order of their names, and the editable ones must come first.
         lines = [f"import site; site.addsitedir({folder!a})\n" for folder in sites]
-        _write(packages / "~shared.pth", "".join(lines) + import_hook)
+        lines.append(import_hook or self._warn_on_use())
+        _write(packages / "~shared.pth", "".join(lines))
         if self._shared:  # packages find data and libraries through `sys.prefix`
             _link_missing(Path(self._shared.prefix, "lib"), self._view / "lib")
             _link("lib", self._view / "lib64")
             _link_missing(Path(self._shared.prefix), self._view)
+
+    def _warn_on_use(self) -> str:
+        """For a view without the packages' files: return the `.pth` line by which its Python says that it has run."""
+        mark = str(self._view / "zlb-used")
+        notices.add_on_mark(LOOKS_EMPTY, mark)
+        return f"import os; os.access({str(self._view)!a}, os.W_OK) and open({mark!a}, 'ab').close()\n"
 
     def _add_scripts(self, to_copy: Callable[[str], str]) -> None:
         folder = self._view / "bin"
