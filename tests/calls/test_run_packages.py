@@ -18,8 +18,9 @@ from zlb.api.grid_queues import choose_call_packages
 from zlb.calls.exchange.host_variables import PACKAGES_VARIABLE
 from zlb.calls.packing.run_packages import describe_for_commands
 from zlb.calls.pool.environments import RunEnvironment
-from zlb.calls.worker.activation import ItemEnvironment
+from zlb.calls.worker.activation import LOOKS_EMPTY, ItemEnvironment
 from zlb.core.grid_errors import InstallFailed
+from zlb.workspace.notices import Notices
 from zlb.workspace.project_paths import ProjectPaths
 
 
@@ -122,3 +123,20 @@ def test_volunteers_install_all_packages_by_name():
     assert by_files.providers and by_files.origin.identity
     assert not (by_name.providers or by_name.origin.identity or by_name.origin.prefix)
     assert "pytest==" in by_name.requirements and by_name.origin.platform
+
+
+@pytest.mark.parametrize("files_max", [0, 2000])
+def test_site_packages_that_look_empty_are_named_once_python_has_run(
+    files_max, environment, root, tmp_path, monkeypatch
+):
+    notices = Notices()
+    monkeypatch.setattr("zlb.calls.worker.activation.notices", notices)
+    monkeypatch.setattr("zlb.core.limits.VIEW_FILES_MAX", files_max)
+    activation = describe_for_commands(environment, str(root), True).activation
+    with patch.dict(os.environ, {PACKAGES_VARIABLE: environment.python}):
+        ItemEnvironment(activation, str(tmp_path / "view")).activate(
+            ProjectPaths({str(root): f"{root}-copy"})
+        )
+        assert not notices.take()
+        assert not subprocess.check_output(["python", "-c", ""], stderr=subprocess.STDOUT)
+    assert [text for _, text in notices.take()] == ([] if files_max else [LOOKS_EMPTY])
