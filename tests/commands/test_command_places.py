@@ -99,12 +99,12 @@ def test_a_copy_at_the_same_path_is_not_the_directory(is_writable, directory, mo
 
 
 def test_another_directory_outside_is_compared_too(directory):
-    (outside := directory.with_name("data")).mkdir()
+    (outside := directory.with_name("disk") / "data").mkdir(parents=True)
     token = DirectoryToken(str(directory))
-    proof = token.proof.add_paths(["../data/new"], SharingTokens(outlive_us=True))
+    proof = token.proof.add_paths(["../disk/data/new"], SharingTokens(outlive_us=True))
     assert load_elsewhere(proof) == str(directory)
-    outside.rename(directory.with_name("moved"))
-    outside.mkdir()
+    outside.parent.rename(directory.with_name("moved"))
+    outside.mkdir(parents=True)
     with pytest.raises(DirectoryNotShared):
         load_elsewhere(proof)
     token.remove()
