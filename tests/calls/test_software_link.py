@@ -17,7 +17,7 @@ def fetch(find, *kinds, storage_error=""):
     def deliver(answer, blob):
         link.on_answer(answer, None if storage_error else blob, storage_error)
 
-    with closing(SoftwareAnswers(find, deliver)) as answers:
+    with closing(SoftwareAnswers(find, deliver, list_peers=list)) as answers:
         link = SoftwareLink(lambda item: answers.request(item.wanted))
         return [
             one if isinstance(one, str) else one.read_bytes() for one in link.fetch(list(map(Wanted, kinds)))

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.virtual_environments import make_environment
+from zlb.commands.submitter.path_advice import advise
 from zlb.commands.submitter.python_packages import choose_packages
-from zlb.commands.submitter.requirement_search import advise
 from zlb.maps.checkpoint.watched_inputs import WatchedInputs
 from zlb.software.packages import fingerprints
 
