@@ -13,7 +13,7 @@ from zlb.calls.client.tally import CallTally, format_error
 from zlb.calls.exchange.results import SCALARS
 from zlb.calls.future import Future, snapshot_result
 from zlb.calls.packing.call_batch import Batch, BatchEnd, Returned
-from zlb.calls.packing.pickled_calls import describe_call, name_of, pack_calls, pack_scalars, unpack_results
+from zlb.calls.packing.pickled_calls import describe_call, name_of, pack_calls, unpack_results
 from zlb.workspace.inputs.input_files import CallFiles, collect_files
 from zlb.workspace.outputs.expected_outputs import ExpectedOutputs
 from zlb.workspace.warned import warn_once
@@ -39,12 +39,10 @@ class SingleCall(Call):
     ) -> None:
         """`packed_files` are for a call whose arguments hold no file."""
         self.options = options
-        arguments = None
-        inputs: dict[int, Future[Any]] = {}
-        files = None
-        if not keywords and SCALARS.issuperset(map(type, row)):  # they hold no file and no future
-            arguments = pack_scalars([row], keywords)
-        if arguments is None:
+        if not keywords and SCALARS.issuperset(map(type, row)):  # they hold no file
+            arguments, inputs = pack_calls([row], keywords, "")
+            files = None
+        else:
             (arguments, inputs), files = collect_files(pack_calls, [row], keywords, name_of(function))
         files = files or packed_files
         if inputs and options.project_root:

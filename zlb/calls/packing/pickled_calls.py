@@ -443,14 +443,6 @@ def _split_texts(rows: Sequence[Sequence[Any]], keywords: Mapping[str, Any]) -> 
     return rows, {name: long.get(id(value), value) for name, value in keywords.items()}
 
 
-def pack_scalars(rows: Sequence[Sequence[object]], keywords: Mapping[str, object]) -> PackedArguments | None:
-    """The quick form of `pack_calls`, for arguments that are known to be `SCALARS`. Return None if they are large."""
-    packed = pickle.dumps((rows, keywords), 5)
-    if len(packed) >= BUFFER_BYTES_MIN:
-        return None
-    return PackedArguments((), packed, ())
-
-
 def pack_calls(
     rows: Sequence[Sequence[object]], keywords: Mapping[str, object], name: str
 ) -> tuple[PackedArguments, dict[int, Future[Any]]]:
@@ -459,9 +451,9 @@ def pack_calls(
     Raises `TypeError` that names the argument, and what in it cannot travel.
     """
     if not keywords and SCALARS.issuperset(map(type, chain.from_iterable(rows))):
-        small = pack_scalars(rows, keywords)
-        if small is not None:
-            return small, {}
+        packed = pickle.dumps((rows, keywords), 5)
+        if len(packed) < BUFFER_BYTES_MIN:
+            return PackedArguments((), packed, ()), {}
     buffers: list[pickle.PickleBuffer] = []
     review = CopyReview(warn_once)
     try:
