@@ -114,6 +114,14 @@ def test_hello_comes_first_and_is_repeated_backing_off() -> None:
     assert told == [EndpointSilent(AT)]  # once, after some seconds
 
 
+def test_a_linked_peer_is_not_called_silent_before_its_link_ends() -> None:
+    core = links(AT)
+    core.on_welcome(0, welcome())
+    while (now := core.deadline()) < 20 * SECOND:
+        core.on_heard(now, A, WORK)
+        assert not events(core.on_tick(now))
+
+
 def test_who_does_not_answer_for_long_is_dialled_anew_each_time() -> None:
     core = links(AT)
     wait(core, 0, 20 * SECOND)

@@ -238,7 +238,9 @@ class Dialler(Subcore):
             self._out.append(HangUp(endpoint))  # dial anew: addresses change, and HELLOs are not to pile up
         self._send_hello(now, endpoint, call.node is not None)
         call.hello_at = now + call.wait_ns + self._rng.randrange(call.wait_ns)
-        if call.wait_ns < longest_ns <= 2 * call.wait_ns and Reason.NAMED in call.reasons:
+        reaches_longest_wait = call.wait_ns < longest_ns <= 2 * call.wait_ns
+        # A linked peer may only be busy, as while it compiles. The failure detector decides whether it is gone.
+        if reaches_longest_wait and call.node is None and Reason.NAMED in call.reasons:
             self._emit(EndpointSilent(endpoint))
         call.wait_ns = min(2 * call.wait_ns, longest_ns)
         call.tries += 1
