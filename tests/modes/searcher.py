@@ -168,6 +168,7 @@ class Searcher:
         peers = [
             f"tcp://{host}:{_read_port(peer)}"
             for host, peer in zip(hosts[: search.peers], self.peers, strict=False)
+            if not (search.has_grid and _listens_on_loopback(peer))
         ]
         self._endpoints = peers, list(cluster.values())
 
@@ -230,6 +231,11 @@ def _list_lending_options(lending: str) -> list[str]:
     if lending == "throttled":
         return ["--max-cpu", "2"]
     return []
+
+
+def _listens_on_loopback(peer: Server) -> bool:
+    """A member without `--listen` only dials out, so no user can name it from another machine."""
+    return bool(re.search(r"listening on \S*127\.0\.0\.1:", peer.log))
 
 
 def _read_port(server: Server) -> str:
