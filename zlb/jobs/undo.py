@@ -65,9 +65,20 @@ def _find_idle_run(state_dir: Path, here: Path) -> str | None:
     After a mistyped command the user means that one, and must not lose the results of the run before it.
     """
     for folder, job in _list_jobs(state_dir):
-        if job.delivers_to(here) and not UndoRecord(state_dir, folder.job).exists():
-            return None if _was_active_since(state_dir, here, job.began_wall_ns) else folder.job
+        if not job.delivers_to(here) or UndoRecord(state_dir, folder.job).exists():
+            continue
+        if _has_only_resumed(folder):  # its results are those of the run before it
+            continue
+        if _was_active_since(state_dir, here, job.began_wall_ns):
+            return None
+        return folder.job
     return None
+
+
+def _has_only_resumed(folder: JobFolder) -> bool:
+    """Return whether a run has taken all its items from its checkpoint."""
+    summary = folder.read_summary()
+    return summary.state == "complete" and 0 < summary.progress.resumed == summary.progress.done
 
 
 def _was_active_since(state_dir: Path, here: Path, wall_ns: int) -> bool:
