@@ -111,6 +111,14 @@ def test_after_a_run_without_deliveries_the_job_before_it_must_be_named():
     assert read_tree() == before
 
 
+def test_a_run_that_has_only_read_its_checkpoint_does_not_hide_the_job_before_it():
+    before = read_tree()
+    for _ in range(2):
+        call(*RUN, "--checkpoint", "../c.db", "cp {} {}.out", ":::", "a")
+    call("undo")
+    assert read_tree() == before
+
+
 def run_on_small_disk(script, folder):
     """The files, the store and the records share 40 MiB. `leave N` fills all but N MiB."""
     require_command("unshare", "-m", "mount", "-t", "tmpfs", "none", str(folder))
