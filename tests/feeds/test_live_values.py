@@ -15,6 +15,7 @@ from tests.support.processes import ENOUGH_S, Peer
 from tests.support.waiting import wait_until
 from zlb.core.errors import ZlbError
 from zlb.core.events import FeedUpdated
+from zlb.drivers.feed_versions import FeedVersions, feed_versions
 from zlb.feeds import follower_hub
 from zlb.feeds.publishing import FeedPublisher
 from zlb.feeds.values import pack_value, read_value
@@ -119,6 +120,45 @@ def test_loops_come_and_go_beside_another_feed(feed, tmp_path):
             assert number in other
         wait_until(lambda: not second.node.tree.children.by_node)
         assert next(iter(feed)) == b"stays"
+
+
+def test_a_call_reads_what_was_published_before_it_was_submitted(run):
+    said = run("""
+import zlb
+def read(*_):
+    return zlb.Grid().feed("round").latest()
+with zlb.Grid(1) as grid, grid.feed("other") as other, grid.feed("round") as feed:
+    other.publish(0)
+    for number, argument in enumerate([0, 0, 0, list(range(10**5)), bytes(10**5), read, b"zlb-feeds"]):
+        feed.publish(2 * number)
+        print(grid.submit(read, argument).result())
+        feed.publish(2 * number + 1)
+        print(*set(grid.map(read, [argument] * 3)))
+print(len(zlb.drivers.feed_versions.feed_versions.pack_trailer()))
+""")
+    assert said == [*map(str, range(14)), "0"]
+
+
+def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch):
+    with FeedPublisher(feed.options) as publisher:
+        publisher.publish("first")
+        incarnation = publisher.node.tree.incarnation
+        monkeypatch.setattr(feed_versions, "expected", {incarnation + 1: 2})
+        assert feed.latest(ENOUGH_S) == b"first"
+        feed_versions.expected[incarnation] = 2
+        with pytest.raises(TimeoutError, match="has not arrived"):
+            feed.latest(0)
+        publisher.publish("second")
+        assert feed.latest(ENOUGH_S) == b"second"
+
+
+def test_a_worker_keeps_the_highest_version_and_passes_it_on():
+    program, worker, nested = FeedVersions(), FeedVersions(), FeedVersions()
+    for version in (5, 4):
+        program.published[7] = version
+        assert worker.take_trailer(b"pickle." + program.pack_trailer()) == b"pickle."
+    nested.take_trailer(worker.pack_trailer())
+    assert nested.expected == {7: 5}
 
 
 def test_workers_never_use_the_value_of_an_earlier_block(run):

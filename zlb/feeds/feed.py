@@ -21,6 +21,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import FeedUpdated
 from zlb.core.ids import Endpoint
 from zlb.core.limits import FEED_CHILDREN_MAX, SECOND
+from zlb.drivers.feed_versions import feed_versions
 from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.feeds.following import FeedFollower, log_warning
@@ -45,6 +46,24 @@ class _SharedFeed:
         self.published: HeldValue | None = None
         """The last value, while this process is the publisher. It reads its own writes at once."""
         self.followed: LiveValue | None = None
+
+    def hold(self, publisher: FeedPublisher, data: bytes, packed: bool, published_ns: int) -> None:
+        """Keep a value that `publisher` was just given, and make later calls expect it."""
+        source = publisher.node.tree
+        incarnation = source.incarnation
+        version = 1  # counted here, because the source takes the value later, in its own thread
+        if self.published is not None:
+            version += self.published.update.version
+            if self.published.update.incarnation != incarnation:
+                self.forget_published()
+        update = FeedUpdated(source.feed, incarnation, version, published_ns, data, packed)
+        feed_versions.published[incarnation] = version
+        self.published = HeldValue(update)
+
+    def forget_published(self) -> None:
+        if self.published is not None:
+            feed_versions.published.pop(self.published.update.incarnation, None)
+        self.published = None
 
 
 _shared: dict[tuple[str, tuple[Endpoint, ...], str], _SharedFeed] = {}
@@ -98,10 +117,12 @@ class Feed:
                 self._share_publisher(publisher)
             published_ns = publisher.publish_packed(data, packed)
             publisher.start()
-            shared.published = HeldValue(FeedUpdated(self.options.feed, 0, 0, published_ns, data, packed))
+            shared.hold(publisher, data, packed, published_ns)
 
     def latest(self, timeout: float | None = None) -> Any:
-        """Return the newest value; text arrives as bytes. Only the first use in a process waits for the network.
+        """Return the newest value; text arrives as bytes. The first use in a process waits for the network.
+
+        So does a call of a function, for a value that its program had published before `submit` or `map`.
 
         With `timeout`, wait that long for a publisher and its first value, and then raise `TimeoutError`. Without,
         raise `zlb.Unreachable` if no publisher is found. If the publisher is lost later, a program gets its last value
@@ -128,7 +149,8 @@ class Feed:
             with shared.lock:
                 if publisher is not shared.publisher:  # another handle has closed it
                     return
-                shared.publisher = shared.published = None
+                shared.publisher = None
+                shared.forget_published()
                 publisher.close()
                 if publisher.options.listen is not None:
                     LINK_DESCRIPTORS.release(PUBLISHER_DESCRIPTORS)
@@ -167,7 +189,10 @@ class Feed:
         if published := shared.published:
             return published
         followed = shared.followed or self._follow(shared)
-        return followed.current or followed.wait(timeout, needs_publisher=self._call_depth() > 0)
+        current = followed.current
+        if current is not None and not current.is_outdated():
+            return current
+        return followed.wait(timeout, needs_publisher=self._call_depth() > 0)
 
     def _follow(self, shared: _SharedFeed) -> LiveValue:
         with shared.lock:

@@ -17,6 +17,7 @@ from typing import Any
 from zlb.core.events import Event, FeedMissing, FeedState, FeedUpdated
 from zlb.core.grid_errors import Unreachable
 from zlb.core.limits import SECOND
+from zlb.drivers.feed_versions import feed_versions
 from zlb.drivers.system.signals import wait_interruptibly
 from zlb.feeds.follower_hub import Listener
 from zlb.feeds.following import prepare_part
@@ -35,6 +36,10 @@ class HeldValue:
     def __init__(self, update: FeedUpdated) -> None:
         self.update = update
         self._marshalled = b""
+
+    def is_outdated(self) -> bool:
+        """Return whether a call in this process was submitted after a later update of the same publisher."""
+        return self.update.version < feed_versions.expected.get(self.update.incarnation, 0)
 
     def read(self) -> Any:
         if not self.update.packed:
@@ -67,15 +72,16 @@ class LiveValue:
         began = time.monotonic()
         limit_s = math.inf if timeout_s is None else timeout_s
         with self._changed:
-            while self.current is None:
+            while self.current is None or self.current.is_outdated():
                 if self._failure is not None:
                     raise self._failure
-                if self._last is not None and not needs_publisher:
+                takes_last = self.current is None and not needs_publisher
+                if takes_last and self._last is not None:
                     self._warn_of_loss()
                     return self._last
                 waited_s = time.monotonic() - began
                 if waited_s >= limit_s:
-                    raise TimeoutError(self._absence or f"feed {self.feed} has no value after {limit_s:g} s")
+                    raise TimeoutError(self._absence or self._explain_timeout(limit_s))
                 if timeout_s is None and self._absence and waited_s >= self._find_patience_s():
                     raise Unreachable(self._absence)
                 wait_interruptibly(self._changed.wait, min(RECHECK_S, limit_s - waited_s))
@@ -89,6 +95,11 @@ class LiveValue:
             if self._failure is not None:
                 raise self._failure
             return self.current is not None
+
+    def _explain_timeout(self, limit_s: float) -> str:
+        if self.current is None:
+            return f"feed {self.feed} has no value after {limit_s:g} s"
+        return f"the newest value of feed {self.feed} has not arrived after {limit_s:g} s"
 
     def _find_patience_s(self) -> float:
         return self._part.patience_ns / SECOND if self._last is None else RETURN_S

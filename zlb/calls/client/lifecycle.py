@@ -55,6 +55,7 @@ from zlb.core.call_progress import summarize_traceback
 from zlb.core.devices import to_amount
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.labels import has_alternatives
+from zlb.drivers.feed_versions import feed_versions
 from zlb.drivers.system.errors import FULL_DISK_ERRORS
 from zlb.protocols.calls.attempts import (
     CRASHED,
@@ -104,6 +105,8 @@ class CallSpec(NamedTuple):
     options: Options
     files: CallFiles | None
     """The files that the function holds, and the outputs of `options`."""
+    trailer: bytes = b""
+    """The versions of the program's feeds: see `feed_versions`."""
 
 
 class CallPacking(Protocol):
@@ -134,7 +137,7 @@ def pack_spec(
         program = queue.capture(packed, arguments)
     if options.outputs:
         files = CallFiles(outputs=options.outputs).merge(files)
-    return CallSpec(name_of(function), packed, program, options, files)
+    return CallSpec(name_of(function), packed, program, options, files, feed_versions.pack_trailer())
 
 
 def may_prefetch(options: Options) -> bool:
@@ -300,7 +303,7 @@ class Call(ABC):
         """Return the next attempt; None if the call has ended instead. `expected_ns` is 0 if it is unknown."""
         if self._inputs and not self._insert_inputs():
             return None
-        name, function, program, options, _ = self._spec
+        name, function, program, options, _, trailer = self._spec
         history = self.history
         cost_ns = 0
         is_predictable = expected_ns and not history
@@ -319,6 +322,8 @@ class Call(ABC):
             batch.retries_left = options.retries
             batch.may_move = options.retries > 0
         # A plain `submit` leaves all of the following at the defaults of the class.
+        if trailer:
+            batch.arguments = self._arguments._replace(tail=self._arguments.tail + trailer)
         if self.count > 1:
             batch.calls = self.count
         if options.cores:
