@@ -34,8 +34,10 @@ from zlb.maps.checkpoint.journal_tables import is_being_written, open_journal_fi
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.jobs.keeper import ScanJobs, StartRunner
+from zlb.protocols.jobs.life import PairControl
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_messages import NO_SUCH_JOB, JobReply, KeeperOffer, ListRuns
+from zlb.wire.job_pair import CopyGrants
 
 MACHINE = "a" * 16
 NODE = f"lab.{MACHINE}.p-1"
@@ -227,6 +229,15 @@ def test_machine_cannot_lose_rights_while_its_job_holds_a_grant(folder):
         control.refuse_while_granted(folder.state_dir)
     control.control_job(folder, "cancel")
     control.refuse_while_granted(folder.state_dir)
+
+
+def test_machine_cannot_lose_rights_while_it_may_mirror_an_ended_job(folder):
+    grant = folder.read_control().grant
+    control.control_job(folder, "cancel")
+    pair = PairControl(0, grant, CopyGrants(grant, grant))
+    folder.change_control(lambda old: replace(old, pair=pair))
+    with pytest.raises(ZlbError, match="zlb forget"):
+        control.refuse_while_granted(folder.state_dir)
 
 
 # -- collecting

@@ -110,15 +110,19 @@ def _sign(folder: JobFolder, subject: str, keeper_key: bytes, expires_wall_ns: i
 
 
 def refuse_while_granted(state_dir: Path) -> None:
-    """Raise `ZlbError` if this machine has submitted or keeps an open job, whose grant would outlive its rights."""
+    """Raise `ZlbError` if this machine has submitted or keeps a job whose grant would outlive its rights."""
     jobs = []
     for folder in list_folders(state_dir):
         with suppress(FileNotFoundError):  # it is being stored or deleted
-            if folder.read_control().holds_grant and folder.read_summary().is_open:
+            control = folder.read_control()
+            may_run = control.holds_grant and folder.read_summary().is_open
+            may_mirror = control.pair is not None
+            if may_run or may_mirror:
                 jobs.append(folder.job)
     if jobs:
         why = f"the invitation gives this machine fewer rights, but its detached jobs would keep them: {' '.join(jobs)}"
-        raise ZlbError(f"{why}. End them first with zlb wait or zlb cancel", ExitCode.FAILED)
+        advice = "End them first with zlb wait or zlb cancel, and use zlb forget on those with a standby"
+        raise ZlbError(f"{why}. {advice}", ExitCode.FAILED)
 
 
 def forget_copy(folder: JobFolder) -> None:
