@@ -114,7 +114,7 @@ def list_scenarios(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str,
     if options.subject == "projects":
         modes, kinds = options.mode or PROJECT_MODES, [f"project {kind}" for kind in kinds]
     draw = partial(
-        draw_scenario, modes=modes, kinds=kinds, without=options.without, for_release=bool(options.release)
+        draw_scenario, modes=modes, kinds=kinds, without=options.without, release=options.release or ""
     )
     play = partial(try_scenario, lab)
     if options.release:

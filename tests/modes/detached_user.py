@@ -57,6 +57,17 @@ class DetachedUser(AttachedUser):
     def collect_again(self, first: Outcome) -> Outcome:
         return self.conclude(self._collect(self.later_terminal))
 
+    def _describe_undoable(self) -> dict[str, tuple]:
+        """Undo restores a directory's time only if it then has the entries that it had before that job.
+
+        If the older job is collected between a job's first round and its retry, that holds for neither of them.
+        """
+        tree = super()._describe_undoable()
+        if (self.morning.beside, self.morning.again) == ("uncollected job", "retry"):
+            mode, contents, _ = tree["project"]
+            tree["project"] = mode, contents, None
+        return tree
+
     # The ways to spend the night. Each submits the job. One that also collects it returns that process.
 
     def _spend_night(self) -> Process | None:

@@ -44,10 +44,7 @@ class InterruptedItemRunsAgain(Documented):
         return scenario.interrupts_items
 
     def do_first_round(self):
-        outcome = super().do_first_round()
-        least, most = Counter(outcome.starts), Counter(outcome.starts * 3)
-        starts = Allowed(f"{outcome.starts} up to three times", lambda keys: least <= Counter(keys) <= most)
-        return replace(outcome, starts=starts)
+        return _allow_repeats(super().do_first_round(), 3)
 
 
 class FailedCommandKeepsYourFile(Documented):
@@ -354,6 +351,33 @@ class FinalizerIsSkipped(Documented):
         outcome = super().do_missing_items()
         del outcome.files["project/flushed"]
         return require(outcome, "Finalize callback")
+
+
+class ScriptThatMissesAPathRunsAgain(Documented):
+    """Each peer that lacks the path may try an item once before it runs on the laptop. The results are a shell's."""
+
+    link = "reference/outside-paths.md#what-a-command-requires"
+    may_vary = True
+
+    @staticmethod
+    def applies(scenario):
+        work = scenario.work
+        if not isinstance(work, Commands) or scenario.has_other_keeper:
+            return False
+        return scenario.may_miss_path and work.outside_use == "script"
+
+    def do_missing_items(self):
+        outcome = super().do_missing_items()
+        machines = self.scenario.shape.peers
+        if self.scenario.mode.peer != "own":
+            machines += 1
+        return _allow_repeats(outcome, machines)
+
+
+def _allow_repeats(outcome: Outcome, times: int) -> Outcome:
+    least, most = Counter(outcome.starts), Counter(outcome.starts * times)
+    starts = Allowed(f"{outcome.starts} up to {times} times", lambda keys: least <= Counter(keys) <= most)
+    return replace(outcome, starts=starts)
 
 
 DOCUMENTED = Documented.__subclasses__()

@@ -3,17 +3,19 @@
 from collections.abc import Sequence
 from random import Random
 
+from tests.compat.releases import PREVIOUS, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 from tests.modes.choices import draw_changes, list_changes, list_choices, mentions
 from tests.modes.commands import Commands
 from tests.modes.grids import Shape
 from tests.modes.modes import MODES
 from tests.modes.scenario import ALL_KINDS, MACHINE_FAULTS, Fault, Morning, Scenario
 from tests.modes.surroundings import SPELLINGS
-from tests.modes.work import MIB, SIZES
+from tests.modes.work import MIB, SIZES, Work
 
 Change = tuple[str, dict]
 """A part of a scenario, and a new value for one of its fields."""
 CANDIDATES = 6
+BEFORE_0_7 = RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 MODE_WEIGHTS = {"upgraded": 1, "upgraded-detached": 1, "from-0.4": 1, "from-0.4-detached": 1, "standby": 2}
 USUAL_WEIGHT = 4
 SHARED_MODES = ("shared-peer", "shared-keeper", "shared-keeper")
@@ -49,9 +51,9 @@ LACK_RATE = 0.35
 
 
 def draw_scenario(
-    seed: int, modes: list[str], kinds: list[str], without: Sequence[str] = (), for_release: bool = False
+    seed: int, modes: list[str], kinds: list[str], without: Sequence[str] = (), release: str = ""
 ) -> Scenario:
-    """Leave out each choice whose JSON contains a text of `without`, and `for_release` the newer options.
+    """Leave out each choice whose JSON contains a text of `without`, and the options that `release` lacks.
 
     Most mornings and faults need a certain kind of work. So several pieces of work are drawn, and the first that allows
     the most of them is taken.
@@ -59,8 +61,10 @@ def draw_scenario(
     rng = Random(seed)
 
     (mode,) = rng.choices(modes, [MODE_WEIGHTS.get(name, USUAL_WEIGHT) for name in modes])
-    if for_release and MODES[mode].has_standby:
+    if release and MODES[mode].has_standby:
         mode = "far-keeper"
+    if release.startswith(BEFORE_0_7) and MODES[mode].first_release == PREVIOUS:  # that would be a downgrade
+        mode = "detached" if MODES[mode].is_detached else "no-grid"
     kind = ALL_KINDS[rng.choice(kinds)]
 
     def draw(part: str, kind: type, candidate: int = 0) -> list[Change]:
@@ -76,7 +80,7 @@ def draw_scenario(
     if not start.is_valid():  # a far keeper cannot run the simplest command
         start = start.change("work", **rng.choice([{"files": "sent"}] * 5 + [{"body_name": "words"}]))
     theme += [(part, one) for part, one in _draw_lack(rng, kind) if not mentions(one, without)]
-    start = _apply(start, draw("shape", Shape) + theme, for_release)
+    start = _apply(start, draw("shape", Shape) + theme, release)
     settled = {name for _, one in theme for name in one} & {
         *list_changes(start.work),
         *list_changes(start.fault),
@@ -88,7 +92,7 @@ def draw_scenario(
         work = draw("work", kind, candidate)
         work.sort(key=lambda change: Random(f"{seed} {change}").random())
         changes = [(part, one) for part, one in work + events if settled.isdisjoint(one)]
-        candidates.append(_apply(start, changes, for_release))
+        candidates.append(_apply(start, changes, release))
     return max(candidates, key=_rate)
 
 
@@ -124,13 +128,19 @@ def _rate(scenario: Scenario) -> tuple:
     return bool(scenario.work.mistake), events
 
 
-def _apply(scenario: Scenario, changes: list[Change], for_release: bool) -> Scenario:
+def _suits(work: Work, release: str) -> bool:
+    if release.startswith(BEFORE_0_7) and not work.suits_release_0_6():
+        return False
+    return not release or work.suits_release_0_7()
+
+
+def _apply(scenario: Scenario, changes: list[Change], release: str) -> Scenario:
     """Make each change that leaves the scenario valid."""
     for _ in range(3):  # a change may need a later one
         refused = []
         for part, change in changes:
             changed = scenario.change(part, **change)
-            if changed.is_valid() and (not for_release or changed.work.suits_release_0_7()):
+            if changed.is_valid() and _suits(changed.work, release):
                 scenario = changed
             else:
                 refused.append((part, change))

@@ -10,6 +10,7 @@ from tests.modes import trial
 from tests.modes.commands import Commands
 from tests.modes.installation import CHECKOUT
 from tests.modes.machines import Lab
+from tests.modes.oracle import Oracle
 from tests.modes.outcomes import Difference, Outcome
 from tests.modes.projects import ProjectCommands, ProjectMap
 from tests.modes.remedies import apply_remedy
@@ -72,6 +73,18 @@ def test_a_refusal_after_an_edit_must_print_no_results(lab):
 def test_an_interrupted_item_may_start_a_few_times(lab, times, word):
     scenario = Scenario("far-peer", Commands(visits=True), fault=Fault("peer crashed"))
     assert trial.judge(lab, scenario, [Outcome(0, "9\n0\n", INPUT, ("1",) * times)]).word == word
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("use", "times", "word"), [("script", 2, "excused"), ("script", 3, "different"), ("read", 2, "different")]
+)
+def test_only_a_path_in_a_script_lets_each_machine_try_an_item(lab, use, times, word):
+    work = ProjectCommands(visits=True, outside="relative", outside_use=use, include="forgotten")
+    scenario = Scenario("far-peer", work)
+    lab.begin("")
+    (right,) = Oracle(lab, scenario).play()
+    assert trial.judge(lab, scenario, [replace(right, starts=right.starts * times)]).word == word
 
 
 ON_DESK = Outcome(0, "system\n9\n0\n", INPUT, hosts=frozenset({"desk1"}))
