@@ -174,6 +174,28 @@ def test_trailers_pass_in_both_directions(rig):
     assert b"Trailer: Sum" in read(client) and read(client).endswith(b"0\r\nSum: 1\r\n\r\n")
 
 
+@pytest.mark.parametrize("coding", [b"chunked\r\nTransfer-Encoding: Chunked", b"identity, chunked"])
+def test_headers_that_a_backend_repeats_are_sent_once(rig, coding):
+    rig.start()
+    client = rig.send(GET + b"X-Key: abc \t\r\n\r\n")
+    link = rig.accept()
+    assert b"X-Key: abc\r\n" in rig.head
+    date = b"Date: Wed, 30 Dec 2026 10:00:00 GMT\r\n"
+    link.sendall(OK + 2 * date + b"Transfer-Encoding: %b\r\n\r\n2\r\nhi\r\n0\r\n\r\n" % coding)
+    head = read(client)
+    assert head.startswith(OK)
+    assert head.count(date) == head.lower().count(b"chunked") == 1
+    assert read(client) == b"2\r\nhi\r\n0\r\n\r\n"
+
+
+@pytest.mark.parametrize(("method", "status"), [(b"HEAD", b"200"), (b"GET", b"502")])
+def test_unknown_transfer_coding_is_refused_only_with_a_body(rig, method, status):
+    rig.start()
+    client = rig.send(method + b" / HTTP/1.1\r\nHost: a\r\n\r\n")
+    rig.accept().sendall(OK + b"Transfer-Encoding: gzip, chunked\r\n\r\n")
+    assert read(client).split()[1] == status
+
+
 def test_rest_of_an_answered_upload_is_no_request(rig):
     rig.start()
     hidden = b"GET /hidden HTTP/1.1\r\nHost: a\r\n\r\n"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from zlb.core.limits import GATEWAY_HEADERS_MAX
 
 Fields = list[tuple[bytes, bytes]]
@@ -25,6 +27,8 @@ FRAMING = frozenset(
 """Headers that concern one connection (RFC 9110, 7.6.1)."""
 CHUNKED = b"Transfer-Encoding: chunked\r\n"
 WEBSOCKET_UPGRADE = b"Connection: Upgrade\r\nUpgrade: websocket\r\n"
+ONLY_CHUNKED = re.compile(rb"((identity|chunked)?, *)*chunked", re.IGNORECASE)
+"""A backend that relays another server's headers may name the coding twice, although it applies it once."""
 _join_field = b": ".join
 
 
@@ -46,10 +50,10 @@ class HeaderCollector:
     def on_header(self, name: bytes, value: bytes) -> None:
         key = name.lower().rstrip()  # a lenient parser honours "Content-Length : 5"
         if key not in self._controlled:
-            self._fields.append((name, value))
+            self._fields.append((name, value.rstrip(b" \t")))
         elif key not in self._controls:
             self._controls[key] = value.rstrip(b" ")
-        else:
+        elif key != b"date":  # a server and its framework may each add one, and dates form no list
             value = self._controls[key] = self._controls[key] + b", " + value
         if len(name) + len(value) > self._line_bytes_max:
             raise MalformedMessage("a header is too long")
@@ -88,7 +92,7 @@ def list_tokens(value: bytes) -> set[bytes]:
 
 def check_chunked(controls: Controls) -> None:
     """Refuse a `Transfer-Encoding` that is ambiguous, or that names a coding which the gateway would lose."""
-    if controls[b"transfer-encoding"].lower() != b"chunked" or b"content-length" in controls:
+    if not ONLY_CHUNKED.fullmatch(controls[b"transfer-encoding"]) or b"content-length" in controls:
         raise MalformedMessage("Transfer-Encoding must be chunked, and excludes Content-Length")
 
 

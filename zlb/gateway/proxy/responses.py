@@ -109,8 +109,9 @@ class ResponseReader(HeaderCollector):
             raise MalformedMessage("a header contains NUL")
         response = HttpResponse(status, head, controls, [])
         response.is_complete = self._is_for_head or status in (101, 204, 304)
-        if controls.get(b"transfer-encoding", b"identity") != b"identity":
-            check_chunked(controls)
+        if controls.get(b"transfer-encoding", b"identity").lower() != b"identity":
+            if not response.is_complete:
+                check_chunked(controls)
             response.is_sized = response.is_complete
         elif b"content-length" not in controls:
             response.is_sized = response.is_complete
