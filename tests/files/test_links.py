@@ -235,3 +235,9 @@ def test_a_swap_during_resolution_does_not_lead_out(exported, table):
                 break
             swap()
     assert moment > 20 and seen == {inner}
+
+
+def test_a_broken_link_is_no_file_and_cannot_be_read(remote, table):
+    (table / "lock").symlink_to("gone")
+    assert not remote.isfile("table/lock")
+    assert error_of(remote.get_mapper("table").get, "lock") == "ENOLINK"

@@ -75,7 +75,7 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         return self._find_type(path) == "directory"
 
     def isfile(self, path: str) -> bool:
-        """Like `exists`, for a file. An unresolved link may be one, and mappers must not take it for absent."""
+        """Like `exists`, for a file. A link to the outside may be one, and mappers must not take it for absent."""
         return self._find_type(path) in ("file", "link")
 
     def walk(
@@ -204,11 +204,14 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
 
     def _find_type(self, path: str) -> str | None:
         try:
-            return str(self.info(path)["type"])
+            info = self.info(path)
         except OSError as error:
             if error.errno not in ABSENT:
                 raise
             return None
+        if info["type"] == "link" and info.get("broken"):
+            return "other"
+        return str(info["type"])
 
     def _is_among(self, directory: Info, others: list[Info]) -> bool:
         """Compare handles too, because inode numbers repeat where the tree spans several file systems."""
