@@ -116,7 +116,8 @@ def refuse_while_granted(state_dir: Path) -> None:
         with suppress(FileNotFoundError):  # it is being stored or deleted
             control = folder.read_control()
             may_run = control.holds_grant and folder.read_summary().is_open
-            may_mirror = control.pair is not None
+            has_signed_pair = bool(folder.read_record().holders) and not control.is_released
+            may_mirror = control.pair is not None or has_signed_pair
             if may_run or may_mirror:
                 jobs.append(folder.job)
     if jobs:
