@@ -9,6 +9,7 @@ import glob
 import hashlib
 import os
 import stat
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -54,9 +55,23 @@ def digest_entries(entries: tuple[ListedEntry, ...], read_bytes: int) -> bytes:
         digest.update(b"%s\0%d\0" % (os.fsencode(os.path.basename(path)), size))
         if not (size and read_bytes):
             continue
-        piece_bytes = -(-min(size, read_bytes) // SAMPLE_PIECES)
-        with open(path, "rb") as file:
-            for number in range(SAMPLE_PIECES):
-                file.seek((size - piece_bytes) * number // (SAMPLE_PIECES - 1))
-                digest.update(file.read(piece_bytes))
+        for piece in _read_pieces(path, size, read_bytes):
+            digest.update(piece)
     return digest.digest()
+
+
+def _read_pieces(path: str, size: int, read_bytes: int) -> Iterator[bytes]:
+    piece_bytes = -(-min(size, read_bytes) // SAMPLE_PIECES)
+    starts = [(size - piece_bytes) * number // (SAMPLE_PIECES - 1) for number in range(SAMPLE_PIECES)]
+    descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
+    try:
+        if size <= min(read_bytes, limits.COMPARED_SAMPLE_BYTES):  # one system call serves all pieces
+            whole = os.read(descriptor, size)
+            yield b"".join([whole[start : start + piece_bytes] for start in starts])
+            return
+        with open(descriptor, "rb", closefd=False) as file:
+            for start in starts:
+                file.seek(start)
+                yield file.read(piece_bytes)
+    finally:
+        os.close(descriptor)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import stat
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from functools import lru_cache
@@ -63,6 +64,8 @@ class PathClassifier:
         self._is_users = lru_cache(_CACHED_MAX)(is_users_path)
         self.resolve = lru_cache(_CACHED_MAX)(self._resolve)
         self.locate = lru_cache(_CACHED_MAX)(self._locate)
+        self.stat_file = lru_cache(_CACHED_MAX)(_stat_plain_file)
+        """One system call answers all questions about an input file. Clear this cache for each item."""
 
     def __reduce__(self) -> tuple[object, ...]:
         """Leave out the caches."""
@@ -77,7 +80,7 @@ class PathClassifier:
             self._hidden_prefix
         ):
             return PathKind.HIDDEN
-        if not new_entry and is_empty_directory(path):
+        if not (new_entry or self.stat_file(path)) and is_empty_directory(path):
             return PathKind.EMPTY
         return PathKind.DATA
 
@@ -88,7 +91,7 @@ class PathClassifier:
             return PathKind.INCLUDED
         if self.find_peer_path(path):
             return PathKind.DECLARED
-        is_plain_file = real == path and not os.path.isdir(path)
+        is_plain_file = real == path and (self.stat_file(path) or not os.path.isdir(path))
         if is_plain_file and self._is_users(os.path.dirname(path)):
             return PathKind.DATA
         if self._is_users(path):
@@ -98,7 +101,8 @@ class PathClassifier:
     def _resolve(self, path: str) -> str:
         """Like `os.path.realpath`."""
         folder, name = os.path.split(path)
-        if name in ("", os.curdir, os.pardir) or os.path.islink(path):
+        is_link = not self.stat_file(path) and os.path.islink(path)
+        if is_link or name in ("", os.curdir, os.pardir):
             return os.path.realpath(path)
         return os.path.join(self._resolve_folder(folder), name)
 
@@ -112,6 +116,15 @@ class PathClassifier:
     def is_in_cache(self, path: str) -> bool:
         """Return whether a path lies in the user's cache directory."""
         return (os.path.abspath(path) + os.sep).startswith(self._cache_prefixes)
+
+
+def _stat_plain_file(path: str) -> os.stat_result | None:
+    """Return None unless it is a regular file, and no link."""
+    try:
+        status = os.lstat(path)
+    except (OSError, ValueError):
+        return None
+    return status if stat.S_ISREG(status.st_mode) else None
 
 
 def lies_in(path: str, declared: str) -> bool:

@@ -70,7 +70,7 @@ def may_be_shared(directory: str, inode: int) -> bool:
 
 
 def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
-    holder = os.path.join(directory, *[os.pardir] * evidence.token_depth)
+    holder = directory + "/.." * evidence.token_depth
     has_same_inode = os.stat(directory).st_ino == evidence.inode
     if _has_token(holder, directory, evidence):
         is_distinctive = has_same_inode and evidence.inode not in ROOT_INODES
@@ -103,7 +103,7 @@ def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
 def _has_token(folder: str, directory: str, evidence: Evidence) -> bool:
     """A newer token may have come with a copy of the directory, as by rsync. Or it was moved, or made anew."""
     try:
-        changed_ns = os.stat(os.path.join(folder, evidence.token)).st_ctime_ns
+        changed_ns = os.stat(f"{folder}/{evidence.token}").st_ctime_ns
     except OSError:
         return False
     is_newer = 0 < evidence.token_ns < changed_ns

@@ -46,7 +46,7 @@ class PathAdvice:
             return path.shown
         if path.new_entry:
             folder = path.shown
-        elif os.path.isdir(path.shown):
+        elif not self._plan.paths.stat_file(path.shown) and os.path.isdir(path.shown):
             return path.shown
         else:
             folder = os.path.dirname(path.shown)

@@ -19,7 +19,7 @@ from zlb.commands.line.placeholders import Item
 from zlb.commands.line.references import INSTALLED, fill_word, mark_values
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.line.template import CommandTemplate
-from zlb.commands.path_evidence import digest_entries, list_entries
+from zlb.commands.path_evidence import ListedEntry, digest_entries, list_entries
 from zlb.commands.requirements import (
     EQUAL,
     PRESENT,
@@ -76,6 +76,7 @@ class RequirementSearch:
         words = list(list_path_words(line, self._variables.keys())) if is_line else self._list_words(item)
         if not (is_line or self._plan.project or self._has_paths or "/" in "".join(call.values)):
             return None  # as for most short commands, which must not be slowed
+        self._paths.stat_file.cache_clear()
         filled = [_fill(word, call.values) for word in words]
         scratch = self._find_scratch(filled)
         scripts = self._scripts.list_called(filled, self._own_scripts) if self._scripts else ()
@@ -255,7 +256,7 @@ class RequirementSearch:
         if is_plain and folder and not os.access(folder, os.F_OK):
             yield from self._require_missing(folder)
             return
-        if is_read and os.path.exists(path):
+        if is_read and _is_present(path):
             yield from self._require_existing(word, spelling, path)
             return
         if is_read and (pattern or self._may_name_index(path)):
@@ -313,7 +314,7 @@ class RequirementSearch:
         if role is WordRole.OUTPUT and self._is_old_output(path):  # it may be gone when the item starts
             missing = path
             nearest = os.path.dirname(path)
-        while nearest and nearest != missing and not os.path.exists(nearest):
+        while nearest and nearest != missing and not _is_present(nearest):
             missing = nearest
             nearest = os.path.dirname(nearest)
         if not (nearest and self._matters(nearest)):
@@ -372,7 +373,8 @@ class RequirementSearch:
         }
         with suppress(OSError):  # what cannot be read has no replica
             real = self._paths.resolve(path.shown)
-            is_directory = os.path.isdir(real)
+            file = None if path.new_entry else self._paths.stat_file(real)
+            is_directory = not file and os.path.isdir(real)
             if is_directory:
                 evidence = self._tokens.describe(real, is_named=not path.new_entry)
             else:
@@ -383,12 +385,16 @@ class RequirementSearch:
             read_ns = max(evidence.read_ns, evidence.changed_ns + limits.FILE_CLOCK_SKEW_NS)
             details["identity"] = evidence.inode, evidence.changed_ns, read_ns
             if path.pattern:
-                details |= self._describe_replica(path.pattern, os.path.isfile(real))
+                details |= self._describe_replica(path, file)
         return path._replace(**details)
 
-    def _describe_replica(self, pattern: str, is_file: bool) -> dict[str, Any]:
-        entries = list_entries(expand(pattern, self._variables, glob.escape))
-        if not entries or (len(entries) == 1 and not is_file):  # an empty directory has its own rule
+    def _describe_replica(self, path: RequiredPath, file: os.stat_result | None) -> dict[str, Any]:
+        entries: tuple[ListedEntry, ...]
+        if file and not path.shown_pattern:
+            entries = (ListedEntry(path.shown, file.st_size),)
+        else:
+            entries = list_entries(expand(path.pattern, self._variables, glob.escape))
+        if not entries or (len(entries) == 1 and not file):  # an empty directory has its own rule
             return {}
         read_bytes = self._allot([entry.size for entry in entries])
         return {"read_bytes": read_bytes, "digest": digest_entries(entries, read_bytes)}
@@ -421,6 +427,11 @@ def _escape(text: str) -> str:
     if not glob.has_magic(text):
         return text
     return "*".join(map(glob.escape, split_at_unknown(text)))
+
+
+def _is_present(path: str) -> bool:
+    """Like `os.path.exists`, which builds a status or an exception."""
+    return "\0" not in path and os.access(path, os.F_OK)
 
 
 def _is_built_for_machine(path: str) -> bool:

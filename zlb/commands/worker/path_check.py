@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import glob
 import os
+import stat
 import time
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from enum import Enum, auto
 from fnmatch import fnmatchcase
 from functools import lru_cache
@@ -97,15 +98,24 @@ class PathCheck:
     def _is_shared(self) -> bool:
         required = self.required
         evidence = Evidence.from_fields(required.evidence or required.identity)
-        directory = self.path
-        if os.path.islink(directory):
-            directory = os.path.realpath(directory)
-        if not (required.is_directory or os.path.isdir(directory)):
-            directory = os.path.dirname(directory) or os.curdir
-        sharing = judge_sharing(directory, evidence)
+        sharing = judge_sharing(self._find_directory(), evidence)
         if sharing is Sharing.UNPROVED:  # earlier items may have changed it
             return not evidence.is_read_only
         return sharing is Sharing.SHARED
+
+    def _find_directory(self) -> str:
+        """Return the one that the evidence describes."""
+        path = self.path
+        if self.required.is_directory:
+            return path
+        with suppress(OSError, ValueError):  # an earlier item may have deleted the file
+            mode = os.lstat(path).st_mode
+            if stat.S_ISLNK(mode):
+                path = os.path.realpath(path)
+                mode = os.stat(path).st_mode
+            if stat.S_ISDIR(mode):
+                return path
+        return os.path.dirname(path) or os.curdir
 
     def _compare_own(self) -> None:
         required = self.required

@@ -96,6 +96,8 @@ class PathAttempt:
     def begin(self, held: ExitStack) -> None:
         for check in self._checks:
             check.link(held)
+        if self._is_settled() and not running.project:
+            return
         self._require_named()
         for check in self._checks:
             check.begin(held)
