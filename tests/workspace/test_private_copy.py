@@ -1,10 +1,12 @@
 """Each item finds the project as it was sent, and every kind of copy reports the same changes."""
 
 import os
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from uv import find_uv_bin
 
 from tests.support import copy_machine
 from tests.support.copy_machine import FILES, overlay, portable
@@ -244,3 +246,14 @@ def test_a_failed_trial_mount_leads_to_a_portable_copy(machine):
     assert "mounting failed" in worker.set_common(machine.pack(FILES))
     assert worker.run("cat a") == ("one", [])
     assert "not inside files" in worker.read_notices()
+
+
+@pytest.mark.slow
+def test_uv_run_without_its_build_backend_gets_advice(machine, tmp_path):
+    project = 'project = {name = "study", version = "0"}\nbuild-system = {requires = ["hatchling"]}\n'
+    (tmp_path / "pyproject.toml").write_text(project)
+    words = find_uv_bin(), "run", "--offline", "--no-cache", "--python", sys.executable, "true"
+    said = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False).stderr
+    worker = machine.start(FILES)
+    worker.enter()
+    assert "uv run --no-sync" in worker.explain(said)

@@ -283,7 +283,11 @@ class ProjectCopy:
             notices.add_on_failure(self._explain_sharing(), "shared project files")
 
     def explain_failure(self, text: str) -> str:
-        """Return advice for an error message that the kind of copy may have caused."""
+        """Return advice for an error message that the copy may have caused."""
+        if "requirements from `build-system.requires`" in text:  # uv takes a copy for a changed project
+            return (
+                "uv cannot get the build backend there: if your environment is active, write uv run --no-sync"
+            )
         if _REFUSED_WRITE.search(text) and (advice := self._explain_sharing()):
             return advice
         if not self.why_portable and re.search("cross-device link|resource busy|setuid|Bad owner", text):
