@@ -121,7 +121,7 @@ def test_a_run_that_has_only_read_its_checkpoint_does_not_hide_the_job_before_it
 
 def run_on_small_disk(script, folder):
     """The files, the store and the records share 40 MiB. `leave N` fills all but N MiB."""
-    require_command("unshare", "-m", "mount", "-t", "tmpfs", "none", str(folder))
+    require_command("unshare", "-mn", "mount", "-t", "tmpfs", "none", str(folder))
     start = """
         mount -t tmpfs -o size=40m none "$1"; mkdir "$1/work"; cd "$1/work"
         export ZLB_STORE_DIR=$1/store ZLB_STATE_DIR=$1/state
@@ -129,7 +129,7 @@ def run_on_small_disk(script, folder):
         leave() { head -c $(($(df -k --output=avail . | tail -1) - $1 * 1024))k /dev/zero >> ../filler; }
         for name in a b c d; do head -c 5M /dev/urandom > $name; done
     """
-    words = "unshare", "-m", "bash", "-ec", start + script, sys.executable, folder
+    words = "unshare", "-mn", "bash", "-ec", start + script, sys.executable, folder
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stderr
@@ -146,3 +146,30 @@ def test_versions_make_room_for_local_items_of_their_own_and_a_later_job(tmp_pat
         zlb run --local --return {} 'head -c 6M /dev/zero > {}' ::: new
     """
     assert run_on_small_disk(script, tmp_path_factory.mktemp("disk")).count("are dropped") == 2
+
+
+JOIN_FAR_PEER = """
+    ip link set lo up; ip address add 10.9.0.1/32 dev lo
+    mkdir ../far; mount -t tmpfs none ../far
+    ZLB_STORE_DIR=$1/far/store ZLB_STATE_DIR=$1/far/state ZLB_NICE=0 unshare -u sh -c 'hostname far; exec "$@"' sh \\
+        "$0" -um zlb grid create --advertise tcp://10.9.0.1:7401 --slots 1 > ../far/log 2>&1 &
+    trap "kill $!; wait" EXIT
+    until grep -q listening ../far/log; do kill -0 $!; sleep 0.2; done
+    zlb grid join "$(grep trust-owner ../far/log | grep -o 'zlb1:[A-Za-z0-9_-]*' | tail -1)"
+"""
+
+
+@pytest.mark.parametrize("run", ['zlb run "$@"', 'zlb run --detach "$@"; zlb wait'])
+def test_results_of_another_machine_get_their_room_when_they_arrive(tmp_path_factory, run):
+    require_command("unshare", "-n", "ip", "link")
+    script = f"""
+        run() {{ {run}; }}
+        leave 14; run -j1 --return {{1}} 'head -c {{2}} /dev/zero > {{1}}' ::: a b c :::+ 5M 5M 1
+        echo second job >&2
+        run --return {{}} 'head -c 8M /dev/zero > {{}}' ::: new
+    """
+    first, second = run_on_small_disk(JOIN_FAR_PEER + script, tmp_path_factory.mktemp("disk")).split(
+        "second job"
+    )
+    assert "are dropped" not in first
+    assert "are dropped" in second

@@ -23,11 +23,16 @@ from tests.support.deliveries import (
     run_item,
     shell,
 )
+from zlb.calls.runners.result_buffers import ResultBuffers
 from zlb.cli.main import zlb
 from zlb.core import limits
+from zlb.drivers.system.directories import default_state_dir
+from zlb.store.buffers import OUTPUTS_MARK
 from zlb.workspace.draft_names import remove_abandoned
 from zlb.workspace.undo import upkeep
-from zlb.workspace.undo.record import Header, list_records
+from zlb.workspace.undo.arrivals import ArrivalRoom
+from zlb.workspace.undo.changes import FileChanges
+from zlb.workspace.undo.record import DeliveryLine, Header, list_records
 from zlb.workspace.undo.recorder import record_job
 
 LINES = [*CHANGES, "rm a; echo 1 > A", "echo x > d/b; chmod 600 d/b; mkdir -p n/m; echo y > n/m/o"]
@@ -557,6 +562,31 @@ def test_versions_stay_if_the_files_of_a_delivery_would_not_fit_without_them(mon
     with pytest.raises(OSError, match="No space"):
         run_job(container)
     assert list_versions() == ["a\n"]
+
+
+@pytest.mark.parametrize(("size", "kept"), [(100, []), (1 << 30, ["a\n"])])
+def test_an_arriving_result_takes_the_room_of_versions_only_if_it_will_fit(monkeypatch, size, kept):
+    run_job("rm a")
+    buffers = ResultBuffers(Mock(), False, ArrivalRoom(default_state_dir()))
+    monkeypatch.setattr("zlb.calls.runners.result_buffers.scratch_directory", os.getcwd)
+    piece = Mock(blob=1, offset=0, size=size, data=memoryview(OUTPUTS_MARK), is_last=False)
+    buffers.store("peer", piece)
+    assert list_versions() == ["a\n"]
+    fill_disk(monkeypatch)
+    buffers.store("peer", piece)
+    assert list_versions() == kept
+
+
+def test_an_arriving_result_spares_the_versions_of_a_delivery_in_progress(monkeypatch):
+    recorder = record_job(default_state_dir(), "r-AAAAAA", Header())
+    room = ArrivalRoom(default_state_dir())
+    fill_disk(monkeypatch)
+    with FileChanges(recorder, DeliveryLine(os.getcwd())) as changes:
+        changes.delete(Path("a").absolute())
+        room.make(Path.cwd(), 1, 1)
+    assert list_versions() == ["a\n"]
+    room.make(Path.cwd(), 1, 1)
+    assert list_versions() == []
 
 
 def test_a_replaced_file_keeps_its_acl():

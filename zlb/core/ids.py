@@ -1,5 +1,6 @@
 """Identifiers of nodes, endpoints, jobs and so on as distinct types, so that type checks tell them apart."""
 
+from collections.abc import Iterable
 from typing import NewType
 
 NodeId = NewType("NodeId", str)
@@ -39,6 +40,11 @@ def find_machine(node: str) -> str:
     """Return what the nodes of one member share: the key fingerprint in their ids. Other ids are returned whole."""
     parts = node.split(".")
     return parts[1] if len(parts) == 3 else node
+
+
+def may_be_on_machine(nodes: Iterable[str], machine: str) -> bool:
+    """Return whether any of the nodes may run there. `machine` is empty without keys, when ids do not tell."""
+    return not machine or machine in map(find_machine, nodes)
 
 
 def is_endpoint(address: str) -> bool:

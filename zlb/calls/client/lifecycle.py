@@ -428,7 +428,13 @@ class Call(ABC):
         else:
             self._conclude(batch, end)
 
-    def _store_files(self, container: bytes | Blob, has_failed: bool, is_wanted: Callable[[], bool]) -> Blob:
+    def _store_files(
+        self,
+        container: bytes | Blob,
+        has_failed: bool,
+        is_wanted: Callable[[], bool],
+        may_use_own_disk: bool = True,
+    ) -> Blob:
         """Return the results without the files."""
         from zlb.workspace.outputs.receiver import (
             ArrivedAttempt,
@@ -447,7 +453,7 @@ class Call(ABC):
             has_failed,
             is_verified=self._poll is not None,
             item=self._name_item(),
-            is_last=self._is_last(),
+            needs_room_ahead=may_use_own_disk and not self._is_last(),
         )
         destination = OutputDestination(
             self._directory or os.getcwd(),
@@ -464,7 +470,9 @@ class Call(ABC):
         """The call stays `SENT` meanwhile, so its future completes only after this, and it can still be cancelled."""
         try:
             has_failed = end.failed > 0 or batch.expired
-            results = self._store_files(end.results, has_failed, lambda: self.state is not INTERRUPTED)
+            results = self._store_files(
+                end.results, has_failed, lambda: self.state is not INTERRUPTED, batch.may_use_own_disk
+            )
         except Exception as error:  # noqa: BLE001 - the call fails
             self._conclude(batch, end, self._explain_unstored(error))
         else:

@@ -126,6 +126,8 @@ class BatchRecord:
     """The size of its results, if this process had no room to receive them."""
     disk_error: OSError | None = None
     """Set too if the reason is a full disk."""
+    may_use_own_disk = True
+    """False if batches like it write nothing to this machine's disk before their results arrive."""
     devices: tuple[str, ...] = ()
     """Its GPUs, once they are chosen."""
     started_at = ran_ns = 0

@@ -25,7 +25,7 @@ from zlb.calls.runners.result_buffers import ResultBuffers, UnreceivedResults
 from zlb.core import limits
 from zlb.core.effects import Effect
 from zlb.core.events import Event
-from zlb.core.ids import NodeId
+from zlb.core.ids import NodeId, may_be_on_machine
 from zlb.core.timers import NEVER
 from zlb.protocols.calls.attempts import choose_slots_percent
 from zlb.protocols.calls.batch_placer import NO_ELIGIBLE_PEER
@@ -42,6 +42,7 @@ from zlb.protocols.calls.volunteer import FinishedWithData
 from zlb.store.blobs import Blob
 from zlb.wire.call_batches import PEER_LEFT, Died, Finished, NotRun, RunSetup
 from zlb.wire.call_messages import BlobNearby, BlobPiece, CallBatch, CallOutput
+from zlb.workspace.undo.arrivals import ArrivalRoom
 
 _get_id = attrgetter("id")
 
@@ -50,7 +51,12 @@ class BatchTracker(ConnectionWork):
     """The batches that the scheduler has. `kick`, `stop` and `close` are for any thread, the rest for the node's."""
 
     def __init__(
-        self, access: NodeAccess, feed: NextBatch, on_output: OnOutput, options: PeerRunOptions
+        self,
+        access: NodeAccess,
+        feed: NextBatch,
+        on_output: OnOutput,
+        options: PeerRunOptions,
+        room: ArrivalRoom | None = None,
     ) -> None:
         self._access = access
         self._feed = feed
@@ -66,7 +72,7 @@ class BatchTracker(ConnectionWork):
             spare_software = options.find_software
         self._spare = SpareRunner(spare_software)
         self._inputs = _InputBlobs(access, self.kick)
-        self._results = ResultBuffers(access, splits_files)
+        self._results = ResultBuffers(access, splits_files, room)
         self._batches: dict[int, Batch] = {}
         """By number, from `take` until they end."""
         self._numbers = count(1)
@@ -257,12 +263,22 @@ class BatchTracker(ConnectionWork):
                 batch.end(INTERRUPTED_END)  # this prevents a retry, and the two fields above choose the error
                 return
             results = received
+            if received.is_streamed:
+                batch.may_use_own_disk = self._may_use_own_disk(batch)
             if not is_data and not batch.eligibility:
                 self._results.keep_on_peer(node, outcome.results, received)
         if is_data:
             batch.data = DataResults(results)
             results = b""  # nothing of it may be unpickled
         batch.end(Returned.from_message(outcome, results))
+
+    def _may_use_own_disk(self, batch: Batch) -> bool:
+        """Small input files are packed into the store, and a peer on this machine runs its items there."""
+        from zlb.workspace.inputs.file_batches import is_stored_batch
+
+        if any(map(is_stored_batch, batch.files)):
+            return True
+        return may_be_on_machine(self._access.node.calls.sessions, self._access.grid_name)
 
 
 class _InputBlobs:

@@ -64,6 +64,11 @@ class MachineCalls:
         future.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
         return future
 
+    @property
+    def own_machine(self) -> str:
+        """The fingerprint of the machine that makes the calls; empty without keys, or before the first call."""
+        return self._runner.grid_name if self._runner else ""
+
     def fetch(self, file: IncomingFile) -> Future[None]:
         """Fetch an entry of the machine's store, after a first call. See `FetchedFiles.fetch`."""
         assert self._runner is not None

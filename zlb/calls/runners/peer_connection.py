@@ -89,6 +89,8 @@ class NodeAccess(Protocol):
     node: CallSubmitter
     failure: str
     """Why the node's thread has ended; empty until then."""
+    grid_name: str
+    """This machine's fingerprint; empty without keys."""
 
     def call(self, step: Callable[[int], list[Effect]]) -> None:
         """Have the node's thread perform `step(now)` soon. For any thread."""

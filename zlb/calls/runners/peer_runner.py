@@ -26,6 +26,7 @@ from zlb.calls.runners.peer_connection import PeerConnection
 from zlb.calls.runners.peer_options import PeerRunOptions
 from zlb.core.capacity import Needs
 from zlb.core.ids import Endpoint, NodeId
+from zlb.workspace.undo.arrivals import ArrivalRoom
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee
@@ -48,7 +49,10 @@ class PeerRunner(Runner):
         options: PeerRunOptions,
     ) -> None:
         self._connection = PeerConnection(endpoints, state_dir, options)
-        self._batches = BatchTracker(self._connection, feed, on_output, options)
+        room = None
+        if not options.delegation:  # a keeper's owner must not lose versions to somebody else's job
+            room = ArrivalRoom(state_dir)
+        self._batches = BatchTracker(self._connection, feed, on_output, options, room)
         self._scheduler = self._connection.node.calls
         self.grid_name = self._connection.grid_name
         self.fetched = self._connection.fetched

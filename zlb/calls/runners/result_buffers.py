@@ -8,7 +8,8 @@ call costs no upload.
 from __future__ import annotations
 
 import weakref
-from functools import partial
+from functools import cached_property, partial
+from pathlib import Path
 from typing import NamedTuple
 
 from zlb.calls.runners.peer_connection import NodeAccess
@@ -19,7 +20,9 @@ from zlb.drivers.system.memory import allocate
 from zlb.store.blobs import Blob, create_file_blob
 from zlb.store.buffers import OUTPUTS_MARK
 from zlb.store.result_origins import RemoteResult
+from zlb.store.scratch import scratch_directory
 from zlb.wire.call_messages import BlobNearby, BlobPiece
+from zlb.workspace.undo.arrivals import ArrivalRoom
 
 
 class UnreceivedResults(NamedTuple):
@@ -36,7 +39,8 @@ ResultBuffer = memoryview | Blob | UnreceivedResults
 class ResultBuffers:
     """The results that are arriving, and those that peers keep for us. For the node's thread."""
 
-    def __init__(self, access: NodeAccess, splits_files: bool) -> None:
+    def __init__(self, access: NodeAccess, splits_files: bool, room: ArrivalRoom | None) -> None:
+        self._room = room
         self._access = access
         self._splits_files = splits_files
         """See `Delegation`."""
@@ -45,6 +49,11 @@ class ResultBuffers:
         self._kept: dict[tuple[NodeId, int], weakref.ref[RemoteResult]] = {}
         """The same. When the program drops a result, its reference releases the peer's copy."""
 
+    @cached_property
+    def _scratch(self) -> Path:
+        """A lasting directory on the disk of the temporary files."""
+        return Path(scratch_directory()).parent
+
     def store(self, node: NodeId, piece: BlobPiece) -> None:
         buffers = self._buffers.setdefault(node, {})
         try:
@@ -52,6 +61,8 @@ class ResultBuffers:
                 buffers[piece.blob] = self._allocate(piece)
             buffer = buffers[piece.blob]
             if isinstance(buffer, Blob):
+                if self._room:
+                    self._room.make(self._scratch, len(piece.data), piece.size - piece.offset)
                 buffer.write(piece.offset, piece.data)
             elif isinstance(buffer, memoryview):
                 buffer[piece.offset : piece.offset + len(piece.data)] = piece.data

@@ -79,6 +79,7 @@ class KeptResultReader:
         late: LateDelivery,
         warns: bool,
         find_digest: Callable[[Path], bytes],
+        needs_room_ahead: bool = True,
     ) -> DeliveredFiles:
         """Put the files of `container` in place, unflushed. No result is loaded: this process may lack its classes.
 
@@ -87,7 +88,7 @@ class KeptResultReader:
         """
         delivered = DeliveredFiles()
         if container is not None:
-            delivered = self._write_files(kept, container, patterns, late, find_digest)
+            delivered = self._write_files(kept, container, patterns, late, find_digest, needs_room_ahead)
         if not kept.failed:
             self._expected.add([output.name for output in delivered.outputs])
         if kept.form != "values":
@@ -107,13 +108,19 @@ class KeptResultReader:
         patterns: Sequence[str],
         late: LateDelivery,
         find_digest: Callable[[Path], bytes],
+        needs_room_ahead: bool,
     ) -> DeliveredFiles:
         destination = self.destination
         directory = self.destination.directory
         if not os.path.isdir(directory):
             raise OSError(f"its files belong in {directory}, so create that directory again")
         attempt = ArrivedAttempt(
-            container, kept.has_failed_files, destination.is_verified, (kept.numbers[0], late.label), late
+            container,
+            kept.has_failed_files,
+            destination.is_verified,
+            (kept.numbers[0], late.label),
+            late,
+            needs_room_ahead,
         )
         target = OutputDestination(
             directory,

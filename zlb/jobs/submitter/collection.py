@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
-from zlb.core.ids import Endpoint
+from zlb.core.ids import Endpoint, may_be_on_machine
 from zlb.core.job_phase import Failed, Paused, Running, Waiting
 from zlb.core.limits import RUNNER_CRASHES_MAX
 from zlb.core.timers import NEVER, Backoff
@@ -49,6 +49,7 @@ from zlb.protocols.jobs.collecting import Conclusion, ItemEnd, conclude, count_m
 from zlb.protocols.jobs.standby import await_successor
 from zlb.store.digests import BLAKE3, hash_file
 from zlb.workspace.sharing_tokens import remove_token
+from zlb.workspace.undo.arrivals import ArrivalRoom
 
 if TYPE_CHECKING:
     from zlb.jobs.submitter.pair_source import PairSource
@@ -80,6 +81,7 @@ class Collection:
         self._folder = folder
         self._record = folder.read_record()
         self._collected = Collected(folder)
+        self._room = ArrivalRoom(folder.state_dir)
         self.note = self._collected.read_note()
         self.summary = folder.read_summary()
         """As of the latest contact with the keeper."""
@@ -393,7 +395,7 @@ class Collection:
         value_pins = [pin for one in news for pin in _list_value_pins(one.kept)]
         self._recall()
         self._user_files.begin_page()
-        with closing(Download(link, self._folder.path, [one.kept for one in news])) as download:
+        with closing(Download(link, self._folder.path, [one.kept for one in news], self._room)) as download:
             for page, kept, offsets in news:
                 own_files: Iterable[str] = [page.name, *(file.name for file in list_kept_files(kept))]
                 if self._record.holders:  # a mirror copies only whole pages
@@ -452,7 +454,9 @@ class Collection:
         is_stored = True
         try:
             with download.open_container(kept) as blob:
-                delivered = self._reader.receive(kept, blob, patterns, self._user_files, warns, find_digest)
+                delivered = self._reader.receive(
+                    kept, blob, patterns, self._user_files, warns, find_digest, self._needs_room_ahead(kept)
+                )
         except ValueError as error:
             if kept.is_retried:
                 log.warning("the files of a failed attempt cannot be stored: %s", error)
@@ -469,6 +473,13 @@ class Collection:
             self._collected.add_retried(kept)
         self._user_files.commit_if_due()
         return is_stored
+
+    def _needs_room_ahead(self, kept: KeptResults) -> bool:
+        """This machine's runner and items announce no sizes, and neither does a keeper before 0.7.0."""
+        calls = self._connect().calls
+        if isinstance(calls, LocalCalls) or not kept.pins:
+            return True
+        return may_be_on_machine((kept.peer, self._record.keeper), calls.own_machine)
 
     # -- the end
 

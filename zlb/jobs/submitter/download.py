@@ -29,6 +29,7 @@ from zlb.store.digests import has_digest
 from zlb.store.incoming import PARTIAL_SUFFIX, IncomingFile
 from zlb.store.space import remove_file
 from zlb.workspace.outputs.split_container import SplitContainer, open_split, read_table
+from zlb.workspace.undo.arrivals import ArrivalRoom
 from zlb.workspace.warned import warn_once
 
 
@@ -46,7 +47,14 @@ class Download:
     Methods raise `OSError` or `ZlbError`. Only the collecting thread uses it, and must `close` it.
     """
 
-    def __init__(self, link: KeeperLink, folder: Path, deliveries: Sequence[KeptResults]) -> None:
+    def __init__(
+        self,
+        link: KeeperLink,
+        folder: Path,
+        deliveries: Sequence[KeptResults],
+        room: ArrivalRoom | None = None,
+    ) -> None:
+        self._room = room
         self._link = link
         self._folder = folder
         files = [file for kept in deliveries for file in list_kept_files(kept)]
@@ -145,6 +153,10 @@ class Download:
         path = self._locate(file.name)
         remove_file(path)
         incoming = IncomingFile(file.digest, file.size, path, path + PARTIAL_SUFFIX)
+        if self._room:
+            awaited = [incoming, *(other for other, _ in self._fetching.values())]
+            remaining = sum(one.size - one.received for one in awaited)
+            self._room.make(self._folder, remaining, remaining)
         self._fetching[file.name] = incoming, self._link.calls.fetch(incoming)
 
     def _read_from_folder(self, file: KeptPin) -> None:

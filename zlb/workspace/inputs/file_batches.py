@@ -143,6 +143,10 @@ def store_batch(data: bytes) -> Blob:
     return blob
 
 
+def is_stored_batch(blob: Blob) -> bool:
+    return isinstance(blob, _StoredBatch)
+
+
 def _make_batch(files: Sequence[FoundFile]) -> InputBatch:
     size = _add_sizes(files)
     if size < BUFFER_BYTES_MIN:

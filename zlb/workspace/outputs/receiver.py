@@ -85,8 +85,8 @@ class ArrivedAttempt(NamedTuple):
     """The number and the label by which the record of changes knows the call."""
     late: LateDelivery | None = None
     """Set if it has waited on a keeper, and is now being collected."""
-    is_last: bool = False
-    """Whether it is known that no further results of its map will need room on the disk."""
+    needs_room_ahead: bool = True
+    """False if its map has no further results, or these get their room on arrival: see `undo/arrivals.py`."""
 
 
 class _Partition(NamedTuple):
@@ -173,7 +173,7 @@ def _prepare_files(
             raise
         if moved_in:
             complete_moves(moved_in, delivery.stored, changes)
-        if not attempt.is_last:
+        if attempt.needs_room_ahead:
             changes.make_room_for_next(attempt.container.size)
 
 

@@ -9,6 +9,7 @@
     vacated_paths.py  decides whether a file that the user has since deleted comes back
     old_outputs.py records what Snakemake would delete before a job
     upkeep.py      drops versions that have expired, or that fill a disk
+    arrivals.py    has it make room for results from other machines
 
 `protocols/undo/` has the rules. `jobs/undo.py` chooses a job, and `maps/checkpoint/resumption.py` keeps a checkpoint in
 step with the files.

@@ -50,6 +50,7 @@ from zlb.workspace.undo.record import (
     close_step,
 )
 from zlb.workspace.undo.recorder import Receipt, Recorder
+from zlb.workspace.undo.upkeep import versions_in_use
 from zlb.workspace.undo.versions import describe, find_status
 from zlb.workspace.warned import warn_once
 
@@ -89,6 +90,7 @@ class FileChanges:
                 self._note(Delivered())
                 self._restore_reserve()
         finally:
+            versions_in_use.difference_update(self._versions)
             if self.opened:
                 self.opened.close()
             self.recorder.lock.release()
@@ -246,7 +248,7 @@ class FileChanges:
             byte_count *= 2
 
     def make_room_for_next(self, result_bytes: int) -> None:
-        """Let further results of this size fit the store, where workers and transfers write, which drop no versions.
+        """Let further results of this size fit the store, where items write without announcing a size.
 
         Two are usually under way at once. This never frees more than twice the largest version of this delivery.
         """
@@ -388,6 +390,7 @@ class FileChanges:
         path = os.fspath(version)
         is_in_record = version.parent == self.recorder.record.path
         self._versions.append(path)
+        versions_in_use.add(path)
         self._write(replace(step, version=version.name if is_in_record else path))
         self.recorder.note_unflushed(path)
         device = version.parent.stat().st_dev

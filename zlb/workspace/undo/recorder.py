@@ -81,10 +81,8 @@ class Recorder:
             usage = shutil.disk_usage(folder)
             if usage.free >= size + find_reserve(usage.total):
                 return
-            disk = folder.stat().st_dev
             with self.lock:
-                if self.evictor.can_free(disk, size - usage.free, ()):
-                    self.evictor.free(disk, size + find_reserve(usage.total) - usage.free, ())
+                self.evictor.make_room(folder, size)
 
     def make_room_for_retry(self) -> None:
         """An item on this machine has found the store's disk full."""

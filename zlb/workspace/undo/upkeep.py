@@ -11,7 +11,7 @@ from pathlib import Path
 
 from zlb.core.errors import ZlbError
 from zlb.drivers.system.directories import locate_cache_directory
-from zlb.protocols.undo.retention import Expendables, is_expired
+from zlb.protocols.undo.retention import Expendables, find_reserve, is_expired
 from zlb.protocols.undo.steps import UndoStep
 from zlb.store.tree_usage import BLOCK_BYTES
 from zlb.workspace import UNDO_FOLDER
@@ -22,6 +22,9 @@ from zlb.workspace.warned import warn_once
 
 FORMER_CACHES = "deleted-files-v1", "replaced-outputs-v1"
 """In the cache directory. Releases up to 0.6.0 have kept files there, in a folder for each program."""
+
+versions_in_use: set[str] = set()
+"""Those of this process's deliveries in progress, which need them if they fail. Any thread may look one up."""
 
 
 def remove_expired(state_dir: Path, spared: str = "") -> None:
@@ -107,6 +110,13 @@ class Evictor:
                 break
             byte_count -= _measure_gain(version)
         return byte_count <= 0
+
+    def make_room(self, folder: Path, size: int) -> None:
+        """Free `size` bytes and the reserve, or nothing if even `size` is out of reach. Raise `OSError`."""
+        usage = shutil.disk_usage(folder)
+        disk = folder.stat().st_dev
+        if self.can_free(disk, size - usage.free, versions_in_use):
+            self.free(disk, size + find_reserve(usage.total) - usage.free, versions_in_use)
 
     def free_for_retry(self, folder: str) -> None:
         """An item has found the disk of `folder` full, and nobody knows how much it needs. Raise `OSError`.
