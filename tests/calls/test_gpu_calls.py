@@ -271,3 +271,10 @@ def test_the_peak_memory_is_that_of_each_attempt(attempts, monkeypatch, tmp_path
     large, small, children, first, second = (attempt.peak_bytes / MB for attempt in attempts)
     assert 200 < large < 260 and 0 < small < 60 and 200 < children < 300
     assert 150 < first < 200 and 100 < second < 150
+
+
+def test_a_call_gets_labels_as_their_owner_spells_them(start_peer, state_dir):
+    peer = start_peer("--label", "Llama-3.1")
+    with zlb.Grid(peer.endpoint, state_dir=state_dir) as grid:
+        labels = grid.options(labels="LLAMA-3.1|Qwen").submit(os.getenv, "ZLB_PEER_LABELS").result(60)
+    assert "Llama-3.1" in labels.split(",")

@@ -266,6 +266,8 @@ class PeerConfig(Struct, frozen=True):
     labels: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
     """Those of its machine. They work as labels too."""
+    spelled_labels: tuple[str, ...] = ()
+    """`labels` in their owner's case, for calls that compare them with the names of their models."""
 
     @property
     def all_labels(self) -> tuple[str, ...]:

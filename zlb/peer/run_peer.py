@@ -19,7 +19,7 @@ from zlb.core.effects import Effect, Emit
 from zlb.core.errors import ErrorCode, ExitCode, ZlbError
 from zlb.core.events import Event, NameTaken, Notice, RosterKnown
 from zlb.core.ids import Endpoint, NodeId
-from zlb.core.labels import list_name_labels
+from zlb.core.labels import list_name_labels, read_labels
 from zlb.core.limits import DEVICES_MAX
 from zlb.core.work import TASK_FAMILY
 from zlb.drivers.bus import Bus
@@ -371,7 +371,8 @@ def _configure(options: PeerOptions, slots: int, gpus: Gpus) -> PeerConfig:
         searches_only=options.insecure,
         memory=memory_here(),
         gpus=gpus.names[:DEVICES_MAX],
-        labels=options.labels,
+        labels=read_labels(options.labels),
+        spelled_labels=options.labels,
         names=names,
     )
 

@@ -346,7 +346,7 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
 
     try:
         policy = load_policy(given["policy"]) if given["policy"] else None
-        labels = read_labels(given["label"])
+        read_labels(given["label"])
         gpus = _read_gpus(given["gpus"])
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -377,7 +377,7 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         allow_network=given["allow_network"],
         trust_owner=given["trust_owner"],
         gpus=gpus,
-        labels=labels,
+        labels=tuple(given["label"]),
         hash_on=find_devices(given["hash_on"]),
     )
     open_sandbox(options, given["state_dir"])  # fail before an invitation is used up or a setting is saved
