@@ -5,11 +5,12 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import Result
 
-from zlb.cli.output.job_report import read_result, zero_bits
+from zlb.cli.output.job_report import TextResults, read_result, zero_bits
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import (
     EndpointSilent,
@@ -580,3 +581,11 @@ def test_results_of_a_named_task_are_values() -> None:
     assert read_result("task:f", packed) == {"value": [1, "ff", "NaN"]}
     assert read_result("task:f", values.pack({"error": "ValueError: no"})) == {"error": "ValueError: no"}
     assert read_result("sha256", packed) is None
+
+
+def test_the_exception_of_a_named_task_is_told_from_a_string() -> None:
+    request = Mock(job=Mock(kernel="task:f"), header=None, written=lambda n: None)
+    screen = Mock()
+    for n, key in enumerate(("value", "error")):
+        TextResults(request, screen).hit(Mock(n=n, digest=values.pack({key: "no"})))
+    screen.say.assert_called_once_with('call 1 raised "no"')

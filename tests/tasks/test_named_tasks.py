@@ -40,6 +40,12 @@ def test_a_task_runs_on_this_machine_as_in_a_package(words, state_dir):
             grid.submit(words.die, 1).result(DEADLINE_S)
 
 
+def test_a_task_says_that_it_ignores_env(words, state_dir, caplog):
+    with zlb.Grid(1, state_dir=state_dir, env={"MODE": "x"}) as grid:
+        assert grid.map("shift", []).result() == []
+    assert "do not get the variables of env" in caplog.text
+
+
 def test_numpy_scalars_are_arguments_and_results():
     packed = values.pack(pack_iterables([np.array([0.25, 2])], {"decimals": np.int64(1)}))
     found = TaskSearch(np.round, Arguments(values.unpack(packed))).search(0, 2, (0,), 2)

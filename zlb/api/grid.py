@@ -339,11 +339,13 @@ class Grid(Executor):
         return DetachedJob(submission.folder)
 
     def _check_task(self, task: str) -> None:
+        from zlb.workspace.warned import warn_once
+
         self._calls.check_open()
         if self._project:
-            from zlb.workspace.warned import warn_once
-
             warn_once("task in a project", f"named tasks, such as {task}, do not get the project")
+        if self._calls.program.env.names:
+            warn_once("task with env", f"named tasks, such as {task}, do not get the variables of env")
 
     def _map_task(
         self, task: str, iterables: Iterable[Iterable[Any]], timeout: float | None, progress: bool | str

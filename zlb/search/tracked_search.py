@@ -271,7 +271,8 @@ class TrackedSearch(OpenSearch):
             return UNCLAIMED
         family, _, task = line.kernel.partition(":")
         if family == TASK_FAMILY:  # only peers know which tasks they have
-            return f"no result for several seconds: is the task {task} installed on any peer?"
+            question = f"is the task {task} installed on any peer? A quorum needs enough peers that agree"
+            return f"no result for several seconds: {question}"
         if still_ns >= STUCK_NS:
             return (
                 f"no result for over a minute: can other peers reach {line.coordinator}? Run zlb doctor there"

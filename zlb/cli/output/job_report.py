@@ -108,6 +108,8 @@ class TextResults:
         request, columns = self.request, [str(event.n), event.digest.hex()]
         if (result := read_result(request.job.kernel, event.digest)) is not None:
             columns[1] = json.dumps(*result.values())
+            if "error" in result:  # on stdout it looks like a string that was returned
+                self.screen.say(f"call {event.n} raised {columns[1]}")
         if request.header is not None and request.rolled is not None:
             found = make_header(request.header, event.n)
             columns = [str(found.nonce), event.digest.hex(), f"{found.version:08x}"]
