@@ -57,6 +57,14 @@ def test_settings_outlive_the_join_line_and_change_only_on_request(offline, star
     assert settings(start("peer")) == ((OTHER_KEY,), None, False)
 
 
+def test_save_names_the_options_that_it_does_not_save(offline, start, caplog):
+    start("peer", "--join", offline.invite())
+    start("peer", "--save", "--beacon")
+    assert "not saved" not in caplog.text
+    start("peer", "--save", "--beacon", "--label", "a")
+    assert "not saved: --label." in caplog.text
+
+
 def test_a_peer_started_without_options_as_by_zlb_web_uses_them(offline, start, tmp_path):
     start("peer", "--join", offline.invite(), "--functions-from", KEY, "--beacon")
     grid = find_grid(tmp_path / "lab")

@@ -286,6 +286,8 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
     if grid is not None and (invitation or given["remember"] or given["save"]):
         former = read_settings(grid)
         remember_settings(grid, options.settings, replace=given["remember"], add=given["save"])
+        if not is_service and (given["remember"] or given["save"]):
+            _warn_of_unsaved(ctx)
         if not is_service and read_settings(grid) != former:
             _warn_of_running_peer(grid)
         options = replace(options, functions_from=(), allow_read=())  # the saved ones include them
@@ -294,6 +296,20 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
         return options
     listen = choose_listen(grid, wants_visitors=options.settings.wants_visitors)
     return replace(options, listen=listen)
+
+
+def _warn_of_unsaved(ctx: click.Context) -> None:
+    from zlb.membership.peer_settings import PeerSettings
+
+    about_this_start = "save", "remember", "join", "name", "state_dir", "json", "quiet", "verbose", "color"
+    flags = [
+        parameter.opts[-1]
+        for parameter in ctx.command.params
+        if parameter.name not in (*PeerSettings._fields, *about_this_start)
+        and ctx.get_parameter_source(parameter.name or "") is ParameterSource.COMMANDLINE
+    ]
+    if flags:
+        log.warning("not saved: %s. Repeat that at each start, or use zlb service install", ", ".join(flags))
 
 
 def _warn_of_running_peer(grid: GridMembership) -> None:
