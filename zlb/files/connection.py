@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from zlb.core.effects import Effect, Emit, HangUp, Send
+from zlb.core.endpoints import is_local
 from zlb.core.errors import ErrorCode
 from zlb.core.events import FileAnswered
 from zlb.core.files import Attributes, FileResult, Handle, Listing, Operation
@@ -23,6 +24,7 @@ from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import FILE_CONNECTIONS_IDLE_MAX, MS, SECOND
 from zlb.core.message import Message
 from zlb.drivers.bus import Bus
+from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.signals import limit_poll
 from zlb.files.address import show_address
@@ -185,6 +187,8 @@ class FileConnection:
                 if mismatch := self._bus.explain_silence(endpoint):
                     raise NoFileServer(errno.EPROTO, f"{endpoint} refused: {mismatch}")
                 why = f"no file server answers at {show_address(endpoint)}: is zlb files serve running there?"
+                if PEER_STATE_VARIABLE in os.environ and is_local(endpoint):
+                    why += " In a call on a peer, that address is the peer's own"
                 raise NoFileServer(errno.EHOSTUNREACH, why)
             try:
                 self._poll(now)
