@@ -82,6 +82,8 @@ class ManifestRules(NamedTuple):
     """Whether the submitter removes the spares of a successful item: see `moved_in/`."""
     peer_paths: tuple[str, ...] = ()
     """The outside paths of which each machine has its own, so that their use is not reported. `~` is the worker's."""
+    is_detached: bool = False
+    """Whether results may wait long for their delivery. Later runs must then not find what an item has moved in."""
 
 
 class UserFile(NamedTuple):
@@ -116,6 +118,12 @@ def pack_manifest(entries: Iterable[FileEntry], patterns: Sequence[str], rules: 
     rows = sorted(entry[:width] for entry in entries)
     fields = {name: value for name, value in rules._asdict().items() if value}
     return pickle.dumps((rows, patterns)) + pickle.dumps(fields)
+
+
+def mark_detached(packed: bytes) -> bytes:
+    """Return a project's manifest for a detached job."""
+    manifest = read_manifest([packed])
+    return pack_manifest(manifest.entries, manifest.patterns, manifest.rules._replace(is_detached=True))
 
 
 def read_manifest(sources: Sequence[Source]) -> Manifest:

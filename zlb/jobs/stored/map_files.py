@@ -38,11 +38,12 @@ from zlb.jobs.stored.formats import (
 )
 from zlb.jobs.stored.pinned_inputs import DamagedInput, list_pins, verify_pin
 from zlb.maps.input_reader import PackedRow, Row
-from zlb.store.blobs import Blob, RecentBlobs
+from zlb.store.blobs import Blob, RecentBlobs, intern
 from zlb.store.buffers import BUFFER_BYTES_MIN, Source, open_source
 from zlb.workspace.inputs.file_batches import store_batch
 from zlb.workspace.inputs.file_blobs import FileBlob, open_file_blob, open_pinned
 from zlb.workspace.inputs.packed_files import PackedFiles
+from zlb.workspace.manifest import mark_detached
 
 _SETUP_BLOBS = "modules", "initializer", "files"
 """The fields of `RunSetup` that list blobs. `settings` is a single one."""
@@ -117,6 +118,8 @@ class MapWriter:
         setup_blobs = {"settings": self._add_blobs([program.blobs[program.setup.settings]])}
         for field in _SETUP_BLOBS:
             blobs = [program.blobs[number] for number in getattr(program.setup, field)]
+            if field == "files" and blobs and spec.options.project_root:
+                blobs[0] = intern(mark_detached(blobs[0].to_bytes()))
             setup_blobs[field] = self._add_blobs(blobs, are_input_files=field == "files")
         function = self._add_blobs(spec.function.blobs)
         options = {name: getattr(spec.options, name) for name in StoredOptions.__struct_fields__}

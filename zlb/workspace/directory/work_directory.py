@@ -242,7 +242,7 @@ class WorkDirectory:
                 if has_failed:
                     files = self._settle_failed_moves(survey, files)
                 else:
-                    self._leave_spares(survey, files)
+                    self._leave_spares(survey, files, hides=self._common_rules.is_detached)
         self.moves.end()
         return files
 
@@ -255,13 +255,13 @@ class WorkDirectory:
 
         moves = ItemMoves(self.moves, survey.changed)
         if self.keeps_failed and self._completes_moves and moves.is_reversible:
-            self._leave_spares(survey, files)
+            self._leave_spares(survey, files, hides=False)
             return files
         restored = moves.rescue()
         _warn_of_spares(moves.warnings)
         return [file for file in files if file.row[0] not in restored]
 
-    def _leave_spares(self, survey: TreeSurvey, files: list[OutputFile]) -> None:
+    def _leave_spares(self, survey: TreeSurvey, files: list[OutputFile], hides: bool) -> None:
         """Keep what a call has moved in from outside safe until it is delivered."""
         from zlb.workspace.moved_in.spares import ItemMoves
 
@@ -271,7 +271,7 @@ class WorkDirectory:
             for name in filter(self._files.find, written.keys() - returned):
                 del written[name]  # the submitter has an equal file already
         moves = ItemMoves(self.moves, written)
-        mark_moved_in(files, moves.mark_outputs(returned, leaves_spares=self._completes_moves))
+        mark_moved_in(files, moves.mark_outputs(returned, self._completes_moves, hides))
         _warn_of_spares(moves.warnings)
 
     def _declare(self, survey: TreeSurvey) -> DeclaredOutputs:

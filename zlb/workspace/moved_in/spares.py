@@ -121,7 +121,9 @@ class ItemMoves:
                 )
         return restored
 
-    def mark_outputs(self, returned: Container[str], leaves_spares: bool) -> dict[str, MovedIn]:
+    def mark_outputs(
+        self, returned: Container[str], leaves_spares: bool, hides_spares: bool = False
+    ) -> dict[str, MovedIn]:
         """Return the marks for the rows that may be delivered, by name."""
         marks = {}
         withheld = []
@@ -130,7 +132,7 @@ class ItemMoves:
                 self._put_back(top, watched.path)  # for good, because the private directory has the only copy
                 continue
             is_back = False
-            if leaves_spares and _can_wait_in_place(watched):
+            if leaves_spares and not hides_spares and _can_wait_in_place(watched):
                 is_back = self._put_back(top, watched.path)
             for name, origin in self._walk(top, resolve_parent(watched.path)):
                 if is_back:
