@@ -157,16 +157,19 @@ JOIN_FAR_PEER = """
     until grep -q listening ../far/log; do kill -0 $!; sleep 0.2; done
     zlb grid join "$(grep trust-owner ../far/log | grep -o 'zlb1:[A-Za-z0-9_-]*' | tail -1)"
 """
+COLLECT_AT_END = """job=$(zlb run --detach "$@")
+    until zlb status $job | grep -qE '^status.*(complete|failed)'; do sleep 1; done
+    zlb wait $job"""
 
 
-@pytest.mark.parametrize("run", ['zlb run "$@"', 'zlb run --detach "$@"; zlb wait'])
+@pytest.mark.parametrize("run", ['zlb run "$@"', COLLECT_AT_END], ids=["attached", "detached"])
 def test_results_of_another_machine_get_their_room_when_they_arrive(tmp_path_factory, run):
     require_command("unshare", "-n", "ip", "link")
     script = f"""
         run() {{ {run}; }}
         leave 14; run -j1 --return {{1}} 'head -c {{2}} /dev/zero > {{1}}' ::: a b c :::+ 5M 5M 1
         echo second job >&2
-        run --return {{}} 'head -c 8M /dev/zero > {{}}' ::: new
+        run -j1 --return {{}} 'head -c 5M /dev/urandom > {{}}' ::: a b d c
     """
     first, second = run_on_small_disk(JOIN_FAR_PEER + script, tmp_path_factory.mktemp("disk")).split(
         "second job"

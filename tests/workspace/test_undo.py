@@ -23,12 +23,15 @@ from tests.support.deliveries import (
     run_item,
     shell,
 )
+from zlb.calls.runners.batch_tracker import BatchTracker
+from zlb.calls.runners.peer_options import PeerRunOptions
 from zlb.calls.runners.result_buffers import ResultBuffers
 from zlb.cli.main import zlb
 from zlb.core import limits
 from zlb.drivers.system.directories import default_state_dir
 from zlb.store.buffers import OUTPUTS_MARK
 from zlb.workspace.draft_names import remove_abandoned
+from zlb.workspace.inputs.file_batches import store_batch
 from zlb.workspace.undo import upkeep
 from zlb.workspace.undo.arrivals import ArrivalRoom
 from zlb.workspace.undo.changes import FileChanges
@@ -601,3 +604,14 @@ def test_a_replaced_file_keeps_its_acl():
     assert (Path("a").read_text(), os.getxattr("a", name)) == ("item\n", acl)
     run_job("echo again > a; chmod 600 a")
     assert os.stat("a").st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize(
+    ("machine", "has_packed_inputs", "uses"),
+    [("mine", False, False), ("mine", True, True), ("desk", False, True), ("", False, True)],
+)
+def test_room_is_made_ahead_for_an_own_peer_and_packed_inputs(machine, has_packed_inputs, uses):
+    access = Mock(grid_name=machine)
+    access.node.calls.sessions = ["p.far.1", "p.desk.1"]
+    batch = Mock(files=[store_batch(b"inputs")] if has_packed_inputs else [])
+    assert BatchTracker(access, Mock(), Mock(), PeerRunOptions())._may_use_own_disk(batch) is uses

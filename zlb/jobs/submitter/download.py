@@ -29,7 +29,7 @@ from zlb.store.digests import has_digest
 from zlb.store.incoming import PARTIAL_SUFFIX, IncomingFile
 from zlb.store.space import remove_file
 from zlb.workspace.outputs.split_container import SplitContainer, open_split, read_table
-from zlb.workspace.undo.arrivals import ArrivalRoom
+from zlb.workspace.undo.arrivals import ArrivalRoom, fits_beside_reserve
 from zlb.workspace.warned import warn_once
 
 
@@ -146,7 +146,13 @@ class Download:
             later = list(self._fetching.values())[1:]
             if sum(incoming.size for incoming, _ in later) >= FILE_WINDOW_BYTES_MAX:
                 return
+            needed = self._count_awaited_bytes() + self._unasked[0].size
+            if self._fetching and not fits_beside_reserve(self._folder, needed):
+                return
             self._ask(self._unasked.popleft())
+
+    def _count_awaited_bytes(self) -> int:
+        return sum(incoming.size - incoming.received for incoming, _ in self._fetching.values())
 
     def _ask(self, file: KeptPin) -> None:
         assert not isinstance(self._link.calls, LocalCalls)
@@ -154,8 +160,7 @@ class Download:
         remove_file(path)
         incoming = IncomingFile(file.digest, file.size, path, path + PARTIAL_SUFFIX)
         if self._room:
-            awaited = [incoming, *(other for other, _ in self._fetching.values())]
-            remaining = sum(one.size - one.received for one in awaited)
+            remaining = self._count_awaited_bytes() + incoming.size - incoming.received
             self._room.make(self._folder, remaining, remaining)
         self._fetching[file.name] = incoming, self._link.calls.fetch(incoming)
 

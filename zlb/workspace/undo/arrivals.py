@@ -14,6 +14,12 @@ if TYPE_CHECKING:
     from zlb.workspace.undo.upkeep import Evictor
 
 
+def fits_beside_reserve(folder: Path, size: int) -> bool:
+    """Return whether so many bytes can be written without dropping a version. Raise `OSError`."""
+    usage = shutil.disk_usage(folder)
+    return usage.free >= size + find_reserve(usage.total)
+
+
 class ArrivalRoom:
     """The disk space for one thread's transfers. It never waits for a delivery, so a node's thread may use it."""
 
@@ -29,6 +35,5 @@ class ArrivalRoom:
     def make(self, folder: Path, next_bytes: int, remaining_bytes: int) -> None:
         """Drop versions if the next write would cut into the reserve, and all that remains will then fit."""
         with suppress(OSError):  # the write reports that
-            usage = shutil.disk_usage(folder)
-            if usage.free < next_bytes + find_reserve(usage.total):
+            if not fits_beside_reserve(folder, next_bytes):
                 self._evictor.make_room(folder, remaining_bytes)

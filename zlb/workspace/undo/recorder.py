@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import threading
 import time
 from collections.abc import Iterable
@@ -15,9 +14,10 @@ from typing import NamedTuple
 from zlb.core import limits
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
 from zlb.drivers.system.this_process import name_script
-from zlb.protocols.undo.retention import DAY_S, find_reserve
+from zlb.protocols.undo.retention import DAY_S
 from zlb.store.place import find_existing, find_store
 from zlb.workspace import is_undo_wanted
+from zlb.workspace.undo.arrivals import fits_beside_reserve
 from zlb.workspace.undo.record import Header, OpenRecord, UndoRecord
 from zlb.workspace.undo.upkeep import Evictor, remove_expired
 
@@ -78,8 +78,7 @@ class Recorder:
     def make_room(self, folder: Path, size: int) -> None:
         """Drop versions if a write that cannot be repeated lacks room, and then has it."""
         with suppress(OSError):  # the write reports that
-            usage = shutil.disk_usage(folder)
-            if usage.free >= size + find_reserve(usage.total):
+            if fits_beside_reserve(folder, size):
                 return
             with self.lock:
                 self.evictor.make_room(folder, size)
