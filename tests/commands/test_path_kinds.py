@@ -166,16 +166,21 @@ def test_an_item_that_has_missed_a_file_moves_while_it_can(run, near, lab, home)
 
 
 @pytest.mark.parametrize(
-    ("name", "program", "mine"), [("edited", "sed -i s/i/o/", "mine\n"), ("sorted", "sort job.sh -o", None)]
+    ("name", "program", "mine"),
+    [
+        ("edited", "sed -i s/i/o/", "mine\n"),
+        ("sorted", "sort job.sh -o", None),
+        ("packed", "gzip", "theirs\n"),
+    ],
 )
-def test_a_peers_file_that_an_unknown_program_replaces_is_kept(
+def test_a_peers_file_that_an_unknown_program_replaces_is_put_back(
     name, program, mine, run, write_both, lab_home
 ):
     write_both(f"{name}/a", mine)
-    Path("job.sh").write_text(f"{program} ~/{name}/a")
+    Path("job.sh").write_text(f"{program} ~/{name}/$1")
     ended = run("--project", "bash job.sh")
-    (kept,) = (lab_home / name).glob(".zlb-kept-*")
-    assert kept.read_text() == "theirs\n" and kept.name in ended.err
+    assert (lab_home / name / "a").read_text() == "theirs\n"
+    assert f"{lab_home}/{name}/a on lab0 has changed" in ended.err
 
 
 def test_an_item_lists_and_removes_the_shared_directory_of_its_input(near, home):

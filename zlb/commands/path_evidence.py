@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from zlb.core import limits
+from zlb.workspace.moved_in import SPARE_MARK
 from zlb.workspace.sharing import TOKEN_PREFIX
 
 SAMPLE_PIECES = 8
@@ -42,10 +43,15 @@ def list_entries(pattern: str) -> tuple[ListedEntry, ...]:
             if stat.S_ISREG(status.st_mode):
                 entry = ListedEntry(path, status.st_size, status.st_ctime_ns)
             elif stat.S_ISDIR(status.st_mode) and room:
-                names = sorted(name for name in os.listdir(path) if not name.startswith(_INCIDENTAL))
+                names = sorted(filter(_is_compared, os.listdir(path)))
                 paths += (os.path.join(path, name) for name in names[:room])
         entries.append(entry)
     return tuple(entries)
+
+
+def _is_compared(name: str) -> bool:
+    """`find` and `tar` would take a kept file for data."""
+    return name.startswith(SPARE_MARK) or not name.startswith(_INCIDENTAL)
 
 
 def digest_entries(entries: tuple[ListedEntry, ...], read_bytes: int) -> bytes:

@@ -360,6 +360,8 @@ SCRIPT_PATHS_MAX = 20
 """The outside paths in a command's scripts that are checked for each item."""
 FORMER_FILES_BYTES_MAX = 4 << 20
 """Of a peer's own files at one outside path, a worker holds this much in memory in case a command overwrites them."""
+FORMER_FILES_OPEN_MAX = 8
+"""Of the files beyond that, it holds this many open in case a command replaces or deletes them."""
 SHARING_TOKENS_MAX = 32
 """The outside directories of a run that get a token of their own. Further ones share that of a common parent."""
 FILE_CLOCK_SKEW_NS = 60 * SECOND

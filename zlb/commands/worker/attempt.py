@@ -55,7 +55,8 @@ def _run_in(directory: str, command: PreparedCommand) -> CommandAttempt:
             from zlb.commands.worker.requirement_checks import provide_paths
 
             variables = command.launch.view_variables()
-            paths = watches.enter_context(provide_paths(needs, variables, command.settings.is_live))
+            is_live = command.settings.is_live
+            paths = watches.enter_context(provide_paths(needs, variables, is_live, command.values))
             if command.workplace is Workplace.WORKERS:
                 watch_for_moves(needs, command.values, variables)
 

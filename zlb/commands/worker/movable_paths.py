@@ -6,10 +6,12 @@ import glob
 import os
 import re
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 
 from zlb.calls.exchange.command_errors import LAST_ROUND
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.requirements import ItemNeeds, expand
+from zlb.core.limits import COMPARED_ENTRIES_MAX
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.moved_in.watch import Naming
 from zlb.workspace.outside_paths import PathKind
@@ -46,6 +48,12 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
             watch.add_matches(pattern, Naming.OWN if naming is Naming.OWN else Naming.POSSIBLE)
 
 
+def is_items_own(path: str, values: Sequence[str]) -> bool:
+    """Return whether a file is named after the item, as `/out/a.txt` is after `a` and after `in/a.csv`."""
+    stem = os.path.basename(path).partition(".")[0] or path
+    return Naming.OWN in (_find_naming(path, values), _find_naming(stem, values))
+
+
 def _find_naming(path: str, values: Sequence[str]) -> Naming:
     """A value may be a part of the path, or a whole command line."""
     words = _join_words(path)
@@ -55,6 +63,7 @@ def _find_naming(path: str, values: Sequence[str]) -> Naming:
     return Naming.COMMON
 
 
+@lru_cache(4 * COMPARED_ENTRIES_MAX)
 def _join_words(text: str) -> str:
     """The item `1` is a part of `/in/1.dat`, but not of `/in/10.dat`."""
     return f" {' '.join(_WORD.findall(text))} "

@@ -6,7 +6,7 @@ import glob
 import os
 import stat
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from enum import Enum, auto
 from fnmatch import fnmatchcase
@@ -14,7 +14,6 @@ from functools import lru_cache
 
 from zlb.commands.path_evidence import ListedEntry, digest_entries, list_entries
 from zlb.commands.requirements import PRESENT, RequiredPath, expand
-from zlb.commands.worker.former_files import FormerFiles
 from zlb.commands.worker.outside_links import find_original_directory, link_outside, locate
 from zlb.drivers.system.directory_marks import is_directory_marked, mark_directory
 from zlb.workspace.directory.running_call import running
@@ -47,11 +46,14 @@ class PathStanding(Enum):
 class PathCheck:
     """One required path during one attempt. Without `compare`, it counts as shared, as on the user's machine."""
 
-    def __init__(self, required: RequiredPath, variables: Mapping[str, str]) -> None:
+    def __init__(
+        self, required: RequiredPath, variables: Mapping[str, str], values: Sequence[str] = ()
+    ) -> None:
         self.required = required
         self.standing = PathStanding.SHARED
         self.problem = ""
         self._variables = variables
+        self._values = values
         self._typed = expand(required.spelling, variables)
         self._start = find_original_directory(self._typed)
         """Where a relative path begins, unless that is the working directory."""
@@ -62,8 +64,6 @@ class PathCheck:
         """Its entries before the command."""
         self._folder_ns = 0
         """The change time of the directory, if a replica is a file."""
-        self._former: FormerFiles | None = None
-        """Set if this machine has files there of which the user has no equal."""
 
     def reject(self, problem: str) -> None:
         self.standing = PathStanding.UNMET
@@ -120,6 +120,8 @@ class PathCheck:
     def _compare_own(self) -> None:
         required = self.required
         substitute = locate(expand(required.substitute, self._variables), self._start)
+        if required.script and "*" in substitute:
+            substitute = self._find_items_file(substitute)
         if os.path.isfile(substitute):  # it may be the output of an earlier run
             self.standing = PathStanding.REPLICA
             self._watch(glob.escape(substitute))
@@ -131,6 +133,15 @@ class PathCheck:
             self.standing = PathStanding.EMPTY
         else:
             self.reject("is not shared")
+
+    def _find_items_file(self, pattern: str) -> str:
+        """Return the file that a script means by `~/results/$1.txt`; the pattern itself if there is none."""
+        for value in self._values:
+            name = os.path.basename(value)
+            for text in (value, name, os.path.splitext(name)[0]):
+                if os.path.isfile(path := pattern.replace("*", text)):
+                    return path
+        return pattern
 
     def _has_match(self, substitute: str) -> bool:
         """An input may be a pattern, or an index that is named by the common start of its files."""
@@ -188,9 +199,12 @@ class PathCheck:
         elif self.standing is PathStanding.UNMET:
             has_workers_files = any(map(self._contains, (os.getcwd(), running.work_path)))
             self._watch("" if has_workers_files else os.path.normpath(self._name_meant()))
-            self._former = FormerFiles(self._before)
-        elif self.standing is PathStanding.REPLICA and not self.required.digest:
-            self._former = FormerFiles(self._before)
+
+    def list_watched(self) -> tuple[ListedEntry, ...]:
+        """Return what the command must not change, by paths that outlast the links of a portable copy."""
+        if self.standing is PathStanding.UNMET and self._start:  # it has no link, so it cannot reach them
+            return ()
+        return self._before
 
     def _name_meant(self) -> str:
         """Return a pattern for what the command means, as it reaches that."""
@@ -210,12 +224,6 @@ class PathCheck:
     def has_changed(self) -> bool:
         """For `REPLICA` and `UNMET`."""
         return list_entries(self._watched) != self._before or self._has_new_sibling()
-
-    def keep_former(self) -> str:
-        """Call this if the attempt does not count. Return the end of a message about the path."""
-        if self._former is None:
-            return ""
-        return self._former.keep_changed()
 
     def _has_new_sibling(self) -> bool:
         """Programs put an output beside their input, such as `a.bam.bai` beside `a.bam`."""

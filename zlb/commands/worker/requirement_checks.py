@@ -8,11 +8,12 @@ machines have declined the item. The functions raise `CommandNotFound` to declin
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 
-from zlb.calls.exchange.command_errors import LAST_ROUND, CommandNotFound, decline
+from zlb.calls.exchange.command_errors import LAST_ROUND, decline
 from zlb.calls.exchange.host_variables import is_at_home
+from zlb.commands.path_evidence import ListedEntry
 from zlb.commands.requirements import BEFORE_REMEDY, EQUAL, SHARED, ItemNeeds
 from zlb.commands.worker.missed_paths import list_missed
 from zlb.commands.worker.path_check import PathCheck, PathStanding
@@ -26,9 +27,9 @@ _CHANGED = "is not shared, and the command has changed that machine's own"
 class PathAttempt:
     """The outside paths of one attempt. `provide_paths` calls the steps."""
 
-    def __init__(self, needs: ItemNeeds, variables: Mapping[str, str]) -> None:
+    def __init__(self, needs: ItemNeeds, variables: Mapping[str, str], values: Sequence[str]) -> None:
         self._needs = needs
-        self._checks = [PathCheck(path, variables) for path in needs.paths]
+        self._checks = [PathCheck(path, variables, values) for path in needs.paths]
         self._inputs: dict[str, int | None] = {}
         """The change time of each shared file that the command names."""
         self.stderr = b""
@@ -113,17 +114,15 @@ class PathAttempt:
         """Decline the item if it has used a path that only a script names, and that is unmet."""
         for check in self._select(PathStanding.UNMET):
             if check.has_changed():
-                raise self._discard(check)
+                raise decline(check.problem + self._needs.advice)
             may_miss = check.required.kind == PathKind.HIDDEN and self._needs.round_mark == LAST_ROUND
             if not may_miss and any(map(check.covers, list_missed(self.stderr))):
-                raise self._discard(check)
+                raise decline(check.problem + self._needs.advice)
 
-    def _discard(self, cause: PathCheck) -> CommandNotFound:
-        return decline(cause.problem + self.keep_former() + self._needs.advice)
-
-    def keep_former(self) -> str:
-        """See `former_files.py`. Return the end of a message."""
-        return "".join(check.keep_former() for check in self._checks)
+    def list_at_risk(self) -> list[tuple[ListedEntry, ...]]:
+        """Return, for each path, this machine's own entries whose change would make the attempt void."""
+        checks = self._select(PathStanding.UNMET, PathStanding.REPLICA)
+        return [entries for check in checks if (entries := check.list_watched())]
 
     def conclude(self) -> None:
         if self._is_settled():
@@ -133,7 +132,7 @@ class PathAttempt:
         changed += [check for check in self._select(PathStanding.EMPTY) if check.has_leftovers()]
         if changed:
             changed[0].reject(_CHANGED)
-            raise self._discard(changed[0])
+            raise decline(changed[0].problem + advice)
         for check in self._select(PathStanding.UNMET):
             text = f"{check.required.script} names an outside path: {check.problem}{advice}"
             notices.add(text, f"{DISCARDED_TOPIC}: script, {check.required.kind}")
@@ -147,21 +146,22 @@ class PathAttempt:
 
 @contextmanager
 def provide_paths(
-    needs: ItemNeeds, variables: Mapping[str, str], is_live: bool = False
+    needs: ItemNeeds, variables: Mapping[str, str], is_live: bool = False, values: Sequence[str] = ()
 ) -> Iterator[PathAttempt]:
     """Surround the item's command. With `is_live`, the user sees its output at once."""
-    attempt = PathAttempt(needs, variables)
+    attempt = PathAttempt(needs, variables, values)
     if not is_at_home():
         attempt.compare(is_live)
-    with ExitStack() as held:
-        attempt.begin(held)
-        try:
+    with ExitStack() as recovery:
+        with ExitStack() as held:
+            attempt.begin(held)
+            for at_risk in attempt.list_at_risk():
+                from zlb.commands.worker.former_files import recover_on_error
+
+                recovery.enter_context(recover_on_error(at_risk, values))
             yield attempt
-        except BaseException:  # such as an interrupt
-            attempt.keep_former()
-            raise
-        attempt.require_unused()
-    attempt.conclude()
+            attempt.require_unused()
+        attempt.conclude()
 
 
 def add_path_advice(error: str, needs: ItemNeeds, variables: Mapping[str, str]) -> str:
