@@ -10,6 +10,8 @@ if TYPE_CHECKING:
     from zlb.workspace.project_paths import PathReplacer
 
 DISCARDED_TOPIC = "zlb: discarded files"
+CHANGED_ON_PEER = "has changed during a discarded attempt"
+"""Marks a warning on a worker's stderr. Such an attempt has no results that a notice could follow."""
 SPARED = "items that have lost some of their output delete nothing, so %s is kept. Further such files are not named"
 
 

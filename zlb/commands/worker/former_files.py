@@ -30,6 +30,7 @@ from zlb.core.limits import FORMER_FILES_BYTES_MAX, FORMER_FILES_OPEN_MAX
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.locks import is_open_for_writing
 from zlb.workspace.moved_in import NAME_CHARACTERS_MAX, SPARE_MARK
+from zlb.workspace.notices import CHANGED_ON_PEER
 
 _SIGNATURE = attrgetter("st_size", "st_mtime_ns", "st_mode")
 _reported: set[str] = set()
@@ -106,7 +107,7 @@ class FormerFiles:
                 outcome = self._recover_file(entry.path, former)
             except OSError as error:
                 outcome = f"it cannot be put back ({error.strerror})"
-            text = f"{path} on {read_host_name()} has changed during a discarded attempt: {outcome}"
+            text = f"{path} on {read_host_name()} {CHANGED_ON_PEER}: {outcome}"
             sys.stderr.write(f"zlb: {escape_controls(text)}\n")
 
     def _recover_file(self, path: str, former: _FormerFile | None) -> str:

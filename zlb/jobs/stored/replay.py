@@ -45,6 +45,7 @@ from zlb.membership.bans import Ban, read_bans, save_ban
 from zlb.membership.grid_target import find_grid_peers
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_grant import JobGrant
+from zlb.workspace.notices import CHANGED_ON_PEER
 
 if TYPE_CHECKING:
     from zlb.calls.runners.software_answers import FindSoftware
@@ -218,7 +219,7 @@ class Replay:
             return LocalRunner(
                 self._rules.workers_max or cores_here(),
                 feed,
-                _ignore_output,
+                _keep_warnings,
                 shares_cores=True,
                 needed_python=self._reader.plan.python if self._kind.has_user_objects else "",
                 on_replaced=self._supervisor.on_replaced,
@@ -270,7 +271,7 @@ class Replay:
             find_software=self._open_software(),
             has_own_python=self._reader.plan.setup.has_own_python,
         )
-        return PeerRunner(endpoints, supervisor.state_dir, feed, _ignore_output, options)
+        return PeerRunner(endpoints, supervisor.state_dir, feed, _keep_warnings, options)
 
 
 class _NoticeHandler(logging.Handler):
@@ -292,5 +293,8 @@ class _NoticeHandler(logging.Handler):
         self._store.journal.add_warning(clip(text))
 
 
-def _ignore_output(stream: int, data: bytes) -> None:
-    pass
+def _keep_warnings(stream: int, data: bytes) -> None:
+    """Nobody watches a detached job's output, so the rest of it is dropped."""
+    for line in data.decode(errors="replace").splitlines():
+        if CHANGED_ON_PEER in line:
+            log.warning("%s", line.removeprefix("zlb: "))
