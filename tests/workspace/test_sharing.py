@@ -4,12 +4,14 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 
 import pytest
 
 from tests.support.skips import require_command
 from zlb.core.limits import SHARING_TOKENS_MAX
-from zlb.workspace import sharing_tokens
+from zlb.workspace import sharing, sharing_tokens
+from zlb.workspace.notices import Notices
 from zlb.workspace.sharing import Evidence, Sharing, judge_sharing
 from zlb.workspace.sharing_tokens import SharingTokens
 
@@ -69,16 +71,16 @@ def test_many_directories_share_the_token_of_their_parent(tokens, data):
     assert len(tokens.paths) == SHARING_TOKENS_MAX + 1
 
 
-@pytest.mark.parametrize(("age_ns", "sharing"), [(0, "SHARED"), (1, "UNPROVED"), (-1, "SEPARATE")])
-def test_without_a_token_only_the_exact_change_time_is_a_proof(age_ns, sharing, data):
+@pytest.mark.parametrize(("age_ns", "verdict"), [(0, "SHARED"), (1, "UNPROVED"), (-1, "SEPARATE")])
+def test_without_a_token_only_the_exact_change_time_is_a_proof(age_ns, verdict, data):
     status = os.stat(data)
-    assert judge_sharing(data, Evidence(status.st_ino, status.st_ctime_ns - age_ns)).name == sharing
+    assert judge_sharing(data, Evidence(status.st_ino, status.st_ctime_ns - age_ns)).name == verdict
 
 
 def test_the_root_of_a_disk_is_known_by_an_entry(tokens, data, monkeypatch):
     monkeypatch.setattr(sharing_tokens, "ROOT_INODES", {os.stat(data).st_ino})
     monkeypatch.setattr(sharing_tokens, "is_mount_point", data.__eq__)
-    evidence = tokens.describe(data, is_named=True)._replace(changed_ns=1)
+    evidence = tokens.describe(data, is_named=True)._replace(changed_ns=1, stamp=0, disk=b"")
     assert not tokens.paths and judge_sharing(data, evidence) is Sharing.SHARED
     os.replace(shutil.copy(f"{data}/a", f"{data}/b"), f"{data}/a")
     assert judge_sharing(data, evidence) is Sharing.SEPARATE
@@ -94,3 +96,39 @@ def test_a_token_beside_a_directory_does_not_cover_what_is_mounted_on_it(tokens,
     assert (
         subprocess.check_output(["unshare", "-m", "sh", "-c", script, sys.executable, code]) == b"SEPARATE\n"
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("source", "verdict"), [("data", b"SHARED\n"), ("copy", b"SEPARATE\n")])
+def test_a_mount_of_just_the_directory_is_known_by_its_stamp(source, verdict, tokens, data, tmp_path):
+    """Like sshfs, the overlay passes writes on and has inode numbers of its own."""
+    require_command("unshare", "-m", "true")
+    shutil.copytree(data, tmp_path / "copy")
+    evidence = tokens.describe(data)
+    (tmp_path / "data/b").touch()
+    assert sorted(os.listdir(data)) == ["a", "b"]
+    code = f"from zlb.workspace.sharing import *; print(judge_sharing('peer/data', {evidence!r}).name)"
+    script = f"""mkdir -p lower work peer/data; mount -t tmpfs none lower
+        mount -t overlay -o lowerdir=lower,upperdir={source},workdir=work,xino=off none peer/data
+        exec "$0" -c "$1" """
+    command = ["unshare", "-m", "sh", "-ec", script, sys.executable, code]
+    assert subprocess.check_output(command, cwd=tmp_path) == verdict
+
+
+def test_a_stamp_lasts_until_the_last_run_ends(tokens, data):
+    modified_ns = os.stat(data).st_mtime_ns
+    other = SharingTokens(outlive_us=True)
+    stamp = other.describe(data).stamp
+    assert tokens.describe(data).stamp == stamp
+    other.remove()
+    assert os.stat(data).st_atime == stamp
+    tokens.remove()
+    assert os.stat(data).st_atime <= time.time() and os.stat(data).st_mtime_ns == modified_ns
+
+
+@pytest.mark.parametrize(("disk", "counts"), [(b"mine", True), (b"clone", False), (b"", True)])
+def test_a_later_change_needs_the_same_disk_or_causes_a_warning(disk, counts, data, monkeypatch):
+    monkeypatch.setattr(sharing, "notices", Notices())
+    monkeypatch.setattr(sharing, "identify_local_disk", lambda device: disk)
+    assert sharing.counts_as_shared(data, Evidence(os.stat(data).st_ino, 1, disk=b"mine")) == counts
+    assert bool(sharing.notices.take()) == (not disk)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.pickled_names import keep_name
 from zlb.workspace.outside_paths import is_users_path
-from zlb.workspace.sharing import Evidence, Sharing, judge_sharing, may_be_shared
+from zlb.workspace.sharing import Evidence, Sharing, counts_as_shared, judge_sharing, may_be_shared
 from zlb.workspace.sharing_tokens import SharingTokens
 
 
@@ -95,7 +95,7 @@ def _shares_others(proof: DirectoryProof) -> bool:
     described = proof.evidence if isinstance(proof.evidence, dict) else {}
     for path, inode in proof.others:
         evidence = Evidence.from_fields(described.get(path, (inode,)))
-        if judge_sharing(path, evidence) is Sharing.SEPARATE:
+        if not counts_as_shared(path, evidence):
             return False
     return True
 

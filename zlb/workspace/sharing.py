@@ -2,8 +2,8 @@
 
 An equal path says nothing, and an inode number little: the roots of two fresh disks have the same one, while sshfs
 gives each client its own. So the submitter leaves a token, an empty directory with a random name, and workers look for
-it (`sharing_tokens.py`). Where none can be left, the inode number and the exact change time are the proof, because
-copying preserves neither.
+it (`sharing_tokens.py`), or for a stamp if their mount hides it (`sharing_stamps.py`). Where neither can be left, the
+inode number and the exact change time are the proof, because copying preserves neither.
 """
 
 from __future__ import annotations
@@ -11,9 +11,12 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from enum import Enum, auto
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from zlb.core.limits import FILE_CLOCK_SKEW_NS
+from zlb.drivers.system.file_systems import identify_local_disk, read_device_type
+from zlb.workspace.notices import DISCARDED_TOPIC, notices
 
 TOKEN_PREFIX = ".zlb-run-"
 ROOT_INODES = frozenset((1, 2, 128, 256))
@@ -47,6 +50,9 @@ class Evidence(NamedTuple):
     """For the root of a disk without a token: the name, inode number and change time of an entry."""
     is_read_only: bool = False
     """Whether no item can change it."""
+    stamp: int = 0
+    disk: bytes = b""
+    """See `identify_local_disk`."""
 
     @classmethod
     def from_fields(cls, fields: tuple[Any, ...]) -> Evidence:
@@ -64,6 +70,18 @@ def judge_sharing(directory: str, evidence: Evidence) -> Sharing:
         return Sharing.SEPARATE
 
 
+def counts_as_shared(directory: str, evidence: Evidence) -> bool:
+    """For commands. Earlier items may have changed an unproved directory, so it counts, with a warning."""
+    sharing = judge_sharing(directory, evidence)
+    if sharing is not Sharing.UNPROVED:
+        return sharing is Sharing.SHARED
+    if evidence.changed_ns:  # else it is each machine's own, or the submitter is older
+        text = f"{directory} counts as shared, but only its inode number shows that"
+        remedy = "if that machine has a clone of your disk, use --project with --include"
+        notices.add(f"{text}: {remedy}", f"{DISCARDED_TOPIC}: unproved")
+    return True
+
+
 def may_be_shared(directory: str, inode: int) -> bool:
     """For Python calls, whose paths have no token because they are not known beforehand."""
     return judge_sharing(directory, Evidence(inode)) is not Sharing.SEPARATE
@@ -78,8 +96,8 @@ def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
             is_distinctive or not evidence.token_depth
         ):  # else another directory may be mounted below the token
             return Sharing.SHARED
-    elif not has_same_inode:  # then neither a moved token nor a spare would count
-        return Sharing.SEPARATE
+    elif not has_same_inode:  # then neither a moved token nor a spare would count, but a stamp may
+        return Sharing.UNPROVED
     directory = os.path.realpath(directory)
     folder = directory
     depth = 0
@@ -115,9 +133,11 @@ def _compare_status(directory: str, evidence: Evidence) -> Sharing:
         os.scandir(directory).close()  # NFS refreshes its cached attributes on opening
     status = os.stat(directory)
     if status.st_ino != evidence.inode:
-        return Sharing.SEPARATE
-    if status.st_ctime_ns == evidence.changed_ns:
+        return Sharing.SHARED if _is_stamped_mount(directory, status, evidence) else Sharing.SEPARATE
+    if status.st_ctime_ns == evidence.changed_ns or 0 < evidence.stamp == status.st_atime:
         return Sharing.SHARED
+    if evidence.disk and (disk := identify_local_disk(status.st_dev)):
+        return Sharing.SHARED if disk == evidence.disk else Sharing.SEPARATE
     if evidence.witness:
         if read_witness(directory, evidence.witness[0]) == evidence.witness:
             return Sharing.SHARED
@@ -125,6 +145,27 @@ def _compare_status(directory: str, evidence: Evidence) -> Sharing:
     if status.st_ctime_ns > max(evidence.changed_ns, evidence.read_ns - FILE_CLOCK_SKEW_NS):
         return Sharing.UNPROVED
     return Sharing.SEPARATE
+
+
+def _is_stamped_mount(directory: str, status: os.stat_result, evidence: Evidence) -> bool:
+    """Anywhere else, a stamp may have come with a copy, as by `cp -a`."""
+    if not evidence.stamp or identify_local_disk(status.st_dev):
+        return False
+    return _shows_stamp(os.path.abspath(directory), status.st_dev, evidence.stamp)
+
+
+@lru_cache
+def _shows_stamp(directory: str, device: int, stamp: int) -> bool:
+    if not is_mount_point(os.path.realpath(directory)):
+        return False
+    if os.stat(directory).st_atime != stamp and read_device_type(device) == b"fuse.sshfs":
+        with suppress(
+            OSError
+        ):  # sshfs caches a status for 20 seconds, unless this machine changes the directory
+            entry = os.path.join(directory, TOKEN_PREFIX + os.urandom(16).hex())
+            os.mkdir(entry)
+            os.rmdir(entry)
+    return os.stat(directory).st_atime == stamp
 
 
 def read_witness(directory: str, name: str) -> tuple[str, int, int]:

@@ -2,7 +2,7 @@
 
 git and `find -type f` do not report an empty directory, but `ls -A`, `tar` and `rmdir` notice it, and a program may
 list the directory of any file that it gets. So the token lies beside a directory. Where that is impossible it lies in
-it, unless a command names that directory as a whole.
+it, unless a command names that directory as a whole. A directory that holds no token gets a stamp.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from itertools import islice
 from pathlib import PurePath
 
 from zlb.core.limits import COMPARED_ENTRIES_MAX, SHARING_TOKENS_MAX
+from zlb.drivers.system.file_systems import identify_local_disk
 from zlb.workspace.outside_paths import is_empty_directory, is_system_path, is_users_path
 from zlb.workspace.project_paths import is_within
 from zlb.workspace.sharing import (
@@ -28,6 +29,7 @@ from zlb.workspace.sharing import (
     list_places,
     read_witness,
 )
+from zlb.workspace.sharing_stamps import SharingStamps
 
 _CLEANER = 'while IFS= read -r path; do set -- "$@" "$path"; done; command -p rmdir "$@"'
 
@@ -40,6 +42,7 @@ class SharingTokens:
 
     def __init__(self, outlive_us: bool = False) -> None:
         self.paths: list[str] = []
+        self._stamps = SharingStamps(self.paths)
         self._needs_cleaner = sys.platform != "win32" and not outlive_us
         self._cleaner: subprocess.Popen[bytes] | None = None
         self._clear: set[str] = set()
@@ -68,9 +71,15 @@ class SharingTokens:
             token = self._leave(holder)
         if not token and is_empty_directory(directory):  # it is for outputs, and can have no witness
             token = self._leave(directory)
+        is_read_only = not os.access(directory, os.W_OK)
+        stamp = 0
+        if os.path.dirname(token) != directory and not (is_read_only or self._is_closed):
+            stamp = self._stamps.leave(directory)
         status = os.stat(directory)
         evidence = Evidence(status.st_ino, status.st_ctime_ns, time.time_ns())
-        evidence = evidence._replace(is_read_only=not os.access(directory, os.W_OK))
+        evidence = evidence._replace(
+            is_read_only=is_read_only, stamp=stamp, disk=identify_local_disk(status.st_dev)
+        )
         if token:
             names = PurePath(directory).parts
             depth = len(names) - len(PurePath(token).parent.parts)
@@ -152,6 +161,7 @@ class SharingTokens:
     def remove(self) -> None:
         with self._lock:
             self._is_closed = True
+            self._stamps.remove()
             while self.paths:
                 remove_token(self.paths.pop())
             if self._cleaner is not None:

@@ -19,7 +19,7 @@ from zlb.drivers.system.directory_marks import is_directory_marked, mark_directo
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.outside_paths import PathKind, is_empty_directory
 from zlb.workspace.project_paths import is_within
-from zlb.workspace.sharing import Evidence, Sharing, judge_sharing
+from zlb.workspace.sharing import Evidence, Sharing, counts_as_shared, judge_sharing
 
 POLL_S = 0.05
 _digest = lru_cache(64)(digest_entries)
@@ -98,10 +98,10 @@ class PathCheck:
     def _is_shared(self) -> bool:
         required = self.required
         evidence = Evidence.from_fields(required.evidence or required.identity)
-        sharing = judge_sharing(self._find_directory(), evidence)
-        if sharing is Sharing.UNPROVED:  # earlier items may have changed it
-            return not evidence.is_read_only
-        return sharing is Sharing.SHARED
+        directory = self._find_directory()
+        if evidence.is_read_only:  # no item can have changed it
+            return judge_sharing(directory, evidence) is Sharing.SHARED
+        return counts_as_shared(directory, evidence)
 
     def _find_directory(self) -> str:
         """Return the one that the evidence describes."""

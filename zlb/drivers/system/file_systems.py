@@ -5,10 +5,14 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
+from functools import lru_cache
 from typing import Literal
 
 Medium = Literal["disk", "memory", "network"]
 
+BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
+LOCAL_TYPES = b"ext2", b"ext3", b"ext4", b"xfs", b"btrfs", b"zfs", b"f2fs", b"tmpfs"
+"""Only one machine at a time can mount these."""
 MEMORY_TYPES = b"tmpfs", b"ramfs"
 NETWORK_TYPES = (
     *(b"nfs", b"cifs", b"smb", b"afs", b"9p", b"virtiofs", b"vboxsf", b"fuse.sshfs", b"fuse.glusterfs"),
@@ -41,6 +45,16 @@ def read_device_type(device: int) -> bytes:
     return b""
 
 
+@lru_cache
+def identify_local_disk(device: int) -> bytes:
+    """Return what even a clone of the disk with this `st_dev` lacks. Return nothing unless it is surely local."""
+    if read_device_type(device) not in LOCAL_TYPES:
+        return b""
+    if os.path.ismount(BOOT_ID_PATH):  # a container has made up its own, and may still have the host's disk
+        return b""
+    return b"%s %d" % (identify_boot()[:13], device)
+
+
 def count_free_inodes(directory: str) -> int | None:
     """Return None if the file system has no fixed number of them, like Btrfs and NTFS. Raise `OSError`."""
     if sys.platform != "win32":
@@ -52,7 +66,7 @@ def count_free_inodes(directory: str) -> int | None:
 
 def identify_boot() -> bytes:
     """Return what differs after a restart, in which the file systems may have lost data that was not flushed."""
-    with suppress(OSError), open("/proc/sys/kernel/random/boot_id", "rb") as file:
+    with suppress(OSError), open(BOOT_ID_PATH, "rb") as file:
         return file.read()
     import psutil
 
