@@ -131,6 +131,22 @@ def test_text_between_two_variables_is_only_text(name, top):
     assert check(required) == ""
 
 
+@pytest.mark.parametrize("line", ["tool {}", "cp {} {}.out", "tool > {}", "mv {} .", "mkdir {}", "rm {}"])
+def test_a_requirement_does_not_depend_on_earlier_items(line, top):
+    for name in ("b", "program", "included"):
+        (top / "raw" / name).write_text(f"\x7fELF {name}")
+    (top / "raw/program").chmod(0o755)
+    (top / "raw/link").symlink_to("../bin/tidy")
+    (top / "raw/folder").mkdir()
+    plan = CommandPlan(CommandLine(line, project=Project(include="../raw/included")))
+    tokens = SharingTokens(outlive_us=True)
+    search = RequirementSearch(plan, True, True, tokens)
+    for name in ("a.txt", "b", "new", "newer", "a", "program", "included", "link", "folder"):
+        item = (f"{top}/raw/{name}",)
+        arguments = item, plan.make_call(item, 1), False, False
+        assert search.find(*arguments) == RequirementSearch(plan, True, True, tokens).find(*arguments)
+
+
 def test_what_is_sent_is_not_required(top):
     assert find("cat ../raw/a.txt", project=Project(include="../raw")) is None
     assert find("cat", "../raw/a.txt", sends=["{}"]) is None

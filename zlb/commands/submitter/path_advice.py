@@ -42,7 +42,8 @@ class PathAdvice:
 
     def _name(self, path: RequiredPath) -> str:
         """Return the directory of a file instead of the file, if both would get the same advice."""
-        if self._plan.paths.locate(path.shown) is not PathKind.DATA:
+        is_known_data = path.evidence and path.kind == PathKind.DATA
+        if not is_known_data and self._plan.paths.locate(path.shown) is not PathKind.DATA:
             return path.shown
         if path.new_entry:
             folder = path.shown

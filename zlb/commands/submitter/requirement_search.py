@@ -44,6 +44,7 @@ from zlb.workspace.sharing_tokens import SharingTokens
 from zlb.workspace.warned import warn_on_stderr
 
 _FRAGMENT = re.compile(r"""[^\s=,:@'"()<>|;&`\\]+""")
+_PLAIN_PATH = re.compile(r"(?:/[\w.+-]+)+/\w[\w.+-]*")
 _COMPILED = b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe"
 
 
@@ -63,6 +64,10 @@ class RequirementSearch:
         # Most words are the same for all items, and most paths lie in a few directories.
         self._resolve = lru_cache(CACHED_MAX)(self._resolve_word)
         self._describe = lru_cache(CACHED_MAX)(self._add_evidence)
+        self._resolve_plain = lru_cache(CACHED_MAX)(self._resolve_like_sibling)
+        self._has_folder = lru_cache(os.path.isdir)
+        self._siblings: dict[tuple[object, ...], RequiredPath] = {}
+        """A finished requirement for each directory and use."""
         self._require_for_scripts = lru_cache(CACHED_MAX)(self._read_scripts)
         self._list_sorted = lru_cache(lambda folder: sorted(list_names(folder)))
         self._require_missing = lru_cache(CACHED_MAX)(self._require_missing_folder)
@@ -83,11 +88,15 @@ class RequirementSearch:
         of_scripts = self._require_for_scripts(tuple(scripts))
         found = list(of_scripts.paths)
         for word, whole in zip(words, filled, strict=True):
-            if self._may_lead_outside(whole) and whole.text.rstrip("/") not in scratch:
+            if not self._may_lead_outside(whole) or whole.text.rstrip("/") in scratch:
+                continue
+            if not is_in_directory and _PLAIN_PATH.fullmatch(whole.text):
+                found += self._resolve_plain(whole)
+            else:
                 found += self._resolve(whole, _make_pattern(word.text, call.values))
         if is_in_directory:
             found = [path for path in found if INSTALLED.fullmatch(path.shown)]
-        paths = tuple(self._describe(path) for path in dict.fromkeys(found) if not self._is_sent(path, call))
+        paths = tuple(self._complete(found, call))
         if not (paths or of_scripts.variables or (is_line and self._is_remote)):
             return None
         appends = of_scripts.appends or APPENDING.search(line or self._plan.line.text)
@@ -99,6 +108,54 @@ class RequirementSearch:
         if any(path.is_in_cache or path.kind in (PathKind.HIDDEN, PathKind.EMPTY) for path in paths):
             needs = needs._replace(round_mark=FIRST_ROUND)
         return needs
+
+    def _complete(self, paths: list[RequiredPath], call: CommandCall) -> Iterator[RequiredPath]:
+        for path in dict.fromkeys(paths):
+            if path.evidence:
+                yield path
+            elif not self._is_sent(path, call):
+                yield self._describe(path)
+
+    def _resolve_like_sibling(self, word: PathWord) -> list[RequiredPath]:
+        """A shortcut for `/data/{}`: the files of a directory differ only in name and contents, and so do new names."""
+        path = word.text
+        folder, _, name = path.rpartition("/")
+        if not self._has_folder(folder):
+            return self._resolve_word(word, "")
+        file = self._paths.stat_file(path)
+        if not self._is_ordinary(word, file):
+            return self._resolve_word(word, "")
+        use = folder, file is None, word[1:]
+        if sibling := self._siblings.get(use):
+            with suppress(OSError):  # the long way handles what cannot be read
+                if sibling.evidence == self._tokens.describe(self._paths.resolve(folder)):
+                    return [self._rename(sibling, path, file)]
+        found = list(map(self._describe, self._resolve_word(word, "")))
+        for required in found:
+            is_typical = (required.shown, required.new_entry) in ((path, ""), (folder, name))
+            if is_typical and required.evidence and len(self._siblings) < CACHED_MAX:
+                self._siblings[use] = required
+        return found
+
+    def _is_ordinary(self, word: PathWord, file: os.stat_result | None) -> bool:
+        """Return whether the word names an input that is no program, or nothing, and no option singles it out."""
+        path = word.text
+        if self._paths.find_peer_path(path) or not self._is_outside(path):
+            return False
+        if file:
+            return word.role is WordRole.ARGUMENT and not file.st_mode & 0o111
+        return not (os.path.lexists(path) or self._may_name_index(path))
+
+    def _rename(self, sibling: RequiredPath, path: str, file: os.stat_result | None) -> RequiredPath:
+        """The fields that are empty in the sibling stay so. Raise `OSError`."""
+        written = sibling.written and path
+        if file:
+            replica = self._digest((ListedEntry(path, file.st_size),))
+            return sibling._replace(shown=path, spelling=path, pattern=path, written=written, **replica)
+        name = path.rpartition("/")[2]
+        substitute = sibling.substitute and path
+        output = sibling.output and name
+        return sibling._replace(substitute=substitute, output=output, new_entry=name, written=written)
 
     def _read_scripts(self, scripts: tuple[str, ...]) -> ItemNeeds:
         found: list[RequiredPath] = []
@@ -385,17 +442,16 @@ class RequirementSearch:
             read_ns = max(evidence.read_ns, evidence.changed_ns + limits.FILE_CLOCK_SKEW_NS)
             details["identity"] = evidence.inode, evidence.changed_ns, read_ns
             if path.pattern:
-                details |= self._describe_replica(path, file)
+                details |= self._describe_replica(path.pattern, file is not None)
         return path._replace(**details)
 
-    def _describe_replica(self, path: RequiredPath, file: os.stat_result | None) -> dict[str, Any]:
-        entries: tuple[ListedEntry, ...]
-        if file and not path.shown_pattern:
-            entries = (ListedEntry(path.shown, file.st_size),)
-        else:
-            entries = list_entries(expand(path.pattern, self._variables, glob.escape))
-        if not entries or (len(entries) == 1 and not file):  # an empty directory has its own rule
+    def _describe_replica(self, pattern: str, is_file: bool) -> dict[str, Any]:
+        entries = list_entries(expand(pattern, self._variables, glob.escape))
+        if not entries or (len(entries) == 1 and not is_file):  # an empty directory has its own rule
             return {}
+        return self._digest(entries)
+
+    def _digest(self, entries: tuple[ListedEntry, ...]) -> dict[str, Any]:
         read_bytes = self._allot([entry.size for entry in entries])
         return {"read_bytes": read_bytes, "digest": digest_entries(entries, read_bytes)}
 
