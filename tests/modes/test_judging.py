@@ -113,6 +113,25 @@ def test_what_was_right_in_a_release_must_not_change(lab, monkeypatch, then, now
     assert [one.aspect for one in verdict.differences] == aspects
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("starts_then", "is_tried"), [(("1",), False), (("1", "1"), True)])
+def test_a_remedy_for_reruns_is_tried_only_if_the_release_had_them_too(
+    lab, monkeypatch, starts_then, is_tried
+):
+    def play(lab, scenario, release=""):
+        return trial.judge(
+            lab, scenario, [Outcome(0, "9\n0\n", INPUT, starts_then if release else ("1", "1"))]
+        )
+
+    tried = []
+    monkeypatch.setattr(trial, "play_and_judge", play)
+    monkeypatch.setattr(trial, "apply_remedy", lambda scenario, _: tried.append(scenario))
+    assert (
+        trial.try_against_release(lab, Scenario("far-peer", Commands(visits=True)), "old").word == "different"
+    )
+    assert bool(tried) == is_tried
+
+
 def try_detached(lab, monkeypatch, scenario, attached, detached):
     def play(lab, scenario):
         return trial.judge(lab, scenario, detached if scenario.mode.is_detached else attached)

@@ -45,6 +45,10 @@ class Verdict:
             return "remedied"
         return "excused" if self.rules else "equal"
 
+    @property
+    def differs_only_in_starts(self) -> bool:
+        return {one.aspect for one in self.differences} == {"starts"}
+
     def list_notes(self) -> list[str]:
         if self.differences:
             return []
@@ -80,6 +84,8 @@ def try_against_release(lab: Lab, scenario: Scenario, release: str) -> Verdict:
     earlier = play_and_judge(lab, scenario, release)
     if any(one.aspect in RESULT_ASPECTS for one in earlier.differences):
         return replace(_try_remedy(lab, scenario, verdict), remark=f"wrong in {name}")
+    if verdict.differs_only_in_starts and earlier.differs_only_in_starts:
+        return _try_remedy(lab, scenario, verdict)
     if verdict.differences:
         return verdict
     differences = _hold_to(lab, scenario, verdict, earlier, name)
