@@ -15,7 +15,7 @@ from tests.support.processes import ENOUGH_S, Peer
 from tests.support.waiting import wait_until
 from zlb.core.errors import ZlbError
 from zlb.core.events import FeedUpdated
-from zlb.drivers.feed_versions import FeedVersions, feed_versions
+from zlb.drivers.feed_versions import FeedVersions, feed_versions, hash_name
 from zlb.feeds import follower_hub
 from zlb.feeds.publishing import FeedPublisher
 from zlb.feeds.values import pack_value, read_value
@@ -41,6 +41,7 @@ def run(environment, tmp_path):
             check=False,
         )
         assert ended.returncode == 0, ended.stderr
+        assert "another publisher" not in ended.stderr
         return ended.stdout.split()
 
     return run
@@ -139,13 +140,14 @@ print(len(zlb.drivers.feed_versions.feed_versions.pack_trailer()))
     assert said == [*map(str, range(14)), "0"]
 
 
-def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch):
+def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch, caplog):
     with FeedPublisher(feed.options) as publisher:
         publisher.publish("first")
         incarnation = publisher.node.tree.incarnation
-        monkeypatch.setattr(feed_versions, "expected", {incarnation + 1: 2})
-        assert feed.latest(ENOUGH_S) == b"first"
-        feed_versions.expected[incarnation] = 2
+        monkeypatch.setattr(feed_versions, "expected", {hash_name("t"): (incarnation + 1, 2)})
+        assert feed.latest(ENOUGH_S) == feed.latest() == b"first"
+        assert caplog.text.count("from another publisher") == 1
+        feed_versions.expected[hash_name("t")] = incarnation, 2
         with pytest.raises(TimeoutError, match="has not arrived"):
             feed.latest(0)
         publisher.publish("second")
@@ -155,10 +157,10 @@ def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch
 def test_a_worker_keeps_the_highest_version_and_passes_it_on():
     program, worker, nested = FeedVersions(), FeedVersions(), FeedVersions()
     for version in (5, 4):
-        program.published[7] = version
+        program.published[7] = 1, version
         assert worker.take_trailer(b"pickle." + program.pack_trailer()) == b"pickle."
     nested.take_trailer(worker.pack_trailer())
-    assert nested.expected == {7: 5}
+    assert nested.expected == {7: (1, 5)}
 
 
 def test_workers_never_use_the_value_of_an_earlier_block(run):

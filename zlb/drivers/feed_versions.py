@@ -4,29 +4,36 @@ A value and a call reach a worker by different routes, and the call is often fir
 for all followers would let a slow one stall the program. So a batch names the versions of its program's feeds, and
 `Feed.latest` waits if the worker's is older.
 
-They travel as a trailer behind the pickle of the arguments, where `pickle` and earlier releases ignore them. An
-incarnation stands for its publisher, so a peer learns neither the name nor the value of a private feed.
+They travel as a trailer behind the pickle of the arguments, where `pickle` and earlier releases ignore them. It has
+only a checksum of each name, and no value, because a feed may be private.
 """
 
 from __future__ import annotations
 
 import struct
+from zlib import crc32
 
-ENTRY = struct.Struct("<QQ")
-"""An incarnation and its version."""
+Stamp = tuple[int, int]
+"""The incarnation of a publisher, and a version of its feed."""
+ENTRY = struct.Struct("<IQQ")
+"""The `hash_name` of a feed, and its stamp."""
 LENGTH = struct.Struct("<I")
 """The bytes of all entries, which it follows."""
 TRAILER_MARK = b"zlb-feeds"
 """The end of a trailer. A pickle ends with a full stop."""
 
 
+def hash_name(feed: str) -> int:
+    return crc32(feed.encode(errors="replace"))
+
+
 class FeedVersions:
-    """The versions that this process knows to exist, by the incarnation of their publisher."""
+    """The versions that this process knows to exist, by `hash_name`."""
 
     def __init__(self) -> None:
-        self.published: dict[int, int] = {}
+        self.published: dict[int, Stamp] = {}
         """Of the feeds that it publishes."""
-        self.expected: dict[int, int] = {}
+        self.expected: dict[int, Stamp] = {}
         """In a worker: of those that its program publishes."""
 
     def pack_trailer(self) -> bytes:
@@ -34,7 +41,7 @@ class FeedVersions:
         if not self.published and not self.expected:
             return b""
         known = self.expected | self.published
-        entries = b"".join(ENTRY.pack(*entry) for entry in known.items())
+        entries = b"".join(ENTRY.pack(name, *stamp) for name, stamp in known.items())
         return entries + LENGTH.pack(len(entries)) + TRAILER_MARK
 
     def take_trailer(self, tail: bytes) -> bytes:
@@ -44,8 +51,8 @@ class FeedVersions:
         start = end - length
         # The threads of an engine's worker may still run a batch that was submitted later.
         self.expected = {
-            incarnation: max(version, self.expected.get(incarnation, 0))
-            for incarnation, version in ENTRY.iter_unpack(tail[start:end])
+            name: max((incarnation, version), self.expected.get(name, (0, 0)))
+            for name, incarnation, version in ENTRY.iter_unpack(tail[start:end])
         }
         return tail[:start]
 

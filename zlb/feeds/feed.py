@@ -21,7 +21,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import FeedUpdated
 from zlb.core.ids import Endpoint
 from zlb.core.limits import FEED_CHILDREN_MAX, SECOND
-from zlb.drivers.feed_versions import feed_versions
+from zlb.drivers.feed_versions import feed_versions, hash_name
 from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.feeds.following import FeedFollower, log_warning
@@ -50,20 +50,12 @@ class _SharedFeed:
     def hold(self, publisher: FeedPublisher, data: bytes, packed: bool, published_ns: int) -> None:
         """Keep a value that `publisher` was just given, and make later calls expect it."""
         source = publisher.node.tree
-        incarnation = source.incarnation
         version = 1  # counted here, because the source takes the value later, in its own thread
         if self.published is not None:
             version += self.published.update.version
-            if self.published.update.incarnation != incarnation:
-                self.forget_published()
-        update = FeedUpdated(source.feed, incarnation, version, published_ns, data, packed)
-        feed_versions.published[incarnation] = version
+        update = FeedUpdated(source.feed, source.incarnation, version, published_ns, data, packed)
+        feed_versions.published[hash_name(source.feed)] = update.incarnation, version
         self.published = HeldValue(update)
-
-    def forget_published(self) -> None:
-        if self.published is not None:
-            feed_versions.published.pop(self.published.update.incarnation, None)
-        self.published = None
 
 
 _shared: dict[tuple[str, tuple[Endpoint, ...], str], _SharedFeed] = {}
@@ -149,8 +141,8 @@ class Feed:
             with shared.lock:
                 if publisher is not shared.publisher:  # another handle has closed it
                     return
-                shared.publisher = None
-                shared.forget_published()
+                shared.publisher = shared.published = None
+                feed_versions.published.pop(hash_name(self.options.feed), None)
                 publisher.close()
                 if publisher.options.listen is not None:
                     LINK_DESCRIPTORS.release(PUBLISHER_DESCRIPTORS)
@@ -189,10 +181,7 @@ class Feed:
         if published := shared.published:
             return published
         followed = shared.followed or self._follow(shared)
-        current = followed.current
-        if current is not None and not current.is_outdated():
-            return current
-        return followed.wait(timeout, needs_publisher=self._call_depth() > 0)
+        return followed.find_current() or followed.wait(timeout, needs_publisher=self._call_depth() > 0)
 
     def _follow(self, shared: _SharedFeed) -> LiveValue:
         with shared.lock:

@@ -17,7 +17,8 @@ from typing import Any
 from zlb.core.events import Event, FeedMissing, FeedState, FeedUpdated
 from zlb.core.grid_errors import Unreachable
 from zlb.core.limits import SECOND
-from zlb.drivers.feed_versions import feed_versions
+from zlb.drivers.feed_versions import feed_versions, hash_name
+from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.signals import wait_interruptibly
 from zlb.feeds.follower_hub import Listener
 from zlb.feeds.following import prepare_part
@@ -36,10 +37,6 @@ class HeldValue:
     def __init__(self, update: FeedUpdated) -> None:
         self.update = update
         self._marshalled = b""
-
-    def is_outdated(self) -> bool:
-        """Return whether a call in this process was submitted after a later update of the same publisher."""
-        return self.update.version < feed_versions.expected.get(self.update.incarnation, 0)
 
     def read(self) -> Any:
         if not self.update.packed:
@@ -62,17 +59,36 @@ class LiveValue:
         """Why nothing serves us; empty while the first search goes on."""
         self._has_warned = False
         """Whether the program has been told of the present loss of the publisher."""
+        self._name = hash_name(options.feed)
+        self._namesake = 0
+        """The incarnation of the last publisher that a call was warned of."""
         self._failure: BaseException | None = None
         self._changed = threading.Condition()
         hub, self._part = prepare_part(options, Listener(self._on_event, self._on_failure))
         hub.follow(self._part)
+
+    def find_current(self) -> HeldValue | None:
+        """Return `current`, unless a call in this process was submitted after a later update."""
+        current = self.current
+        expected = feed_versions.expected.get(self._name)
+        if current is None or expected is None:
+            return current
+        incarnation, version = expected
+        update = current.update
+        if update.incarnation == incarnation and update.version < version:
+            return None
+        if update.incarnation not in (incarnation, self._namesake):
+            self._namesake = update.incarnation
+            text = "a call on %s reads feed %s from another publisher than its program's: is the name used twice?"
+            log.warning(text, read_host_name(), self.feed)
+        return current
 
     def wait(self, timeout_s: float | None, needs_publisher: bool) -> HeldValue:
         """Return the newest update, as described at `Feed.latest`."""
         began = time.monotonic()
         limit_s = math.inf if timeout_s is None else timeout_s
         with self._changed:
-            while self.current is None or self.current.is_outdated():
+            while (current := self.find_current()) is None:
                 if self._failure is not None:
                     raise self._failure
                 takes_last = self.current is None and not needs_publisher
@@ -85,7 +101,7 @@ class LiveValue:
                 if timeout_s is None and self._absence and waited_s >= self._find_patience_s():
                     raise Unreachable(self._absence)
                 wait_interruptibly(self._changed.wait, min(RECHECK_S, limit_s - waited_s))
-            return self.current
+            return current
 
     def is_alive(self) -> bool:
         """Wait only for the end of the first search."""
