@@ -271,8 +271,9 @@ class TrackedSearch(OpenSearch):
             return UNCLAIMED
         family, _, task = line.kernel.partition(":")
         if family == TASK_FAMILY:  # only peers know which tasks they have
-            question = f"is the task {task} installed on any peer? A quorum needs enough peers that agree"
-            return f"no result for several seconds: {question}"
+            question = f"is the task {task} installed on any peer?"
+            causes = f"It may also be slow, crash or lack a quorum: see the log of {line.coordinator}"
+            return f"no result for several seconds: {question} {causes}"
         if still_ns >= STUCK_NS:
             return (
                 f"no result for over a minute: can other peers reach {line.coordinator}? Run zlb doctor there"
