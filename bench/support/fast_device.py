@@ -33,8 +33,9 @@ def replace_tested_word() -> None:
 
 
 class TimedLaunch:
-    def __init__(self, real: Any, ends_at: float, offsets: list[int]) -> None:
+    def __init__(self, real: Any, duration_s: float, ends_at: float, offsets: list[int]) -> None:
         self._real = real
+        self.duration_s = duration_s
         self._ends_at = ends_at
         self._offsets = offsets
 
@@ -57,13 +58,14 @@ def empty_the_loops() -> None:
     def launch(self: pipeline.Pipeline, order: Any, items: int) -> Any:
         nonlocal busy_until
         integers = order.integers
-        busy_until = max(busy_until, time.perf_counter()) + len(integers) / RATE
+        duration_s = len(integers) / RATE
+        busy_until = max(busy_until, time.perf_counter()) + duration_s
         matches = set(order.planted)
         if len(order.planted) == 1:  # otherwise it is a proof
             patterns: tuple[Pattern, ...] = tuple(order.tests)
             matches.update(*SAMPLES.find(patterns, integers.start, integers.stop))
         offsets = sorted(n - integers.start for n in matches)
-        return TimedLaunch(launch_truly(self, order, items), busy_until, offsets)
+        return TimedLaunch(launch_truly(self, order, items), duration_s, busy_until, offsets)
 
     pipeline.Pipeline._launch = launch  # type: ignore[method-assign]
 
