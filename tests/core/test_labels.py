@@ -30,3 +30,7 @@ def test_a_machine_has_no_alternatives():
 def test_only_alternatives_keep_calls_from_being_prefetched():
     assert may_prefetch(DEFAULT_OPTIONS.change(labels=["a", "b"]))
     assert not may_prefetch(DEFAULT_OPTIONS.change(labels="a|b"))
+
+
+def test_a_label_may_be_the_name_of_a_published_model():
+    assert read_wanted_labels("Org/Model-3.1|b") == ("b|org/model-3.1",)

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from zlb.core.limits import LABELS_MAX
 
 LENGTH_MAX = 64
-LABEL = re.compile(rf"[\w.:=+-]{{1,{LENGTH_MAX}}}", re.ASCII)
+LABEL = re.compile(rf"[\w.:/=+-]{{1,{LENGTH_MAX}}}", re.ASCII)
 SEPARATOR = "|"
 
 
@@ -21,7 +21,7 @@ def read_labels(labels: Iterable[str] | str) -> tuple[str, ...]:
     given = _list_given(labels)
     for label in given:
         if not (isinstance(label, str) and LABEL.fullmatch(label)):
-            rule = f"1 to {LENGTH_MAX} letters, digits or any of ._:=+-"
+            rule = f"1 to {LENGTH_MAX} letters, digits or any of ._:/=+-"
             raise ValueError(f"a label must have {rule}, not {label!r}")
     return tuple(sorted({label.lower() for label in given}))
 
