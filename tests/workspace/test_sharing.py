@@ -132,3 +132,9 @@ def test_a_later_change_needs_the_same_disk_or_causes_a_warning(disk, counts, da
     monkeypatch.setattr(sharing, "identify_local_disk", lambda device: disk)
     assert sharing.counts_as_shared(data, Evidence(os.stat(data).st_ino, 1, disk=b"mine")) == counts
     assert bool(sharing.notices.take()) == (not disk)
+
+
+def test_nothing_changes_inside_a_directory_that_an_earlier_item_names(tokens, data):
+    os.mkdir(inner := f"{data}/inner")
+    assert tokens.describe(data, is_named=True).stamp
+    assert not tokens.describe(inner).stamp

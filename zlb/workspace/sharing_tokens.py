@@ -47,6 +47,8 @@ class SharingTokens:
         self._cleaner: subprocess.Popen[bytes] | None = None
         self._clear: set[str] = set()
         """The directories that must hold no token."""
+        self._named: set[str] = set()
+        """Those that a running item may be reading as a whole. `tar` fails if anything in them changes."""
         self._lock = threading.RLock()
         self._is_closed = False
         self._describe_cached = lru_cache(SHARING_TOKENS_MAX)(self._describe)
@@ -55,6 +57,7 @@ class SharingTokens:
         """Return the evidence for a real path. With `is_named`, a command may list it. Raise `OSError`."""
         with self._lock:
             if is_named:
+                self._named.add(directory)
                 self._keep_clear(directory)
             return self._describe_cached(directory)
 
@@ -73,7 +76,7 @@ class SharingTokens:
             token = self._leave(directory)
         is_read_only = not os.access(directory, os.W_OK)
         stamp = 0
-        if os.path.dirname(token) != directory and not (is_read_only or self._is_closed):
+        if os.path.dirname(token) != directory and not is_read_only and self._may_stamp(directory):
             stamp = self._stamps.leave(directory)
         status = os.stat(directory)
         evidence = Evidence(status.st_ino, status.st_ctime_ns, time.time_ns())
@@ -92,6 +95,9 @@ class SharingTokens:
         if status.st_ino in ROOT_INODES:
             return evidence._replace(witness=_choose_witness(directory))
         return evidence
+
+    def _may_stamp(self, directory: str) -> bool:
+        return not self._is_closed and self._named.isdisjoint(map(str, PurePath(directory).parents))
 
     def _choose_holder(self, directory: str) -> str:
         """Return the directory or parent that gets the token; nothing if none can."""

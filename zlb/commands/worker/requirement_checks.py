@@ -107,6 +107,7 @@ class PathAttempt:
                 running.call.may_lose_output = True
         if running.project:  # see `report_missed`
             for check in self._select(PathStanding.SHARED):
+                running.call.shared_paths.append(os.path.abspath(check.path))
                 if check.required.level == EQUAL and os.path.isfile(check.path):
                     self._inputs[check.path] = _read_change_time(check.path)
 

@@ -248,6 +248,8 @@ class ProjectCopy:
             if is_within(path, self._private):  # the worker's own, such as its view of an environment
                 continue
             if is_within(path, parent) and not self.paths.contains(path):
+                if any(is_within(path, shared) for shared in running.call.shared_paths):
+                    continue
                 if is_peer_path(path, self.rules.peer_paths):
                     continue
                 name = os.path.relpath(path, self.files.path)

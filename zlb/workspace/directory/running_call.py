@@ -109,6 +109,8 @@ class RunningCall:
         """For a command in a project: the values of its placeholders."""
         self.may_lose_output = False
         """Whether a script of the command names an outside path that this machine lacks. It then deletes nothing."""
+        self.shared_paths: list[str] = []
+        """The command's outside paths that are the user's own, so that what it writes there has arrived."""
 
     def find_opened(self, path: str) -> Opened:
         return self.opened.get(path, _NOT_OPENED)
