@@ -107,7 +107,8 @@ def load_requirements(old_check: str, fields: Mapping[str, Any]) -> ItemNeeds:
     width = len(RequiredPath._fields)
     paths = tuple(RequiredPath(*row[:width]) for row in fields["paths"])
     known = {name: fields[name] for name in ItemNeeds._fields if name in fields}
-    return ItemNeeds(**known)._replace(paths=paths)
+    known["paths"] = paths
+    return ItemNeeds(**known)
 
 
 def expand(spelling: str, variables: Mapping[str, str], quote: Callable[[str], str] = str) -> str:

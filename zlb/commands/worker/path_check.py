@@ -24,6 +24,15 @@ from zlb.workspace.sharing import Evidence, Sharing, counts_as_shared, judge_sha
 POLL_S = 0.05
 _digest = lru_cache(64)(digest_entries)
 """The entries include the change times."""
+Verdicts = dict[tuple[str, tuple[object, ...]], bool]
+"""Whether each directory of one attempt is shared, by its path and evidence. An input and its output often have one."""
+
+
+def _is_shared_directory(directory: str, fields: tuple[object, ...]) -> bool:
+    evidence = Evidence.from_fields(fields)
+    if evidence.is_read_only:  # no item can have changed it
+        return judge_sharing(directory, evidence) is Sharing.SHARED
+    return counts_as_shared(directory, evidence)
 
 
 class PathStanding(Enum):
@@ -71,13 +80,13 @@ class PathCheck:
 
     # -- before the command
 
-    def compare(self) -> None:
+    def compare(self, verdicts: Verdicts) -> None:
         """Set `standing`."""
         required = self.required
         try:
             if self._is_in_overlay():
                 self.standing = PathStanding.ACCEPTED
-            elif required.level != PRESENT and self._is_shared():
+            elif required.level != PRESENT and self._is_shared(verdicts):
                 self.standing = PathStanding.SHARED
             elif required.kind == PathKind.DECLARED:
                 self.standing = PathStanding.ACCEPTED
@@ -95,13 +104,11 @@ class PathCheck:
         project = running.project
         return bool(self.required.script and project and project.contains(self.path))
 
-    def _is_shared(self) -> bool:
-        required = self.required
-        evidence = Evidence.from_fields(required.evidence or required.identity)
-        directory = self._find_directory()
-        if evidence.is_read_only:  # no item can have changed it
-            return judge_sharing(directory, evidence) is Sharing.SHARED
-        return counts_as_shared(directory, evidence)
+    def _is_shared(self, verdicts: Verdicts) -> bool:
+        question = self._find_directory(), self.required.evidence or self.required.identity
+        if question not in verdicts:
+            verdicts[question] = _is_shared_directory(*question)
+        return verdicts[question]
 
     def _find_directory(self) -> str:
         """Return the one that the evidence describes."""

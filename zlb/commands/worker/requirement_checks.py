@@ -16,7 +16,7 @@ from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.path_evidence import ListedEntry
 from zlb.commands.requirements import BEFORE_REMEDY, EQUAL, SHARED, ItemNeeds
 from zlb.commands.worker.missed_paths import list_missed
-from zlb.commands.worker.path_check import PathCheck, PathStanding
+from zlb.commands.worker.path_check import PathCheck, PathStanding, Verdicts
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 from zlb.workspace.outside_paths import PathKind
@@ -50,9 +50,10 @@ class PathAttempt:
         return any(_read_change_time(path) != before for path, before in self._inputs.items())
 
     def compare(self, is_live: bool) -> None:
+        verdicts: Verdicts = {}
         for check in self._checks:
-            check.compare()
-        if self._is_settled():
+            check.compare(verdicts)
+        if self.is_settled():
             return
         if self._needs.round_mark == LAST_ROUND:
             for check in self._select(PathStanding.UNMET, PathStanding.REPLICA, PathStanding.EMPTY):
@@ -64,7 +65,7 @@ class PathAttempt:
         self._require_named()
         self._protect_own_files()
 
-    def _is_settled(self) -> bool:
+    def is_settled(self) -> bool:
         """Return whether no path needs a further look, as for most items."""
         return self._select(PathStanding.SHARED, PathStanding.ACCEPTED) == self._checks
 
@@ -97,8 +98,6 @@ class PathAttempt:
     def begin(self, held: ExitStack) -> None:
         for check in self._checks:
             check.link(held)
-        if self._is_settled() and not running.project:
-            return
         self._require_named()
         for check in self._checks:
             check.begin(held)
@@ -126,7 +125,7 @@ class PathAttempt:
         return [entries for check in checks if (entries := check.list_watched())]
 
     def conclude(self) -> None:
-        if self._is_settled():
+        if self.is_settled():
             return
         advice = self._needs.advice
         changed = [check for check in self._select(PathStanding.REPLICA) if check.has_changed()]
@@ -153,6 +152,9 @@ def provide_paths(
     attempt = PathAttempt(needs, variables, values)
     if not is_at_home():
         attempt.compare(is_live)
+    if attempt.is_settled() and not running.project:  # there is nothing to link or to watch
+        yield attempt
+        return
     with ExitStack() as recovery:
         with ExitStack() as held:
             attempt.begin(held)
@@ -172,7 +174,7 @@ def add_path_advice(error: str, needs: ItemNeeds, variables: Mapping[str, str]) 
         return error
     for path in needs.paths:
         check = PathCheck(path, variables)
-        check.compare()
+        check.compare({})
         if check.standing is PathStanding.UNMET:
             return error + needs.advice.partition(adding)[2]
     return error
