@@ -196,3 +196,18 @@ def test_writing_to_a_peer_path_beside_the_project_loses_no_output(run):
     Path("a").touch()
     ended = run("--project", "--peer-path=../scratch", "mkdir -p ../scratch; cat {} > ../scratch/b && rm {}")
     assert "not returned" not in ended.err and not Path("a").exists()
+
+
+@pytest.mark.parametrize("is_script", [False, True])
+def test_a_write_that_never_happens_does_not_fail_an_item(is_script, run, write_both):
+    write_both("ref/db", theirs="mine\n")
+    line = "[ -f ~/ref/db ] || cp job.sh ~/ref/db; cat ~/ref/db #"
+    Path("job.sh").write_text(line)
+    assert run("--project", *ONLY_PEERS, "bash job.sh" if is_script else line).out == "mine\n"
+
+
+def test_an_equal_replica_is_put_back_if_the_write_does_happen(lab, write_both, lab_home):
+    write_both("taken/db", theirs="mine\n")
+    ended = zlb_run(*lab.option, "--project", *ONLY_PEERS, "rm ~/taken/db; echo", ":::", "item")
+    assert ended.code == 6
+    assert (lab_home / "taken/db").read_text() == "mine\n"

@@ -105,7 +105,7 @@ class RequirementSearch:
             certain = list_certain_programs(line, self._plan.function_names)
             optional = sorted(list_optional_programs(line))
             needs = needs._replace(programs=tuple(certain), optional_programs=tuple(optional))
-        if any(path.is_in_cache or path.kind in (PathKind.HIDDEN, PathKind.EMPTY) for path in paths):
+        if any(map(_has_easier_terms, paths)):
             needs = needs._replace(round_mark=FIRST_ROUND)
         return needs
 
@@ -498,3 +498,9 @@ def _is_built_for_machine(path: str) -> bool:
         return os.path.basename(path) == "bin"
     with open(path, "rb") as file:
         return file.read(4) in _COMPILED
+
+
+def _has_easier_terms(path: RequiredPath) -> bool:
+    """Return whether a machine that declines the item for this path may accept it in the last round."""
+    may_write_replica = bool(path.written and path.digest)
+    return may_write_replica or path.is_in_cache or path.kind in (PathKind.HIDDEN, PathKind.EMPTY)

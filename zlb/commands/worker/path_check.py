@@ -61,6 +61,8 @@ class PathCheck:
         self.required = required
         self.standing = PathStanding.SHARED
         self.problem = ""
+        self.is_equal = False
+        """Whether it is a `REPLICA` of something that the user has."""
         self._variables = variables
         self._values = values
         self._typed = expand(required.spelling, variables)
@@ -165,6 +167,7 @@ class PathCheck:
             self.reject("differs from yours")
             return
         self.standing = PathStanding.REPLICA
+        self.is_equal = True
         if os.path.isfile(self.path):
             self._folder_ns = os.stat(os.path.dirname(os.path.abspath(self.path))).st_ctime_ns
 
@@ -184,12 +187,12 @@ class PathCheck:
         self._watched = pattern
         self._before = list_entries(pattern)
 
-    def would_overwrite(self) -> bool:
-        """Return whether the command is known to write to, or delete, a file that exists here."""
+    def list_overwritten(self) -> list[str]:
+        """Return the files that exist here, and that the command's text writes to or deletes."""
         if not self.required.written or self._is_in_overlay():
-            return False
+            return []
         entries = list_entries(self._locate_pattern(self.required.written))
-        return any(os.path.isfile(entry.path) for entry in entries)
+        return [entry.path for entry in entries if os.path.isfile(entry.path)]
 
     def link(self, held: ExitStack) -> None:
         """Let the command reach the path, for as long as `held` is open."""

@@ -29,6 +29,8 @@ class PathAttempt:
 
     def __init__(self, needs: ItemNeeds, variables: Mapping[str, str], values: Sequence[str]) -> None:
         self._needs = needs
+        self.tolerated: list[str] = []
+        """The replicas that the command may overwrite. They are put back like files that the item's value names."""
         self._checks = [PathCheck(path, variables, values) for path in needs.paths]
         self._inputs: dict[str, int | None] = {}
         """The change time of each shared file that the command names."""
@@ -91,7 +93,10 @@ class PathAttempt:
                 PathStanding.ACCEPTED
             )  # as for a directory that a script creates, and then fills
         for check in at_risk:
-            if check.would_overwrite():
+            # The write may never happen, as in `[ -f db ] || cp a db`, and the user has the same contents.
+            if check.is_equal and self._needs.round_mark == LAST_ROUND:
+                self.tolerated += check.list_overwritten()
+            elif check.list_overwritten():
                 check.reject("is not shared, and the command would overwrite or delete that machine's own")
                 raise decline(check.problem + self._needs.advice)
 
@@ -161,7 +166,7 @@ def provide_paths(
             for at_risk in attempt.list_at_risk():
                 from zlb.commands.worker.former_files import recover_on_error
 
-                recovery.enter_context(recover_on_error(at_risk, values))
+                recovery.enter_context(recover_on_error(at_risk, [*values, *attempt.tolerated]))
             yield attempt
             attempt.require_unused()
         attempt.conclude()
