@@ -66,3 +66,26 @@ def test_a_large_file_that_is_overwritten_in_place_is_named(file, monkeypatch, c
     with discarded(file):
         file.write_text("new")
     assert "too large to keep" in capsys.readouterr().err and not read_kept(file)
+
+
+@pytest.mark.parametrize("value", ["alpha", "beta"])
+def test_a_harmless_change_does_not_end_the_protection(value, file):
+    for text in ("former, and more", "new"):
+        with discarded(file, value):
+            file.write_text(text)
+    assert {file.read_text(), *read_kept(file)} == {"former, and more", "new"}
+
+
+@pytest.mark.parametrize("value", ["alpha/a.csv", "test", "alp", ""])
+def test_a_word_in_common_does_not_make_a_file_the_items_own(value, file):
+    with discarded(file, value):
+        file.write_text("new")
+    assert file.read_text() == "new"
+
+
+@pytest.mark.parametrize("limit", ["FORMER_FILES_BYTES_MAX", "COMPARED_ENTRIES_MAX"])
+def test_only_a_small_and_complete_listing_can_be_recovered(limit, file, monkeypatch):
+    entries = list_entries(str(file))
+    assert former_files.can_recover(entries)
+    monkeypatch.setattr(former_files, limit, 1)
+    assert not former_files.can_recover(entries)

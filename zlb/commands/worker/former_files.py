@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import shutil
 import stat
 import sys
@@ -24,17 +25,17 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from zlb.commands.path_evidence import ListedEntry
-from zlb.commands.worker.movable_paths import is_items_own
 from zlb.core.humanize import escape_controls
-from zlb.core.limits import FORMER_FILES_BYTES_MAX, FORMER_FILES_OPEN_MAX
+from zlb.core.limits import COMPARED_ENTRIES_MAX, FORMER_FILES_BYTES_MAX, FORMER_FILES_OPEN_MAX
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.locks import is_open_for_writing
 from zlb.workspace.moved_in import NAME_CHARACTERS_MAX, SPARE_MARK
 from zlb.workspace.notices import CHANGED_ON_PEER
 
 _SIGNATURE = attrgetter("st_size", "st_mtime_ns", "st_mode")
-_reported: set[str] = set()
-"""The paths that stay changed. A worker handles each once, or a file that all items overwrite would fill the disk."""
+_spared: set[str] = set()
+"""The changed paths with a spare. A worker keeps each once, or a file that all items overwrite would fill the disk."""
+_said: set[str] = set()
 
 
 class _FormerFile(NamedTuple):
@@ -83,7 +84,7 @@ class FormerFiles:
         self._files, unread = _recall_smallest(entries)
         if not unread:
             return
-        own, unread_own = _read_smallest(entry for entry in unread if is_items_own(entry.path, values))
+        own, unread_own = _read_smallest(entry for entry in unread if _is_items_own(entry.path, values))
         self._files = self._files | own
         if sys.platform != "win32":  # there, nobody could replace an open file
             for entry in (unread_own + unread)[:FORMER_FILES_OPEN_MAX]:
@@ -100,15 +101,18 @@ class FormerFiles:
         for entry in filter(_has_changed, self._entries):
             former = self._files.get(entry.path)
             path = os.path.realpath(entry.path)
-            if path in _reported or (former and former.is_back(path)):
+            if former and former.is_back(path):
                 continue
-            _reported.add(path)
+            if path in _spared and not _is_items_own(entry.path, self._values):
+                continue
             try:
                 outcome = self._recover_file(entry.path, former)
             except OSError as error:
                 outcome = f"it cannot be put back ({error.strerror})"
             text = f"{path} on {read_host_name()} {CHANGED_ON_PEER}: {outcome}"
-            sys.stderr.write(f"zlb: {escape_controls(text)}\n")
+            if text not in _said:
+                _said.add(text)
+                sys.stderr.write(f"zlb: {escape_controls(text)}\n")
 
     def _recover_file(self, path: str, former: _FormerFile | None) -> str:
         """Return what has become of it. Raise `OSError`."""
@@ -118,9 +122,10 @@ class FormerFiles:
         if former.is_intact():
             return "it stays so, and has lost no contents"
         spare = _write_spare(former, contents)
-        if is_items_own(path, self._values) and not _is_being_written(former.real_path):
+        if _is_items_own(path, self._values) and not _is_being_written(former.real_path):
             with suppress(OSError):  # it is another account's
                 return _put_back(former, spare)
+        _spared.add(former.real_path)
         return f"its former contents are in {spare}"
 
 
@@ -134,6 +139,25 @@ def recover_on_error(entries: tuple[ListedEntry, ...], values: Sequence[str]) ->
         except BaseException:
             former.recover()
             raise
+
+
+def can_recover(entries: tuple[ListedEntry, ...]) -> bool:
+    """Return whether the listing is complete, and its files could be put back whatever a command does."""
+    total = sum(entry.size for entry in entries)
+    return len(entries) < COMPARED_ENTRIES_MAX and total <= FORMER_FILES_BYTES_MAX
+
+
+def _is_items_own(path: str, values: Sequence[str]) -> bool:
+    """Return whether a file is named after the item, as `/out/a_1.txt` and `/out/a/log` are after `in/a.csv`."""
+    folder, name = os.path.split(path)
+    for value in filter(None, values):
+        if path in value or path.startswith(os.path.join(value, "")):  # it may be a whole command line
+            return True
+        stem = os.path.basename(value).partition(".")[0]
+        as_word = rf"(?<![^\W_]){re.escape(stem)}(?![^\W_])"
+        if stem and (stem == os.path.basename(folder) or re.search(as_word, name)):
+            return True
+    return False
 
 
 def _read_smallest(entries: Iterable[ListedEntry]) -> tuple[dict[str, _FormerFile], list[ListedEntry]]:
@@ -205,5 +229,4 @@ def _put_back(former: _FormerFile, spare: str) -> str:
         os.replace(path, changed)
         outcome += f", and the changed file is {changed}"
     os.rename(spare, path)
-    _reported.discard(path)
     return outcome

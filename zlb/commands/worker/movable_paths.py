@@ -48,12 +48,6 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
             watch.add_matches(pattern, Naming.OWN if naming is Naming.OWN else Naming.POSSIBLE)
 
 
-def is_items_own(path: str, values: Sequence[str]) -> bool:
-    """Return whether a file is named after the item, as `/out/a.txt` is after `a` and after `in/a.csv`."""
-    stem = os.path.basename(path).partition(".")[0] or path
-    return Naming.OWN in (_find_naming(path, values), _find_naming(stem, values))
-
-
 def _find_naming(path: str, values: Sequence[str]) -> Naming:
     """A value may be a part of the path, or a whole command line."""
     words = _join_words(path)

@@ -93,12 +93,19 @@ class PathAttempt:
                 PathStanding.ACCEPTED
             )  # as for a directory that a script creates, and then fills
         for check in at_risk:
-            # The write may never happen, as in `[ -f db ] || cp a db`, and the user has the same contents.
-            if check.is_equal and self._needs.round_mark == LAST_ROUND:
+            if self._may_tolerate_write(check):
                 self.tolerated += check.list_overwritten()
             elif check.list_overwritten():
                 check.reject("is not shared, and the command would overwrite or delete that machine's own")
                 raise decline(check.problem + self._needs.advice)
+
+    def _may_tolerate_write(self, check: PathCheck) -> bool:
+        """It may never happen, as in `[ -f db ] || cp a db`, and the item would otherwise fail."""
+        if not check.is_equal or self._needs.round_mark != LAST_ROUND:
+            return False
+        from zlb.commands.worker.former_files import can_recover
+
+        return can_recover(check.list_watched())
 
     def begin(self, held: ExitStack) -> None:
         for check in self._checks:
