@@ -153,10 +153,11 @@ def test_a_file_that_items_compete_for_is_taken_once(inbox, project):
 
 @pytest.mark.slow
 def test_a_later_run_does_not_find_what_an_uncollected_job_has_taken(inbox, project):
+    (inbox / "d/empty").touch()
     call(*RUN, "--detach", "mv {} .", ":::", inbox / "x", inbox / "d")
     wait_until(lambda: b"complete" in subprocess.check_output([*ZLB, "jobs"]))
     assert [path.name for path in inbox.glob("[!.]*")] == ["y"]
-    assert sorted(read(inbox).values()) == sorted(INBOX.values())
+    assert sorted(read(inbox).values()) == sorted(["", *INBOX.values()])
     call(*ZLB, "wait")
     assert os.listdir(inbox) == ["y"]
     assert read(project).items() >= {"x": "one", "d/e/f": "three"}.items()

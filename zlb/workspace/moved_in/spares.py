@@ -9,7 +9,7 @@ import os
 import shutil
 import stat
 from collections import defaultdict
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -146,7 +146,7 @@ class ItemMoves:
                     marks[name] = MovedIn(self._consumed[0])
                     withheld.append(name)
         if withheld and leaves_spares:
-            folder = self._keep_written(marks[withheld[0]].origin, prefix="")
+            folder = self._keep_written(marks[withheld[0]].origin, prefix="", moved=withheld)
             for name in withheld:
                 marks[name] = marks[name]._replace(spare=folder)
         return marks
@@ -184,9 +184,12 @@ class ItemMoves:
             return False
         return True
 
-    def _keep_written(self, origin: str, prefix: str) -> str:
-        """Return a new directory with the item's files, or nothing. Without a `prefix`, it is hidden from patterns."""
-        names = self._list_data()
+    def _keep_written(self, origin: str, prefix: str, moved: Iterable[str] = ()) -> str:
+        """Return a new directory with the item's files, or nothing. Without a `prefix`, it is hidden from patterns.
+
+        The `moved` entries are kept also if they are links or empty.
+        """
+        names = sorted({*self._list_data(), *moved})
         if not names:
             return ""
         paths = list(map(self._locate, names))
@@ -197,7 +200,9 @@ class ItemMoves:
             try:
                 os.makedirs(folder)
                 for path in paths:
-                    _duplicate(path, os.path.join(folder, os.path.relpath(path, top)))
+                    target = os.path.join(folder, os.path.relpath(path, top))
+                    if not os.path.lexists(target):  # else it has come with its directory
+                        _duplicate(path, target)
             except OSError as error:
                 shutil.rmtree(folder, ignore_errors=True)
                 problem = error.strerror
