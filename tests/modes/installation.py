@@ -23,7 +23,8 @@ class Unavailable(Exception):
 def install_checkout(checkout: Path, target: Path) -> Path:
     """Return the directory with its `python` and `zlb`."""
     site = _make_environment(target)
-    shutil.copytree(checkout / "zlb", site / "zlb")
+    half_written = shutil.ignore_patterns("*.pyc.*")  # another process may be compiling
+    shutil.copytree(checkout / "zlb", site / "zlb", ignore=half_written)
     return target / "bin"
 
 

@@ -80,7 +80,7 @@ FAULTY_ZLBS = {
 @pytest.mark.parametrize("name", FAULTY_ZLBS)
 def test_a_faulty_zlb_is_noticed(name, root, tmp_path):
     statement, scenario, report = FAULTY_ZLBS[name]
-    shutil.copytree(root / "zlb", tmp_path / "zlb")
+    shutil.copytree(root / "zlb", tmp_path / "zlb", ignore=shutil.ignore_patterns("*.pyc.*"))
     with (tmp_path / "zlb/cli/start.py").open("a") as file:
         file.write(f"\nimport os, sys\n{statement}\n")
     output = run_compare(
