@@ -89,3 +89,10 @@ def test_only_a_small_and_complete_listing_can_be_recovered(limit, file, monkeyp
     assert former_files.can_recover(entries)
     monkeypatch.setattr(former_files, limit, 1)
     assert not former_files.can_recover(entries)
+
+
+def test_a_file_that_all_items_overwrite_is_kept_once(file):
+    for value in ("beta", "gamma"):
+        with discarded(file, value):
+            file.write_text(value)
+    assert read_kept(file) == ["former"]

@@ -18,7 +18,7 @@ from zlb.core.job_phase import Failed, Waiting
 from zlb.core.limits import RUNNER_CRASHES_MAX
 from zlb.jobs import control, job_peers, keeper_disk
 from zlb.jobs.dismissals import give_up, list_dismissals
-from zlb.jobs.folder import COLLECTED, JobControl, JobFolder, JobRecord
+from zlb.jobs.folder import COLLECTED, JobControl, JobFolder, JobRecord, Partner
 from zlb.jobs.keeper.service import KeeperService
 from zlb.jobs.recorder import describe_new_job
 from zlb.jobs.stored import format_1, formats, result_store
@@ -238,6 +238,16 @@ def test_machine_cannot_lose_rights_while_it_may_mirror_an_ended_job(folder):
     folder.change_control(lambda old: replace(old, pair=pair))
     with pytest.raises(ZlbError, match="zlb forget"):
         control.refuse_while_granted(folder.state_dir)
+
+
+def test_submitter_cannot_lose_rights_until_it_has_released_both_copies(folder):
+    control.control_job(folder, "cancel")
+    holders = tuple(Partner(name, name, bytes(32), "/state") for name in "ab")
+    folder.write_record(replace(folder.read_record(), holders=holders))
+    with pytest.raises(ZlbError, match="zlb forget"):
+        control.refuse_while_granted(folder.state_dir)
+    folder.change_control(lambda old: replace(old, is_released=True))
+    control.refuse_while_granted(folder.state_dir)
 
 
 # -- collecting
