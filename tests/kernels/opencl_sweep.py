@@ -91,9 +91,15 @@ GROUPS = {
         Case("blake2b", {"difficulty": 4, "prefix": b"p" * 250, "suffix": b"s" * 260, "times": 3}),
         Case("sha256", ONE_DIGEST),
         Case("sha256d", HEADER, 2**32 - 2500),
-        *(draw_case(random.Random(seed)) for seed in range(20)),
     ],
 }
+# Mesa takes up to a minute to compile one chain, so all of these together would outlast a test's time limit.
+DRAWN = {
+    f"drawn-{first}": [draw_case(random.Random(seed)) for seed in range(first, first + 4)]
+    for first in range(0, 20, 4)
+}
+GROUPS |= DRAWN
+NIGHTLY = "more", *DRAWN
 
 
 def search_on_cpu(kernel, params, case, patterns, simd):
@@ -134,7 +140,7 @@ def main(driver, group):
     device.items_wanted = 64  # so that work items iterate, as they do in long launches
     pipeline = Pipeline(device)
     for case in GROUPS[group]:
-        compare(pipeline, case, ["hashlib", "llvmlite"] if group == "more" else ["hashlib"])
+        compare(pipeline, case, ["hashlib", "llvmlite"] if group in NIGHTLY else ["hashlib"])
 
 
 if __name__ == "__main__":
