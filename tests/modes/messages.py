@@ -12,7 +12,7 @@ REMARK = re.compile(r"^(?:[^\t\n]*\t)?remark on [^>\n]*\n", re.MULTILINE)
 PORTABLE_COPY = r"the project's copy has another path \((.*?)\): "
 ROUTINE = (
     r"[:,] [\d,]+/[\d,]+ \(\d+ %\)",  # progress
-    r": [\d,]+ done, [\d.,]+ \w?/\w+$",  # the same, before the input has ended
+    r": [\d,]+ done\b",  # the same, before the input has ended
     r"r-\w+ (is kept by|runs in the background|has already ended)",
     r"^zlb: commands (run|name) ",
     r": calls start in .* there: pass project=True",
