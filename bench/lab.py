@@ -88,7 +88,7 @@ with zlb.Pool() as pool:
 """,
     **{f"data/{number}.csv": f"x\n{number}\n10\n" for number in range(6)},
 }
-LINKS = ("100mbit", 200), ("1gbit", 600)
+LINKS = ("100mbit", 60), ("1gbit", 400)
 """The rates of the laptop's link in `transfer`, and the size of the file in MB."""
 
 
