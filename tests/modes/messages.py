@@ -37,6 +37,7 @@ ROUTINE = (
 )
 SLOW_MACHINE = (
     r"no item of r-\w+ has started yet",
+    r"do not leave before zlb status r-\w+ shows an item running$",
     r"r-\w+ waits: ",
     "data is still being transferred$",
     "its slots are busy with other programs$",
