@@ -66,6 +66,8 @@ class RequiredPath(NamedTuple):
     is_in_cache: bool = False
     written: str = ""
     """A pattern for what the command is known to overwrite or delete there."""
+    is_removed: bool = False
+    """Whether `rm` names it. Any other use of the path has a requirement of its own."""
 
 
 class ItemNeeds(NamedTuple):

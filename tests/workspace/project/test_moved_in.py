@@ -152,6 +152,17 @@ def test_a_file_that_items_compete_for_is_taken_once(inbox, project):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("reader", "code"),
+    [("echo 1", 0), ("cat $I/x", 0), ("cat $I/d/e/f", 6), ("tar c $I/d/", 6), ("cat $I/d/e/*", 6)],
+)
+def test_undo_leaves_an_output_only_if_the_removed_file_may_be_in_it(reader, code, inbox):
+    call(*RUN, f"{reader} > out; rm $I/d/e/{{}}".replace("$I", str(inbox)), ":::", "f")
+    call(*ZLB, "undo", code=code)
+    assert Path("out").exists() == bool(code)
+
+
+@pytest.mark.slow
 def test_a_later_run_does_not_find_what_an_uncollected_job_has_taken(inbox, project):
     (inbox / "d/empty").touch()
     call(*RUN, "--detach", "mv {} .", ":::", inbox / "x", inbox / "d")

@@ -287,6 +287,7 @@ class RequirementSearch:
                 details["is_in_cache"] = True
             if word.is_written:
                 details["is_followed"] = word.is_followed
+                details["is_removed"] = word.is_removed
                 details["written"] = self._join_pattern(word, pattern)
             yield required._replace(**details) if details else required
 

@@ -10,11 +10,12 @@ from functools import lru_cache
 
 from zlb.calls.exchange.command_errors import LAST_ROUND
 from zlb.calls.exchange.host_variables import is_at_home
-from zlb.commands.requirements import ItemNeeds, expand
+from zlb.commands.requirements import ItemNeeds, RequiredPath, expand
 from zlb.core.limits import COMPARED_ENTRIES_MAX
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.moved_in.watch import Naming
 from zlb.workspace.outside_paths import PathKind
+from zlb.workspace.project_paths import is_within
 
 _WORD = re.compile(r"[^\W_]+")
 
@@ -26,11 +27,15 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
     watch = running.batch.directory.moves
     named: list[str] = []
     patterns = []
+    removed = []
     for required in needs.paths:
         if required.is_in_cache and needs.round_mark == LAST_ROUND:  # it may be using this machine's own
             watch.is_seen_by_submitter = False
         if required.kind == PathKind.DECLARED and required.pattern:
             watch.is_seen_by_submitter = is_at_home()
+        if _is_only_removed(required, needs, values):
+            removed.append(expand(required.pattern, variables, glob.escape))
+            continue
         if required.shown_pattern:
             patterns.append(expand(required.pattern, variables, glob.escape))
             if required.script:  # as in `mv ~/inbox/$1 .`
@@ -46,6 +51,24 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
         for pattern in patterns:  # last, because the first naming of a path counts
             naming = _find_naming(pattern, values)
             watch.add_matches(pattern, Naming.OWN if naming is Naming.OWN else Naming.POSSIBLE)
+        for pattern in removed:
+            watch.add_matches(pattern, Naming.POSSIBLE)
+
+
+def _is_only_removed(required: RequiredPath, needs: ItemNeeds, values: Sequence[str]) -> bool:
+    """Return whether nothing suggests that the item has read it. Undo may then take the item's outputs back."""
+    if not required.is_removed or not required.pattern or required.shown in values:
+        return False
+    removed = os.path.abspath(required.shown)
+    inputs = (other for other in needs.paths if other.pattern and not other.is_removed)
+    for other in inputs:
+        path = os.path.abspath(other.shown)
+        if is_within(removed, path) or is_within(path, removed):
+            return False
+        is_pattern = other.shown_pattern or required.shown_pattern
+        if is_pattern and os.path.dirname(path) == os.path.dirname(removed):
+            return False
+    return True
 
 
 def _find_naming(path: str, values: Sequence[str]) -> Naming:
