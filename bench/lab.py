@@ -502,7 +502,11 @@ def transfer(lab: SshLab) -> None:
     laptop.run("zlb run --workdir ... true ::: 1")
     directions = {
         "send": (laptop, "scp data lab1:copy", "zlb run --send {} 'test -e {}' ::: data"),
-        "return": (host, "scp lab1:data copy", "zlb run --return {} 'mv ~/data {}' ::: result"),
+        "return": (
+            host,
+            "scp lab1:data copy",
+            "zlb run --peer-path ~/data --return {} 'mv ~/data {}' ::: result",
+        ),
     }
     for rate, size_mb in LINKS:
         shaper = f"root tbf rate {rate} burst 256kb latency 50ms"
