@@ -97,12 +97,14 @@ class DetachedUser(AttachedUser):
         with self.holding(self.later_items):
             with self.holding(endless, "hang"):
                 self._submit(self.terminal)
-                self.await_items(self.later_items)
+                hosts = self.await_items(self.later_items)
                 self.shut_down(self.lab.keeper)
             earlier = len(self.list_starts())
             self.lab.keeper.start()
             needs_directory = not isinstance(self.work, Map) and self.work.needs_directory
             bypasses_peer = needs_directory and not self.scenario.has_desks
+            if self.scenario.mode.peer == "own" and self.lab.keeper.machine.name not in hosts:
+                bypasses_peer = True
             if not bypasses_peer:  # otherwise nothing has interrupted the items
                 self.await_items(self.later_items, skipped=earlier)
 
