@@ -10,6 +10,7 @@ The former one gets its name back only if the file is the item's own, and not on
 
 from __future__ import annotations
 
+import glob
 import io
 import os
 import re
@@ -20,19 +21,18 @@ import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import lru_cache
-from operator import attrgetter
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
-from zlb.commands.path_evidence import ListedEntry
+from zlb.commands.path_evidence import ListedEntry, list_entries
 from zlb.core.humanize import escape_controls
 from zlb.core.limits import COMPARED_ENTRIES_MAX, FORMER_FILES_BYTES_MAX, FORMER_FILES_OPEN_MAX
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.locks import is_open_for_writing
+from zlb.store.versions import sign_copy
 from zlb.workspace.moved_in import NAME_CHARACTERS_MAX, SPARE_MARK
 from zlb.workspace.notices import CHANGED_ON_PEER
 
-_SIGNATURE = attrgetter("st_size", "st_mtime_ns", "st_mode")
 _spared: set[str] = set()
 """The changed paths with a spare. A worker keeps each once, or a file that all items overwrite would fill the disk."""
 _said: set[str] = set()
@@ -50,7 +50,7 @@ class _FormerFile(NamedTuple):
         if isinstance(self.contents, bytes):
             return io.BytesIO(self.contents)
         now = os.fstat(self.contents.fileno())
-        if (now.st_size, now.st_mtime_ns) != (self.status.st_size, self.status.st_mtime_ns):
+        if sign_copy(now) != sign_copy(self.status):
             return None
         return self.contents
 
@@ -60,7 +60,7 @@ class _FormerFile(NamedTuple):
             now = os.stat(path)
         except OSError:
             return False
-        if _SIGNATURE(now) != _SIGNATURE(self.status):
+        if sign_copy(now) != sign_copy(self.status) or now.st_mode != self.status.st_mode:
             return False
         return not isinstance(self.contents, bytes) or self.is_intact()
 
@@ -183,11 +183,7 @@ _recall_smallest = lru_cache(8)(_read_smallest)
 def _has_changed(entry: ListedEntry) -> bool:
     if not entry.changed_ns:  # it is no regular file
         return False
-    try:
-        status = os.stat(entry.path)
-    except OSError:
-        return True
-    return (status.st_size, status.st_ctime_ns) != (entry.size, entry.changed_ns)
+    return list_entries(glob.escape(entry.path)) != (entry,)
 
 
 def _is_being_written(path: str) -> bool:
