@@ -273,6 +273,10 @@ class PeerConfig(Struct, frozen=True):
     def all_labels(self) -> tuple[str, ...]:
         return self.labels + self.names
 
+    @property
+    def labels_for_calls(self) -> tuple[str, ...]:
+        return self.spelled_labels + self.names
+
 
 class SubmitterConfig(Struct, frozen=True):
     """A submitter: its neighbours and its coordinator."""

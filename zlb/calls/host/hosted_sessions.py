@@ -244,7 +244,7 @@ class HostedSessions:
             partial(self._on_output, number),
             partial(self._report, number),
             is_direct=True,
-            peer_labels=self._peer.config.spelled_labels + self._peer.config.names,
+            peer_labels=self._peer.config.labels_for_calls,
             gpus=self._gpus,
             device_locks=self._device_locks,
             confinement=self._owners.find_confinement(key),
