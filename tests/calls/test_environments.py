@@ -17,6 +17,7 @@ from zlb.calls.pool.environments import RunEnvironment
 from zlb.core import limits
 from zlb.core.grid_errors import InstallFailed
 from zlb.software.environment_cache import CACHE_NAME, use_environment
+from zlb.software.uv import is_satisfied
 
 pytestmark = pytest.mark.slow
 
@@ -51,6 +52,25 @@ def test_concurrent_and_later_runs_share_one_environment(wheels):
 
 def test_nothing_is_built_if_the_machine_has_the_packages():
     assert prepare(f"pytest=={pytest.__version__}") == ""
+
+
+def test_a_package_that_was_installed_as_a_dependency_counts_too():
+    assert prepare("iniconfig") == ""
+    assert prepare("iniconfig", "apple") != ""
+
+
+@pytest.mark.parametrize(
+    ("plan", "expected"),
+    [
+        ("Checked 1 package in 2ms Would make no changes", True),
+        ("Would update installer metadata", True),
+        ("Would install 1 package + apple==1 Would update installer metadata", False),
+        ("Would do something new", False),
+        ("", False),
+    ],
+)
+def test_only_a_known_plan_of_uv_counts_as_satisfied(plan, expected):
+    assert is_satisfied(plan) is expected
 
 
 def test_a_failure_is_explained_and_not_cached(wheels, tmp_path):

@@ -21,6 +21,8 @@ GLIBC_MINORS = 17, 28, *range(31, 41)
 """The versions 2.N for which uv has a --python-platform."""
 IMPATIENT = {"UV_HTTP_RETRIES": "0", "UV_HTTP_CONNECT_TIMEOUT": "3"}
 _NOT_ASKED = re.compile(r"network was disabled|could not be queried|401 Unauthorized|403 Forbidden")
+_PLANNED_CHANGE = re.compile(r"\bWould (?!make no changes|update installer metadata)")
+"""Since 0.14, uv also plans to mark an installed dependency as requested, which changes no package."""
 
 
 class Uv:
@@ -112,6 +114,11 @@ def _find_uv() -> str:
 def is_absence(error: InstallFailed) -> bool:
     """Return whether the index has answered that it lacks a package, as opposed to being out of reach."""
     return "No solution" in str(error) and not _NOT_ASKED.search(str(error))
+
+
+def is_satisfied(plan: str) -> bool:
+    """Return whether the output of `uv pip install --dry-run` keeps every package. An unknown step may not."""
+    return "Would " in plan and not _PLANNED_CHANGE.search(plan)
 
 
 def name_platform(system: str, machine: str, version: str) -> str:

@@ -13,7 +13,7 @@ from pathlib import Path
 from zlb.calls.packing.requirements import read_requirements
 from zlb.calls.pool.environment_builder import EnvironmentBuilder, Recipe, locate_python
 from zlb.core.grid_errors import InstallFailed
-from zlb.software.uv import exclude_packages
+from zlb.software.uv import exclude_packages, is_satisfied
 
 
 class PackagesByName:
@@ -32,7 +32,7 @@ class PackagesByName:
     def are_in_base(self) -> bool:
         python = self._builder.base.find_python()
         try:
-            return "Would make no changes" in self._install(python, "--dry-run", "--offline", "--no-cache")
+            return is_satisfied(self._install(python, "--dry-run", "--offline", "--no-cache"))
         except InstallFailed:
             return False
 
