@@ -211,3 +211,11 @@ def test_an_equal_replica_is_put_back_if_the_write_does_happen(lab, write_both, 
     ended = zlb_run(*lab.option, "--project", *ONLY_PEERS, "rm ~/taken/db; echo", ":::", "item")
     assert ended.code == 6
     assert (lab_home / "taken/db").read_text() == "mine\n"
+
+
+def test_an_equal_replica_is_not_risked_while_the_item_can_run_at_home(run, write_both, home, lab_home):
+    write_both("spared/db", theirs="mine\n")
+    before = (lab_home / "spared/db").stat().st_ctime_ns
+    run("--project", "rm ~/spared/db; echo")
+    assert not (home / "spared/db").exists()
+    assert (lab_home / "spared/db").stat().st_ctime_ns == before

@@ -133,15 +133,17 @@ def test_text_between_two_variables_is_only_text(name, top):
 
 @pytest.mark.parametrize("line", ["tool {}", "cp {} {}.out", "tool > {}", "mv {} .", "mkdir {}", "rm {}"])
 def test_a_requirement_does_not_depend_on_earlier_items(line, top):
-    for name in ("b", "program", "included"):
+    for name in ("b", "program", "included", "own"):
         (top / "raw" / name).write_text(f"\x7fELF {name}")
     (top / "raw/program").chmod(0o755)
     (top / "raw/link").symlink_to("../bin/tidy")
     (top / "raw/folder").mkdir()
-    plan = CommandPlan(CommandLine(line, project=Project(include="../raw/included")))
+    plan = CommandPlan(
+        CommandLine(line, project=Project(include="../raw/included"), peer_paths=["../raw/own"])
+    )
     tokens = SharingTokens(outlive_us=True)
     search = RequirementSearch(plan, True, True, tokens)
-    for name in ("a.txt", "b", "new", "newer", "a", "program", "included", "link", "folder"):
+    for name in ("a.txt", "b", "new", "newer", "a", "program", "included", "own", "link", "folder"):
         item = (f"{top}/raw/{name}",)
         arguments = item, plan.make_call(item, 1), False, False
         assert search.find(*arguments) == RequirementSearch(plan, True, True, tokens).find(*arguments)

@@ -42,3 +42,15 @@ def test_mixed_releases(tmp_path, tmp_path_factory, server, client, output):
         "old/deep/a": b"old/deep/a",
         "old/new": b"old/deep/a" * 100_000,
     }
+
+
+@pytest.mark.slow
+def test_a_link_that_an_older_server_leaves_unresolved_is_an_error(tmp_path, tmp_path_factory):
+    write_files(tmp_path / "root", "a")
+    (tmp_path / "root/link").symlink_to("a")
+    program = "import sys, zlb.files; zlb.files.FileClient(sys.argv[1]).stat('link', follow_links=True)"
+    with open_releases(tmp_path_factory) as releases:
+        serve = "files", "serve", str(tmp_path / "root"), "--listen", "127.0.0.1:*"
+        address = releases.install(RELEASE_0_7).start(*ZLB, *serve).wait_for("zlb://[^/]+")[0]
+        answer = releases.install(CURRENT).python("-c", program, address)
+    assert answer.code == 1 and "a symbolic link that the server does not follow" in answer.err

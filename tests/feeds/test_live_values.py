@@ -163,6 +163,14 @@ def test_a_worker_keeps_the_highest_version_and_passes_it_on():
     assert nested.expected == {7: (1, 5)}
 
 
+def test_a_call_that_takes_over_a_feed_passes_its_own_version_on():
+    worker, nested = FeedVersions(), FeedVersions()
+    worker.expected[7] = 1, 5
+    worker.published[7] = 2, 1
+    nested.take_trailer(worker.pack_trailer())
+    assert nested.expected == {7: (2, 1)}
+
+
 def test_workers_never_use_the_value_of_an_earlier_block(run):
     said = run("""
 import zlb

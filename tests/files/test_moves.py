@@ -170,3 +170,11 @@ def test_generated_operations_agree_with_coreutils(remote, exported, tmp_path, s
         else:
             assert needed <= set(contents(exported).values()), line
         shutil.rmtree(local)
+
+
+def test_a_merge_does_not_overwrite_a_later_source(remote, exported):
+    write_files(exported, "d/a", "e/a")
+    before = contents(exported)
+    with pytest.raises(FileExistsError, match="later source"):
+        remote.mv(["d", "e/a"], ["e", "x"], recursive=True)
+    assert contents(exported) == before

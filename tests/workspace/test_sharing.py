@@ -86,6 +86,14 @@ def test_the_root_of_a_disk_is_known_by_an_entry(tokens, data, monkeypatch):
     assert judge_sharing(data, evidence) is Sharing.SEPARATE
 
 
+def test_a_token_beside_a_directory_does_not_cover_another_disks_root(tokens, data, monkeypatch):
+    evidence = tokens.describe(data, is_named=True)._replace(changed_ns=1, stamp=0, disk=b"mine")
+    monkeypatch.setattr(sharing, "ROOT_INODES", {evidence.inode})
+    monkeypatch.setattr(sharing, "is_mount_point", os.path.realpath(data).__eq__)
+    monkeypatch.setattr(sharing, "identify_local_disk", lambda device: b"other")
+    assert judge_sharing(data, evidence) is Sharing.SEPARATE
+
+
 @pytest.mark.slow
 def test_a_token_beside_a_directory_does_not_cover_what_is_mounted_on_it(tokens, data):
     require_command("unshare", "-m", "true")
