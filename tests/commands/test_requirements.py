@@ -142,6 +142,7 @@ def test_a_requirement_does_not_depend_on_earlier_items(line, top):
         CommandLine(line, project=Project(include="../raw/included"), peer_paths=["../raw/own"])
     )
     tokens = SharingTokens(outlive_us=True)
+    tokens.describe(str(top / "raw"))  # inputs share the token of the first output
     search = RequirementSearch(plan, True, True, tokens)
     for name in ("a.txt", "b", "new", "newer", "a", "program", "included", "own", "link", "folder"):
         item = (f"{top}/raw/{name}",)

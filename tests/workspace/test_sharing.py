@@ -13,7 +13,7 @@ from zlb.core.limits import SHARING_TOKENS_MAX
 from zlb.workspace import sharing, sharing_tokens
 from zlb.workspace.notices import Notices
 from zlb.workspace.sharing import Evidence, Sharing, judge_sharing
-from zlb.workspace.sharing_tokens import SharingTokens
+from zlb.workspace.sharing_tokens import SharingTokens, remove_token
 
 
 @pytest.fixture
@@ -107,15 +107,19 @@ def test_a_token_beside_a_directory_does_not_cover_what_is_mounted_on_it(tokens,
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("inner", ["", "inner"])
 @pytest.mark.parametrize(("source", "verdict"), [("data", b"SHARED\n"), ("copy", b"SEPARATE\n")])
-def test_a_mount_of_just_the_directory_is_known_by_its_stamp(source, verdict, tokens, data, tmp_path):
+def test_a_mount_without_the_token_is_known_by_the_stamp(source, verdict, inner, tokens, data, tmp_path):
     """Like sshfs, the overlay passes writes on and has inode numbers of its own."""
     require_command("unshare", "-m", "true")
+    os.makedirs(f"{data}/inner/part")
     shutil.copytree(data, tmp_path / "copy")
-    evidence = tokens.describe(data)
+    evidence = tokens.describe(str(tmp_path / "data" / inner), is_input=bool(inner))
     (tmp_path / "data/b").touch()
-    assert sorted(os.listdir(data)) == ["a", "b"]
-    code = f"from zlb.workspace.sharing import *; print(judge_sharing('peer/data', {evidence!r}).name)"
+    assert sorted(os.listdir(data)) == ["a", "b", "inner"]
+    code = (
+        f"from zlb.workspace.sharing import *; print(judge_sharing('peer/data/{inner}', {evidence!r}).name)"
+    )
     script = f"""mkdir -p lower work peer/data; mount -t tmpfs none lower
         mount -t overlay -o lowerdir=lower,upperdir={source},workdir=work,xino=off none peer/data
         exec "$0" -c "$1" """
@@ -123,10 +127,40 @@ def test_a_mount_of_just_the_directory_is_known_by_its_stamp(source, verdict, to
     assert subprocess.check_output(command, cwd=tmp_path) == verdict
 
 
+@pytest.mark.parametrize("is_named", [False, True])
+def test_an_input_is_known_by_its_stamp_alone(is_named, tokens, data, tmp_path):
+    copy = shutil.copytree(data, f"{data}2")
+    evidence = tokens.describe(data, is_named, is_input=True)._replace(inode=1)
+    assert not list(tmp_path.rglob(".zlb-run-*"))
+    assert judge_sharing(data, evidence._replace(is_renumbered=False)) is Sharing.SEPARATE
+    assert judge_sharing(data, evidence._replace(is_renumbered=True)) is Sharing.SHARED
+    assert judge_sharing(copy, evidence._replace(is_renumbered=True)) is Sharing.SEPARATE
+
+
+@pytest.mark.parametrize("is_input", [False, True])
+def test_a_copied_stamp_proves_nothing_about_outputs_or_a_later_run(is_input, tokens, data):
+    other = SharingTokens(outlive_us=True)
+    if is_input:
+        other.describe(data, is_input=True)
+    evidence = tokens.describe(data, is_input=is_input)._replace(token="", is_renumbered=True)
+    copy = shutil.copytree(data, f"{data}2")
+    assert os.stat(copy).st_atime == evidence.stamp
+    assert judge_sharing(copy, evidence) is Sharing.SEPARATE
+    other.remove()
+
+
+def test_a_collected_job_no_longer_claims_its_stamp(tokens, data):
+    detached = SharingTokens(outlive_us=True)
+    stamp = detached.describe(data, is_input=True).stamp
+    for path in detached.list_removable():
+        remove_token(path)
+    assert tokens.describe(data, is_input=True).stamp != stamp
+
+
 def test_a_stamp_lasts_until_the_last_run_ends(tokens, data):
     modified_ns = os.stat(data).st_mtime_ns
     other = SharingTokens(outlive_us=True)
-    stamp = other.describe(data).stamp
+    stamp = other.describe(data, is_input=True).stamp
     assert tokens.describe(data).stamp == stamp
     other.remove()
     assert os.stat(data).st_atime == stamp

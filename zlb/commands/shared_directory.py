@@ -54,7 +54,7 @@ class DirectoryProof(NamedTuple):
             with suppress(OSError):  # then the command fails here too
                 others[folder] = os.stat(folder).st_ino
                 if _is_users_folder(folder):
-                    evidence[folder] = tuple(tokens.describe(folder, is_named))
+                    evidence[folder] = tuple(tokens.describe(folder, is_named, is_input=os.path.exists(real)))
         if not others:
             return self
         return self._replace(others=tuple(others.items()), evidence=evidence)

@@ -364,6 +364,8 @@ FORMER_FILES_OPEN_MAX = 8
 """Of the files beyond that, it holds this many open in case a command replaces or deletes them."""
 SHARING_TOKENS_MAX = 32
 """The outside directories of a run that get a token of their own. Further ones share that of a common parent."""
+SHARING_STAMPS_MAX = 1_000
+"""Those that get a stamp, for which all earlier claims are listed. Further ones are known by inode and change time."""
 FILE_CLOCK_SKEW_NS = 60 * SECOND
 """How far a file server's clock may lag behind the submitter's."""
 DATA_RESULT_BYTES_MAX = 1 << 30

@@ -2,7 +2,7 @@
 
 An equal path says nothing, and an inode number little: the roots of two fresh disks have the same one, while sshfs
 gives each client its own. So the submitter leaves a token, an empty directory with a random name, and workers look for
-it (`sharing_tokens.py`), or for a stamp if their mount hides it (`sharing_stamps.py`). Where neither can be left, the
+it (`sharing_tokens.py`), or for a stamp, which no program lists (`sharing_stamps.py`). Where neither can be left, the
 inode number and the exact change time are the proof, because copying preserves neither.
 """
 
@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from zlb.core.limits import FILE_CLOCK_SKEW_NS
-from zlb.drivers.system.file_systems import identify_local_disk, read_device_type
+from zlb.drivers.system.file_systems import identify_local_disk, read_device_type, renumbers_inodes
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 
 TOKEN_PREFIX = ".zlb-run-"
@@ -53,6 +53,10 @@ class Evidence(NamedTuple):
     stamp: int = 0
     disk: bytes = b""
     """See `identify_local_disk`."""
+    is_new_input: bool = False
+    """Whether it only holds inputs, and this run has drawn its stamp."""
+    is_renumbered: bool = False
+    """See `renumbers_inodes`."""
 
     @classmethod
     def from_fields(cls, fields: tuple[Any, ...]) -> Evidence:
@@ -133,7 +137,7 @@ def _compare_status(directory: str, evidence: Evidence) -> Sharing:
         os.scandir(directory).close()  # NFS refreshes its cached attributes on opening
     status = os.stat(directory)
     if status.st_ino != evidence.inode:
-        return Sharing.SHARED if _is_stamped_mount(directory, status, evidence) else Sharing.SEPARATE
+        return Sharing.SHARED if _is_stamped(directory, status, evidence) else Sharing.SEPARATE
     if status.st_ctime_ns == evidence.changed_ns or 0 < evidence.stamp == status.st_atime:
         return Sharing.SHARED
     if evidence.disk and (disk := identify_local_disk(status.st_dev)):
@@ -147,17 +151,24 @@ def _compare_status(directory: str, evidence: Evidence) -> Sharing:
     return Sharing.SEPARATE
 
 
-def _is_stamped_mount(directory: str, status: os.stat_result, evidence: Evidence) -> bool:
-    """Anywhere else, a stamp may have come with a copy, as by `cp -a`."""
-    if not evidence.stamp or identify_local_disk(status.st_dev):
+def _is_stamped(directory: str, status: os.stat_result, evidence: Evidence) -> bool:
+    """A stamp may have come with a copy, as by `cp -a`. So a mount must explain the other inode number."""
+    if not evidence.stamp:
         return False
-    return _shows_stamp(os.path.abspath(directory), status.st_dev, evidence.stamp)
+    directory = os.path.abspath(directory)
+    is_renumbered = evidence.is_renumbered or renumbers_inodes(status.st_dev)
+    if (evidence.is_new_input and is_renumbered) or _is_network_mount(directory, status.st_dev):
+        return _shows_stamp(directory, status.st_dev, evidence.stamp)
+    return False
+
+
+@lru_cache
+def _is_network_mount(directory: str, device: int) -> bool:
+    return not identify_local_disk(device) and is_mount_point(os.path.realpath(directory))
 
 
 @lru_cache
 def _shows_stamp(directory: str, device: int, stamp: int) -> bool:
-    if not is_mount_point(os.path.realpath(directory)):
-        return False
     if os.stat(directory).st_atime != stamp and read_device_type(device) == b"fuse.sshfs":
         with suppress(
             OSError

@@ -1,53 +1,87 @@
 """A stamp is a token that no listing shows: a directory's access time, set to a random second in the future.
 
-It serves a peer that mounts only that directory, and so cannot see a token beside it. sshfs passes it on, writing does
-not change it, and with Linux's default of `relatime` neither does reading. Other settings erase it, so a missing stamp
-proves nothing.
+It serves the directories that items only read, and a peer that cannot see the token beside one that they write to.
+sshfs passes it on, writing does not change it, and with Linux's default of `relatime` neither does reading. Other
+settings erase it, so a missing stamp proves nothing.
+
+A directory has one access time, so concurrent runs share its stamp. Each leaves a *claim*, an empty directory in the
+user's cache, which tells the others not to replace or remove it.
 """
 
 from __future__ import annotations
 
 import glob
+import hashlib
 import os
 import time
-from collections.abc import Collection
+from collections.abc import Callable
 from contextlib import suppress
+from typing import NamedTuple
 
-from zlb.core.limits import SHARING_TOKENS_MAX
+from zlb.core.limits import SHARING_STAMPS_MAX
 from zlb.drivers.system.access_times import set_access_time
-from zlb.workspace.sharing import TOKEN_PREFIX
+from zlb.drivers.system.directories import cache_directory
 
 LEAD_S = 30 * 24 * 3600
 """A new stamp lies between once and twice this far ahead. It lasts until then if its run is detached or killed."""
 
 
+class Stamp(NamedTuple):
+    """The stamp of one directory. The defaults say that it has none."""
+
+    seconds: int = 0
+    is_new: bool = False
+    """Whether this run has drawn it, so that no earlier copy of the directory has it."""
+    claim: str = ""
+
+
 class SharingStamps:
-    """The stamps of one run, in the submitter."""
+    """The stamps of one run, in the submitter. `before_claim` gets the path of each claim before it is created."""
 
-    def __init__(self, tokens: Collection[str]) -> None:
-        self._tokens = tokens
-        """The paths of this run's tokens, as they come and go."""
-        self._stamps: dict[str, int] = {}
+    def __init__(self, before_claim: Callable[[str], None]) -> None:
+        self._before_claim = before_claim
+        self._stamps: dict[str, Stamp] = {}
 
-    def leave(self, directory: str) -> int:
-        """Return the stamp; 0 if none can be left. An abandoned one may have been copied, so it is replaced."""
-        if directory not in self._stamps and len(self._stamps) < SHARING_TOKENS_MAX:
-            with suppress(OSError):
-                stamp = int(os.stat(directory).st_atime)
-                if stamp < time.time() + LEAD_S / 2 or not self._has_other_run(directory):
-                    stamp = int(time.time()) + LEAD_S + int.from_bytes(os.urandom(8)) % LEAD_S
-                    set_access_time(directory, stamp * 10**9)
-                self._stamps[directory] = stamp
-        return self._stamps.get(directory, 0)
+    def list_claims(self) -> list[str]:
+        return [stamp.claim for stamp in self._stamps.values() if stamp.claim]
+
+    def leave(self, directory: str) -> Stamp:
+        """An abandoned stamp may have been copied, so it is replaced."""
+        if directory not in self._stamps and len(self._stamps) < SHARING_STAMPS_MAX:
+            with suppress(OSError):  # it is another account's, or this is not Linux
+                seconds = int(os.stat(directory).st_atime)
+                is_new = seconds < time.time() + LEAD_S / 2 or not _is_claimed(directory)
+                if is_new:
+                    seconds = int(time.time()) + LEAD_S + int.from_bytes(os.urandom(8)) % LEAD_S
+                    set_access_time(directory, seconds * 10**9)
+                self._stamps[directory] = Stamp(seconds, is_new, self._claim(directory))
+        return self._stamps.get(directory, Stamp())
+
+    def _claim(self, directory: str) -> str:
+        """Return nothing if the cache is read-only or full. The stamp then holds until another run replaces it."""
+        claim = _name_claims(directory) + os.urandom(8).hex()
+        try:
+            self._before_claim(claim)
+            os.makedirs(claim)
+        except OSError:
+            return ""
+        return claim
 
     def remove(self) -> None:
         while self._stamps:
             directory, stamp = self._stamps.popitem()
+            with suppress(OSError):  # it has none, or the cache was cleared
+                os.rmdir(stamp.claim)
             with suppress(OSError):  # an item has removed the directory
-                if os.stat(directory).st_atime == stamp and not self._has_other_run(directory):
+                if os.stat(directory).st_atime == stamp.seconds and not _is_claimed(directory):
                     set_access_time(directory, time.time_ns())
 
-    def _has_other_run(self, directory: str) -> bool:
-        """Return whether one has a token beside the directory, and so may rely on its stamp."""
-        pattern = os.path.join(glob.escape(os.path.dirname(directory)), f"{TOKEN_PREFIX}*")
-        return any(token not in self._tokens for token in glob.iglob(pattern))
+
+def _name_claims(directory: str) -> str:
+    """Return how the paths of all claims to this directory begin."""
+    digest = hashlib.sha256(os.fsencode(directory)).hexdigest()
+    return str(cache_directory() / "stamp-claims" / f"{digest[:16]}-")
+
+
+def _is_claimed(directory: str) -> bool:
+    return any(glob.iglob(glob.escape(_name_claims(directory)) + "*"))

@@ -1,8 +1,9 @@
 """In the submitter: leaves the tokens of `sharing.py` in the user's directories, and removes them again.
 
 git and `find -type f` do not report an empty directory, but `ls -A`, `tar` and `rmdir` notice it, and a program may
-list the directory of any file that it gets. So the token lies beside a directory. Where that is impossible it lies in
-it, unless a command names that directory as a whole. A directory that holds no token gets a stamp.
+list any directory above a file that it gets. So inputs get only a stamp, and can still count as replicas if that fails.
+A directory for outputs has no such fallback, and gets a token too. That lies beside it. Where that is impossible it
+lies in it, unless a command names that directory as a whole.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from itertools import islice
 from pathlib import PurePath
 
 from zlb.core.limits import COMPARED_ENTRIES_MAX, SHARING_TOKENS_MAX
-from zlb.drivers.system.file_systems import identify_local_disk
+from zlb.drivers.system.file_systems import identify_local_disk, renumbers_inodes
 from zlb.workspace.outside_paths import is_empty_directory, is_system_path, is_users_path
 from zlb.workspace.project_paths import is_within
 from zlb.workspace.sharing import (
@@ -29,7 +30,7 @@ from zlb.workspace.sharing import (
     list_places,
     read_witness,
 )
-from zlb.workspace.sharing_stamps import SharingStamps
+from zlb.workspace.sharing_stamps import SharingStamps, Stamp
 
 _CLEANER = 'while IFS= read -r path; do set -- "$@" "$path"; done; command -p rmdir "$@"'
 
@@ -42,46 +43,63 @@ class SharingTokens:
 
     def __init__(self, outlive_us: bool = False) -> None:
         self.paths: list[str] = []
-        self._stamps = SharingStamps(self.paths)
+        self._stamps = SharingStamps(self._tell_cleaner)
         self._needs_cleaner = sys.platform != "win32" and not outlive_us
         self._cleaner: subprocess.Popen[bytes] | None = None
         self._clear: set[str] = set()
         """The directories that must hold no token."""
         self._named: set[str] = set()
         """Those that a running item may be reading as a whole. `tar` fails if anything in them changes."""
+        self._written: set[str] = set()
+        """Those in which an item may write."""
         self._lock = threading.RLock()
         self._is_closed = False
         self._describe_cached = lru_cache(SHARING_TOKENS_MAX)(self._describe)
 
-    def describe(self, directory: str, is_named: bool = False) -> Evidence:
-        """Return the evidence for a real path. With `is_named`, a command may list it. Raise `OSError`."""
+    def describe(self, directory: str, is_named: bool = False, is_input: bool = False) -> Evidence:
+        """Return the evidence for a real path. Raise `OSError`.
+
+        With `is_named`, a command may list it. With `is_input`, nothing shows that this command writes there.
+        """
         with self._lock:
+            if not is_input:
+                self._written.add(directory)
             if is_named:
                 self._named.add(directory)
                 self._keep_clear(directory)
-            return self._describe_cached(directory)
+            return self._describe_cached(directory, directory in self._written)
+
+    def list_removable(self) -> list[str]:
+        """Return what a detached job must pass to `remove_token` when it has ended."""
+        return [*self.paths, *self._stamps.list_claims()]
 
     def _keep_clear(self, directory: str) -> None:
         if directory not in self._clear:
             self._clear.add(directory)
             self._move_out_of(directory)
 
-    def _describe(self, directory: str) -> Evidence:
+    def _describe(self, directory: str, is_written: bool) -> Evidence:
         if _has_room_beside(directory):
             self._keep_clear(directory)
+        is_empty = is_empty_directory(directory)  # it is for outputs, and can have no witness
+        is_input = not (is_written or is_empty)
         token = ""
-        if holder := self._choose_holder(directory):
+        if not is_input and (holder := self._choose_holder(directory)):
             token = self._leave(holder)
-        if not token and is_empty_directory(directory):  # it is for outputs, and can have no witness
+        if is_empty and not token:
             token = self._leave(directory)
         is_read_only = not os.access(directory, os.W_OK)
-        stamp = 0
+        stamp = Stamp()
         if os.path.dirname(token) != directory and not is_read_only and self._may_stamp(directory):
             stamp = self._stamps.leave(directory)
         status = os.stat(directory)
         evidence = Evidence(status.st_ino, status.st_ctime_ns, time.time_ns())
         evidence = evidence._replace(
-            is_read_only=is_read_only, stamp=stamp, disk=identify_local_disk(status.st_dev)
+            is_read_only=is_read_only,
+            stamp=stamp.seconds,
+            disk=identify_local_disk(status.st_dev),
+            is_new_input=is_input and stamp.is_new,
+            is_renumbered=renumbers_inodes(status.st_dev),
         )
         if token:
             names = PurePath(directory).parts

@@ -128,7 +128,8 @@ class RequirementSearch:
         use = folder, file is None, word[1:]
         if sibling := self._siblings.get(use):
             with suppress(OSError):  # the long way handles what cannot be read
-                if sibling.evidence == self._tokens.describe(self._paths.resolve(folder)):
+                evidence = self._tokens.describe(self._paths.resolve(folder), is_input=_is_input(sibling))
+                if sibling.evidence == evidence:
                     return [self._rename(sibling, path, file)]
         found = list(map(self._describe, self._resolve_word(word, "")))
         for required in found:
@@ -434,9 +435,9 @@ class RequirementSearch:
             file = None if path.new_entry else self._paths.stat_file(real)
             is_directory = not file and os.path.isdir(real)
             if is_directory:
-                evidence = self._tokens.describe(real, is_named=not path.new_entry)
+                evidence = self._tokens.describe(real, is_named=not path.new_entry, is_input=_is_input(path))
             else:
-                evidence = self._tokens.describe(os.path.dirname(real))
+                evidence = self._tokens.describe(os.path.dirname(real), is_input=_is_input(path))
             details["is_directory"] = is_directory
             details["evidence"] = tuple(evidence)
             # A worker of 0.7.0 subtracts the skew, and must not accept a change before the submitter's last one.
@@ -499,6 +500,10 @@ def _is_built_for_machine(path: str) -> bool:
         return os.path.basename(path) == "bin"
     with open(path, "rb") as file:
         return file.read(4) in _COMPILED
+
+
+def _is_input(path: RequiredPath) -> bool:
+    return path.level == EQUAL and not path.written
 
 
 def _has_easier_terms(path: RequiredPath) -> bool:

@@ -19,6 +19,8 @@ NETWORK_TYPES = (
     *(b"lustre", b"gpfs", b"ceph", b"fuse.ceph", b"beegfs", b"panfs", b"wekafs"),
 )
 """How the names of their types begin."""
+RENUMBERING_TYPES = b"fuse.", b"cifs", b"smb", b"9p", b"overlay"
+"""The same for `renumbers_inodes`."""
 
 
 def find_medium(directory: str) -> Medium:
@@ -53,6 +55,14 @@ def identify_local_disk(device: int) -> bytes:
     if os.path.ismount(BOOT_ID_PATH):  # a container has made up its own, and may still have the host's disk
         return b""
     return b"%s %d" % (identify_boot()[:13], device)
+
+
+@lru_cache
+def renumbers_inodes(device: int) -> bool:
+    """Return whether this `st_dev` is a mount that shows another disk with inode numbers of its own, as sshfs does."""
+    if not read_device_type(device).startswith(RENUMBERING_TYPES):
+        return False
+    return device != os.stat(os.sep).st_dev  # a container's own files are an overlay
 
 
 def count_free_inodes(directory: str) -> int | None:

@@ -264,7 +264,7 @@ class Submission:
         )
         if project_root:
             note.project_inode = os.stat(project_root).st_ino
-        note.path_tokens = tuple(map(os.fsencode, self.path_tokens.paths))
+        note.path_tokens = tuple(map(os.fsencode, self.path_tokens.list_removable()))
         collected.write_note(note)
         collected.commit()
         progress = replace(
