@@ -157,7 +157,8 @@ def test_an_item_that_has_missed_a_file_moves_while_it_can(run, near, lab, home)
     (home / "raw").write_text("1\n2\n")
     Path("a").write_text(f"{home}/raw")
     line = "cat $(cat {}) | wc -l | tee -a log"
-    assert run("--project", line).out == Path("log").read_text() == "2\n"
+    ended = run("--project", line)
+    assert ended.out == Path("log").read_text() == "2\n" and "may write twice" in ended.err
     ended = zlb_run(*lab.option, *near.option, "--project", *ONLY_PEERS, line, ":::", *"aaa")
     assert ended.out == "2\n" * 3
     assert "which exists here" in run("--project", *ONLY_PEERS, line).err
@@ -190,6 +191,15 @@ def test_an_item_lists_and_removes_the_shared_directory_of_its_input(near, home)
     ended = zlb_run(*near.option, *ONLY_PEERS, "--project", line, ":::", f"{home}/inbox/a")
     assert (ended.code, ended.out, Path("a").read_text()) == (0, "a\n", "1")
     assert not (home / "inbox").exists() and not list(home.glob(".zlb-*"))
+
+
+@pytest.mark.parametrize("options", [["--project"], []])
+def test_an_item_that_only_reads_finds_no_token_above_its_input(options, near, home):
+    (home / "train/cat").mkdir(parents=True)
+    (home / "train/cat/a").write_text("1")
+    line = 'ls -A "$(dirname "$(dirname {})")"'
+    ended = zlb_run(*near.option, *ONLY_PEERS, *options, line, ":::", f"{home}/train/cat/a")
+    assert (ended.code, ended.out) == (0, "cat\n")
 
 
 def test_writing_to_a_peer_path_beside_the_project_loses_no_output(run):

@@ -18,6 +18,10 @@ from zlb.workspace.outside_paths import advise_declaring, advise_including, choo
 from zlb.workspace.path_facts import COMMANDS_ADDRESS
 
 _BEFORE_FACT = f"{REPORT_MARK} {COMMANDS_ADDRESS} may_move=1 fact="
+REPEATED_FOR_INPUT = (
+    "an item has missed one of your files and runs again, so it may write twice outside the project: "
+    "to avoid that, name the file's directory in --include or --peer-path"
+)
 
 
 def explain_missed_input(results: bytes | Blob, where: str) -> str:

@@ -25,7 +25,7 @@ from zlb.calls.packing.volunteer_setup import ask_for_data
 from zlb.commands.requirements import BEFORE_REMEDY, name_machine
 from zlb.commands.shared_directory import DirectoryProof, DirectoryToken, check_proof
 from zlb.commands.submitter.directory_choice import DirectoryAccess, describe_access
-from zlb.commands.submitter.missed_inputs import explain_missed_input
+from zlb.commands.submitter.missed_inputs import REPEATED_FOR_INPUT, explain_missed_input
 from zlb.core import humanize, limits
 from zlb.core.call_progress import summarize_command_failure
 from zlb.core.errors import ExitCode, ZlbError
@@ -255,7 +255,10 @@ class DirectoryRunner(Runner):
         if is_data or end.interrupted or batch.stopped:
             return False
         error = explain_missed_input(end.results, batch.where)
-        return bool(error) and self._move_to_input(batch, error)
+        if not error or not self._move_to_input(batch, error):
+            return False
+        warn_on_stderr("repeated item", REPEATED_FOR_INPUT)
+        return True
 
     def _move_to_input(self, batch: Batch, error: str) -> bool:
         """This machine is sure to have the file. Peers are tried only if it cannot run the item, and each once."""
