@@ -40,7 +40,7 @@ LOST = "its former version is no longer kept"
 INCOMPLETE = "its item has changed a file whose former version is no longer kept"
 ALTERED = "its former version has been written to since, through another link or an open file: {}"
 LAST_COPY = "its item has deleted a file that cannot come back"
-MOVED_IN = "it may be the last copy of {}, which its item has removed"
+MOVED_IN = "it may be the last copy of {}, which its item has removed: move it back, and undo again"
 NOT_EMPTY = "it has other files"
 NO_PARENT = "its directory is gone"
 
