@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -15,18 +16,28 @@ from zlb.files import FileClient
 
 
 @pytest.fixture(scope="module")
-def module_server():
-    with TemporaryDirectory(dir="/dev/shm" if os.path.isdir("/dev/shm") else None) as above:
-        directory = Path(above, "exported")
-        directory.mkdir()
+def start_server():
+    @contextmanager
+    def start(directory):
         command = [sys.executable, "-m", "zlb", "files", "serve", directory, "--writable"]
         with subprocess.Popen(
             [*command, "--listen", "127.0.0.1:*"], stdout=subprocess.PIPE, text=True
         ) as server:
             try:
-                yield directory, server.stdout.readline().split()[2].rstrip("/,")
+                yield server.stdout.readline().split()[2].rstrip("/,")
             finally:
                 server.terminate()
+
+    return start
+
+
+@pytest.fixture(scope="module")
+def module_server(start_server):
+    with TemporaryDirectory(dir="/dev/shm" if os.path.isdir("/dev/shm") else None) as above:
+        directory = Path(above, "exported")
+        directory.mkdir()
+        with start_server(directory) as address:
+            yield directory, address
 
 
 @pytest.fixture

@@ -52,16 +52,16 @@ class FileClient:
     def __init__(
         self, address: str, patience_ns: int = PATIENCE_NS, state_dir: str | pathlib.Path | None = None
     ) -> None:
-        self._state_dir = pathlib.Path(state_dir or default_state_dir())
+        self.state_dir = pathlib.Path(state_dir or default_state_dir())
         self.endpoint, _ = parse_address(address)
         self._patience_ns = patience_ns
-        self._connections = ThreadConnections(self.endpoint, self._state_dir, patience_ns)
+        self._connections = ThreadConnections(self.endpoint, self.state_dir, patience_ns)
 
     @property
     def connection(self) -> FileConnection:
         """The connection of this thread."""
         if self._connections.process != os.getpid():
-            self._connections = ThreadConnections(self.endpoint, self._state_dir, self._patience_ns)
+            self._connections = ThreadConnections(self.endpoint, self.state_dir, self._patience_ns)
         return self._connections.get()
 
     def close(self) -> None:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import posixpath
 from collections.abc import Iterable
+from itertools import filterfalse
 from typing import Any
 
 from zlb.drivers.system.errors import os_error
-from zlb.files.client import FileClient
 from zlb.files.listings import Info, Listings
 from zlb.files.moves import Pair, list_parents, normalize, warn_of_linked_target
+
+log = logging.getLogger(__name__)
 
 
 class DryRun(Listings):
@@ -22,15 +25,14 @@ class DryRun(Listings):
 
     cachable = False
 
-    def __init__(
-        self, client: FileClient, follows_links: bool, target: Any = None, **_configured: Any
-    ) -> None:
+    def __init__(self, origin: Listings, follows_links: bool, target: Any = None, **_configured: Any) -> None:
         """`target` is the remote path that is written to. A link there is replaced, and so is never a directory.
 
-        fsspec adds the configured options, such as `FSSPEC_ZLB_HOST`. `client` has them already.
+        fsspec adds the configured options, such as `FSSPEC_ZLB_HOST`. `origin` has them already.
         """
         super().__init__()
-        self.client, self.follows_links = client, follows_links
+        self.connect(origin.client, origin.addresses)
+        self.follows_links = follows_links
         self.needs_whole_trees = follows_links  # only copies follow them
         self._target = target
         self.pairs: list[Pair] = []
@@ -74,6 +76,15 @@ class DryRun(Listings):
         refused = set(self.links) - {self._normalize(path) for path in allowed}
         if refused:
             raise OSError(errno.ELOOP, "a recursive copy does not follow symbolic links", min(refused))
+
+    def warn_of_listed(self, sources: list[Any], reports_missing: bool) -> None:
+        """Say where fsspec's recursive copy of a list differs from `cp -r`, which users would not notice."""
+        paths = [self._normalize(source) for source in sources if not self._is_pattern(source)]
+        if directory := next(filter(self.isdir, paths), None):
+            text = "%r is a directory in a list, so its files are copied without their directories: copy it alone"
+            log.warning(text, directory)
+        if reports_missing and (missing := next(filterfalse(self.exists, paths), None)):
+            log.warning("%r does not exist, so it is not copied: pass on_error='raise' to fail", missing)
 
     def pair_moves(self, sources: Any, target: Any, recursive: bool, maxdepth: int | None) -> list[Pair]:
         """Return what `mv` does with a pattern, a list or a limited depth. Directories move as a whole."""

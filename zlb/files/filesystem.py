@@ -32,6 +32,7 @@ from zlb.files.dry_run import DryRun, check_lengths, unzip
 from zlb.files.fsspec_file import CompressedWriter, MountedWriter, ZlbFile
 from zlb.files.listings import Listings
 from zlb.files.moves import MovePlan, Pair, check_distinct_targets, check_sources_survive, choose_target
+from zlb.files.own_addresses import OwnAddresses
 from zlb.files.permissions import ALL_BITS, directory_mode
 from zlb.files.transfers import CopySource, OnProgress, download, open_local, retry_if_replaced, stage
 from zlb.files.trees import RemoteTree
@@ -62,9 +63,9 @@ class ZlbFileSystem(Listings):
     ) -> None:
         super().__init__(**options)
         self.auto_mkdir = auto_mkdir
-        self.client = FileClient(
-            f"{SCHEME}{host}{f':{port}' if port else ''}", int(patience_s * 1e9), state_dir
-        )
+        address = f"{SCHEME}{host}:{port}" if port else f"{SCHEME}{host}"
+        client = FileClient(address, int(patience_s * 1e9), state_dir)
+        self.connect(client, OwnAddresses(client))
 
     @staticmethod
     def _get_kwargs_from_urls(path: str) -> dict[str, Any]:
@@ -82,7 +83,7 @@ class ZlbFileSystem(Listings):
 
     def du(self, path: str, *arguments: Any, **options: Any) -> Any:
         """Return the size of a tree. As for the `du` command, a link counts as itself and not as its target."""
-        return DryRun(self.client, follows_links=False).du(path, *arguments, **options)
+        return DryRun(self, follows_links=False).du(path, *arguments, **options)
 
     def mkdir(self, path: str, create_parents: bool = True, **options: Any) -> None:
         """Create a directory."""
@@ -124,7 +125,7 @@ class ZlbFileSystem(Listings):
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Remove files or trees. A link is removed itself, and its target stays."""
-        names = DryRun(self.client, follows_links=False)
+        names = DryRun(self, follows_links=False)
         for name in reversed(names.expand_path(path, recursive=recursive, maxdepth=maxdepth)):
             self.rm_file(name)
 
@@ -139,12 +140,14 @@ class ZlbFileSystem(Listings):
     ) -> None:
         """Copy within the server. Nothing is copied if one source would overwrite another, or its copy."""
         check_lengths(path1, path2)
-        plan = DryRun(self.client, follows_links=True, target=path2)
+        plan = DryRun(self, follows_links=True, target=path2)
         plan.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error=on_error)
         if recursive:
             plan.refuse_links()
         check_distinct_targets(plan.files)
         check_sources_survive(plan.files)
+        if recursive and isinstance(path1, list) and not isinstance(path2, list):
+            plan.warn_of_listed(path1, reports_missing=on_error is None)
         if recursive:  # fsspec would skip files whose target directory is missing, as if they had vanished
             self._make_parents(plan.pairs)
         super().copy(*unzip(plan.pairs), recursive=recursive, on_error=on_error, **options)
@@ -160,7 +163,7 @@ class ZlbFileSystem(Listings):
     ) -> None:
         """Download files or trees. Nothing is copied if two files would get the same name."""
         check_lengths(rpath, lpath)
-        plan = DryRun(self.client, follows_links=True)
+        plan = DryRun(self, follows_links=True)
         plan.get(rpath, lpath, recursive=recursive, maxdepth=maxdepth)
         if recursive:
             plan.refuse_links(allowed=rpath if isinstance(rpath, list) else [rpath])
@@ -178,7 +181,7 @@ class ZlbFileSystem(Listings):
     ) -> None:
         """Upload files or trees. Nothing is copied if two files would get the same name."""
         check_lengths(lpath, rpath)
-        plan = DryRun(self.client, follows_links=True, target=rpath)
+        plan = DryRun(self, follows_links=True, target=rpath)
         plan.put(lpath, rpath, recursive=recursive, maxdepth=maxdepth)
         check_distinct_targets(plan.files)
         super().put(*unzip(plan.pairs), callback=callback, **options)
@@ -276,7 +279,7 @@ class ZlbFileSystem(Listings):
         """Move files or directories by renaming them. Nothing is moved if that would lose one of them."""
         has_list = isinstance(path1, list) or isinstance(path2, list)
         if has_list or maxdepth is not None or self._is_pattern(path1):
-            pairs = DryRun(self.client, follows_links=False).pair_moves(path1, path2, recursive, maxdepth)
+            pairs = DryRun(self, follows_links=False).pair_moves(path1, path2, recursive, maxdepth)
             plan = MovePlan(self.client, pairs, merges=True)
             if not self._may_create(path2) and not any(self.isdir(pair.source) for pair in pairs):
                 self.info(path2)  # it must exist: in `mv("*.csv", "all.csv")`, no directory was meant
@@ -305,7 +308,7 @@ class ZlbFileSystem(Listings):
         except OSError as error:
             if error.errno != errno.EXDEV or self._intrans:  # a transaction could still discard the copies
                 raise
-            sources = DryRun(self.client, follows_links=False).find(pair.source, withdirs=True)
+            sources = DryRun(self, follows_links=False).find(pair.source, withdirs=True)
             targets = [pair.target + source.removeprefix(pair.source) for source in sources]
             self.copy(sources, targets, recursive=True, on_error="raise")
             for source in reversed(sources):

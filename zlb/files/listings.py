@@ -12,6 +12,7 @@ import os
 import posixpath
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
+from functools import partial
 from glob import has_magic
 from pathlib import PurePosixPath
 from typing import Any
@@ -24,6 +25,7 @@ from zlb.files.address import SCHEME
 from zlb.files.callers import RSYNC, TABLE_READERS, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import NoFileServer
+from zlb.files.own_addresses import OwnAddresses
 
 log = logging.getLogger(__name__)
 
@@ -39,10 +41,17 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
     protocol = "zlb"
     root_marker = "/"
     client: FileClient
+    addresses: OwnAddresses
     follows_links = True
     """Whether a link stands for its target, as for readers, or for itself, as when a tree is removed."""
     needs_whole_trees = False
     """Whether an unreadable directory is an error, as it is for a copy."""
+
+    def connect(self, client: FileClient, addresses: OwnAddresses) -> None:
+        """Use this client. From now on, the instance's `_strip_protocol` refuses the URLs of other servers."""
+        self.client = client
+        self.addresses = addresses
+        self.__dict__["_strip_protocol"] = partial(_strip_own_address, addresses)
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -265,6 +274,15 @@ def _is_table_part(path: str, root: str) -> bool:
 def _is_spelled_out(path: str, pattern: str) -> bool:
     """Return whether `pattern` reaches the depth of `path` before any `**`."""
     return path.count("/") <= pattern.partition("/**")[0].count("/")
+
+
+def _strip_own_address(addresses: OwnAddresses, path: Any) -> Any:
+    if isinstance(path, list):
+        return [_strip_own_address(addresses, one) for one in path]
+    path = os.fspath(path)
+    if path.startswith(SCHEME) and not is_called_by(RSYNC):
+        addresses.check(path)
+    return Listings._strip_protocol(path)
 
 
 def _link_as_file(info: Info) -> Info:
