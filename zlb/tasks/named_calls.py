@@ -33,9 +33,8 @@ def check_call(target: GridTarget, name: str, params: dict[str, object], options
     from zlb.wire import values
 
     if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
-        raise ValueError(
-            "named tasks take only priority and verify, not timeout, retries, memory, cores, gpus, labels or outputs"
-        )
+        refused = "timeout, retries, wait, memory, cores, gpus, labels or outputs"
+        raise ValueError(f"named tasks take only priority and verify, not {refused}")
     if not (target.endpoints or is_installed(name)):
         load_task(name)
     try:
