@@ -68,10 +68,11 @@ class SharingStamps:
         return claim
 
     def remove(self) -> None:
+        for claim in self.list_claims():
+            with suppress(OSError):  # the cache was cleared
+                os.rmdir(claim)
         while self._stamps:
             directory, stamp = self._stamps.popitem()
-            with suppress(OSError):  # it has none, or the cache was cleared
-                os.rmdir(stamp.claim)
             with suppress(OSError):  # an item has removed the directory
                 if os.stat(directory).st_atime == stamp.seconds and not _is_claimed(directory):
                     set_access_time(directory, time.time_ns())
