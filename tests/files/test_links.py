@@ -111,6 +111,11 @@ def test_rsync_neither_copies_nor_deletes_links(rsync, url, table, tmp_path, cap
     assert sorted(os.listdir(table)) == ["b", "new", "out", "part"]
 
 
+def test_rsync_takes_its_server_from_the_configuration(rsync, table, tmp_path):
+    rsync("zlb://127.0.0.1:1/old/deep", str(tmp_path / "synced"))
+    assert contents(tmp_path / "synced") == {"c": b"old/deep/c"}
+
+
 def test_a_download_follows_the_link_that_it_names(rsync, remote, url, table, tmp_path):
     remote.get("table/part", str(tmp_path / "got"), recursive=True)
     rsync(f"{url}/table/part", str(tmp_path / "synced"))

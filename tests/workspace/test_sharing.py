@@ -149,6 +149,12 @@ def test_a_copied_stamp_proves_nothing_about_outputs_or_a_later_run(is_input, to
     other.remove()
 
 
+def test_an_empty_argument_is_taken_for_a_directory_of_outputs(tokens, tmp_path):
+    (tmp_path / "out").mkdir()
+    evidence = tokens.describe(str(tmp_path / "out"), is_named=True, is_input=True)
+    assert evidence.token in os.listdir(tmp_path) and not evidence.is_new_input
+
+
 def test_a_collected_job_no_longer_claims_its_stamp(tokens, data):
     detached = SharingTokens(outlive_us=True)
     stamp = detached.describe(data, is_input=True).stamp
