@@ -144,7 +144,7 @@ def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch
     with FeedPublisher(feed.options) as publisher:
         publisher.publish("first")
         incarnation = publisher.node.tree.incarnation
-        monkeypatch.setattr(feed_versions, "expected", {hash_name("t"): (incarnation + 1, 2)})
+        monkeypatch.setattr(feed_versions, "expected", {hash_name("t"): (incarnation - 1, 2)})
         assert feed.latest(ENOUGH_S) == feed.latest() == b"first"
         assert caplog.text.count("from another publisher") == 1
         feed_versions.expected[hash_name("t")] = incarnation, 2
@@ -152,6 +152,20 @@ def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch
             feed.latest(0)
         publisher.publish("second")
         assert feed.latest(ENOUGH_S) == b"second"
+
+
+def test_a_call_never_reads_a_publisher_that_is_older_than_its_programs(feed, monkeypatch):
+    with FeedPublisher(feed.options) as publisher:
+        publisher.publish("namesake")
+        assert feed.latest(ENOUGH_S) == b"namesake"
+        expected = publisher.node.tree.incarnation + 1, 1
+        monkeypatch.setattr(feed_versions, "expected", {hash_name("t"): expected})
+        with pytest.raises(TimeoutError, match="is the name used twice"):
+            feed.latest(0)
+        with pytest.raises(zlb.Unreachable, match="is the name used twice"):
+            feed.latest()
+        chosen = zlb.Grid(state_dir=feed.options.state_dir).feed("t", publisher.endpoint)
+        assert chosen.latest(ENOUGH_S) == b"namesake"
 
 
 def test_a_worker_keeps_the_highest_version_and_passes_it_on():

@@ -60,6 +60,8 @@ class LiveValue:
         self._has_warned = False
         """Whether the program has been told of the present loss of the publisher."""
         self._name = hash_name(options.feed)
+        self._is_chosen = bool(options.peers)
+        """Whether the user has said where to look, and so may mean a namesake."""
         self._namesake = 0
         """The incarnation of the last publisher that a call was warned of."""
         self._failure: BaseException | None = None
@@ -68,7 +70,10 @@ class LiveValue:
         hub.follow(self._part)
 
     def find_current(self) -> HeldValue | None:
-        """Return `current`, unless a call in this process was submitted after a later update."""
+        """Return `current`, unless a call in this process was submitted after a later update.
+
+        A publisher that has started before the program's is a namesake. A later one may be its successor.
+        """
         current = self.current
         expected = feed_versions.expected.get(self._name)
         if current is None or expected is None:
@@ -77,11 +82,25 @@ class LiveValue:
         update = current.update
         if update.incarnation == incarnation and update.version < version:
             return None
+        if update.incarnation < incarnation and not self._is_chosen:
+            return None
         if update.incarnation not in (incarnation, self._namesake):
             self._namesake = update.incarnation
-            text = "a call on %s reads feed %s from another publisher than its program's: is the name used twice?"
-            log.warning(text, read_host_name(), self.feed)
+            log.warning("%s", self._explain_namesake("reads"))
         return current
+
+    def _has_earlier_publisher(self) -> bool:
+        current = self.current
+        expected_incarnation, _ = feed_versions.expected.get(self._name, (0, 0))
+        if current is None or self._is_chosen:
+            return False
+        return current.update.incarnation < expected_incarnation
+
+    def _explain_namesake(self, verb: str) -> str:
+        found = (
+            f"a call on {read_host_name()} {verb} feed {self.feed} from another publisher than its program's"
+        )
+        return f"{found}: is the name used twice?"
 
     def wait(self, timeout_s: float | None, needs_publisher: bool) -> HeldValue:
         """Return the newest update, as described at `Feed.latest`."""
@@ -100,6 +119,9 @@ class LiveValue:
                     raise TimeoutError(self._absence or self._explain_timeout(limit_s))
                 if timeout_s is None and self._absence and waited_s >= self._find_patience_s():
                     raise Unreachable(self._absence)
+                is_overdue = timeout_s is None and waited_s >= self._part.patience_ns / SECOND
+                if is_overdue and self._has_earlier_publisher():
+                    raise Unreachable(self._explain_namesake("finds only"))
                 wait_interruptibly(self._changed.wait, min(RECHECK_S, limit_s - waited_s))
             return current
 
@@ -115,6 +137,8 @@ class LiveValue:
     def _explain_timeout(self, limit_s: float) -> str:
         if self.current is None:
             return f"feed {self.feed} has no value after {limit_s:g} s"
+        if self._has_earlier_publisher():
+            return self._explain_namesake("finds only")
         return f"the newest value of feed {self.feed} has not arrived after {limit_s:g} s"
 
     def _find_patience_s(self) -> float:
