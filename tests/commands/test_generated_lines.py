@@ -112,7 +112,7 @@ def test_generated_lines_and_scripts_are_read(seeds, directory, monkeypatch):
     monkeypatch.setenv("RAW", str(raw))
     monkeypatch.setattr(requirement_checks, "notices", Notices())
     monkeypatch.setattr(sharing_tokens, "list_places", lambda token: [])  # a line may name any directory
-    monkeypatch.setattr(sharing_tokens.SharingStamps, "leave", lambda *_: 0)
+    monkeypatch.setattr(sharing_tokens.SharingStamps, "leave", lambda *_: sharing_tokens.Stamp())
     monkeypatch.setattr(
         "zlb.commands.submitter.python_packages.choose_packages", lambda *_: None
     )  # it is slow
