@@ -303,8 +303,9 @@ def test_versions_of_this_and_earlier_releases_expire_after_a_week(tmp_path):
         assert [path.exists() for path in paths] == [days < 7] * 3
 
 
-def test_the_store_command_shows_and_frees_the_versions_but_only_if_asked(tmp_path):
+def test_the_store_command_shows_and_frees_the_versions_but_only_if_asked(tmp_path, monkeypatch):
     run_job("rm a")
+    monkeypatch.setenv("ZLB_STORE_DIR", "")  # the option sets it, and later tests must not inherit that
     words = "store", "--json", "--store-dir", str(tmp_path)
     assert json.loads(call(*words, "--clear").splitlines()[0])["undo_bytes"] > 0
     assert json.loads(call(*words, "--clear-undo").splitlines()[0])["undo_bytes"] == 0
