@@ -82,19 +82,18 @@ class LiveValue:
         update = current.update
         if update.incarnation == incarnation and update.version < version:
             return None
-        if update.incarnation < incarnation and not self._is_chosen:
+        if self._is_from_earlier_publisher(current):
             return None
         if update.incarnation not in (incarnation, self._namesake):
             self._namesake = update.incarnation
             log.warning("%s", self._explain_namesake("reads"))
         return current
 
-    def _has_earlier_publisher(self) -> bool:
-        current = self.current
-        expected_incarnation, _ = feed_versions.expected.get(self._name, (0, 0))
-        if current is None or self._is_chosen:
+    def _is_from_earlier_publisher(self, value: HeldValue | None) -> bool:
+        if value is None or self._is_chosen:
             return False
-        return current.update.incarnation < expected_incarnation
+        expected_incarnation, _ = feed_versions.expected.get(self._name, (0, 0))
+        return value.update.incarnation < expected_incarnation
 
     def _explain_namesake(self, verb: str) -> str:
         found = (
@@ -120,7 +119,7 @@ class LiveValue:
                 if timeout_s is None and self._absence and waited_s >= self._find_patience_s():
                     raise Unreachable(self._absence)
                 is_overdue = timeout_s is None and waited_s >= self._part.patience_ns / SECOND
-                if is_overdue and self._has_earlier_publisher():
+                if is_overdue and self._is_from_earlier_publisher(self.current):
                     raise Unreachable(self._explain_namesake("finds only"))
                 wait_interruptibly(self._changed.wait, min(RECHECK_S, limit_s - waited_s))
             return current
@@ -137,7 +136,7 @@ class LiveValue:
     def _explain_timeout(self, limit_s: float) -> str:
         if self.current is None:
             return f"feed {self.feed} has no value after {limit_s:g} s"
-        if self._has_earlier_publisher():
+        if self._is_from_earlier_publisher(self.current):
             return self._explain_namesake("finds only")
         return f"the newest value of feed {self.feed} has not arrived after {limit_s:g} s"
 
