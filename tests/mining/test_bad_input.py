@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from tests.support.mining import ALICE, BOB
 from zlb.cli.main import zlb as main
 from zlb.core.errors import ZlbError
+from zlb.drivers.running_nodes import NodeEntry
 from zlb.mining.store import MiningStore, read_reports
 from zlb.protocols.mining.headers import hash256
 
@@ -136,6 +137,16 @@ def test_grind_changes_only_the_nonce(zlb) -> None:
     unsolved = bytes(range(72)) + (0x1F00FFFF).to_bytes(4, "little")
     solved = bytes.fromhex(zlb("mine", "grind", unsolved.hex() + "00" * 4).out)
     assert solved[:-4] == unsolved and hash256(solved).endswith(b"\0\0")
+
+
+@pytest.mark.slow
+def test_grind_leaves_out_the_peers_of_this_machine(zlb, peer, state_dir) -> None:
+    header = bytes(72) + (0x1F00FFFF).to_bytes(4, "little") + bytes(4)
+    with NodeEntry(state_dir, "peer") as entry:
+        entry.publish(peer().endpoint, grid="")
+        answer = zlb("mine", "grind", "--state-dir", str(state_dir), header.hex())
+    assert hash256(bytes.fromhex(answer.out)).endswith(b"\0\0")
+    assert "peer" not in answer.err
 
 
 def test_the_window_survives_a_restart(state_dir) -> None:

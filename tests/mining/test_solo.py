@@ -1,9 +1,11 @@
 """Solo mining, judged by a real node and its wallet."""
 
 import json
+import os
 import signal
 import socket
 from collections import Counter
+from contextlib import contextmanager
 from decimal import Decimal
 
 import pytest
@@ -12,6 +14,8 @@ from tests.support import bitcoind
 from tests.support.mining import ALICE, BOB, EASY, MAINNET, OPERATOR, find_share, line
 from tests.support.ports import free_ports
 from tests.support.processes import ENOUGH_S, Tracker, free_endpoints
+from tests.support.waiting import wait_until
+from zlb import Grid
 from zlb.drivers.running_nodes import NodeEntry
 from zlb.mining.store import read_reports
 
@@ -30,6 +34,19 @@ def wait_for_payout(miner, *addresses: str) -> dict:
     while not (block := miner.wait_for_event("block"))["payouts"].keys() >= set(addresses):
         pass
     return block
+
+
+@contextmanager
+def occupy(endpoint: str, state_dir):
+    """Keep a peer's only slot busy, and yield a function that frees it."""
+    started, freed = state_dir.parent / "started", state_dir.parent / "freed"
+    with Grid(endpoint, state_dir=state_dir) as grid:
+        grid.submit(os.system, f"touch {started}; until [ -e {freed} ]; do sleep 0.1; done")
+        try:
+            wait_until(started.exists)
+            yield freed.touch
+        finally:
+            freed.touch()
 
 
 def fill_mempool(node) -> None:
@@ -92,6 +109,27 @@ def test_a_running_peer_is_found_unless_local_is_given(node, peer, start_miner, 
         miner = start_miner(*options, "--every", "300ms")
         assert miner.wait_for_event("notice")["text"] == "found 1 peer on this machine"
         wait_for_payout(miner, ALICE)
+
+
+def test_a_found_peer_that_refuses_does_not_stop_the_mining(node, peer, mine, state_dir) -> None:
+    with NodeEntry(state_dir, "peer") as entry:
+        entry.publish(peer("--pay-to", MAINNET).endpoint, grid="")
+        answer = mine(*node.options, "--address", OPERATOR, "--blocks", "3")
+    assert answer.code == 0 and node("getblockcount") == 3
+    assert answer.err.count("hashing in this process") == 1
+    assert "local is mining" not in answer.err
+
+
+def test_a_found_peer_takes_over_once_it_is_free(node, peer, start_miner, state_dir) -> None:
+    endpoint = peer("--pay-to", ALICE, "--slots", "1", "--nice", "0", "--state-dir", str(state_dir)).endpoint
+    with NodeEntry(state_dir, "peer") as entry, occupy(endpoint, state_dir) as release:
+        entry.publish(endpoint, grid="")
+        miner = start_miner(*node.options, "--address", OPERATOR, "--every", "300ms")
+        assert list(miner.wait_for_event("block")["payouts"]) == [OPERATOR]
+        release()
+        wait_for_payout(miner, ALICE)
+        while miner.wait_for_event("status")["peers"] != 1:  # the local threads count as one
+            pass
 
 
 def test_kills_and_a_reorganisation_lose_and_repeat_nothing(node, peer, start_miner, state_dir) -> None:

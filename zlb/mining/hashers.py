@@ -13,7 +13,6 @@ belong to an asyncio loop, so this is the border between the two threads:
 from __future__ import annotations
 
 import asyncio
-import itertools
 import random
 import time
 from collections import deque
@@ -68,13 +67,13 @@ class Hashers:
         target: GridTarget,
         state: State,
         chain: str,
+        extranonces: Iterator[int],
         on_event: Callable[[Event], None],
         on_failure: Callable[[], None],
     ) -> None:
         self._target, self._chain, self._on_event = target, chain, on_event
         self._loop = asyncio.get_running_loop()
-        self._extranonces = itertools.count()
-        """Never restarts, so work that a pool sends twice yields no duplicate shares."""
+        self._extranonces = extranonces
         self._newest: deque[Iterator[MiningJob]] = deque(maxlen=1)
         """Work that arrives faster than the node can start it is skipped."""
         self._jobs: dict[str, tuple[HashingWork, Versions, bytes]] = {}

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from copy import copy
+from functools import partial
 
 from msgspec.structs import asdict
 
@@ -26,6 +28,7 @@ from zlb.core.events import (
 from zlb.drivers.async_waits import run_until, wait_until
 from zlb.drivers.state_dir import State
 from zlb.membership.grid_target import GridTarget
+from zlb.membership.own_nodes import identify_grid
 from zlb.mining.events import (
     BlockEstimate,
     MiningNotice,
@@ -34,7 +37,8 @@ from zlb.mining.events import (
     RigStatus,
     WorkChanged,
 )
-from zlb.mining.hashers import TARGET_MAX, Hashers, HashingWork
+from zlb.mining.hashers import LOCAL, TARGET_MAX, Hashers, HashingWork
+from zlb.mining.stand_in import StandIn
 from zlb.mining.store import MiningStore
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.addresses import POOL, parse_address
@@ -84,6 +88,9 @@ class Rig:
         self.has_estimated = False
         """Whether the hash rate has been measured for long enough to act on it."""
         self._hashers: Hashers | None = None
+        self._stand_in: StandIn | None = None
+        self._extranonces = itertools.count()
+        """Shared by all hashers and never restarted, so work that is handed out twice yields no duplicate shares."""
         self._linked = asyncio.Event()
         self._refusal = ""
         self._addresses: dict[str, tuple[str, str]] = {}
@@ -93,8 +100,13 @@ class Rig:
 
     async def connect(self, target: GridTarget, state: State) -> None:
         self.is_local = not target.endpoints
-        self._hashers = Hashers(target, state, self.status.chain, self._on_event, self.stopping.set)
-        if self.is_local or await wait_until(self._linked, CONNECT_S):
+        self._hashers = self._open_hashers(target, state)
+        if self.is_local:
+            return
+        if await wait_until(self._linked, CONNECT_S):
+            if not (target.is_named or identify_grid(target.state_dir)):
+                self._stand_in = StandIn(partial(self._start_stand_in, target, state), self._forget_stand_in)
+                self._stand_in.task.add_done_callback(lambda _: self.stopping.set())
             return
         if self._refusal:
             raise ZlbError(self._refusal, ExitCode.UNREACHABLE)
@@ -106,12 +118,17 @@ class Rig:
 
     async def disconnect(self) -> None:
         hashers, self._hashers = self._hashers, None
-        if hashers is not None:
-            await hashers.close()
+        stand_in, self._stand_in = self._stand_in, None
+        await asyncio.gather(*(part.close() for part in (hashers, stand_in) if part is not None))
 
-    def switch(self, work: HashingWork | None) -> None:
+    def switch(self, work: HashingWork | None, is_due: bool = True) -> None:
+        """Hash `work` from now on. Unless a block `is_due`, local threads idle, and only peers hash, for credit."""
+        if self.is_local and not is_due:
+            work = None
         if self._hashers is not None:
             self._hashers.switch(work)
+        if self._stand_in is not None:
+            self._stand_in.switch(work, is_due)
         if work is not None:
             target = work.template.block_target
             is_first = not self._hashes_per_block
@@ -167,6 +184,16 @@ class Rig:
         status.peers = len(self._addresses)
         self.report.emit(copy(status))
 
+    def _open_hashers(self, target: GridTarget, state: State) -> Hashers:
+        return Hashers(target, state, self.status.chain, self._extranonces, self._on_event, self.stopping.set)
+
+    def _start_stand_in(self, target: GridTarget, state: State) -> Hashers:
+        self.report.warn_sparingly("no peer on this machine is mining: hashing in this process until one is")
+        return self._open_hashers(target._replace(peers=()), state)
+
+    def _forget_stand_in(self) -> None:
+        self._addresses.pop(LOCAL, None)
+
     def _expect_seconds(self, hashes_per_s: float) -> float:
         return max(self._hashes_per_block / hashes_per_s, self.block_s_min)
 
@@ -176,6 +203,8 @@ class Rig:
                 if worker not in self._addresses or self._addresses[worker][0] != address:
                     self._addresses[worker] = address, self._admit(worker, address)
                 self.credit(worker, self._addresses[worker][1], hashes)
+                if self._stand_in is not None and worker != LOCAL:
+                    self._stand_in.reset_wait()
             case WorkerAccused(node=node, why=why):
                 self._addresses.pop(node, None)
                 self.store.forfeit(node)
@@ -201,7 +230,7 @@ class Rig:
         except ValueError as error:
             self.report.warn_sparingly(f"the work of {worker} is credited to the operator: {error}")
             return ""
-        if not self.is_local:
+        if worker != LOCAL:
             self.report.say(
                 f"{worker} is mining {f'for {address}' if address else 'without a payout address'}"
             )

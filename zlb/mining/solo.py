@@ -231,7 +231,7 @@ class SoloMining:
         share_target = max(target, SHARE_TARGET) if is_due else SHARE_TARGET
         on_solution = partial(self._on_solution, template)
         work = HashingWork(template, EXTRANONCE_BYTES, share_target, BIP320_MASK, on_solution, terms)
-        rig.switch(work if is_due or not rig.is_local else None)  # peers keep hashing, for credit
+        rig.switch(work, is_due)
         self._server.set_work(template)
 
     async def _propose(self, block: BlockTemplate, template: HeaderTemplate) -> None:

@@ -21,7 +21,7 @@ from zlb.cli.options.reachable_peers import select_target
 from zlb.core.limits import SECOND
 from zlb.drivers.system.this_process import hide_argument
 from zlb.kernels.hashes.bitcoin import HEADER_BYTES
-from zlb.membership.grid_target import GridTarget
+from zlb.membership.grid_target import GridTarget, find_grid_peers
 from zlb.mining.options import (
     COINBASE_BYTES_MAX,
     COINBASE_BYTES_MIN,
@@ -162,7 +162,7 @@ def mine(ctx: click.Context, /, **given: Any) -> None:
     options = _choose_source(given, typed)
     target, found = None, ""
     if not (given["serve_only"] and given["serve"]):
-        target, found = _choose_target(ctx)
+        target, found = _choose_target(ctx, uses_own_peers=True)
 
     from zlb.cli.output.mining_display import MiningDisplay
     from zlb.drivers.process_setup import prepare_process
@@ -199,9 +199,8 @@ def grind(ctx: click.Context, /, header: bytes, **_: Any) -> None:
 
     with stop_on_signals() as stop:
         try:
-            target, found = _choose_target(ctx)
-            if found:
-                shared.complain(ctx, found)
+            # The peers of this machine would earn nothing here, and may be busy.
+            target, _found = _choose_target(ctx, uses_own_peers=False)
             click.echo(grind_header(header, target, stop).hex())
         except ValueError as error:
             raise click.UsageError(str(error)) from None
@@ -211,8 +210,8 @@ def _find_typed(ctx: click.Context) -> set[str]:
     return {name for name in ctx.params if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE}
 
 
-def _choose_target(ctx: click.Context) -> tuple[GridTarget, str]:
-    """Return where to hash, and a line that says what was found."""
+def _choose_target(ctx: click.Context, uses_own_peers: bool) -> tuple[GridTarget, str]:
+    """Return where to hash, and a line that says what was found. Own peers are those that run on this machine."""
     from zlb.search.default_target import find_default_target
 
     given = ctx.params
@@ -220,8 +219,11 @@ def _choose_target(ctx: click.Context) -> tuple[GridTarget, str]:
         given["state_dir"], given["local"], given["peer"], given["tracker"], _find_typed(ctx)
     )
     found = ""
-    if not (target.is_named or hash_on.is_typed(ctx)):
+    is_chosen = target.is_named or hash_on.is_typed(ctx)
+    if not is_chosen and uses_own_peers:
         target, found = find_default_target(target, bypass="this process coordinates the mining")
+    elif not is_chosen:
+        target = target._replace(peers=find_grid_peers(target.state_dir))
     return hash_on.add_devices(ctx, target), found
 
 
