@@ -192,6 +192,7 @@ def survey(root: Path, project_files: list[Path]) -> Survey:
     return survey
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", WHERE, ids=lambda rule: rule.__name__)
 def test_keeps(rule: Rule, survey: Survey) -> None:
     assert survey.looked_at[rule], "the folders of this rule have no Python files"

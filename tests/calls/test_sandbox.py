@@ -96,7 +96,6 @@ def find_processes(peer, word):
     return found
 
 
-@pytest.mark.end_to_end("README: someone else's machine")
 def test_it_reads_only_what_the_owner_has_allowed(peer, call):
     assert call((peer.home / "shared/table").read_text) == "public"
     for private in (peer.home / "diary", peer.home / "shared/state/key.pem"):
