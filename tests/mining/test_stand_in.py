@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from zlb.mining import stand_in
+from zlb.mining.rig import Rig
 from zlb.mining.stand_in import PATIENCE_S, StandIn
 
 
@@ -76,3 +77,27 @@ def test_the_threads_outlast_pauses_and_idle_until_a_block_is_due(play):
 def test_a_report_stops_the_threads_until_the_peers_fall_silent_again(play):
     seen = play(A, PATIENCE_S, "report", B, PATIENCE_S)
     assert seen == ["opened", "a", "closed", "relieved", "opened", "b", "end", "closed"]
+
+
+@pytest.mark.parametrize("failing", ["peers", "stand-in"])
+def test_the_last_credit_of_one_part_arrives_although_the_other_fails(failing):
+    delivered = []
+
+    def make_part(name):
+        async def close():
+            if name == failing:
+                raise OSError(name)
+            for _ in range(10):
+                await asyncio.sleep(0)
+            delivered.append(name)
+
+        return SimpleNamespace(close=close)
+
+    async def disconnect():
+        rig = Rig("regtest", None, None, asyncio.Event())
+        rig._hashers, rig._stand_in = make_part("peers"), make_part("stand-in")
+        with pytest.raises(OSError, match=failing):
+            await rig.disconnect()
+        return set(delivered)
+
+    assert asyncio.run(disconnect()) == {"peers", "stand-in"} - {failing}

@@ -7,7 +7,7 @@ import itertools
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from copy import copy
 from functools import partial
 
@@ -117,9 +117,13 @@ class Rig:
         await self.connect(target._replace(peers=()), state)
 
     async def disconnect(self) -> None:
+        """Deliver the last credit and solutions of the peers and of this process, even if one of them fails."""
         hashers, self._hashers = self._hashers, None
         stand_in, self._stand_in = self._stand_in, None
-        await asyncio.gather(*(part.close() for part in (hashers, stand_in) if part is not None))
+        async with AsyncExitStack() as stack:
+            for part in (hashers, stand_in):
+                if part is not None:
+                    stack.push_async_callback(part.close)
 
     def switch(self, work: HashingWork | None, is_due: bool = True) -> None:
         """Hash `work` from now on. Unless a block `is_due`, local threads idle, and only peers hash, for credit."""
