@@ -93,6 +93,8 @@ class Oracle(Player):
             )  # items may read the file that lists them
         if self.work.has_project and self.work.has_duplicates:
             reasons += ("several items have written the same lines",)
+        elif self.work.has_duplicates and self.work.body.writes == "own":
+            reasons += (r"several calls have written '\S*\ba[._]",)  # a.txt is the repeated item
         if self.scenario.may_miss_path:
             reasons += ("--include |include=",)
         if self.work.own_path == "hidden":

@@ -177,6 +177,10 @@ RARE_SCENARIOS = {
         "mode": "far-keeper",
         "project map": {"package": "installed_namesake"},
     },
+    "calls with the same argument write one output": {
+        "mode": "no-grid",
+        "map": {"count": 3, "names": "duplicate", "body_name": "write"},
+    },
     "edited library": {
         "mode": "detached",
         "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},
