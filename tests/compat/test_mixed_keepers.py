@@ -55,6 +55,8 @@ def finish(submitter, job, words):
         (CURRENT, RELEASE_0_5),
         (RELEASE_0_6, CURRENT),
         (CURRENT, RELEASE_0_6),
+        (RELEASE_0_7, CURRENT),
+        (CURRENT, RELEASE_0_7),
         (PREVIOUS, CURRENT),
         (CURRENT, PREVIOUS),
     ),
@@ -74,6 +76,7 @@ def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
         (RELEASE_0_4, CURRENT),
         (RELEASE_0_5, RELEASE_0_5),
         (RELEASE_0_6, RELEASE_0_6),
+        (RELEASE_0_7, RELEASE_0_7),
         (PREVIOUS, PREVIOUS),
     ),
 )
