@@ -1,15 +1,27 @@
 """Make or refresh .venv, optionally with an extra. bootstrap.sh and zlb.cmd run this if the stamps do not match.
 
+It installs with the first of these that succeeds:
+
+1. uv, with the tested versions of constraints.txt. It is the fastest, but it is used only where it does what pip would:
+   in a new .venv, and if each of pip's settings can be translated.
+2. pip, with the tested versions of the packages that .venv lacks.
+3. pip, with the ranges of setup.cfg.
+
 Uses the standard library only. Safe when several start at once and when killed anywhere:
 
 * a lock is held, on POSIX by pip too, so that a pip outliving a killed bootstrap still keeps the next one waiting;
-* `zlb-building` is there while .venv may be half done, and a .venv found with it is thrown away;
-* the stamps that bootstrap.sh compares are taken away first and written last.
+* `zlb-building` is there while .venv may be half done. It lists the packages from before, and a .venv that is found
+  with other packages is thrown away;
+* the stamps that bootstrap.sh compares are written last, and do not count while `zlb-building` is there.
 """
 
+import ast
+import configparser
 import errno
 import importlib.util
 import os
+import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -26,6 +38,16 @@ PYTHON = VENV / ("Scripts/python.exe" if WINDOWS else "bin/python")
 DOT_EVERY_S = 2
 BUILDING = VENV / "zlb-building"
 PLACE = VENV / "zlb-place"
+CONSTRAINTS = "constraints.txt"
+"""Relative to ROOT, where commands run: uv splits such a path at spaces."""
+PIP = [PYTHON, "-I", "-m", "pip", "--disable-pip-version-check", "--no-input"]
+PIP_INSTALL = [*PIP, "install", "--quiet", "--no-compile", "--prefer-binary"]
+NEUTRAL_SETTINGS = {
+    "break-system-packages", "cache-dir", "config-file", "default-timeout", "disable-pip-version-check",
+    "no-cache-dir", "no-input", "prefer-binary", "progress-bar", "quiet", "require-virtualenv", "retries",
+    "root-user-action", "timeout",
+}  # fmt: skip
+"""Settings of pip without which uv still installs the same packages from the same places."""
 
 
 def main() -> None:
@@ -37,6 +59,8 @@ def main() -> None:
             say("another call is making .venv, waiting for it")
             while not acquire(lock, wait=True):  # Windows gives up after ten seconds
                 pass
+        if BUILDING.exists() and BUILDING.read_bytes() == describe_packages():
+            BUILDING.unlink()  # an earlier call was stopped before it changed anything
         if not (is_stamped(extra) and is_whole()):  # the call that we waited for may have done it all
             build(extra, lock)
 
@@ -60,6 +84,8 @@ def acquire(lock: IO[str], wait: bool) -> bool:
 
 def is_stamped(extra: str) -> bool:
     """The same test as in bootstrap.sh."""
+    if BUILDING.exists():
+        return False
     try:
         return stamp(extra).read_bytes() == (ROOT / "setup.cfg").read_bytes() and PLACE.read_bytes() == here()
     except FileNotFoundError:
@@ -77,28 +103,120 @@ def is_whole() -> bool:
 def build(extra: str, lock: IO[str]) -> None:
     began = time.monotonic()
     setup = (ROOT / "setup.cfg").read_bytes()  # now: a change made while pip works is for the next call
-    if not is_whole():
+    is_new = not is_whole()
+    if is_new:
         make_venv(lock)
-    BUILDING.touch()
-    stamps = {stamp(""), stamp(extra)}
-    for old in VENV.glob("zlb-setup*.cfg"):
-        if old.read_bytes() == setup:  # another extra that is up to date stays installed
-            stamps.add(old)
-        old.unlink()
     what = f"the extra {extra!r}, up to 1 GB in all" if extra else "the packages it needs, 400 MB"
-    say(f"installing zlb and {what}: a minute or two")
-    target = f"{ROOT}[{extra}]" if extra else f"{ROOT}"
-    pip = [PYTHON, "-I", "-m", "pip", "--quiet", "--disable-pip-version-check", "--no-input"]
-    installed = run([*pip, "install", "--prefer-binary", "--editable", target], lock)
+    say(f"installing zlb and {what}")
+    before = describe_packages()
+    BUILDING.write_bytes(before)
+    is_installed = install(f"{ROOT}[{extra}]" if extra else f"{ROOT}", is_new, lock)
+    if describe_packages() != before:
+        for old in VENV.glob("zlb-setup*.cfg"):
+            if old.read_bytes() != setup:  # the packages may no longer suit that setup.cfg
+                old.unlink()
     BUILDING.unlink()  # pip came to an end, good or bad, so what is there is whole
-    if not installed:
+    if is_installed:
+        compile_bytecode(lock)
+        PLACE.write_bytes(here())
+        stamp("").write_bytes(setup)
+        stamp(extra).write_bytes(setup)
+        say(f"ready after {time.monotonic() - began:.0f} s")
+    elif PLACE.exists() and has_requirements(extra, lock):
+        say("pip failed, see above; the installed packages suffice, and the next call tries again")
+    else:
         sys.exit("zlb: pip failed, see above; the next call tries again")
-    # Where Python may keep no bytecode (PYTHONDONTWRITEBYTECODE), each command would compile zlb again: 0.2 s.
-    run([PYTHON, "-I", "-m", "compileall", "-q", ROOT / "zlb"], lock)
-    PLACE.write_bytes(here())
-    for path in stamps:
-        path.write_bytes(setup)
-    say(f"ready after {time.monotonic() - began:.0f} s")
+
+
+def install(target: str, is_new: bool, lock: IO[str]) -> bool:
+    settings = read_pip_settings()
+    options = ["--editable", target]
+    if "no-binary" not in settings:
+        # On a newer Python, a tested version has no wheel, and its build would fail only after minutes.
+        options.append("--only-binary=:all:")
+    if is_new and install_with_uv(options, settings, lock):
+        return True
+    with tempfile.TemporaryDirectory() as folder:
+        pins = Path(folder, CONSTRAINTS)
+        pins.write_text("\n".join(list_missing_pins()), "utf-8")
+        if run([*PIP_INSTALL, "--constraint", pins, *options], lock, silent=True):
+            return True
+    say(f"cannot install the tested versions of {CONSTRAINTS}; trying the ranges of setup.cfg")
+    return run([*PIP_INSTALL, "--editable", target], lock)
+
+
+def install_with_uv(options: list[str], settings: dict[str, str], lock: IO[str]) -> bool:
+    """Fill a new .venv, or leave it in a state from which pip can continue."""
+    translator = runpy.run_path(str(ROOT / "zlb/drivers/pip_settings.py"))
+    if settings.keys() - {*translator["TRANSLATED"], "constraint", *NEUTRAL_SETTINGS}:
+        return False
+    if not run([*PIP_INSTALL, "--constraint", CONSTRAINTS, "--only-binary=uv", "uv"], lock, silent=True):
+        return False
+    for name in list(os.environ):
+        if name.startswith("UV_"):  # only pip's configuration counts
+            del os.environ[name]
+    index = translator["translate"](settings)
+    command = [PYTHON, "-I", "-m", "uv", "pip", "install", "--no-config", "--python", PYTHON, *index.options]
+    for path in (CONSTRAINTS, *settings.get("constraint", "").split()):
+        command += ["--constraints", path, "--build-constraints", path]
+    before = describe_packages()
+    downloads = VENV / "zlb-downloads"  # on the same disk, so that uv links the files
+    command += ["--cache-dir", downloads, *options]
+    is_installed = run(command, lock, silent=True, variables=index.variables)
+    shutil.rmtree(downloads, ignore_errors=True)
+    if not is_installed:
+        say("uv failed; trying pip, which is slower")
+        if describe_packages() != before:  # pip would take half a package for a whole one
+            make_venv(lock)
+    return is_installed
+
+
+def read_pip_settings() -> dict[str, str]:
+    """Return what pip's files and variables set for `pip install`. If they are invalid, that command says so."""
+    listing = [PYTHON, "-I", "-X", "utf8", "-m", "pip", "config", "list"]
+    variables = os.environ | {"PIP_QUIET": "0"}  # or the list would be empty
+    output = subprocess.run(listing, env=variables, check=False, capture_output=True, encoding="utf-8").stdout
+    settings = {}
+    for section in ("global", "install", ":env:"):  # later ones override earlier ones
+        for name, quoted in re.findall(rf"(?m)^{section}\.([\w-]+)=(.*)", output):
+            if value := ast.literal_eval(quoted):
+                settings[name] = value
+    return settings
+
+
+def list_missing_pins() -> list[str]:
+    """Return the constraints without those for installed packages, whose versions the user may have chosen."""
+    script = "import importlib.metadata as m; print(*(d.metadata.get('Name') for d in m.distributions()))"
+    names = subprocess.run([PYTHON, "-I", "-c", script], check=False, capture_output=True, text=True).stdout
+    installed = re.sub(r"[-_.]+", "-", names).lower().split()
+    pins = (ROOT / CONSTRAINTS).read_text("utf-8").splitlines()
+    return [pin for pin in pins if pin.partition("==")[0] not in installed]
+
+
+def has_requirements(extra: str, lock: IO[str]) -> bool:
+    """Return whether pip finds all that setup.cfg requires without an index, as after an update that needs nothing."""
+    setup = configparser.ConfigParser()
+    setup.read(ROOT / "setup.cfg", "utf-8")
+    lines = setup["options"]["install_requires"].splitlines()
+    if extra:
+        lines += setup["options.extras_require"][extra].splitlines()
+    return run([*PIP_INSTALL, "--no-index", *filter(None, lines)], lock, silent=True)
+
+
+def find_site_packages() -> list[Path]:
+    return sorted(VENV.glob("Lib/site-packages" if WINDOWS else "lib/*/site-packages"))
+
+
+def describe_packages() -> bytes:
+    """Return a text that changes as soon as an installer begins to add or remove a package. It is never empty."""
+    names = {path.name for folder in find_site_packages() for path in folder.iterdir()}
+    return ascii(sorted(names - {"__pycache__"})).encode()
+
+
+def compile_bytecode(lock: IO[str]) -> None:
+    """Compile on all cores. Sandboxed workers, and Python with PYTHONDONTWRITEBYTECODE, cannot save it later."""
+    command = [PYTHON, "-I", "-m", "compileall", "-qq", "-j0", ROOT / "zlb", *find_site_packages()]
+    run(command, lock)  # as with pip, a file that is not valid Python is no error
 
 
 def make_venv(lock: IO[str]) -> None:
@@ -115,12 +233,15 @@ def make_venv(lock: IO[str]) -> None:
         sys.exit("zlb: no .venv could be made, see above")
 
 
-def run(command: list[str | Path], lock: IO[str]) -> bool:
-    """Whether it went well; what it printed is shown only if it did not."""
+def run(
+    command: list[str | Path], lock: IO[str], silent: bool = False, variables: dict[str, str] | None = None
+) -> bool:
+    """Return whether the command has succeeded. If not, show its output, unless `silent`."""
     with tempfile.TemporaryFile() as output:
         started = subprocess.Popen(
             command,
             cwd=ROOT,
+            env=os.environ | (variables or {}),
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=subprocess.STDOUT,
@@ -128,7 +249,7 @@ def run(command: list[str | Path], lock: IO[str]) -> bool:
         )
         with started:
             wait(started)
-        if started.returncode != 0:
+        if started.returncode != 0 and not silent:
             output.seek(0)
             shutil.copyfileobj(output, sys.stderr.buffer)
     return started.returncode == 0

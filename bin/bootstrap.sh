@@ -7,6 +7,7 @@ bootstrap() {
     python=$root/.venv/bin/python
     # The stamps are written last: a copy of the setup.cfg that was installed, and the place, for a .venv cannot move.
     if [ -x "$python" ] && cmp -s "$root/setup.cfg" "$root/.venv/zlb-setup${1:+-$1}.cfg" &&
+        [ ! -e "$root/.venv/zlb-building" ] &&
         IFS= read -r place <"$root/.venv/zlb-place" && [ "$place" = "$root" ]; then
         return
     fi
@@ -14,15 +15,20 @@ bootstrap() {
     "$found" -I "$bin/bootstrap.py" "$@" || exit
 }
 
-# $PYTHON if it is set, else the first new enough; a name may exist and yet not run (pyenv), so each is tried.
+# $PYTHON if it is set, else the first tested Python that can make a .venv, else the first that is new enough.
+# A name may exist and yet not run (pyenv), so each is tried.
 find_python() {
     set -- python3 python3.15 python3.14 python3.13 python3.12 python3.11
     if [ -n "${PYTHON:-}" ]; then set -- "$PYTHON"; fi
-    for candidate; do
-        if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then
-            printf '%s\n' "$candidate"
-            return
-        fi
+    is_tested='import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 15))'
+    is_new_enough='import sys; sys.exit(sys.version_info < (3, 11))'
+    for probe in "$is_tested" "$is_new_enough"; do
+        for candidate; do
+            if "$candidate" -c "$probe" >/dev/null 2>&1; then
+                printf '%s\n' "$candidate"
+                return
+            fi
+        done
     done
     echo "zlb: needs Python 3.11 or newer, tried: $*; set PYTHON to one" >&2
     return 1

@@ -71,6 +71,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: python -m pip install --prefer-binary . pytest pytest-timeout
+      - run: python -m pip install --prefer-binary --constraint constraints.txt . pytest pytest-timeout
       - run: python -m pytest --noconftest --timeout-method thread tests/drivers/system
       - run: ${{ runner.os == 'Windows' && 'bin\zlb.cmd' || 'bin/zlb' }} demo

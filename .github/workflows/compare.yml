@@ -31,5 +31,5 @@ jobs:
           fetch-depth: 0 # some scenarios begin with the previous release
       - run: apt-get -qq update && apt-get -qq install --yes --no-install-recommends bubblewrap iproute2 nftables
       - if: matrix.subject == 'examples'
-        run: bin/compare --seeds 0 && .venv/bin/python -m pip install --quiet scipy sympy scikit-learn
+        run: bin/compare --seeds 0 && .venv/bin/python -m pip install --quiet -c constraints.txt scipy sympy scikit-learn
       - run: bin/compare ${{ matrix.subject }} --first $((GITHUB_RUN_NUMBER * 1000)) --seeds ${{ matrix.seeds }}

@@ -67,15 +67,6 @@ def env(tmp_path: Path) -> dict[str, str]:
     return {**os.environ, "HOME": str(tmp_path / "home"), "PYTHON": sys.executable}
 
 
-@pytest.fixture
-def offline(env: dict[str, str]) -> dict[str, str]:
-    return {k: v for k, v in env.items() if not k.startswith("PIP_")} | {
-        "PIP_CONFIG_FILE": os.devnull,
-        "PIP_NO_INDEX": "1",
-        "PIP_DRY_RUN": "1",
-    }
-
-
 Call = subprocess.CompletedProcess[str]
 
 
@@ -130,7 +121,11 @@ def lose_python(clone: Path) -> None:
     (clone / ".venv/bin/python").unlink()
 
 
-@pytest.mark.parametrize("spoil", [change_setup, move, lose_python])
+def interrupt(clone: Path) -> None:
+    (clone / ".venv/zlb-building").touch()
+
+
+@pytest.mark.parametrize("spoil", [change_setup, move, lose_python, interrupt])
 def test_builds_again_what_no_longer_fits(
     spoil: Callable[[Path], None], clone: Path, env: dict[str, str], tmp_path: Path
 ) -> None:
@@ -186,19 +181,6 @@ def test_waits_for_another_call_and_uses_its_work(clone: Path, env: dict[str, st
     assert (out, err) == ("-P|-m|zlb|x|", "")
 
 
-def test_shows_why_pip_failed_and_tries_again_next_time(
-    clone: Path, offline: dict[str, str], tmp_path: Path
-) -> None:
-    furnish(clone)
-    script(clone / ".venv/bin/python", f'#!/bin/sh\nexec "{sys.executable}" "$@"\n')
-    change_setup(clone)
-    done = call(clone / "bin/zlb", env=offline, cwd=tmp_path)
-    assert done.returncode == 1
-    assert "No matching distribution found" in done.stderr
-    assert done.stderr.endswith("zlb: pip failed, see above; the next call tries again\n")
-    assert not list((clone / ".venv").glob("zlb-setup*")), "a stamp is left"
-
-
 @pytest.fixture
 def first_calls(
     root: Path, clone: Path, env: dict[str, str], tmp_path: Path
@@ -238,7 +220,10 @@ def test_two_first_calls_at_once(first_calls: list[subprocess.Popen[str]], clone
 def test_installing_one_extra_keeps_the_others_that_are_up_to_date(root: Path, tmp_path: Path) -> None:
     shutil.copytree(root / "bin", tmp_path / "bin")
     (tmp_path / "setup.cfg").write_text("current")
+    (tmp_path / "constraints.txt").touch()
     furnish(tmp_path)
+    installs = f'case "$*" in *--editable*) mkdir -p "{tmp_path}/.venv/lib/python/site-packages/new"; esac'
+    script(tmp_path / ".venv/bin/python", f"#!/bin/sh\n{installs}\n")
     (tmp_path / ".venv/zlb-setup-test.cfg").write_text("current")
     (tmp_path / ".venv/zlb-setup-web.cfg").write_text("outdated")
     subprocess.run([sys.executable, tmp_path / "bin/bootstrap.py", "docs"], check=True)

@@ -1,6 +1,7 @@
 """Translates the package index in pip's configuration for uv, which does not read that.
 
-`zlb grid add` also sends this module to hosts, so it needs only the standard library of Python 3.6.
+`zlb grid add` also sends this module to hosts, and a clone's bootstrap loads it, so it needs only the standard library
+of Python 3.6.
 """
 
 import configparser
@@ -21,6 +22,7 @@ _VARIABLES = {
     "cert": "SSL_CERT_FILE",
     "proxy": "ALL_PROXY",
 }
+TRANSLATED = (*_VARIABLES, "no-index")
 _UV_INDEX_VARIABLES = "UV_INDEX", "UV_DEFAULT_INDEX", "UV_INDEX_URL", "UV_EXTRA_INDEX_URL", "UV_FIND_LINKS"
 _UV_INDEX_SETTING = re.compile(
     r"^[\s\[]*(pip\.)?((no-|extra-)?index(-url)?|find-links)\s*[=\]]", re.MULTILINE
@@ -36,10 +38,14 @@ class IndexSettings(NamedTuple):
 
 def translate_pip_settings() -> IndexSettings:
     """Return nothing if uv has an index of its own. Raise `OSError` if a file of pip is invalid."""
-    found = IndexSettings({}, [])
     if _has_uv_index():
-        return found
-    settings = _read_pip_settings()
+        return IndexSettings({}, [])
+    return translate(_read_pip_settings())
+
+
+def translate(settings: "dict[str, str]") -> IndexSettings:
+    """Translate those of pip's settings that `TRANSLATED` names, unless uv's variable for one is set."""
+    found = IndexSettings({}, [])
     for name, variable in _VARIABLES.items():
         words = [os.path.expanduser(word) for word in settings.get(name, "").split()]
         separator = "," if name == "find-links" else " "
