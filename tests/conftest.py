@@ -1,9 +1,12 @@
 """What every test may count on: hypothesis the same in every run, and the list of the project's files."""
 
 import gc
+import locale
+import logging
 import os
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -12,6 +15,33 @@ import hypothesis
 import pytest
 
 from zlb.drivers.temporary_state import temporary_state
+
+PERSONAL_VARIABLES = (
+    "LANG", "LC_", "PYTHONIOENCODING", "PYTHONUTF8",
+    "NO_COLOR", "FORCE_COLOR", "CLICOLOR", "COLORTERM", "PY_COLORS", "PYTHON_COLORS", "TTY_", "COLUMNS", "LINES",
+    "HTTP_PROXY", "ALL_PROXY",
+)  # fmt: skip
+"""Prefixes of names, in either case."""
+
+
+def hide_personal_settings() -> None:
+    """Give the tests and their child processes the same locale, terminal, time zone and umask on every machine."""
+    for name in list(os.environ):
+        if name.upper().startswith(PERSONAL_VARIABLES):
+            del os.environ[name]
+    # A few tests install packages, which may need https_proxy.
+    direct_hosts = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
+    direct_hosts = f"localhost,127.0.0.1,::1,{direct_hosts}".rstrip(",")
+    os.environ.update(no_proxy=direct_hosts, NO_PROXY=direct_hosts, LANG="C.UTF-8", TERM="xterm", TZ="UTC")
+    time.tzset()
+    os.umask(0o022)
+    try:
+        locale.setlocale(locale.LC_CTYPE, "")  # the default encoding of `open`
+    except locale.Error:  # an older C library lacks C.UTF-8
+        os.environ["PYTHONUTF8"] = "1"
+
+
+hide_personal_settings()  # at import, before pytest starts its workers
 
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
@@ -34,6 +64,23 @@ def report_unread_failures() -> Iterator[None]:
     yield
     if module := sys.modules.get("zlb.calls.unread_failures"):
         module._report_all()
+
+
+@pytest.fixture(autouse=True)
+def forbid_fallback() -> Iterator[list[str]]:
+    """Fail if a hash loop is replaced, since its successor gives the right answer and would hide the fault."""
+    faults = []
+
+    def note(record: logging.LogRecord) -> bool:
+        if record.funcName == "warn_of_fault":
+            faults.append(record.getMessage())
+        return True
+
+    log = logging.getLogger("zlb.kernels.hashes.search")
+    log.addFilter(note)
+    yield faults  # a test that expects one removes it
+    log.removeFilter(note)
+    assert not faults
 
 
 @pytest.fixture(scope="session", autouse=True)

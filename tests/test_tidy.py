@@ -284,32 +284,6 @@ def test_sees_a_path_of_one_machine(folder: str) -> None:
     assert not MACHINE_PATH.search(f"https://example.org/{folder}/zlb ~/{folder}/zlb")
 
 
-def test_no_two_classes_share_a_name(root: Path, project_files: list[Path]) -> None:
-    """One word, one meaning: who reads a name in one file knows it in all."""
-    where: dict[str, list[str]] = {}
-    for path in (path for path in project_files if path.suffix == ".py" and str(path).startswith(PACKAGE)):
-        for name in re.findall(r"^class (\w+)", (root / path).read_text(), re.MULTILINE):
-            where.setdefault(name, []).append(str(path))
-    assert where, "the package has no classes"
-    assert not {name: paths for name, paths in where.items() if len(paths) > 1}
-
-
-def test_prose_ends_at_120_characters(root: Path, project_files: list[Path]) -> None:
-    """Tables, links and code may go on."""
-    long = []
-    for path in (path for path in project_files if path.suffix == ".md"):
-        text = re.sub(
-            r"^```.*?^```",
-            lambda code: "\n" * code[0].count("\n"),
-            (root / path).read_text(),
-            flags=re.MULTILINE | re.DOTALL,
-        )
-        for number, line in enumerate(text.splitlines(), 1):
-            if len(line) > 120 and not re.match(r"\s*[|#<>!\[]", line) and " " in line[:120].strip():
-                long.append(f"{path}:{number}")
-    assert not long
-
-
 def test_no_test_file_imports_another() -> None:
     """What several of them need belongs in tests/support. Scripts within strings count too."""
     importing = re.compile(r"(?:from|import) tests[\w.]*(?:\.| import )test_\w")

@@ -12,6 +12,7 @@ import zmq
 from tests.support.accounts import NOBODY, needs_root
 from tests.support.buses import WITHIN_S, connect, hear, run_until
 from tests.support.role_callers import CALLERS, NODES, ask_for_calls, open_bus, plain_bus, running
+from tests.support.skips import needs_ipv6
 from zlb.drivers.bus import Bus
 from zlb.drivers.curve import new_curve_key
 from zlb.drivers.system import accounts
@@ -44,7 +45,9 @@ def peer_of_another_account(listen):
             peer.kill()
 
 
-@pytest.mark.parametrize("listen", ["tcp://127.0.0.1:*", "tcp://[::1]:*", "ipc://{}/peer"])
+@pytest.mark.parametrize(
+    "listen", ["tcp://127.0.0.1:*", pytest.param("tcp://[::1]:*", marks=needs_ipv6), "ipc://{}/peer"]
+)
 def test_a_peer_of_our_account_is_asked(listen, memory_path) -> None:
     with (
         plain_bus(listen.format(memory_path)) as peer,

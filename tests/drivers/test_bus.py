@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import zmq
 
+from tests.support.skips import needs_ipv6
 from zlb.core.errors import ZlbError
 from zlb.core.files import Content
 from zlb.core.ids import Address, Connection, Endpoint, NodeId, is_endpoint
@@ -283,16 +284,7 @@ def test_who_listens_on_all_addresses_is_known_by_the_one_it_called_from(make: M
         assert (heard.listen, heard.publish) == ("tcp://127.0.0.1:7001", "tcp://127.0.0.1:7002")
 
 
-@pytest.fixture
-def ipv6() -> None:
-    try:
-        with socket.socket(socket.AF_INET6) as probe:
-            probe.bind(("::1", 0))
-    except OSError:
-        pytest.skip("not applicable: this machine has no IPv6")
-
-
-@pytest.mark.usefixtures("ipv6")
+@needs_ipv6
 def test_ipv6_is_listened_on_and_dialled_also_by_name(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     found = [(socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("::1", 0, 0, 0))]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_a, **_k: found)

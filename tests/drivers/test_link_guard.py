@@ -13,6 +13,7 @@ import zmq
 
 from tests.support.buses import WITHIN_S, Grid, connect, hear, run_until
 from tests.support.sample_messages import SAMPLES
+from tests.support.skips import needs_ipv6
 from zlb.core.config import PeerConfig
 from zlb.core.endpoints import parse, with_host, with_key
 from zlb.core.files import Content, Lookup
@@ -240,7 +241,7 @@ def test_what_a_stranger_signs_revokes_nobody(grid: Grid) -> None:
         assert not listener.keys.rules.revocations
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
+@pytest.mark.parametrize("host", ["127.0.0.1", pytest.param("[::1]", marks=needs_ipv6)])
 def test_who_listens_on_all_addresses_is_reached_at_each(grid: Grid, host: str) -> None:
     curve = new_curve_key()
     rules = Admission(grid.key.public, is_signed, grid.certify("otter", GridRole.OWNER, curve))

@@ -119,12 +119,15 @@ def test_a_broken_numba_costs_only_a_warning(start, monkeypatch, caplog):
     assert caplog.text.count("using llvmlite") == 1
 
 
-def test_a_numba_kernel_that_misses_hits_gives_way_to_the_direct_loop(start, monkeypatch, caplog):
+def test_a_numba_kernel_that_misses_hits_gives_way_to_the_direct_loop(
+    start, monkeypatch, caplog, forbid_fallback
+):
     monkeypatch.setattr("zlb.kernels.hashes.numba_search.search", lambda *_: (1 << 40, []))
     monkeypatch.setattr(compile_cache, "_loaded", {})
     search.warn_of_fault.cache_clear()
     start()(lambda: "self-test" in caplog.text)
     assert "the numba loop for sha256 failed" in caplog.text and caplog.text.endswith("using llvmlite\n")
+    forbid_fallback.clear()
 
 
 PEER = """

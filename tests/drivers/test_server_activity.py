@@ -6,11 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.skips import needs_ipv6
 from zlb.drivers.system.server_activity import count_requests, read_memory_share
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lists connections")
-@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+@pytest.mark.parametrize("host", ["127.0.0.1", pytest.param("::1", marks=needs_ipv6)])
 def test_clients_that_wait_for_an_answer_are_counted(host: str) -> None:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.create_server((host, 0), family=family) as server:

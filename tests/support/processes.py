@@ -33,6 +33,8 @@ ENOUGH_S = 60
 """Far longer than anything here takes: a test that waits so long has failed."""
 LOOK_S = 0.03
 """Between two looks at another process."""
+LOOP_FALLBACK = re.compile(r" loop for .*; using \w+")
+"""What `forbid_fallback` in conftest.py cannot see, because another process logs it."""
 NOTHING_MORE: Mapping[str, str] = MappingProxyType({})
 """In the environment of a process."""
 
@@ -61,6 +63,7 @@ class Process:
         except Empty:
             pytest.fail(f"{self.popen.args} said only {self.said}")
         self.said.append(line)
+        assert not LOOP_FALLBACK.search(line), line
         return line
 
     def wait_for(self, pattern: str) -> re.Match[str]:
@@ -102,6 +105,9 @@ class Answer:
     code: int
     out: str
     err: str
+
+    def __post_init__(self) -> None:
+        assert not LOOP_FALLBACK.search(self.err), self.err
 
     @property
     def integers(self) -> list[int]:

@@ -8,6 +8,7 @@ would enable, because it is for another CPU, system or version of Python. Its re
 import os
 import shlex
 import shutil
+import socket
 import subprocess
 from pathlib import Path
 
@@ -19,6 +20,17 @@ needs_file_modes = pytest.mark.skipif(
     not os.access(Path(__file__).parents[2] / "bin/zlb", os.X_OK),
     reason="needs executable scripts, whose modes were lost in unpacking: chmod +x bin/* examples/*.sh",
 )
+
+
+def _has_ipv6():
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
+needs_ipv6 = pytest.mark.skipif(not _has_ipv6(), reason=f"{NOT_APPLICABLE}this machine has no IPv6")
 
 
 def needs_programs(*names):
