@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 from llvmlite import ir
 
-from zlb.kernels import load_kernel
+from tests.support.processes import LOOP_FALLBACK
+from zlb.kernels import KernelError, load_kernel
 from zlb.kernels.hashes import compile_cache, cpu_variants, loop_proof, search, search_loop
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.chain import read_chain
@@ -87,6 +88,43 @@ def test_hashlib_searches_if_the_early_test_of_every_variant_is_faulty(monkeypat
     wanted = NUMBERS[WIDEST.lanes - 1]
     assert find({"digest": DIGESTS[wanted]}) == [wanted]
     assert caplog.messages[-1].endswith("using hashlib")
+
+
+def break_compiler(monkeypatch, variants):
+    compile_loop = compile_cache.compile_loop
+
+    def compile_or_fail(spec):
+        if spec.variant in variants:
+            raise RuntimeError("LLVM IR parsing error\n<string>:1:1")
+        return compile_loop(spec)
+
+    monkeypatch.setattr(compile_cache, "compile_loop", compile_or_fail)
+
+
+@pytest.mark.parametrize("broken", [1, len(VECTORS)])
+def test_a_loop_that_cannot_be_compiled_is_replaced_with_one_warning(broken, monkeypatch, caplog):
+    break_compiler(monkeypatch, VECTORS[:broken])
+    assert find({"difficulty": 8}) == [n for n, digest in DIGESTS.items() if not digest[-1]]
+    successor = [*(variant.name for variant in VECTORS), "hashlib"][broken]
+    (warning,) = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert warning.endswith(f"cannot be compiled (RuntimeError: LLVM IR parsing error); using {successor}")
+    assert LOOP_FALLBACK.search(warning)
+
+
+@pytest.mark.parametrize("name", ["llvmlite", WIDEST.name])
+def test_a_demanded_loop_that_cannot_be_compiled_is_an_error(name, monkeypatch):
+    monkeypatch.setenv(cpu_variants.VARIABLE, name)
+    break_compiler(monkeypatch, [WIDEST])
+    with pytest.raises(KernelError, match="demands cannot be compiled"):
+        find({"difficulty": 8})
+
+
+def test_a_demanded_loop_that_misses_hits_is_still_replaced(monkeypatch, caplog):
+    monkeypatch.setenv(cpu_variants.VARIABLE, WIDEST.name)
+    miscompile(monkeypatch, [WIDEST], lambda _spec: 0)
+    wanted = NUMBERS[WIDEST.lanes - 1]
+    assert find({"digest": DIGESTS[wanted]}) == [wanted]
+    assert "failed its self-test" in caplog.text
 
 
 def make_finder(encoding, digits):

@@ -60,7 +60,7 @@ def _make_checked(name: str) -> Any:
 def _peek(context: Any, flag: Any) -> Any:
     def emit(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         array = context.make_array(signature.args[0])(context, builder, arguments[0])
-        return builder.load_atomic(array.data, "monotonic", 1)
+        return builder.load_atomic(array.data, "monotonic", 1, typ=context.get_data_type(types.uint8))
 
     return types.uint8(flag), emit
 

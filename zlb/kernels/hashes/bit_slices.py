@@ -26,7 +26,7 @@ from llvmlite import ir
 from zlb.kernels.hashes.blocks import UnrolledCompressor
 from zlb.kernels.hashes.fips202 import column_parities, finish_round, theta_effect
 from zlb.kernels.hashes.hash_function import HashFunction, State, absorb_block
-from zlb.kernels.hashes.llvm import I8, I32, I64, locate_word, loop, table
+from zlb.kernels.hashes.llvm import I8, I32, I64, load_element, locate, loop, table
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
 
 SLICES = 4
@@ -90,9 +90,8 @@ class SlicedCompressor(UnrolledCompressor):
             for j in range(SLICES)
             for at in range(e.lanes * e.word_bytes)
         )
-        constants = table(e.late.module, "constants", slices, I8)
-        constants.align = e.lanes * e.word_bytes
-        self._constants = e.late.bitcast(constants, e.type.as_pointer())
+        self._constants = table(e.late.module, "constants", slices, I8)
+        self._constants.align = e.lanes * e.word_bytes
         self._buffers = self._allocate(), self._allocate()
 
     def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
@@ -108,7 +107,7 @@ class SlicedCompressor(UnrolledCompressor):
         result = iteration.carried[0]
         if whole:
             self._convert(b, result, range(STATE_WORDS), self._to_streams)
-            return e.unflatten([b.load(locate_word(b, result, at)) for at in range(STATE_WORDS * SLICES)])
+            return e.unflatten([load_element(b, e.type, result, at) for at in range(STATE_WORDS * SLICES)])
         # The last round stays out of memory, so LLVM drops all that the tested word does not need.
         digest = self._do_round(result, I64(last))[: self._function.digest_words]
         slices = [[e.get_vector(word(j), 0) for j in range(SLICES)] for word in digest]
@@ -123,7 +122,7 @@ class SlicedCompressor(UnrolledCompressor):
             numbers = [at for at, word in enumerate(words) if isinstance(word, Lanes) == varies]
             for at in numbers:
                 for stream, vector in enumerate(e.flatten([words[at]])):
-                    builder.store(vector, locate_word(builder, buffer, at * SLICES + stream))
+                    builder.store(vector, locate(builder, e.type, buffer, at * SLICES + stream))
             self._convert(builder, buffer, numbers, self._to_slices)
         return buffer
 
@@ -132,9 +131,9 @@ class SlicedCompressor(UnrolledCompressor):
         b = self._e.late
 
         def load_slice(words: ir.Value, at: int, j: int) -> Lanes:
-            return Lanes((b.load(locate_word(b, words, at * SLICES + j)),))
+            return Lanes((load_element(b, self._e.type, words, at * SLICES + j),))
 
-        constant = partial(load_slice, locate_word(b, self._constants, b.mul(t, I64(SLICES))), 0)
+        constant = partial(load_slice, locate(b, self._e.type, self._constants, b.mul(t, I64(SLICES))), 0)
         before = tuple(partial(load_slice, source, at) for at in range(BUFFER_WORDS))
         effect = tuple(lru_cache(KEPT_SLICES)(word) for word in before[STATE_WORDS:])
         return finish_round(self._ops, before[:STATE_WORDS], effect, constant)
@@ -145,7 +144,7 @@ class SlicedCompressor(UnrolledCompressor):
         b = self._e.late
 
         def store_slice(at: int, word: Sliced, j: int) -> None:
-            b.store(e.get_vector(word(j), 0), locate_word(b, target, at * SLICES + j))
+            b.store(e.get_vector(word(j), 0), locate(b, e.type, target, at * SLICES + j))
 
         # For each word, the parity of its column up to its plane.
         parities = list(state[:PLANE_WORDS])
@@ -171,9 +170,10 @@ class SlicedCompressor(UnrolledCompressor):
             return
         starts = table(b.module, "words", [at * SLICES for at in numbers], I64)
         with loop(b, I64(0), I64(len(numbers)), 1) as iteration:
-            start = locate_word(b, buffer, b.load(b.gep(starts, [I64(0), iteration.index])))
-            places = [locate_word(b, start, j) for j in range(SLICES)]
-            for vector, place in zip(convert(b, [b.load(place) for place in places]), places, strict=True):
+            start = locate(b, self._e.type, buffer, load_element(b, I64, starts, iteration.index))
+            places = [locate(b, self._e.type, start, j) for j in range(SLICES)]
+            vectors = [b.load(place, typ=self._e.type) for place in places]
+            for vector, place in zip(convert(b, vectors), places, strict=True):
                 b.store(vector, place)
 
     def _to_slices(self, b: ir.IRBuilder, streams: list[ir.Value]) -> list[ir.Value]:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from llvmlite import ir
 
 from zlb.kernels.hashes.hash_function import BLOCK_WORDS, HashFunction, State, absorb_block
-from zlb.kernels.hashes.llvm import I64, load, locate_word, loop, store, table
+from zlb.kernels.hashes.llvm import I64, load, locate, loop, table
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
 
 ROLLED_FROM = 32
@@ -38,9 +38,7 @@ class LaneCompressor:
         b = e.late
         self._schedule = b.alloca(e.word, self._rounds * e.streams * e.lanes)
         self._schedule.align = e.lanes * e.word_bytes
-        self._constants = b.bitcast(
-            table(b.module, "constants", function.constants, e.word), e.word.as_pointer()
-        )
+        self._constants = table(b.module, "constants", function.constants, e.word)
 
     def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
         """Return the hash values after one more block. Without `whole`, the first and the last take less."""
@@ -103,7 +101,7 @@ class LaneCompressor:
         e, b, function = self._e, self._e.late, self._function
         with loop(b, I64(rolled.start), I64(rolled.stop), ROLLED, e.flatten(variables)) as iteration:
             window = memory.at_offset(b.mul(iteration.index, I64(memory.stride)))
-            constants = locate_word(b, self._constants, iteration.index)
+            constants = locate(b, self._e.word, self._constants, iteration.index)
             state = e.unflatten(iteration.carried)
             for t in range(ROLLED):
                 window[t] = self._schedule_word(e, window, t)
@@ -149,7 +147,7 @@ class _ScheduleMemory(dict[int, Word]):
 
     def at_offset(self, words: ir.Value) -> _ScheduleMemory:
         """Return this memory with a base that is `words` further. So addresses in a loop are constants from there."""
-        return _ScheduleMemory(self._e, locate_word(self._e.late, self._base, words), self._width)
+        return _ScheduleMemory(self._e, locate(self._e.late, self._e.word, self._base, words), self._width)
 
     def at(self, words: ir.Value, t: int) -> Lanes:
         """Load word `t`, counted from `words` after the base."""
@@ -161,12 +159,12 @@ class _ScheduleMemory(dict[int, Word]):
     def put(self, t: int, word: Word) -> None:
         """Store word `t`."""
         for stream, place in enumerate(self._places(I64(0), t)):
-            store(self._e.late, self._e.get_vector(word, stream), place, self._e.lanes * self._e.word_bytes)
+            self._e.late.store(self._e.get_vector(word, stream), place, self._e.lanes * self._e.word_bytes)
 
     def _places(self, words: ir.Value, t: int) -> list[ir.Value]:
-        base = locate_word(self._e.late, self._base, words)
+        base = locate(self._e.late, self._e.word, self._base, words)
         return [
-            locate_word(self._e.late, base, t * self.stride + at)
+            locate(self._e.late, self._e.word, base, t * self.stride + at)
             for at in range(0, self.stride, self._e.lanes)
         ]
 
@@ -204,8 +202,7 @@ class SpongeCompressor(UnrolledCompressor):
 
     def __init__(self, e: Emitter, function: HashFunction) -> None:
         super().__init__(e, function)
-        constants = table(e.late.module, "constants", function.constants, e.word)
-        self._constants = e.late.bitcast(constants, e.word.as_pointer())
+        self._constants = table(e.late.module, "constants", function.constants, e.word)
 
     def compress(self, state: Sequence[Word], block: Sequence[Word], whole: bool) -> State:
         """Return the state after one more block; `whole` makes no difference here."""

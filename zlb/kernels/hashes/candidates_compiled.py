@@ -52,7 +52,7 @@ class CompiledFinder:
         last = chain.stages[-1].function
         self.tested_as = replace(layout.function, byteorder=last.byteorder)
         """The format of tested and recorded words: the first function's size, and the last one's byte order."""
-        self._variant = variant
+        self.variant = variant
         self._arguments = {
             "columns": layout.columns.ctypes.data,
             "column_words": layout.columns.shape[1],
@@ -117,7 +117,7 @@ class CompiledFinder:
             len(layout.tail) > 0,
             test.word * 32 // layout.function.word_bits,
             layout.prefix_count,
-            self._variant,
+            self.variant,
             rejects_early=self._digest is not None and not patterns,
             filtered_bit=find_shift(self.tested_as, test) if test.listed else None,
         )

@@ -97,7 +97,10 @@ def require_usable(name: str, setting: str) -> None:
 
 def detect_features() -> dict[str, bool]:
     """Return this CPU's features, by LLVM's names."""
-    from llvmlite import binding
+    try:
+        from llvmlite import binding
+    except (ImportError, OSError) as error:
+        raise KernelError(f"cannot load llvmlite: {error}") from error
 
     try:
         features = dict(binding.get_host_cpu_features())

@@ -18,7 +18,7 @@ import numpy as np
 import numpy.typing as npt
 from llvmlite import ir
 
-from zlb.kernels.hashes.llvm import I32, I64, locate_word
+from zlb.kernels.hashes.llvm import I32, I64, load_element, locate
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.words import PLAIN, ByteOrder
 
@@ -72,11 +72,11 @@ def emit_lookup(b: ir.IRBuilder, table: ir.Value, words: ir.Value, level: int) -
     kind = words.type
     if level:
         words = b.or_(b.lshr(words, kind(16)), b.shl(words, kind(16)))
-    start = locate_word(b, table, level * ENTRIES)
+    start = locate(b, I32, table, level * ENTRIES)
     indices = b.lshr(words, kind(INDEX_SHIFT))
     entries = kind(ir.Undefined)
     for lane in map(I32, range(kind.count)):
         index = b.zext(b.extract_element(indices, lane), I64)
-        entries = b.insert_element(entries, b.load(locate_word(b, start, index)), lane)
+        entries = b.insert_element(entries, load_element(b, I32, start, index), lane)
     tag_twice = b.or_(b.and_(words, kind(0xFFFF)), b.shl(words, kind(16)))
     return b.icmp_unsigned("!=", b.and_(entries, b.xor(tag_twice, kind(0xFFFF_0000))), kind(0))

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 I8, I32, I64 = ir.IntType(8), ir.IntType(32), ir.IntType(64)
 QUAD = ir.VectorType(I32, 4)
+POINTER = ir.PointerType()
 WORD_BYTES = 4
 
 
@@ -50,19 +51,25 @@ def declare(b: ir.IRBuilder, name: str, returns: ir.Type, *takes: ir.Type) -> ir
     return known if known is not None else ir.Function(b.module, ir.FunctionType(returns, takes), name)
 
 
-def locate_word(b: ir.IRBuilder, pointer: ir.Value, index: ir.Value | int) -> ir.Value:
-    """Return the address of word number `index` from `pointer` on."""
-    return b.gep(pointer, [I64(index) if isinstance(index, int) else index])
+def locate(b: ir.IRBuilder, kind: ir.Type, array: ir.Value, index: ir.Value | int) -> ir.Value:
+    """Return the address of element `index` in an array of `kind`."""
+    if isinstance(index, int):
+        index = I64(index)
+    address = b.gep(array, [index], source_etype=kind)
+    address.type = (
+        POINTER  # llvmlite's own pointers to variables are still typed, and admit only one kind of value
+    )
+    return address
+
+
+def load_element(b: ir.IRBuilder, kind: ir.Type, array: ir.Value, index: ir.Value | int) -> ir.Value:
+    """Load element `index` of an array of `kind`."""
+    return b.load(locate(b, kind, array, index), typ=kind)
 
 
 def load(b: ir.IRBuilder, kind: ir.Type, pointer: ir.Value, align: int) -> ir.Value:
     """Load a value of type `kind` from `pointer`, a multiple of `align` bytes."""
-    return b.load(b.bitcast(pointer, kind.as_pointer()), align=align)
-
-
-def store(b: ir.IRBuilder, value: ir.Value, pointer: ir.Value, align: int) -> None:
-    """Store a value at `pointer`, a multiple of `align` bytes."""
-    b.store(value, b.bitcast(pointer, value.type.as_pointer()), align=align)
+    return b.load(pointer, align=align, typ=kind)
 
 
 def pin(b: ir.IRBuilder, value: ir.Value, register_class: str) -> ir.Value:

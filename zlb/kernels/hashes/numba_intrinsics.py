@@ -16,7 +16,17 @@ from zlb.kernels.hashes import cpu_variants
 from zlb.kernels.hashes.cpu_variants import VARIANTS, CpuVariant
 from zlb.kernels.hashes.fips180 import SHA256
 from zlb.kernels.hashes.hash_function import BLOCK_WORDS, HashFunction, State, compress
-from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, store
+from zlb.kernels.hashes.llvm import (
+    I8,
+    I32,
+    I64,
+    POINTER,
+    QUAD,
+    declare,
+    load,
+    locate,
+    loop,
+)
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes
 from zlb.kernels.hashes.search_loop import make_compressor
 
@@ -45,7 +55,7 @@ def make_compression(function: HashFunction) -> Any:
         array = context.make_array(signature.args[1])(context, b, message)
         return b.call(
             _emit_compression(b.module, function),
-            [state, b.bitcast(b.gep(array.data, [at]), I32.as_pointer())],
+            [state, locate(b, I8, array.data, at)],
         )
 
     return intrinsic(lambda typing, state, message, at: (signature, emit))
@@ -57,7 +67,7 @@ def _emit_compression(module: ir.Module, function: HashFunction) -> ir.Function:
     if name in module.globals:
         return module.globals[name]
     state_type = ir.ArrayType(I32, len(function.initial))
-    emitted = ir.Function(module, ir.FunctionType(state_type, [state_type, I32.as_pointer()]), name)
+    emitted = ir.Function(module, ir.FunctionType(state_type, [state_type, POINTER]), name)
     emitted.linkage = "internal"
     state, block = emitted.args
     b = ir.IRBuilder(emitted.append_basic_block())
@@ -65,7 +75,7 @@ def _emit_compression(module: ir.Module, function: HashFunction) -> ir.Function:
     swap = declare(b, "llvm.bswap.i32", I32, I32)
     before = [Lanes((b.extract_value(state, at),)) for at in range(len(function.initial))]
     words = [
-        Lanes((b.call(swap, [load(b, I32, locate_word(b, block, at), 1)]),)) for at in range(BLOCK_WORDS)
+        Lanes((b.call(swap, [load(b, I32, locate(b, I32, block, at), 1)]),)) for at in range(BLOCK_WORDS)
     ]
     if function is SHA256 and (variant := choose_variant()).sha:
         after = make_compressor(e, function, variant).compress(before, words, whole=True)
@@ -89,10 +99,12 @@ def _copy_rows(typing: Any, source: Any, target: Any) -> Any:
             ):
                 done = b.and_(size, I64(-2 * piece))
                 source, target = (
-                    b.gep(array.data, [b.add(b.mul(row.index, b.extract_value(array.strides, 0)), done)])
+                    locate(
+                        b, I8, array.data, b.add(b.mul(row.index, b.extract_value(array.strides, 0)), done)
+                    )
                     for array in arrays
                 )
-                store(b, load(b, ir.VectorType(I8, piece), source, 1), target, 1)
+                b.store(load(b, ir.VectorType(I8, piece), source, 1), target, 1)
         return context.get_dummy_value()
 
     return types.void(source, target), emit
@@ -130,7 +142,7 @@ def _emit_row_compression(module: ir.Module) -> ir.Function:
     name = "zlb.sha256.rows"
     if name in module.globals:
         return module.globals[name]
-    emitted = ir.Function(module, ir.FunctionType(ir.VoidType(), [I64, *3 * (I8.as_pointer(), I64)]), name)
+    emitted = ir.Function(module, ir.FunctionType(ir.VoidType(), [I64, *3 * (POINTER, I64)]), name)
     emitted.linkage = "internal"
     # SHA instructions stall for hundreds of cycles after 256-bit ones, unless a call lies between them.
     emitted.attributes.add("noinline")
@@ -143,7 +155,7 @@ def _emit_row_compression(module: ir.Module) -> ir.Function:
         # Spare lanes of the last group repeat its first row.
         numbers = [b.select(b.icmp_unsigned("<", number, count), number, group.index) for number in numbers]
         before, blocks, after = (
-            [b.gep(data, [b.mul(number, stride)]) for number in numbers]
+            [locate(b, I8, data, b.mul(number, stride)) for number in numbers]
             for data, stride in zip(matrices[::2], matrices[1::2], strict=True)
         )
         state, block = _load_words(e, before, len(SHA256.initial)), _load_words(e, blocks, BLOCK_WORDS)
@@ -156,7 +168,7 @@ def _load_words(e: Emitter, rows: list[ir.Value], count: int) -> State:
     """Load `count` big-endian words from each row, into one lane per row."""
     b, parts = e.late, []
     for at in range(0, 4 * count, 16):
-        quads = [_swap_bytes(b, load(b, QUAD, b.gep(row, [I64(at)]), 1)) for row in rows]
+        quads = [_swap_bytes(b, load(b, QUAD, locate(b, I8, row, at), 1)) for row in rows]
         for word in range(4):
             words = [b.extract_element(quad, I32(word)) for quad in quads]
             parts += [_join(b, words[first : first + e.lanes]) for first in range(0, len(rows), e.lanes)]
@@ -171,7 +183,7 @@ def _store_words(e: Emitter, rows: list[ir.Value], state: State) -> None:
         if e.lanes > 1:
             words = [b.extract_element(vector, I32(lane)) for vector in words]
         for at in range(0, len(words), 4):
-            store(b, _swap_bytes(b, _join(b, words[at : at + 4])), b.gep(row, [I64(4 * at)]), 1)
+            b.store(_swap_bytes(b, _join(b, words[at : at + 4])), locate(b, I32, row, at), 1)
 
 
 def _join(b: ir.IRBuilder, words: list[ir.Value]) -> ir.Value:

@@ -19,6 +19,7 @@ from numba.extending import intrinsic
 
 from zlb.kernels.hashes import compile_cache
 from zlb.kernels.hashes.candidates_compiled import Candidates, CompiledFinder
+from zlb.kernels.hashes.llvm import I64, POINTER, declare
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Rows
 from zlb.kernels.hashes.search_loop import LoopSpec
@@ -73,9 +74,10 @@ def _hash_batch(typing: Any, code: Any, row: Any, first: Any, count: Any, words:
     def emit(context: Any, b: ir.IRBuilder, signature: Any, values: Any) -> ir.Value:
         entry, frame = (b.extract_value(values[0], at) for at in (0, 1))
         row, words = (context.make_array(signature.args[at])(context, b, values[at]).data for at in (1, 4))
-        arguments = b.inttoptr(frame, frame.type.as_pointer()), row, values[2], values[3], words
-        kind = ir.FunctionType(ir.IntType(64), [argument.type for argument in arguments])
-        return b.call(b.inttoptr(entry, kind.as_pointer()), arguments)
+        arguments = b.inttoptr(frame, POINTER), row, values[2], values[3], words
+        # llvmlite cannot call through an opaque pointer, so take the type that it gives to such a function.
+        prototype = declare(b, "zlb.hash_batch", I64, *(argument.type for argument in arguments))
+        return b.call(b.inttoptr(entry, prototype.type), arguments)
 
     return types.int64(code, row, types.int64, types.int64, words), emit
 

@@ -22,7 +22,7 @@ from typing import Any
 from llvmlite import ir
 from msgspec import Struct
 
-from zlb.kernels.hashes.llvm import I32, declare, locate_word
+from zlb.kernels.hashes.llvm import I32, declare, load_element
 from zlb.kernels.hashes.words import PLAIN, PLAIN64, Plain
 
 TERNARY = {"parity": 0x96, "ch": 0xCA, "maj": 0xE8}
@@ -204,7 +204,7 @@ class Emitter(PartialEvaluator):
 
     def load_for_all(self, words: ir.Value, at: ir.Value | int) -> Lanes:
         """Load word `at` of a table of scalars, into all lanes of all streams."""
-        return Lanes((self.splat(self.late, self.late.load(locate_word(self.late, words, at))),))
+        return Lanes((self.splat(self.late, load_element(self.late, self.word, words, at)),))
 
     def constant(self, value: int) -> ir.Constant:
         """Return a vector with the same integer in all lanes. It is cached, as llvmlite takes long to write one."""

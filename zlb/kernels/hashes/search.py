@@ -26,12 +26,12 @@ from zlb.kernels.hashes.fips180 import SHA256
 from zlb.kernels.hashes.message_rows import Layout, compute_midstate
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.host import cpu_clock
-from zlb.kernels.interface import Found, Hit, Pattern
+from zlb.kernels.interface import Found, Hit, KernelError, Pattern
 from zlb.kernels.validation import PATTERNS_MAX, check_request
 
 if TYPE_CHECKING:
+    from zlb.kernels.hashes.candidates_compiled import CompiledFinder
     from zlb.kernels.hashes.loop_tiers import LoopTiers
-    from zlb.kernels.hashes.search_loop import LoopSpec
 
 log = logging.getLogger(__name__)
 
@@ -84,13 +84,7 @@ def warn_of_fallback(implementation: str, supported: str, wanted: str) -> None:
 @cache
 def warn_of_fault(variant: str, function: str, fault: str, successor: str) -> None:
     """Warn once per process, like `warn_of_fallback`."""
-    log.warning(
-        "the %s loop for %s failed its self-test (it missed %s); using %s",
-        variant,
-        function,
-        fault,
-        successor,
-    )
+    log.warning("the %s loop for %s %s; using %s", variant, function, fault, successor)
 
 
 class HashSearch:
@@ -128,7 +122,7 @@ class HashSearch:
         """Integers that hashlib has tested, by `Segment.key`."""
         self._finders: dict[int, LoopTiers] = {}
         self._rejected: set[str] = set()
-        """The variants of which a loop for this puzzle has failed its proof."""
+        """The variants of which a loop for this puzzle has failed to compile, or failed its proof."""
         self._lock = threading.Lock()
         self._is_long = False
         self.hashed_s = 0.0
@@ -218,20 +212,15 @@ class HashSearch:
         found: Findings,
     ) -> int:
         """Test integers with compiled code, and its candidates with hashlib. Return the first that was not tested."""
-        from zlb.kernels.hashes.loop_proof import find_fault  # imports llvmlite
-
-        finders = self._get_finder(segment)
         at = segment.first
         while at < segment.end:
             rest = range(max(integers.start, self._to_integer(segment, at)), integers.stop)
             if stop_flag[0]:
                 return rest.start
-            finder, call_numbers = finders.choose(self._test, patterns)
-            if fault := find_fault(finder, self._test, patterns):
-                if not self._reject(finder.choose_spec(self._test), fault):
-                    return self._search_by_hashlib(rest, stop_flag, patterns, found)
-                finders = self._get_finder(segment)
-                continue
+            chosen = self._choose_loop(segment, patterns)
+            if chosen is None:
+                return self._search_by_hashlib(rest, stop_flag, patterns, found)
+            finders, finder, call_numbers = chosen
             rows = finder.layout.rows(at, min(segment.end, at + call_numbers))
             enough = min(found.hits_max - len(found.hits), ENOUGH_MAX)
             started = cpu_clock()
@@ -254,25 +243,58 @@ class HashSearch:
             at = candidates.stopped_at
         return integers.stop
 
-    def _reject(self, spec: LoopSpec, fault: str) -> bool:
-        """Replace a faulty loop. Return False if no variant is left, so that hashlib has to search."""
-        variant = spec.variant
+    def _choose_loop(
+        self, segment: Segment, patterns: Sequence[Pattern]
+    ) -> tuple[LoopTiers, CompiledFinder, int] | None:
+        """Return a proven loop between its tiers and the size of its next call, or None if hashlib has to search."""
+        compile_error = ""
+        successor = ""
+        chosen = None
+        while chosen is None and self._implementation != cpu_variants.HASHLIB:
+            variant = None
+            is_in_numba = self._has_moved_to_numba
+            try:
+                from zlb.kernels.hashes.loop_proof import find_fault  # imports llvmlite
+
+                finders = self._get_finder(segment)
+                variant = finders.fast.variant
+                finder, call_numbers = finders.choose(self._test, patterns)
+                fault = find_fault(finder, self._test, patterns)
+            except Exception as error:  # an llvmlite that does not suit zlb or this system may raise anything
+                reason = str(error).strip().partition("\n")[0]
+                compile_error = f"cannot be compiled ({type(error).__name__}: {reason})"
+                if cpu_variants.is_chosen():
+                    demanded = f"the loop for {self._chain.name} that --simd or ZLB_SIMD demands"
+                    raise KernelError(f"{demanded} {compile_error}") from error
+                successor = self._reject(variant, is_in_numba)
+                continue
+            if not fault:
+                chosen = finders, finder, call_numbers
+                continue
+            spec = finder.choose_spec(self._test)
+            is_in_numba = spec.only_hashes and self._implementation is None
+            successor = self._reject(spec.variant, is_in_numba)
+            name = cpu_variants.NUMBA if is_in_numba else spec.variant.name
+            warn_of_fault(name, self._chain.name, f"failed its self-test (it missed {fault})", successor)
+        if compile_error:  # once, for a broken compiler fails in each variant
+            warn_of_fault("fastest", self._chain.name, compile_error, successor)
+        return chosen
+
+    def _reject(self, variant: CpuVariant | None, is_in_numba: bool) -> str:
+        """Replace a faulty loop, and return its successor's name. Without a variant, llvmlite itself has failed."""
         with self._lock:
             self._finders.clear()
-            if spec.only_hashes and self._implementation is None:  # the variant's direct loop may be sound
+            if is_in_numba:  # the variant's direct loop may be sound
                 self._has_moved_to_numba = False
-                warn_of_fault(cpu_variants.NUMBA, self._chain.name, fault, cpu_variants.LLVMLITE)
-                return True
-            self._rejected.add(variant.name)
-            usable = cpu_variants.list_by_preference(self._chain.is_only_sha256)
-            successor = next((one for one in usable if one.name not in self._rejected), None)
-            if successor is None:
-                self._implementation = cpu_variants.HASHLIB
-            else:
-                self._variant = successor
-            name = cpu_variants.HASHLIB if successor is None else successor.name
-            warn_of_fault(variant.name, self._chain.name, fault, name)
-        return successor is not None
+                return cpu_variants.LLVMLITE
+            if variant is not None:
+                self._rejected.add(variant.name)
+                for successor in cpu_variants.list_by_preference(self._chain.is_only_sha256):
+                    if successor.name not in self._rejected:
+                        self._variant = successor
+                        return successor.name
+            self._implementation = cpu_variants.HASHLIB
+            return cpu_variants.HASHLIB
 
     def _to_integer(self, segment: Segment, number: int) -> int:
         return segment.base + number * self._prefix_count

@@ -28,7 +28,19 @@ from zlb.kernels.hashes.cpu_variants import SHANI_SHA1, CpuVariant
 from zlb.kernels.hashes.digest_filter import emit_lookup
 from zlb.kernels.hashes.early_reject import find_earliest_test
 from zlb.kernels.hashes.hash_function import HashFunction, State, expand_block
-from zlb.kernels.hashes.llvm import I8, I32, I64, QUAD, declare, load, locate_word, loop, resize, store
+from zlb.kernels.hashes.llvm import (
+    I8,
+    I32,
+    I64,
+    POINTER,
+    QUAD,
+    declare,
+    load,
+    load_element,
+    locate,
+    loop,
+    resize,
+)
 from zlb.kernels.hashes.message_rows import SCHEDULE_COLUMN_WORDS, SHORT_ROWS
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Uniform, Word
 from zlb.kernels.hashes.sha_instructions import COMPRESSORS, ShaCompressor
@@ -190,8 +202,7 @@ class LoopSpec(Struct, frozen=True):
 def build(spec: LoopSpec) -> ir.Module:
     """Return an LLVM module with the function `search` for `spec`."""
     module = ir.Module("zlb")
-    words = ir.IntType(spec.function.word_bits).as_pointer()
-    parameters = [I64.as_pointer(), *((words, I64, I64, words) if spec.only_hashes else ())]
+    parameters = [POINTER, *((POINTER, I64, I64, POINTER) if spec.only_hashes else ())]
     search = ir.Function(module, ir.FunctionType(I64, parameters), "search")
     # So vectors that are spilled to the stack do not cross cache lines.
     search.attributes.alignstack = 64
@@ -228,7 +239,7 @@ class _LoopEmitter:
         self.b = b = ir.IRBuilder(search.append_basic_block("entry"))
         self.early = ir.IRBuilder(search.append_basic_block("row"))
         self.frame = search.args[0]
-        self.arguments = {name: b.load(b.gep(self.frame, [I64(at)]), name) for at, name in enumerate(FRAME)}
+        self.arguments = {name: load_element(b, I64, self.frame, at) for at, name in enumerate(FRAME)}
         variant = replace(spec.variant, slices=spec.uses_slices)
         bits = spec.function.word_bits
         self.e = Emitter(self.early, b, spec.lanes, spec.streams, variant.ternary, bits)
@@ -259,9 +270,9 @@ class _LoopEmitter:
         rows = self._get_pointer("rows")
         with loop(b, I64(0), self.arguments["row_count"], 1) as iteration:
             self.row = iteration.index
-            row = locate_word(b, rows, b.mul(iteration.index, I64(row_words)))
+            row = locate(b, self.e.word, rows, b.mul(iteration.index, I64(row_words)))
             b.branch(early.block)
-            words = [early.load(locate_word(early, row, at)) for at in range(row_words)]
+            words = [load_element(early, self.e.word, row, at) for at in range(row_words)]
             self._read_row(words[:-2])
             self._load_tests()
             first, count = (resize(early, word, I64) for word in words[-2:])
@@ -289,7 +300,7 @@ class _LoopEmitter:
     def _load_tests(self) -> None:
         tests = self._get_pointer("tests", self.early)
         self.tests = [
-            self._broadcast(self.early.load(locate_word(self.early, tests, at))) for at in range(TEST_WORDS)
+            self._broadcast(load_element(self.early, self.e.word, tests, at)) for at in range(TEST_WORDS)
         ]
 
     def _emit_return(self, row: ir.Value, index: ir.Value) -> None:
@@ -315,8 +326,8 @@ class _LoopEmitter:
     def _emit_early_return(self, index: ir.Value) -> None:
         """Emit a return for when the stop flag is set, enough was found, or one more batch's records might not fit."""
         b = self.b
-        flag = b.load_atomic(b.inttoptr(self.arguments["stop_flag"], I8.as_pointer()), "monotonic", 1)
-        found = b.load(self._locate_argument("found"))
+        flag = b.load_atomic(self._get_pointer("stop_flag"), "monotonic", 1, typ=I8)
+        found = b.load(self._locate_argument("found"), typ=I64)
         room = b.add(b.load(self.records), I64(self.spec.batch_groups))
         reasons = (
             b.icmp_unsigned("!=", flag, I8(0)),
@@ -356,7 +367,7 @@ class _LoopEmitter:
 
     def _store_digest(self, slot: ir.Value, digest: State) -> None:
         for part, place in zip(self.e.flatten(digest), self._locate_digest(slot, len(digest)), strict=True):
-            store(self.b, part, place, self.e.lanes * self.e.word_bytes)
+            self.b.store(part, place, self.e.lanes * self.e.word_bytes)
 
     def _load_digest(self, slot: ir.Value, size: int) -> State:
         e = self.e
@@ -367,9 +378,8 @@ class _LoopEmitter:
     def _locate_digest(self, slot: ir.Value, size: int) -> list[ir.Value]:
         b = self.b
         words = size * self.e.streams * self.e.lanes
-        start = b.gep(self.digests, [b.mul(slot, I64(self.slot_bytes))])
-        base = b.bitcast(start, self.e.word.as_pointer())
-        return [locate_word(b, base, at) for at in range(0, words, self.e.lanes)]
+        base = locate(b, I8, self.digests, b.mul(slot, I64(self.slot_bytes)))
+        return [locate(b, self.e.word, base, at) for at in range(0, words, self.e.lanes)]
 
     def _hash_first_block(self, index: ir.Value) -> list[State]:
         """Return the states after the first pass over the first block, for each set of versions."""
@@ -387,7 +397,7 @@ class _LoopEmitter:
         spec = self.spec
         rounds = len(spec.function.constants)
         stop = SHA1_FORWARD_ROUNDS if spec.rejects_early else rounds
-        quads = locate_word(self.b, self._get_pointer("quads"), self.b.mul(index, I64(rounds)))
+        quads = locate(self.b, self.e.word, self._get_pointer("quads"), self.b.mul(index, I64(rounds)))
         schedule = self._row_schedule[:stop]
         variables = sha1_instructions.do_rounds(self.e, self.states[0], schedule, spec.varying[0], quads)
         return self._hash_with_schedule_columns(range(stop, rounds), variables, index)
@@ -468,9 +478,9 @@ class _LoopEmitter:
         b = self.b
         e = self.e
         length = I64(SCHEDULE_COLUMN_WORDS) if self.spec.looks_up_schedule else self.arguments["column_words"]
-        first_column = locate_word(b, self._get_pointer("columns"), index)
-        start = locate_word(b, first_column, b.mul(length, I64(number)))
-        places = [locate_word(b, start, at) for at in range(0, self.spec.step, e.lanes)]
+        first_column = locate(b, self.e.word, self._get_pointer("columns"), index)
+        start = locate(b, self.e.word, first_column, b.mul(length, I64(number)))
+        places = [locate(b, self.e.word, start, at) for at in range(0, self.spec.step, e.lanes)]
         return Lanes(tuple(load(b, e.type, place, e.word_bytes) for place in places))
 
     def _check(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
@@ -483,7 +493,7 @@ class _LoopEmitter:
         early = self.early
         pointer = self._get_pointer("digest", early)
         wanted = {
-            word: Uniform((early.load(locate_word(early, pointer, at)),))
+            word: Uniform((load_element(early, self.e.word, pointer, at),))
             for at, word in enumerate(digest[: self.spec.functions[-1].digest_words])
         }
         word, value = find_earliest_test(e, wanted, self.given)
@@ -531,7 +541,7 @@ class _LoopEmitter:
     def _look_up(self, vectors: list[ir.Value], level: int) -> list[ir.Value]:
         """Return which lanes of the tested word fail a level of the filter."""
         b = self.b
-        table = b.inttoptr(self.arguments["filter"], I32.as_pointer())
+        table = self._get_pointer("filter")
         if self.e.bits > 32:
             shift = self.e.type(self.spec.filtered_bit)
             vectors = [b.trunc(b.lshr(vector, shift), ir.VectorType(I32, self.e.lanes)) for vector in vectors]
@@ -543,7 +553,7 @@ class _LoopEmitter:
         count = declare(b, "llvm.ctpop.i32", I32, I32)
         passed = [b.call(count, [b.zext(b.not_(b.bitcast(each, bits)), I32)]) for each in fails]
         found = self._locate_argument("found")
-        b.store(b.add(b.load(found), b.zext(reduce(b.add, passed), I64)), found)
+        b.store(b.add(b.load(found, typ=I64), b.zext(reduce(b.add, passed), I64)), found)
 
     def _as_vectors(self, word: Word) -> list[ir.Value]:
         """Return a word of all streams as vectors. Streams of a single lane are put into one vector, and repeated until
@@ -568,17 +578,19 @@ class _LoopEmitter:
     def _record(self, values: list[ir.Value]) -> None:
         b = self.b
         number = b.load(self.records)
-        place = locate_word(b, self._get_pointer("records"), b.mul(number, I64(self.spec.record_words)))
+        place = locate(
+            b, self.e.word, self._get_pointer("records"), b.mul(number, I64(self.spec.record_words))
+        )
         for value in values:
-            store(b, value, place, self.e.word_bytes)
-            place = locate_word(b, place, getattr(value.type, "count", 1))
+            b.store(value, place, self.e.word_bytes)
+            place = locate(b, self.e.word, place, getattr(value.type, "count", 1))
         b.store(b.add(number, I64(1)), self.records)
 
     def _locate_argument(self, name: str) -> ir.Value:
-        return self.b.gep(self.frame, [I64(FRAME.index(name))])
+        return locate(self.b, I64, self.frame, FRAME.index(name))
 
     def _get_pointer(self, name: str, builder: ir.IRBuilder | None = None) -> ir.Value:
-        return (builder or self.b).inttoptr(self.arguments[name], self.e.word.as_pointer())
+        return (builder or self.b).inttoptr(self.arguments[name], POINTER)
 
 
 class _HashEmitter(_LoopEmitter):
@@ -590,7 +602,7 @@ class _HashEmitter(_LoopEmitter):
         _, row, first, count, self.output = b.function.args
         self.end = b.add(first, count)
         b.branch(early.block)
-        self._read_row([early.load(locate_word(early, row, at)) for at in range(self.spec.row_words - 2)])
+        self._read_row([load_element(early, self.e.word, row, at) for at in range(self.spec.row_words - 2)])
         batches = b.append_basic_block("batches")
         b.position_at_end(batches)
         self._emit_batches(first)
@@ -605,10 +617,10 @@ class _HashEmitter(_LoopEmitter):
         b = self.b
         early = self.early
         stored = b.load(self.records)
-        self.group_output = locate_word(b, self.output, stored)
+        self.group_output = locate(b, self.e.word, self.output, stored)
         b.store(b.add(stored, I64(self.e.lanes * self.e.streams)), self.records)
         if self.spec.rejects_early:
-            wanted = early.load(locate_word(early, self._get_pointer("digest", early), self.spec.word))
+            wanted = load_element(early, self.e.word, self._get_pointer("digest", early), self.spec.word)
             self._store_word(Uniform((early.not_(wanted),)))
         super()._check(digest, index, set_)
 
@@ -617,5 +629,5 @@ class _HashEmitter(_LoopEmitter):
 
     def _store_word(self, word: Word) -> None:
         for stream, vector in enumerate(self.e.flatten([word])):
-            place = locate_word(self.b, self.group_output, stream * self.e.lanes)
-            store(self.b, vector, place, self.e.word_bytes)
+            place = locate(self.b, self.e.word, self.group_output, stream * self.e.lanes)
+            self.b.store(vector, place, self.e.word_bytes)

@@ -14,7 +14,7 @@ from llvmlite import ir
 
 from zlb.kernels.hashes.fips180 import SHA1
 from zlb.kernels.hashes.hash_function import State, rotl
-from zlb.kernels.hashes.llvm import I8, I32, QUAD, declare, load, locate_word, pin
+from zlb.kernels.hashes.llvm import I8, I32, QUAD, declare, load, locate, pin
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
 
 ROUNDS = len(SHA1.constants)
@@ -43,7 +43,7 @@ def do_rounds(
         for lane in range(e.lanes):
             quad = row_quad
             if any(word in varying for word in range(t, t + 4)):
-                quad = b.xor(quad, load(b, QUAD, locate_word(b, changes, lane * ROUNDS + t), 16))
+                quad = b.xor(quad, load(b, QUAD, locate(b, I32, changes, lane * ROUNDS + t), 16))
             inputs.append(_call(b, "sha1nexte", earlier[lane], quad))
         earlier = current
         # LLVM may drop the last four rounds: the last word of the digest does not depend on them.

@@ -26,10 +26,9 @@ from zlb.kernels.hashes.llvm import (
     WORD_BYTES,
     declare,
     load,
-    locate_word,
+    locate,
     loop,
     pin,
-    store,
     table,
 )
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Word
@@ -66,7 +65,7 @@ class ShaCompressor(ABC):
 
     def __init__(self, e: Emitter) -> None:
         self._e, self._b = e, e.late
-        constants = self._b.bitcast(table(self._b.module, "constants", K), I32.as_pointer())
+        constants = table(self._b.module, "constants", K)
         # If LLVM knew the constants, it would hoist them into registers that the streams need.
         self._constants = pin(self._b, constants, "r")
 
@@ -113,9 +112,9 @@ class ShaCompressor(ABC):
         with loop(b, I64(0), blocks, 1, e.flatten(state)) as iteration:
             before = e.unflatten(iteration.carried)
             pairs = self._pair_variables(before)
-            block = locate_word(b, table, b.mul(iteration.index, I64(len(K))))
+            block = locate(b, I32, table, b.mul(iteration.index, I64(len(K))))
             for t in range(0, len(K), 4):
-                kw = load(b, QUAD, locate_word(b, block, t), WORD_BYTES)
+                kw = load(b, QUAD, locate(b, I32, block, t), WORD_BYTES)
                 self._do_rounds(pairs, range(e.streams), range(t, t + 4, self.rounds_per_instruction), kw)
             iteration.carried = e.flatten(self._add_up(before, pairs))
         return e.unflatten(iteration.carried)
@@ -206,7 +205,7 @@ class ShaCompressor(ABC):
         return vector
 
     def _load_quad(self, words: ir.Value, at: int) -> ir.Value:
-        return load(self._b, QUAD, locate_word(self._b, words, at), 16)
+        return load(self._b, QUAD, locate(self._b, I32, words, at), 16)
 
     def _call(self, name: str, *vectors: ir.Value, pinned: bool = True) -> ir.Value:
         result = self._b.call(declare(self._b, f"llvm.{name}", QUAD, *(QUAD for _ in vectors)), vectors)
@@ -256,15 +255,15 @@ class X86Compressor(ShaCompressor):
     def _save_registers(self, quads: Sequence[Quad], number: int, stream: int) -> None:
         streams = self._e.streams
         quad = quads[number]
-        place = locate_word(self._b, self._spills, BLOCK_WORDS * stream + number % 4 * 4)
+        place = locate(self._b, I32, self._spills, BLOCK_WORDS * stream + number % 4 * 4)
         if streams == 3 and stream < 2 and 0 < number <= QUADS - 4:
             previous = quads[number - 1]
             if previous.vector is not None:
                 previous.spilled_with_sigma0 = place
-                store(self._b, self._add_sigma0(previous.vector, self._as_vector(quad)), place, 16)
+                self._b.store(self._add_sigma0(previous.vector, self._as_vector(quad)), place, 16)
         elif streams > 3 and quad.vector is not None and number < QUADS - 2:
             quad.spilled = place
-            store(self._b, quad.vector, place, 16)
+            self._b.store(quad.vector, place, 16)
 
 
 class ArmCompressor(ShaCompressor):
