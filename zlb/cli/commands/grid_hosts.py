@@ -12,6 +12,7 @@ from zlb.cli.commands.peer import peer
 from zlb.cli.options import command as shared
 from zlb.cli.options import hash_on, types
 from zlb.cli.options.command import option
+from zlb.cli.options.typed_words import read_typed
 from zlb.core.ids import Endpoint
 
 if TYPE_CHECKING:
@@ -165,15 +166,16 @@ def _read_peer_options(words: list[str] | None) -> PeerWishes:
         if not word.isprintable():
             raise click.UsageError(f"{word!a} cannot be stored in a service definition")
     ctx = click.Context(peer, info_name="zlb peer", **peer.context_settings)
-    values, rest, params = peer.make_parser(ctx).parse_args(list(words))
-    if rest:
+    typed = read_typed(ctx, words)
+    typed.warn_of_repeats()
+    if rest := typed.arguments:
         raise click.UsageError(f"{rest[0]!r} is not an option of zlb peer: name the hosts before --")
     parsed = {}
-    for param in params:
+    for param, values in typed.options.items():
         if param.name in NOT_FOR_HOSTS:
             raise click.UsageError(f"{param.opts[0]} cannot be given to the peers of added hosts")
         if not isinstance(param.type, click.Path):
-            parsed[param.name] = param.type_cast_value(ctx, values[param.name or ""])
+            parsed[param.name] = param.type_cast_value(ctx, values if param.multiple else values[-1])
     uses_devices = parsed.get("hash_on", hash_on.CPU) != hash_on.CPU
     return PeerWishes(tuple(words), parsed.get("advertise", ""), uses_devices=uses_devices)
 

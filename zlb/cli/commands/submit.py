@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -83,21 +82,13 @@ class SubmitCommand(shared.CliCommand):
     allow_extra_args = True
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        extra = super().parse_args(ctx, args.copy())
+        extra = super().parse_args(ctx, args)
         if extra and not ctx.resilient_parsing:
             ctx.fail(
                 f"unexpected extra argument {extra[0]!r}. This command searches for hashes; "
                 f"to run a command for each item: {suggest('run')} COMMAND ::: ITEM..."
             )
-        self._warn_of_repeats(ctx, args)
         return extra
-
-    def _warn_of_repeats(self, ctx: click.Context, args: list[str]) -> None:
-        """click keeps the last value of an option, which would silently change the puzzle."""
-        _, _, typed = self.make_parser(ctx).parse_args(args)
-        for param, count in Counter(typed).items():
-            if count > 1 and isinstance(param, click.Option) and not (param.multiple or param.is_flag):
-                warn(f"{param.opts[-1]} is given {count} times; only the last one counts")
 
 
 @click.command(

@@ -20,6 +20,7 @@ from msgspec import Struct
 from zlb import __version__
 from zlb.cli.options import types
 from zlb.cli.options.invocation import suggest
+from zlb.cli.options.typed_words import read_typed
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint
@@ -121,7 +122,10 @@ class CliCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Read the arguments. `--help` and `--version` are answered here."""
         with _exit_codes(ctx):
-            return super().parse_args(ctx, args)
+            rest = super().parse_args(ctx, args.copy())
+            if not ctx.resilient_parsing:
+                read_typed(ctx, args).warn_of_repeats()
+            return rest
 
     def invoke(self, ctx: click.Context) -> Any:
         _open_standard_streams()
