@@ -37,6 +37,7 @@ _COMPLAINT = re.compile(
     r"(?m)(?:\d|sh): ([\w.+-]+): (?:command )?not found$"
     r"|command not found: ([\w.+-]+)$"
     r"|(?:\b(?:env|xargs|nice|find): |failed to run command |time: cannot run )\W?([\w.+-]+)\W?: No such file"
+    r"""|\b(?:timeout|nohup|stdbuf): .*['"`]([\w.+-]+)['"].*No such file"""  # in any language
 )
 
 

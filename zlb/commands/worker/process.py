@@ -22,6 +22,7 @@ from zlb.commands.item_extras import open_stdin
 from zlb.commands.worker.capture import Output, OutputCapture, OutputTooLarge, StreamRules
 from zlb.commands.worker.launch import CommandLaunch
 from zlb.commands.worker.preparation import PreparedCommand
+from zlb.commands.worker.stderr_language import to_english
 from zlb.drivers.system.process_usage import list_processes
 from zlb.workspace.directory.running_call import running
 
@@ -43,7 +44,7 @@ class ProcessEnding(NamedTuple):
     stderr: Output
     has_printed: bool = False
     stderr_ends: bytes = b""
-    """See `OutputCapture` for these two."""
+    """See `OutputCapture` for these two. The latter has passed through `to_english`."""
 
 
 def run_process(command: PreparedCommand, directory: str) -> ProcessEnding:
@@ -145,7 +146,11 @@ def _wait(process: subprocess.Popen[bytes], command: PreparedCommand) -> Process
         if code < 0:
             failure = f"{KILLED_BY_SIGNAL} {-code} ({signal.strsignal(-code)})"
             code = 128 - code
-        return ProcessEnding(failure, code, *capture.finish(), capture.has_printed, capture.stderr_ends)
+        stdout, stderr = capture.finish()
+        stderr_ends = capture.stderr_ends
+        if stderr_ends:
+            stderr_ends = to_english(stderr_ends, command.launch.view_variables())
+        return ProcessEnding(failure, code, stdout, stderr, capture.has_printed, stderr_ends)
 
 
 def _let_clean_up(process: subprocess.Popen[bytes], capture: OutputCapture) -> None:

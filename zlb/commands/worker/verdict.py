@@ -39,7 +39,7 @@ def judge(command: PreparedCommand, attempt: CommandAttempt) -> CommandResult:
     if ending.stderr_ends:
         _report_missed_paths(command, attempt)
     if exit_code:
-        _suggest_sending_files(command, ending.stderr)
+        _suggest_sending_files(command, ending.stderr_ends)
     if not failure:
         failure = _check_files(command, attempt)
 
@@ -67,7 +67,7 @@ def _report_missed_paths(command: PreparedCommand, attempt: CommandAttempt) -> N
         report_missed(attempt.ending.stderr_ends, may_move)
 
 
-def _suggest_sending_files(command: PreparedCommand, stderr: Output) -> None:
+def _suggest_sending_files(command: PreparedCommand, stderr: bytes) -> None:
     # With `keeps_files`, the user has not asked for the empty directory.
     if command.workplace is Workplace.EMPTY and command.settings.keeps_files:
         notices.add(FAILED_WITHOUT_FILES)
@@ -75,8 +75,8 @@ def _suggest_sending_files(command: PreparedCommand, stderr: Output) -> None:
         notices.add(FAILED_WITHOUT_PROJECT)
 
 
-def _may_lack_project(stderr: Output) -> bool:
-    if running.project or not isinstance(stderr, bytes):
+def _may_lack_project(stderr: bytes) -> bool:
+    if running.project:
         return False
     if b"No module named" in stderr and not is_at_home():
         return True
