@@ -1,7 +1,7 @@
-"""All that zlb uses of CPython and cloudpickle beyond their documented interfaces.
+"""All that zlb uses of Python, libraries and tools beyond their documented interfaces.
 
-A new version of either may drop one of these. Most would then give wrong answers instead of an error, so `require`
-checks them before their first use:
+A new version of CPython or cloudpickle may drop one of these. Most would then give wrong answers instead of an error,
+so `require` checks them before their first use:
 
     threading._register_atexit        ends calls at exit, while threads still run     `register_at_exit`
     five functions of cloudpickle     recognise and intercept code in pickles         `load_cloudpickle`
@@ -20,6 +20,36 @@ These only save time or give a warning, so zlb works without them. `tests/test_p
     logging.root._cache               shows that no log level has changed             exchange/log_records.py
     multiprocessing's finalizers      warns that a callback is skipped                exchange/process_identity.py
     a shared value's _wrapper         warns that a call gets a copy                   packing/misleading_copies.py
+
+Snakemake is checked when a workflow runs. All are under workflows/:
+
+    a frame named Workflow.include    finds the files that a Snakefile reads          parse_reads.py, executor.py
+    replaced methods                  supply a job's sources and environments         checked_snakemake.py, sources.py,
+                                                                                      deployment.py, peer_hooks.py
+
+These fail with the library's own error:
+
+    joblib's AutoBatchingMixin        sizes batches                                   api/joblib_backend.py
+    Snakemake's Conda.prefix_path     keeps a job from looking for conda              workflows/peer_hooks.py
+
+The rest could change silently, so tests use the real library. Unless named, they are in `test_private_interfaces.py`:
+
+    opcodes and their order           find the globals and imports of code            users of `dis` under calls/
+    pathlib and os.path use os.stat   observes outside paths                          directory/path_observer.py
+    os.getenv uses os.environ[...]    observes the variables that a call reads        program/common/reports.py
+    patches of runpy and importlib    observe source files (test_checkpoint_sources)  source_reports.py
+    a patch of logging.basicConfig    keeps a call's own log (test_library_settings)  exchange/log_records.py
+    scikit-learn's private names      compare vectorizers and settings                library_values.py,
+                                                                                      numeric_settings.py
+    Ray's _worker_logs_enabled        keeps Ray's notices out of stdout               engines/connection.py
+    modules on the call stack         recognise fsspec's rsync and mount, pyarrow     files/callers.py
+                                      and Dask (test_links, test_mount, test_data_sets)
+    uv's error messages               tell a missing package from a missing index     software/uv.py, gathering.py,
+                                                                                      hosts/packages.py, project_copy.py
+    the messages of coreutils         find what a command has missed                  commands/worker/miss*.py
+                                      (test_stderr_language)
+
+The messages of ssh and bubblewrap only choose the advice in an error (ssh_tunnel.py, bubblewrap.py).
 
 Other private names, such as `_abc_impl`, occur only in lists of what a comparison of values leaves out.
 """

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -17,7 +18,7 @@ from zlb.calls.pool.environments import RunEnvironment
 from zlb.core import limits
 from zlb.core.grid_errors import InstallFailed
 from zlb.software.environment_cache import CACHE_NAME, use_environment
-from zlb.software.uv import is_satisfied
+from zlb.software.uv import Uv
 
 pytestmark = pytest.mark.slow
 
@@ -59,18 +60,16 @@ def test_a_package_that_was_installed_as_a_dependency_counts_too():
     assert prepare("iniconfig", "apple") != ""
 
 
-@pytest.mark.parametrize(
-    ("plan", "expected"),
-    [
-        ("Checked 1 package in 2ms Would make no changes", True),
-        ("Would update installer metadata", True),
-        ("Would install 1 package + apple==1 Would update installer metadata", False),
-        ("Would do something new", False),
-        ("", False),
-    ],
-)
-def test_only_a_known_plan_of_uv_counts_as_satisfied(plan, expected):
-    assert is_satisfied(plan) is expected
+@pytest.mark.parametrize("handler", [signal.SIG_DFL, signal.SIG_IGN])
+def test_an_available_package_is_not_taken_for_installed_even_without_exit_codes(handler, wheels):
+    uv = Uv(os.environ, follows_pip=False)
+    former = signal.signal(signal.SIGCHLD, handler)
+    try:
+        assert uv.is_installed(["iniconfig"], sys.executable)
+        assert not uv.is_installed(["iniconfig", "apple"], sys.executable)
+        assert not uv.is_installed(["no-such-package"], sys.executable)
+    finally:
+        signal.signal(signal.SIGCHLD, former)
 
 
 def test_a_failure_is_explained_and_not_cached(wheels, tmp_path):

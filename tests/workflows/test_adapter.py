@@ -37,6 +37,7 @@ def executor_module(refusal, monkeypatch):
     monkeypatch.setattr("zlb.workflows.parse_reads.start_recording", lambda _: None)  # it cannot be stopped
     from zlb.workflows import executor
 
+    monkeypatch.setattr(executor, "_hook_failures", [])
     return executor
 
 

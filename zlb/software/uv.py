@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing, suppress
@@ -21,8 +22,15 @@ GLIBC_MINORS = 17, 28, *range(31, 41)
 """The versions 2.N for which uv has a --python-platform."""
 IMPATIENT = {"UV_HTTP_RETRIES": "0", "UV_HTTP_CONNECT_TIMEOUT": "3"}
 _NOT_ASKED = re.compile(r"network was disabled|could not be queried|401 Unauthorized|403 Forbidden")
-_PLANNED_CHANGE = re.compile(r"\bWould (?!make no changes|update installer metadata)")
-"""Since 0.14, uv also plans to mark an installed dependency as requested, which changes no package."""
+_SUCCESS = "zlb-uv-succeeded"
+_REPORT_SUCCESS = f"""
+import signal, subprocess, sys
+if hasattr(signal, "SIGCHLD"):
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+if subprocess.call(sys.argv[1:]) == 0:
+    print({_SUCCESS!r})
+"""
+"""Runs a command for a program that may ignore SIGCHLD, and then sees exit code 0 for each of its children."""
 
 
 class Uv:
@@ -53,6 +61,16 @@ class Uv:
         options += f"--python={python}", f"--prefix={folder}"
         self.run("pip", "install", *options, "-r", "-", lines=requirements, prefix=prefix, defaults=IMPATIENT)
 
+    def is_installed(self, requirements: Iterable[str], python: str | Path, *options: str) -> bool:
+        """Return whether the environment of `python` is known to satisfy the requirements. It asks no index."""
+        options += "--check", "--offline", "--no-cache", f"--python={python}"
+        reporter = sys.executable, "-I", "-S", "-c", _REPORT_SUCCESS
+        try:
+            output = self.run("pip", "install", *options, "-r", "-", lines=requirements, prefix=reporter)
+        except InstallFailed:
+            return False
+        return output.endswith(_SUCCESS)
+
     def run(
         self,
         *arguments: str,
@@ -62,7 +80,7 @@ class Uv:
     ) -> str:
         """Return uv's output, or raise `InstallFailed`.
 
-        `lines` are its input, `prefix` is a command that confines it, and `defaults` are environment variables.
+        `lines` are its input, `prefix` is a command that starts it, and `defaults` are environment variables.
         """
         variables = {**defaults, **self._variables}
         if arguments[0] == "pip" and self._follows_pip and "--no-config" not in arguments:
@@ -114,11 +132,6 @@ def _find_uv() -> str:
 def is_absence(error: InstallFailed) -> bool:
     """Return whether the index has answered that it lacks a package, as opposed to being out of reach."""
     return "No solution" in str(error) and not _NOT_ASKED.search(str(error))
-
-
-def is_satisfied(plan: str) -> bool:
-    """Return whether the output of `uv pip install --dry-run` keeps every package. An unknown step may not."""
-    return "Would " in plan and not _PLANNED_CHANGE.search(plan)
 
 
 def name_platform(system: str, machine: str, version: str) -> str:

@@ -101,7 +101,8 @@ def main() -> None:
     hooks = runpy.run_path(os.path.join(os.path.dirname(__file__), "peer_hooks.py"))
     hooks["install"](expected)
     python = shlex.join([sys.executable, "-P", __file__, sys.argv[1]])
-    LocalExecutor.get_python_executable = lambda _: python  # a group starts a Snakemake for each `run:` rule
+    # A group starts a Snakemake for each `run:` rule.
+    hooks["replace"](LocalExecutor, "get_python_executable", lambda _: python)
     if "--verbose" not in sys.argv:
         logging.getLogger("snakemake.logging").addFilter(_is_news)
     del sys.argv[1:4]

@@ -41,17 +41,18 @@ common_settings = CommonSettings(
     auto_deploy_default_storage_provider=False,
 )
 common_settings.can_transfer_local_files = True  # older versions reject it as an argument
-_hook_failures: list[Exception] = []
-"""They are reported only to those who use this executor."""
+_hook_failures = ["zlb has not seen it parse the Snakefile"]
+"""Why the hooks are not in place. That is reported only to those who use this executor."""
 
 
 def _hook_into_snakemake() -> None:
     """At import, Snakemake's own modules may be half loaded. When the executor is created, it is too late."""
+    _hook_failures.clear()
     try:
         record_sources()
         plan_environments_here(common_settings)
     except (ImportError, AttributeError) as error:
-        _hook_failures.append(error)
+        _hook_failures.append(str(error))
 
 
 start_recording(_hook_into_snakemake)

@@ -21,6 +21,15 @@ def install(plan: dict[str, Any]) -> None:
     _lock_image_pulls()
 
 
+def replace(owner: Any, name: str, value: object) -> None:
+    """Raise if Snakemake lacks the attribute, since a plain assignment would then silently have no effect."""
+    if not hasattr(owner, name):
+        raise RuntimeError(
+            f"zlb does not support this version of Snakemake: it lacks {owner.__name__}.{name}"
+        )
+    setattr(owner, name, value)
+
+
 def _use_sources(copies: dict[str, str], missing: list[str], git_paths: dict[str, list[str]]) -> None:
     from snakemake import sourcecache
     from snakemake_interface_common.exceptions import WorkflowError
@@ -58,10 +67,10 @@ def _use_rule_environments(
         return f"{activations[prefix]}\n{command}"
 
     sys.argv += "--conda-prefix", ".snakemake/conda"  # Snakemake would try to create the submitter's
-    Job.conda_env_spec = property(find_environment)
-    conda.Env.content = b""  # only for the records, which this Snakemake does not keep
+    replace(Job, "conda_env_spec", property(find_environment))
+    replace(conda.Env, "content", b"")  # only for the records, which this Snakemake does not keep
     conda.Conda.prefix_path = os.devnull  # with any value, it does not look for conda
-    conda.Conda.shellcmd = prepend_activation
+    replace(conda.Conda, "shellcmd", prepend_activation)
 
 
 def _use_global_environments(prefixes: list[str]) -> None:
@@ -75,7 +84,7 @@ def _use_global_environments(prefixes: list[str]) -> None:
             sys.path.append(f"{prefix}/lib/python{sysconfig.get_python_version()}/site-packages")
             os.environ["PATH"] += f":{prefix}/bin"
 
-    Workflow.global_conda = inject
+    replace(Workflow, "global_conda", inject)
 
 
 def _lock_image_pulls() -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from zlb.calls.packing.requirements import read_requirements
 from zlb.calls.pool.environment_builder import EnvironmentBuilder, Recipe, locate_python
 from zlb.core.grid_errors import InstallFailed
-from zlb.software.uv import exclude_packages, is_satisfied
+from zlb.software.uv import exclude_packages
 
 
 class PackagesByName:
@@ -28,13 +28,13 @@ class PackagesByName:
         self._is_complete = is_complete
         if builder.sandbox and re.search(r"[@/\\$]", "".join(self._requirements)):
             raise InstallFailed("a sandboxed peer installs only wheels from its own index, not URLs or paths")
+        self._options: tuple[str, ...] = ()
+        if builder.sandbox:
+            self._options = "--no-build", "--no-compile-bytecode"  # compiling would start the interpreter
 
     def are_in_base(self) -> bool:
         python = self._builder.base.find_python()
-        try:
-            return is_satisfied(self._install(python, "--dry-run", "--offline", "--no-cache"))
-        except InstallFailed:
-            return False
+        return self._builder.uv.is_installed(self._requirements, python, *self._options)
 
     def plan(self) -> Recipe:
         return Recipe(self._requirements, self._fill, omits_dependencies=self._is_complete)
@@ -48,22 +48,8 @@ class PackagesByName:
             else:
                 # Workers have zlb, and an index may have an unrelated namesake.
                 options.append(exclude_packages(["zlb"], directory))
-            self._install(
-                locate_python(directory), *options, prefix=self._builder.confine_installer(directory)
-            )
+            options += [*self._options, f"--python={locate_python(directory)}", "-r", "-"]
+            prefix = self._builder.confine_installer(directory)
+            self._builder.uv.run("pip", "install", *options, lines=self._requirements, prefix=prefix)
         shutil.rmtree(downloads, ignore_errors=True)
         self._builder.add_own_packages(directory)
-
-    def _install(self, python: str | Path, *options: str, prefix: Sequence[str] = ()) -> str:
-        if self._builder.sandbox:
-            options += "--no-build", "--no-compile-bytecode"  # compiling would start the interpreter
-        return self._builder.uv.run(
-            "pip",
-            "install",
-            f"--python={python}",
-            *options,
-            "-r",
-            "-",
-            lines=self._requirements,
-            prefix=prefix,
-        )

@@ -31,6 +31,7 @@ from zlb.workspace.project_paths import ProjectPaths, is_within
 
 UNSHARED_BYTES_MAX = 1 << 30
 """An item that is a shared file gets a copy of it up to this size, so that `gzip {}` works."""
+MISSING_BUILD_BACKEND = "requirements from `build-system.requires`"
 _REFUSED_WRITE = re.compile(r"(?i)permission denied|read-?only|other link|hard link")
 
 
@@ -286,7 +287,7 @@ class ProjectCopy:
 
     def explain_failure(self, text: str) -> str:
         """Return advice for an error message that the copy may have caused."""
-        if "requirements from `build-system.requires`" in text:  # uv takes a copy for a changed project
+        if MISSING_BUILD_BACKEND in text:  # uv takes a copy for a changed project
             return (
                 "uv cannot get the build backend there: if your environment is active, write uv run --no-sync"
             )
