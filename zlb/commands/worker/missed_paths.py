@@ -19,7 +19,7 @@ _COMPLAINT = re.compile(
     r"(?i)no such file|not found|not exist|nonexistent|(?:can't|not|failed to|unable to) (?:open|cd|create)"
 )
 _PATH_FORMS = (
-    re.compile(r"""['"`\u2018]([^'"`\u2019]+)['"\u2019]"""),
+    re.compile(r"""(?<![A-Za-z])['"`\u2018]([^'"`\u2019]+)['"\u2019]"""),
     re.compile(r"(?:^|(?<=: ))([^:]+)"),
     re.compile(r"""([^\s:,()'"`\u2018\u2019]+)"""),
 )
