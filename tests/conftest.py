@@ -54,7 +54,13 @@ pytest_plugins = [
 ]
 
 # No deadline: speed is measured in bench/. Derandomised: a test that fails fails again.
-hypothesis.settings.register_profile("zlb", deadline=None, derandomize=True, database=None)
+hypothesis.settings.register_profile(
+    "zlb",
+    deadline=None,
+    derandomize=True,
+    database=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
+)
 hypothesis.settings.load_profile("zlb")
 
 

@@ -12,6 +12,7 @@ def test_a_peer_that_lacks_the_submitters_locale_keeps_its_own(monkeypatch):
     notices = set()
     monkeypatch.setattr("zlb.commands.variables.notices", notices)
     monkeypatch.setenv("LANG", "C")
+    monkeypatch.delenv("TZ")
     assert adopt_environment(CommandSettings(language="xx_XX"), {"LANG": "xx_XX"})["LANG"] == "C"
     assert "xx_XX is missing" in notices.pop()
 

@@ -21,7 +21,7 @@ from llvmlite import ir
 from msgspec.structs import replace
 
 from zlb.calls.client.options import Options
-from zlb.kernels import load_kernel
+from zlb.kernels import KernelError, load_kernel
 from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, partial_evaluation, search_loop
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.chain import read_chain
@@ -268,9 +268,9 @@ def test_searches_take_the_shortcuts(monkeypatch):
     def spec_of(kernel, goal, patterns=()):
         search = load_kernel(kernel).prepare({"encoding": "[a-z]:7", **goal})
         search.expect_long_run()
-        with pytest.raises(LookupError) as raised:
+        with pytest.raises(KernelError) as raised:
             search.search(0, 9, np.zeros(1, np.uint8), 1, patterns)
-        return raised.value.args[0]
+        return raised.value.__cause__.args[0]
 
     monkeypatch.setattr(compile_cache, "load", load)
     monkeypatch.setenv(VARIABLE, "generic")

@@ -32,7 +32,7 @@ def test_a_peer_in_quiet_hours_measures_nothing_and_works_for_nobody(
 def test_a_peer_that_lends_a_part_of_its_time_gives_right_answers(
     peer: Callable[..., Peer], submit: Callable[..., Answer]
 ) -> None:
-    part = peer("--max-cpu", "20", "--nice", "19")
+    part = peer("--max-cpu", "20", "--nice", "1")
     answer = submit("--peer", part.endpoint, "-d", "20", "--lowest", "--range", ":2M")
     assert (answer.code, answer.integers) == (0, [828028])
     assert part.end(signal.SIGTERM) == 0

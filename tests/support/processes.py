@@ -146,7 +146,8 @@ def environment(
     places = {"ZLB_STATE_DIR": str(shared_state_dir), "ZLB_KERNEL_DIR": str(kernel_dir)}
     # The detached jobs of an account share its cores, so those of parallel tests would wait for each other.
     places["XDG_STATE_HOME"] = str(tmp_path_factory.mktemp("account"))
-    return kept | places | {"PYTHONUNBUFFERED": "1"}
+    # At its default priority, a peer would get a tenth of a busy machine.
+    return kept | places | {"PYTHONUNBUFFERED": "1", "ZLB_NICE": "0"}
 
 
 @pytest.fixture

@@ -238,8 +238,17 @@ class ZlbFileSystem(Listings):
         **options: Any,
     ) -> None:
         """Download a file as `zlb files get` does, or create a directory. Streams and devices are written to."""
-        if outfile is not None or _is_stream(lpath):
-            super().get_file(rpath, lpath, callback=callback, outfile=outfile, **options)
+        if outfile is None and isfilelike(lpath):
+            outfile = lpath
+        if outfile is not None:  # older releases of fsspec take a stream for a path
+            with self.open(rpath, "rb", **options) as source:
+                callback.set_size(source.size)
+                while data := source.read(self.blocksize):
+                    outfile.write(data)
+                    callback.relative_update(len(data))
+            return
+        if _is_stream(lpath):
+            super().get_file(rpath, lpath, callback=callback, **options)
             return
         rpath, target = self._strip_protocol(rpath), Path(os.fsdecode(lpath))
         found = self.client.stat(rpath, follow_links=True)
