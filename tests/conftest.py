@@ -107,8 +107,9 @@ def account_state_dir() -> Iterator[None]:
 def kernel_dir(tmp_path_factory: pytest.TempPathFactory, account_state_dir: None) -> Iterator[Path]:
     """Where the kernels of this run are compiled to, once: nothing of an earlier run or of the user's is used."""
     with pytest.MonkeyPatch.context() as patch:
-        run = tmp_path_factory.getbasetemp()
-        path = (run.parent if "PYTEST_XDIST_WORKER" in os.environ else run) / "kernels"
+        from tests.support.run_folder import find_run_folder
+
+        path = find_run_folder(tmp_path_factory) / "kernels"
         path.mkdir(exist_ok=True)
         patch.setenv("ZLB_KERNEL_DIR", str(path))
         yield path

@@ -7,6 +7,7 @@ import copy
 import importlib
 import os
 import re
+import shutil
 import socket
 import sys
 from types import ModuleType
@@ -133,6 +134,9 @@ def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatc
     program, options = programs[name], {"checkpoint": tmp_path / "run.db"}
     warns = program.idiom.warns or (program.idiom.warns_on_peers if place == "peer" else "")
     monkeypatch.setitem(sys.modules, "__main__", program.script)
+    shutil.rmtree(
+        peers.state_dir / "jobs", ignore_errors=True
+    )  # each map would read those of all earlier rows
     first = list(grid.map(program.script.draw, ITEMS, **options))
     if warns:  # rows have functions of the same name, so an earlier one may have brought the warning about
         assert program.rename(warns) in grid._calls.program.reports.differing

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.old_sources import adapt_to_this_python
 from tests.support.processes import Answer, Peer
+from tests.support.run_folder import find_run_folder
 
 ROOT = Path(__file__).resolve().parents[2]
 FIRST, SECOND, THIRD = "1415f22", "6cafd2f", "d1581b6"
@@ -24,7 +25,8 @@ PREVIOUS = RELEASE_0_8
 """The latest release. A test of one release's peculiarity names that release instead."""
 CURRENT = "current"
 DEADLINE_S = 200
-ZLB = "-c", "from zlb.cli.main import main; main()"
+ZLB = "-c", "import gc; gc.set_threshold(50_000); from zlb.cli.main import main; main()"
+"""Every release has this entry point. Like the installed command, it seldom collects garbage."""
 
 
 def pair_releases(*pairs: tuple[str, str]) -> list:
@@ -57,12 +59,15 @@ def check_out(release: str, cache: Path) -> Path:
             pytest.skip(
                 f"release {release} is not in this checkout's history: {archive.stderr.decode().strip()}"
             )
-        target.mkdir()
-        subprocess.run(["tar", "-x"], cwd=target, input=archive.stdout, check=True)
-        adapt_to_this_python(target / "zlb")
+        draft = cache / f"release-{release}-{os.getpid()}"
+        draft.mkdir()
+        subprocess.run(["tar", "-x"], cwd=draft, input=archive.stdout, check=True)
+        adapt_to_this_python(draft / "zlb")
         if release == FIRST:  # it finds even its own kernels through the metadata of its installation
-            declare_kernel(target, "zlb", "sha256 = zlb.kernels.hashes:SHA256")
-    return target
+            declare_kernel(draft, "zlb", "sha256 = zlb.kernels.hashes:SHA256")
+        with suppress(FileExistsError):  # another worker was faster
+            target.symlink_to(draft)
+    return target.resolve()
 
 
 @dataclass
@@ -137,4 +142,4 @@ class Releases:
 def open_releases(paths: pytest.TempPathFactory, *packages: str) -> Iterator[Releases]:
     """Provide all releases, with `packages` on their path. On exit, kill the processes that they have started."""
     with ExitStack() as cleanup:
-        yield Releases(paths.getbasetemp(), paths.mktemp("machines"), packages, cleanup)
+        yield Releases(find_run_folder(paths), paths.mktemp("machines"), packages, cleanup)

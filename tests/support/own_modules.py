@@ -2,16 +2,20 @@
 
 A test that opens a `Grid` is a user's program. zlb sends a program's packages whole to each worker on a peer, and
 records each of its imported modules in a checkpoint. After pytest's collection that is the entire test suite, which
-takes longer than most tests themselves.
+takes longer than most tests themselves. So does a checkpoint's look at each file of the libraries that tests import.
 """
 
 import ast
+import os
 import sys
+import sysconfig
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
 import pytest
+
+from zlb.software.packages.fingerprints import take_fingerprint
 
 PACKAGES = "tests", "bench", "docs"
 TESTS_WITH_CALLS = tuple(
@@ -60,6 +64,17 @@ def find_needed(*modules: str) -> set[str]:
     return set(filter(is_in_suite, needed))
 
 
+recall_fingerprint = cache(take_fingerprint)
+SITE_PACKAGES = os.path.realpath(sysconfig.get_path("purelib"))
+
+
+def reuse_fingerprint(metadata: str) -> str:
+    """Tests that change a package have installed it elsewhere."""
+    if metadata.startswith(SITE_PACKAGES):
+        return recall_fingerprint(metadata)
+    return take_fingerprint(metadata)
+
+
 @pytest.fixture(scope="module", autouse=True)
 def hide_other_tests(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
@@ -78,5 +93,6 @@ def hide_other_tests(
         for name in needed.intersection(PACKAGES):
             # zlb sends the imported modules and the files in this directory. Imports use `__path__`, which stays.
             patch.setattr(sys.modules[name].__spec__, "submodule_search_locations", [empty])
+        patch.setattr("zlb.maps.checkpoint.watched_inputs.take_fingerprint", reuse_fingerprint)
         pickling._list_own_modules.cache_clear()  # it would notice only another number of modules
         yield
