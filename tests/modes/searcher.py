@@ -2,6 +2,9 @@
 
 import re
 import time
+from contextlib import suppress
+
+import psutil
 
 from tests.modes.grids import Machine, Server, join_grid, make_desk
 from tests.modes.installation import Unavailable
@@ -32,6 +35,8 @@ class Searcher:
         self._reusable: tuple | None = None
         self._script: list[str] = []
         """The commands that have started the servers."""
+        self._commands: list[Process] = []
+        """Each keeps one peer busy."""
         self._variables = {"POCL_CACHE_DIR": str(lab.root / "pocl")}
 
     def try_search(self, search: Search) -> Verdict:
@@ -53,6 +58,8 @@ class Searcher:
         return verdict
 
     def stop_servers(self) -> None:
+        while self._commands:
+            self._commands.pop().kill()
         for server in self.peers + self.trackers:
             server.kill()
         self.peers, self.trackers, self._reusable = [], [], None
@@ -75,6 +82,8 @@ class Searcher:
             is_used = self._count(sign) > earlier[sign]
             if is_used != is_wanted:
                 differences.append(Difference("use of", is_wanted, is_used, name, said=outcome.said))
+        ended = filter(Process.has_ended, self._commands)
+        differences += [Difference("the long command", "running", "ended", said=one.stderr) for one in ended]
         return differences
 
     def _submit(self, search: Search) -> Outcome:
@@ -157,20 +166,32 @@ class Searcher:
 
         for index, machine in enumerate(machines[: search.peers]):
             lending = [] if index else _list_lending_options(search.lending)
-            self.peers.append(Server(lab, machine, honest_options + lending))
+            labels = [f"--label=busy{index}"] if index < search.busy else []
+            self.peers.append(Server(lab, machine, honest_options + lending + labels))
         for peer in self.peers:
             peer.start(**self._variables)
         self._start_trackers(machines, cluster)
         if search.cheat:
             self._start_cheat(search, laptop, options)
         self._await_servers(search)
-        self._script = list(lab.script)
         peers = [
             f"tcp://{host}:{_read_port(peer)}"
             for host, peer in zip(hosts[: search.peers], self.peers, strict=False)
             if not (search.has_grid and _listens_on_loopback(peer))
         ]
         self._endpoints = peers, list(cluster.values())
+        for index in range(search.busy):
+            self._occupy(index)
+        self._script = list(lab.script)
+
+    def _occupy(self, index: int) -> None:
+        words = ["zlb", "run", f"--label=busy{index}", *(f"--peer={peer}" for peer in self._endpoints[0])]
+        command = self.lab.start([*words, "sleep {}", ":::", "3600"], Terminal(self.lab.project, {}))
+        self._commands.append(command)
+        self.lab.note("sleep 5")
+        self.lab.wait_until(
+            lambda: _runs_sleep(self.peers[index]) or command.has_ended(), "the long command", 0.2
+        )
 
     def _name_host(self, machine: Machine) -> str:
         """Members that have not met need each other's keys."""
@@ -222,6 +243,14 @@ class Searcher:
                 signs.append(" joined")
             for sign in signs:
                 peer.await_sign(sign)
+
+
+def _runs_sleep(peer: Server) -> bool:
+    for process in psutil.Process(peer.process.pid).children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            if process.cmdline() == ["sleep", "3600"]:
+                return True
+    return False
 
 
 def _list_lending_options(lending: str) -> list[str]:

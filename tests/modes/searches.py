@@ -57,6 +57,8 @@ class Search:
     """The first tracker is `off` from the start. The others strike during the search."""
     kills_driver: bool = flag(0.5)
     """Whether an honest peer's OpenCL process is killed during the search."""
+    busy: int = choice(0, 1, 1, 2, rate=0.45)
+    """So many of the first peers run a command of an hour in their only slot."""
     lending: str = choice("", "resting", "resting", "paused", "throttled", rate=0.5)
     """Of the first peer: it has quiet hours, is suspended for a while during the search, or has `--max-cpu 2`."""
     has_hub: bool = flag(0.6)
@@ -75,7 +77,7 @@ class Search:
     def servers(self) -> tuple:
         """Equal for searches that can use the same servers."""
         peers = self.peers, self.peers_name_trackers, self.cheat, self.is_slow, self.hash_on
-        return self.has_grid, self.trackers, self.lending, self.has_hub, *peers
+        return self.has_grid, self.trackers, self.lending, self.has_hub, self.busy, *peers
 
     @property
     def is_slow(self) -> bool:
@@ -84,7 +86,7 @@ class Search:
 
     @property
     def is_disturbed(self) -> bool:
-        return bool(self.cheat or self.fault or self.kills_driver or self.lending)
+        return bool(self.cheat or self.fault or self.kills_driver or self.lending or self.busy)
 
     @property
     def uses_peers(self) -> bool:
@@ -109,7 +111,7 @@ class Search:
     def is_valid(self) -> bool:
         """Whether it can be played, and the manual promises the right hits."""
         is_quorum = self.verify == "quorum:2"
-        working = self.peers - (self.lending in ("resting", "throttled"))
+        working = self.peers - self.busy - (self.lending in ("resting", "throttled"))
         needs = [
             (self.has_grid or self.trackers or self.target in PEER_TARGETS, self.peers),
             (self.peers_name_trackers or self.target in TRACKER_TARGETS, self.trackers),
@@ -117,6 +119,8 @@ class Search:
             (self.cheat or self.hash_on, self.uses_peers),
             (self.kills_driver, self.hash_on and self.lending != "resting"),
             (self.lending or self.has_hub, self.uses_peers and self.peers > 1),
+            (self.busy, self.uses_peers and working > 0 and not (self.lending or self.hash_on)),
+            (self.busy > 1, not self.has_hub),  # volunteers run no commands
             (self.has_hub, self.has_grid and self.trackers < 2),
             (self.cheat == "skip=1", self.verify != "none"),
             (self.cheat == "withhold=1", is_quorum),

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.sim_harness.calls import Call
-from tests.sim_harness.mixed_work import RATE, MixedScenario, run
+from tests.sim_harness.mixed_work import RATE, MixedScenario, run, run_under_faults
 from zlb.core.capacity import Capacity
 from zlb.core.limits import MS, SECOND
 
@@ -21,13 +21,13 @@ def test_running_work_never_exceeds_the_capacity(seed):
 def test_the_scenario_finds_a_peer_without_an_account(monkeypatch):
     monkeypatch.setattr("zlb.nodes.peer.Capacity", lambda slots, *rest: Capacity(slots + 1, *rest))
     with pytest.raises(AssertionError, match=r"p\d runs \d"):
-        run(0)
+        run_under_faults(0)
 
 
 def test_the_scenario_finds_calls_that_share_a_gpu(monkeypatch):
     monkeypatch.setattr("zlb.core.devices.DeviceAccount.add", lambda *_: None)
     with pytest.raises(AssertionError, match="has overbooked GPU"):
-        list(map(run, range(4)))
+        list(map(run_under_faults, range(4)))
 
 
 @pytest.mark.slow

@@ -185,6 +185,8 @@ class CallsScenario(WorldObserver):
         self.failure_ns = MS
         """How long a call takes to raise an exception."""
         self.full_disks: list[str] = []
+        self.feeding = ""
+        """If set, the only program that takes further calls."""
         self.older: list[str] = []
         """Peers that report no starts."""
         self.calls, self.world = calls, World(seed, faults, self._on_event)
@@ -209,13 +211,16 @@ class CallsScenario(WorldObserver):
         self.add_program("s")
 
     def add_program(self, name: str, depth: int = 0) -> None:
+        def feed(ahead_ns: int) -> CallAttempt | None:
+            return self._feed(SETUPS[depth], ahead_ns) if self.feeding in ("", name) else None
+
         def boot(incarnation: int, _: object, rng: random.Random) -> CallSubmitter:
             return CallSubmitter(
                 name,
                 incarnation,
                 self.endpoints,
                 self.config,
-                partial(self._feed, SETUPS[depth]),
+                feed,
                 rng,
                 self.driver,
             )
@@ -226,11 +231,11 @@ class CallsScenario(WorldObserver):
         if isinstance(machine.node, Peer | CallSubmitter):
             machine.node.calls.validate_state()
 
-    def submit(self, calls: list[Call]) -> None:
+    def submit(self, calls: list[Call], program: str = "s") -> None:
         self.calls += calls
         self._queue += calls
         self._left += len(calls)
-        self.world.call(self.world.now, "s", CallSubmitter.dispatch)
+        self.world.call(self.world.now, program, CallSubmitter.dispatch)
 
     def list_running(self, name: str, depth: int = 0) -> list[Call]:
         """Return the calls that use the cores of a peer now."""

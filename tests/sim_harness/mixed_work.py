@@ -1,19 +1,23 @@
-"""Searches, named tasks, balanced tasks and Python calls on the same peers. Running work never exceeds their capacity.
+"""Searches, named tasks, balanced tasks and Python calls on the same peers. Each seed checks two properties:
 
-The check counts what the modelled executors run, not what `Capacity` believes.
+* Under faults, running work never exceeds a peer's capacity.
+* Beside calls of hours, work never waits while a peer that could do it is idle, and started calls never move.
+
+The checks count what the modelled executors run, not what `Capacity` believes.
 """
 
 from __future__ import annotations
 
 import random
 from collections import Counter, deque
+from functools import partial
 
-from tests.sim_harness.calls import MEMORY, CallsScenario, draw_calls
+from tests.sim_harness.calls import MEMORY, Call, CallsScenario, draw_calls
 from tests.sim_harness.fault_mixes import draw_faults
 from tests.sim_harness.scenario import ScenarioOutcome, report_failure
-from zlb.core.config import CoordinatorConfig, SubmitterConfig
+from zlb.core.config import CoordinatorConfig, Method, SubmitterConfig
 from zlb.core.devices import WHOLE_DEVICE, to_amount
-from zlb.core.events import JobEnded, TaskEnded
+from zlb.core.events import JobEnded, JobWaits, TaskEnded
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.core.work import SearchJob, SearchRange, StopRule, Task
@@ -28,10 +32,59 @@ RATE = 1000
 NO_HITS = KnownHits([])
 NESTED = b"nested"
 """The parameters of a job that a call has submitted."""
+HOURS_NS = 3 * 3600 * SECOND
+PATIENCE_NS = 20 * SECOND
+"""How long work may wait beside an idle peer. A search may first try each busy peer, for under 3 s."""
 
 
 def run(seed: int) -> ScenarioOutcome:
-    """Simulate all kinds of work under faults, until all has ended. Raises `ScenarioFailure` if a check fails."""
+    """Raises `ScenarioFailure` if a check fails."""
+    run_beside_long_calls(seed)
+    return run_under_faults(seed)
+
+
+def run_beside_long_calls(seed: int) -> None:
+    """Fill some peers with calls, and submit short work. A peer is idle from the start, joins late, or comes free."""
+    rng = stream(seed, "long calls")
+    slots, busy = rng.choice([1, 1, 2]), rng.choice([1, 1, 1, 2, 2, 2, 2, 3, 3, 5])
+    relief = rng.choice(["idle", "joins", "joins behind NAT", "comes free"])
+    relief_at = rng.randrange(2 * SECOND, 10 * SECOND)
+    copies = rng.choice([1, 1, 2]) if relief != "joins behind NAT" else 1
+    durations = [HOURS_NS] * busy + [relief_at] * (relief == "comes free")
+    peers = len(durations) + (relief == "idle") + copies - 1
+    names = rng.sample([f"p{number}" for number in range(peers)], len(durations))
+    calls = [Call(ns, 2, cores=slots, labels=(name,)) for name, ns in zip(names, durations, strict=True)]
+    scenario = BusyScenario(seed, calls, peers=peers, slots=slots)
+    if relief.startswith("joins"):
+        scenario.add_peer("late", relief_at, listens=relief == "joins")
+    kinds = rng.sample(["search", "named", "tasks", "calls"], rng.choice([1, 1, 2, 4]))
+    if relief == "joins behind NAT" and "calls" in kinds:
+        kinds[kinds.index("calls")] = "tasks"  # calls would need a relay, which the simulated network lacks
+    for name, kernel in ("search", "sha256"), ("named", "task:square"):
+        if name in kinds:
+            size = rng.choice([1, 10, RATE])
+            scenario.add_search(name, size, rng.randrange(SECOND, 3 * SECOND), kernel, copies=copies)
+    if "tasks" in kinds:
+        scenario.add_tasks(rng.choice([1, 3, 12]), rng.randrange(SECOND, 3 * SECOND))
+    with report_failure(
+        scenario.world, f"{kinds}, {busy} busy, one {relief}, {slots} slots, {copies} copies"
+    ):
+        scenario.world.run(SECOND)
+        if "calls" in kinds:
+            scenario.add_calls([_draw_short_call(rng, slots, names[0]) for _ in range(6)], rng.choice("st"))
+        scenario.world.run(SECOND if relief == "idle" else relief_at)
+        scenario.finish_beside(names[:busy])
+
+
+def _draw_short_call(rng: random.Random, slots: int, busy_peer: str) -> Call:
+    needs = rng.choice(
+        [{}, {}, {"cores": slots}, {"memory": 900}, {"gpus": WHOLE_DEVICE}, {"labels": (busy_peer,)}]
+    )
+    return Call(rng.choice([1, 20, 500]) * MS, rng.choice([0, 2]), **needs)
+
+
+def run_under_faults(seed: int) -> ScenarioOutcome:
+    """Simulate all kinds of work under faults, until all has ended."""
     rng = stream(seed, "mix")
     slots, calls = rng.choice([1, 2, 4]), draw_calls(rng, 40)
     devices = stream(seed, "devices")
@@ -74,11 +127,18 @@ class MixedScenario(CallsScenario):
         self.ended_at: dict[str, int] = {}
         """When each search, and the last of the "tasks", has ended."""
         self.unfinished: Counter[str] = Counter()
+        self.waits: list[str] = []
+        """Why searches have said that they wait."""
         super().__init__(*arguments, **options)
 
-    def add_search(self, name: str, size: int, at: int = 0, kernel: str = "sha256", depth: int = 0) -> None:
+    def add_search(
+        self, name: str, size: int, at: int = 0, kernel: str = "sha256", depth: int = 0, copies: int = 1
+    ) -> None:
         job = SearchJob(name, kernel, NESTED if depth else b"", ((0, size),), StopRule.ALL, 0)
-        config = SubmitterConfig(coordinator=CoordinatorConfig(depth=depth), connect_ns=NEVER)
+        verify = Method.QUORUM if copies > 1 else Method.SHARES
+        config = SubmitterConfig(
+            coordinator=CoordinatorConfig(verify, copies, depth=depth, progress_ns=SECOND), connect_ns=NEVER
+        )
 
         def boot(incarnation: int, _: object, rng: random.Random) -> Submitter:
             return Submitter(name, incarnation, "", self.endpoints, job, NO_HITS.oracle, config, rng)
@@ -128,5 +188,53 @@ class MixedScenario(CallsScenario):
             assert event.status == "complete" if isinstance(event, JobEnded) else not event.error, event
             self.unfinished[name] -= 1
             self.ended_at[name] = self.world.now
+        elif isinstance(event, JobWaits):
+            self.waits.append(event.why)
         else:
             super()._on_event(name, event)
+
+
+class BusyScenario(MixedScenario):
+    """A grid without faults, in which calls occupy some peers for hours."""
+
+    def __init__(self, *arguments, **options) -> None:
+        self.worked_at: dict[str, int] = {}
+        """When each peer was last seen to run anything."""
+        super().__init__(*arguments, **options)
+
+    def add_peer(self, name: str, at: int, listens: bool = True) -> None:
+        """Add a peer that knows only the first one, and that no submitter is told of."""
+        endpoint = f"tcp://{name}:1" if listens else ""
+        boot = partial(self._boot, name, endpoint, self.endpoints[:1])
+        self.world.add(name, boot, self._make_cpu, endpoint or None, starts=False)
+        self.world.start(at, name)
+
+    def add_calls(self, calls: list[Call], program: str) -> None:
+        """Submit calls from the program that has the long ones, or from another."""
+        if program not in self.world.machines:
+            self.add_program(program)
+        self.feeding = program
+        self.submit(calls, program)
+
+    def after_step(self, machine: SimulatedMachine) -> None:
+        super().after_step(machine)
+        if machine.name in self.pools and (machine.cpu.list_running() or self.list_running(machine.name)):
+            self.worked_at[machine.name] = self.world.now
+
+    def finish_beside(self, busy: list[str]) -> None:
+        """Check that the other peers do all that needs no label of the `busy` ones."""
+        world, began_at = self.world, self.world.now
+        while waiting := self._list_waiting(busy):
+            world.run(world.now + SECOND // 2)
+            idle = [name for name in self.pools if name not in busy]
+            worked_at = max(began_at, *(self.worked_at.get(name, 0) for name in idle))
+            assert world.now - worked_at < PATIENCE_NS, f"{waiting} wait beside the idle {idle}"
+            assert world.now - began_at < 4 * PATIENCE_NS, f"no end of {waiting}"
+        for call in self.calls:
+            is_held_up = call.duration_ns < HOURS_NS and set(call.labels) & set(busy)
+            assert call.starts == (0 if is_held_up else 1), f"wrong number of starts: {call}"
+        assert all(map(self.list_running, busy)), "a started call was stopped"
+
+    def _list_waiting(self, busy: list[str]) -> list[str]:
+        has_calls = any(call.outcome is None and set(call.labels).isdisjoint(busy) for call in self.calls)
+        return [*+self.unfinished, *["calls"] * has_calls]
