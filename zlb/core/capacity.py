@@ -216,6 +216,10 @@ class Capacity:
             return False
         return level.slots + needs.slots <= self.slots and level.memory + needs.memory <= self.memory
 
+    def has_slot_soon(self) -> bool:
+        """Return whether a slot is free, or has only brief work."""
+        return self._fits_soon(self._levels[0], ONE_SLOT)
+
     def is_shared(self, owner: Hashable, level: int) -> bool:
         """Return whether other owners hold slots."""
         account = self._levels[level]

@@ -339,6 +339,8 @@ class TaskQueue(Core):
         if self._rests or self.slots == 0 or not self._tasks.has_room(sent):
             return False
         if sent.offer:
+            if sent.hops > 1 and self._runs.is_locked_out:
+                return False  # busy peers would use up its moves, and no idle one could take it afterwards
             if sent.offer != self._offer or self._answered_by not in (None, src):
                 return False
             self._answered_by = src
@@ -432,8 +434,11 @@ class TaskQueue(Core):
             busy = [name for name in others if self._view.reported_ns(name) > 0]
             asked = others if move.asks_all else self._rng.sample(busy, min(1, len(busy)))
             self._offer, self._answered_by = self._offer + 1, None
+            wait_ns = queue.wait_ns
+            if not self._runs.is_locked_out:  # a task need not wait for the calls on other slots
+                wait_ns -= self.calls_ns
             for name in asked:
-                self._send(name, TasksWanted(self._offer, queue.wait_ns))
+                self._send(name, TasksWanted(self._offer, wait_ns))
 
     def _give_waiting(self, now: int, move: Move, to: NodeId, offer: int) -> None:
         """Give waiting tasks to `to`, as the policy says. Those that have moved too often stay."""

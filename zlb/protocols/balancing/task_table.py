@@ -83,6 +83,11 @@ class TaskRuns(Core):
     def __len__(self) -> int:
         return len(self._running) + len(self._ready)
 
+    @property
+    def is_locked_out(self) -> bool:
+        """Whether all slots have work of other kinds, which may take hours."""
+        return not self._running and not self._capacity.has_slot_soon()
+
     def count_left_ns(self, now: int) -> int:
         """Return how long one slot would need for all of them, by their estimated costs."""
         left_ns = sum(held.task.cost_ns for held in self._ready.values())
