@@ -25,6 +25,9 @@ class Ask:
     def list_jobs(self) -> list[JobLine]:
         return self.jobs
 
+    def list_peers(self) -> list:
+        return []
+
 
 @pytest.mark.parametrize(
     ("changed", "after_s", "culprit"),

@@ -29,7 +29,7 @@ def test_resting_hubs_pass_leases_on_and_search_nothing(layout, hubs, method):
 
 def test_a_hub_that_rests_from_its_start_needs_no_measured_rate():
     def rest_unmeasured(peer, now):
-        peer.worker.ready = False
+        peer.worker.await_rate()
         peer.worker.rates.clear()
         return rest(peer, now)
 

@@ -156,7 +156,7 @@ class WorkCredited(NamedTuple):
 
 
 class JobWaits(NamedTuple):
-    """The job cannot go on until something changes; the line says why."""
+    """The job cannot go on until something changes; the line says why. An empty one ends the wait."""
 
     job: JobId
     why: str

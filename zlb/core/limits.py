@@ -154,6 +154,8 @@ EVICTED_JOBS_MAX = 65_536
 """Ids of evicted jobs that a tracker remembers, to tell them from mistyped ones: 600 KB in each snapshot."""
 
 # Single tasks that move between peers.
+NO_PROGRESS_NS = 5 * SECOND
+"""A search without progress for this long says why. Idle peers ask for leases within two seconds."""
 TASK_HOPS_MAX = 4
 """Moves of one task. Two choices need one, the best threshold rule two on average (docs/guides/tasks.md)."""
 TASK_VALUE_BYTES_MAX = 160 * 1024

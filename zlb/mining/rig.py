@@ -225,7 +225,7 @@ class Rig:
                     self.report.warn_sparingly(self._refusal)
             case Notice(text):
                 self.report.warn_sparingly(text)
-            case JobWaits(why=text):
+            case JobWaits(why=text) if text:
                 self.report.warn_sparingly(f"{text} (a peer that refuses to mine logs its reason)")
 
     def _admit(self, worker: str, claimed: str) -> str:

@@ -171,6 +171,7 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
         resumed=resumed,
     )
     coordinator.emits_snapshots = True
+    coordinator.is_local = True
     node = LocalSearch(coordinator, worker, request.timeout_ns)
     if target.engine is None:
         executor = _choose_executor(config.slots, target, is_named_task(job.kernel))

@@ -23,7 +23,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from zlb.core.errors import ZlbError
-from zlb.core.events import Event, JobProgress
+from zlb.core.events import Event, JobProgress, JobWaits
 from zlb.core.formats import StoredFormat
 from zlb.core.limits import JOB_RECORDS_MAX, SECOND
 from zlb.drivers.system.durable_files import move_into_place
@@ -54,6 +54,8 @@ class SearchNote(Struct, frozen=True):
     hits: int = 0
     cluster: str = ""
     """The id of the trackers' cluster. Notes of 0.5.0 lack it."""
+    waits: str = ""
+    """Why a search without a tracker makes no progress."""
 
     @classmethod
     def describe(cls, request: SearchRequest) -> SearchNote:
@@ -84,10 +86,14 @@ class SearchNotes:
         written_at = time.monotonic_ns()
 
         def listen(event: Event) -> None:
-            nonlocal written_at
+            nonlocal note, written_at
+            if isinstance(event, JobWaits):
+                note = replace(note, waits=event.why)
+                self.write(note)
             if isinstance(event, JobProgress) and time.monotonic_ns() - written_at >= REWRITE_NS:
                 written_at = time.monotonic_ns()
-                self.write(replace(note, done=event.done, hits=event.hits))
+                note = replace(note, done=event.done, hits=event.hits)
+                self.write(note)
             on_event(event)
 
         claimed = None

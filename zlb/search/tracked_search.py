@@ -24,7 +24,7 @@ from zlb.core.events import (
     WorkerView,
 )
 from zlb.core.ids import Endpoint, JobId, NodeId
-from zlb.core.limits import COUNT_MAX, INTEGERS_MAX, MS, PEERS_KNOWN_MAX, SECOND
+from zlb.core.limits import COUNT_MAX, INTEGERS_MAX, MS, NO_PROGRESS_NS, PEERS_KNOWN_MAX, SECOND
 from zlb.core.timers import NEVER
 from zlb.core.work import TASK_FAMILY, Hit, Oracle, Row, SearchJob, StopRule
 from zlb.drivers.state_dir import State
@@ -54,6 +54,7 @@ from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, Listener, OpenSearch
 from zlb.search.search_bans import ban_cheat, warn_of_banned_work
 from zlb.search.search_notes import SearchNote, SearchNotes
+from zlb.search.wait_reasons import ask_coordinator, explain_priority
 from zlb.tracker import tracker_client
 from zlb.tracker.hit_reader import HitReader
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
@@ -63,6 +64,8 @@ PERIOD_NS_MIN, PERIOD_NS_MAX = 20 * MS, 500 * MS
 """The polling interval starts short, so that short jobs return quickly, and grows to spare the trackers."""
 WAITS_NS = 3 * SECOND
 """After this long without progress, look for a reason."""
+ASK_NS = NO_PROGRESS_NS + SECOND
+"""By then its coordinator has a reason. It is asked at growing intervals, because each question takes a connection."""
 STUCK_NS = 60 * SECOND
 """No progress in this time although the job has a coordinator: perhaps other peers cannot reach it."""
 NO_COORDINATOR = "nobody"
@@ -108,6 +111,8 @@ class TrackedSearch(OpenSearch):
         self._coordinator = "", 0
         self._done = -1
         self._moved_at = time.monotonic_ns()
+        self._ask_after_ns = ASK_NS
+        self._coordinators_reason = ""
         self._leave_at = NEVER if request.timeout_ns is None else time.monotonic_ns() + request.timeout_ns
         self._woken: SimpleQueue[None] = SimpleQueue()
         self.trackers.unwanted = self._has_left
@@ -261,14 +266,20 @@ class TrackedSearch(OpenSearch):
         """Return what a running job seems to wait for, or "" while it moves."""
         if line.done != self._done or line.status is not Status.RUNNING:
             self._done, self._moved_at = line.done, time.monotonic_ns()
+            self._ask_after_ns = ASK_NS
+            self._coordinators_reason = ""
         still_ns = time.monotonic_ns() - self._moved_at
         if still_ns < WAITS_NS:
             return ""
-        for other in self.trackers.list_jobs():
-            if other.status is Status.RUNNING and other.priority > line.priority:
-                return f"waits for {other.job}, which has priority {other.priority}"
+        if why := explain_priority(self.trackers, line):
+            return why
         if not line.coordinator:
             return UNCLAIMED
+        if still_ns >= self._ask_after_ns:
+            self._coordinators_reason = ask_coordinator(self.trackers, line)
+            self._ask_after_ns = still_ns + min(still_ns // 2, STUCK_NS)
+        if self._coordinators_reason:
+            return self._coordinators_reason
         family, _, task = line.kernel.partition(":")
         if family == TASK_FAMILY:  # only peers know which tasks they have
             question = f"is the task {task} installed on any peer?"

@@ -23,7 +23,7 @@ from zlb.core import humanize
 from zlb.core.call_progress import summarize_command_failure, summarize_traceback
 from zlb.core.ids import BROWSER_PREFIX, NodeId, find_machine
 from zlb.core.job_summary import JobSummary
-from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, SECOND, STATUS_HITS_MAX
+from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, NO_PROGRESS_NS, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
 from zlb.core.machine_names import name_nodes
 from zlb.membership.added_hosts import AddedHost
@@ -35,6 +35,7 @@ from zlb.protocols.membership.admission import name_node
 from zlb.protocols.search.coordinator.range_map import DONE, FLAG_BITS, LEASED, REDONE
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
+from zlb.search.wait_reasons import NO_COORDINATOR
 from zlb.web.grid_link import ENDED_SHOWN, Hits, TrackerPoll
 from zlb.web.job_goal import JobGoal, read_goal
 from zlb.web.searches import HostedSearch
@@ -349,7 +350,8 @@ class SnapshotBuilder:
             known[job] = line, search.hits[-STATUS_HITS_MAX:], search.goal, True
         for line in tracked.jobs:
             goal = tracked.goals.get(line.job, JobGoal())
-            known[line.job] = line, tracked.hits.get((line.job, line.hits), ()), goal, True
+            explained = _add_wait_reason(line, seen)
+            known[line.job] = explained, tracked.hits.get((line.job, line.hits), ()), goal, True
         rows = [(entry[0].submitted_wall_ns, self._describe_job(seen, *entry)) for entry in known.values()]
         # Each runner of a detached job reports as a program of its own. Only the latest one counts.
         by_age = sorted(seen.programs, key=lambda job: (job.line.status in OPEN, job.line.elapsed_ns))
@@ -503,3 +505,14 @@ def _list_trackers(tracked: TrackerPoll) -> list[Row]:
             lag = 0 if is_self else max(0, state.last - member.match)
         rows.append({"node": member.node, "role": role, "term": state.term, "lag": lag})
     return rows
+
+
+def _add_wait_reason(line: JobLine, seen: Observation) -> JobLine:
+    """Trackers do not know why a search makes no progress, but its coordinator reports that."""
+    if line.status is not Status.RUNNING:
+        return line
+    if line.job in seen.jobs:
+        return replace(line, detail=seen.jobs[line.job].status.detail)
+    if not line.coordinator and line.elapsed_ns >= NO_PROGRESS_NS:
+        return replace(line, detail=NO_COORDINATOR)
+    return line

@@ -9,11 +9,13 @@ from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from zlb.api.catalog.listing import CatalogEntry
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import JobId
 from zlb.core.job_summary import Attempt, JobAction, JobSummary
-from zlb.core.limits import PRIORITY_DEFAULT
+from zlb.core.limits import NO_PROGRESS_NS, PRIORITY_DEFAULT
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.views.local_run import RunView
 from zlb.nodes.program_board import ProgramJob
@@ -216,6 +218,20 @@ class TrackedHandle(JobHandle):
             self._notes.mark_ended(self.job)
         return CatalogEntry(line, is_tracked=True)
 
+    def add_wait_reason(self, entry: CatalogEntry) -> CatalogEntry:
+        """Return the entry with the reason why the search makes no progress. That takes a further connection."""
+        from zlb.search.wait_reasons import NO_COORDINATOR, ask_coordinator, explain_priority
+
+        line = entry.line
+        if line.status is not Status.RUNNING or line.elapsed_ns < NO_PROGRESS_NS:
+            return entry
+        trackers = self.connect()
+        why = ask_coordinator(trackers, line) if line.coordinator else NO_COORDINATOR
+        if not why:
+            return entry
+        why = explain_priority(trackers, line) or why
+        return CatalogEntry(replace(line, detail=why), is_tracked=True)
+
     def fetch_request(self) -> SearchRequest:
         """Return the search as it was submitted."""
         from zlb.search.tracked_search import fetch_request
@@ -318,7 +334,7 @@ def describe_run(
 
 def describe_note(note: SearchNote) -> CatalogEntry:
     """Describe a search that has no tracker, or whose trackers do not answer."""
-    detail = f"it has no tracker, and only its own process ({note.pid}) controls it"
+    detail = note.waits or f"it has no tracker, and only its own process ({note.pid}) controls it"
     if note.trackers:
         detail = "its trackers do not answer; it was open when they last did"
     line = queries.JobLine(

@@ -156,8 +156,12 @@ def status(job: str | None, tracker: Endpoints, json: bool) -> None:
 
     with open_catalog() as catalog:
         handle = catalog.find(job)
-        request = handle.fetch_request() if isinstance(handle, TrackedHandle) else None
-        entry = handle.read_entry()
+        if isinstance(handle, TrackedHandle):
+            request = handle.fetch_request()
+            entry = handle.add_wait_reason(handle.read_entry())
+        else:
+            request = None
+            entry = handle.read_entry()
         if json:
             click.echo(tables.entry_json(entry, request))
         elif isinstance(handle, RunHandle):

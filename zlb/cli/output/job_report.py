@@ -266,7 +266,7 @@ class Report:
                 if not self._quiet:
                     self.screen.say(humanize.accusation(node, why, "this job", again))
             case JobWaits(_, why):
-                self.inform(why)
+                self._explain_wait(why)
             case JobPolled(_, is_paused, coordinator, waits):
                 self._explain_wait(waits)
                 standing = waits or (f"coordinated by {coordinator}" if coordinator else UNCLAIMED)
@@ -292,6 +292,8 @@ class Report:
             if is_extended_puzzle(self._request.job.kernel, self._request.params):
                 needs += f"; {NEEDS_UPGRADE}"
             self.inform(f"{self._request.title} waits for a coordinator: {needs}")
+        elif why and why != self._waits:
+            self.inform(why)
         self._waits = why
 
     def on_resumed(self, done: int) -> None:

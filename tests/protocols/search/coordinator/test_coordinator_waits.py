@@ -6,6 +6,7 @@ from zlb.core.events import JobEnded, JobWaits
 from zlb.core.limits import SECOND
 from zlb.protocols.search.coordinator.coordinator import Coordinator
 
+NOBODY = "no peer is connected: waiting for one. Start another peer, or search with --local"
 QUORUM = CoordinatorConfig(chunk_count=100, verify=Method.QUORUM, copies=2, rows=True)
 
 
@@ -24,19 +25,19 @@ def test_a_job_says_once_that_nobody_takes_anything_of_it() -> None:
     lease(core, A, now=31 * SECOND)
     assert told_to_wait(core, 31, 32, 33) == []
     core.on_task_report(33 * SECOND, A, report(part(1, 1, 50, ended=True)))
-    assert told_to_wait(core, 34, 36, 37) == []
+    assert told_to_wait(core, 34, 36, 37) == [""]
     assert len(told_to_wait(core, 39, 45)) == 1
 
 
 def test_a_job_says_that_nobody_is_there_and_when_the_last_one_has_left() -> None:
     core = coordinator(config=CoordinatorConfig(chunk_count=100))
-    assert told_to_wait(core, 1, 2, 9) == ["no peer is connected: waiting for one"]
+    assert told_to_wait(core, 1, 2, 9) == [NOBODY]
     core.on_neighbour(10 * SECOND, A)
     lease(core, A, now=11 * SECOND)
-    assert told_to_wait(core, 11, 13) == []
+    assert told_to_wait(core, 11, 13) == [""]
     core.on_lost(13 * SECOND, A)
-    assert told_to_wait(core, 13, 14, 17) == []
-    assert told_to_wait(core, 19, 30) == ["no peer is connected: waiting for one"]
+    assert told_to_wait(core, 13, 14) == []
+    assert told_to_wait(core, 15, 30) == [NOBODY]
 
 
 def test_a_job_that_rests_or_is_over_waits_for_nobody() -> None:

@@ -29,7 +29,7 @@ def stall(bench, team=()):
     """A takes three leases and only renews them, while C is idle."""
     assert len(bench.lease(A, want=3, team=team)) == 3
     assert not bench.lease(C)
-    for _ in range(5):
+    for _ in range(7):
         bench.report(A, *map(bare, bench.workers[A].leases))
         bench.pass_time(1)
     assert not bench.workers[A].leases

@@ -6,11 +6,13 @@ import pytest
 
 from tests.support.held_leases import find_lessors
 from tests.support.subleases import Bench, C, D, J, K, bench, part
+from zlb.core.capacity import Capacity
 from zlb.core.config import WorkerConfig
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.search.worker.held_leases import HeldJob
 from zlb.protocols.search.worker.lease_requests import LeaseRequester
 from zlb.protocols.search.worker.subleasing import HUB_SLOTS
+from zlb.protocols.search.worker.work_queue import WorkQueue
 from zlb.protocols.search.worker.worker import HUB_BATCH_NS
 from zlb.wire.messages import JobAdvert, LeaseGrant, TaskReport, TaskRequest, TaskTransfer
 
@@ -112,9 +114,9 @@ def test_a_peer_advertises_only_while_its_role_may_sublease():
 
 @pytest.mark.parametrize(("ancestors", "held", "wants"), [((C,), 13, []), ((C,), 12, [4]), ((), 15, [1])])
 def test_a_subworker_of_many_slots_asks_for_several_leases_at_once(ancestors, held, wants):
-    requester = LeaseRequester(
-        1, WorkerConfig(slots=8), lambda job: job.rate, itertools.count(), lambda job: 0
-    )
+    config = WorkerConfig(slots=8)
+    queue = WorkQueue(config, itertools.count(), {}, Capacity(8), K)
+    requester = LeaseRequester(1, config, queue, lambda job: job.rate, itertools.count(), lambda job: 0)
     job = HeldJob(J, K, "k", 0, 0, ancestors=ancestors, unleased=True)
     job.add_leases(tuple(LeaseGrant(10 * number, 10, number + 1) for number in range(held)))
     assert [want for _, want in requester.choose_jobs([job])] == wants

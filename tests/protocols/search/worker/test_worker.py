@@ -184,7 +184,7 @@ def test_two_jobs_the_one_held_least_of_is_asked_first() -> None:
 
 def test_not_ready_remembers_adverts_and_asks_later() -> None:
     bench = Bench()
-    bench.core.ready = False
+    bench.core.await_rate()
     bench.advert()
     assert bench.tick() == []
     bench.do(bench.core.on_ready(5))

@@ -43,6 +43,7 @@ from zlb.core.limits import (
     COUNT_MAX,
     DRAIN_NS_MAX,
     HITS_PER_REPORT_MAX,
+    NO_PROGRESS_NS,
     PRIORITY_DEFAULT,
     SECOND,
     STATUS_HITS_MAX,
@@ -75,9 +76,8 @@ CROWD_ADVERT_PERIODS = 3
 SWEEPS = 8
 """How often silent leases are looked for within `silence_ns`: an expiry is noticed at most an eighth late, and a step
 costs O(1)."""
-IDLE_NS = 5 * SECOND
-"""A job with open integers that no peer works on for this long is reported to wait. Idle peers ask within two
-seconds."""
+PROBE_NS = 3 * SECOND
+"""After this long without progress, a job finds out whether its workers are busy or slow."""
 SPOT_NS = 10 * SECOND
 """How long a finished job waits for its last spot checks."""
 BANNED_NS = 3 * SECOND
@@ -86,6 +86,9 @@ SNAPSHOT_NS = SECOND
 """The interval between `JobSnapshot` events."""
 BANNED_NAMED_MAX = 4
 """Peers with a failed check in an earlier job that a message names."""
+REMEDY = "Start another peer, or search with --local"
+BUSY = f"the peers are busy with other work (see zlb jobs): waiting for a free slot. {REMEDY}"
+SLOW = f"waiting for results: the peers have started, but are compiling, throttled or slow (see zlb top). {REMEDY}"
 
 
 class Coordinator(Core):
@@ -123,6 +126,8 @@ class Coordinator(Core):
         """While it is, nothing is leased."""
         self.mining = b""
         """Set by a miner: the announcement that workers get with the job."""
+        self.is_local = False
+        """Set by an owner whose only worker is in the same process, and shares its slots with nothing."""
         self.emits_snapshots = False
         """Set by an owner that wants a `JobSnapshot` periodically and before `JobEnded`."""
         self.ledger = new_ledger(config, job.spans, resumed.done, oracle.by_vote)
@@ -150,8 +155,8 @@ class Coordinator(Core):
         """Once every integer is done: when to stop waiting for the last spot checks."""
         self._banned_since = NEVER
         """Since when no neighbour has been eligible."""
-        self._busy_at = 0
-        """The last time at which the job did not lack workers; see `IDLE_NS`."""
+        self._advanced_at = 0
+        """When the job last got a result or its first peer, or was not meant to advance; see `NO_PROGRESS_NS`."""
         self._advertised_returned = 0
         """`ledger.returned` as of the last advert that was sent because of it."""
         self._waits = ""
@@ -182,7 +187,7 @@ class Coordinator(Core):
         self._lease_from = now
         if self.epoch > 1:
             self._lease_from += self.config.adopt_ns
-        self._advert_at = self._progress_at = self._busy_at = now
+        self._advert_at = self._progress_at = self._advanced_at = now
         self._sweep_at = now + self.config.silence_ns // SWEEPS
         if self.job.rule in (StopRule.FIRST, StopRule.COUNT) and self.hits >= self.job.hits_wanted:
             self._end(now, "found", "")
@@ -194,6 +199,7 @@ class Coordinator(Core):
         if self.ended is None:
             if now >= self._sweep_at:
                 self.supervisor.expire_leases(now)
+                self._recall_stalled(now)
                 self._fail_if_all_are_banned(now)
                 self._halt_leases()
                 self._sweep_at = now + self.config.silence_ns // SWEEPS
@@ -211,7 +217,7 @@ class Coordinator(Core):
     def on_neighbour(self, now: int, node: NodeId) -> list[Effect]:
         """Send the advert to a new neighbour, which may not have subscribed yet."""
         if not self.supervisor.find_eligible():
-            self._busy_at = now
+            self._advanced_at = now
         self.supervisor.neighbours[node] = None
         if self.ended is None:
             self._send(node, self._advert(now))
@@ -237,11 +243,7 @@ class Coordinator(Core):
             return self.flush()
         record = self.supervisor.find_worker(now, src, message.incarnation)
         if record is not None:
-            has_granted = self.supervisor.answer_request(
-                now, record, message, self._spec(), self._may_lease(now)
-            )
-            if has_granted:
-                self._busy_at = now
+            self.supervisor.answer_request(now, record, message, self._spec(), self._may_lease(now))
         return self._end_step(now)
 
     def on_task_report(self, now: int, src: NodeId, message: TaskReport) -> list[Effect]:
@@ -270,6 +272,9 @@ class Coordinator(Core):
                 return self._end_step(now)
             if lease is not None:
                 self.supervisor.update_lease(record, lease, part)
+        self.supervisor.stalls.on_report(now, record, message)
+        if any(part.done for part in message.parts):
+            self._advanced_at = now
         self._acknowledge(src, message)
         return self._end_step(now)
 
@@ -317,6 +322,14 @@ class Coordinator(Core):
             self._halt_leases()
             self._finish_step(now)
         return self.flush()
+
+    def _recall_stalled(self, now: int) -> None:
+        if self.is_local or not self._may_lease(now):
+            return
+        stalls = self.supervisor.stalls
+        stalls.on_tick(now, is_ordered=self.job.rule is not StopRule.ALL)
+        if now - self._advanced_at >= PROBE_NS:
+            stalls.probe(now)
 
     def _halt_leases(self) -> None:
         """Repeated while the job drains, since the message may be lost or overtake its lease."""
@@ -525,8 +538,7 @@ class Coordinator(Core):
         waits = self._explain_wait(now)
         if waits != self._waits:
             self._waits = waits
-            if waits:
-                self._emit(JobWaits(self.job.id, waits))
+            self._emit(JobWaits(self.job.id, waits))
         self._publish(self._advert(now))
         if self.ended is not None:
             self._advert_at = NEVER
@@ -538,30 +550,44 @@ class Coordinator(Core):
             self._advert_at = min(self._advert_at, self._lease_from)
 
     def _explain_wait(self, now: int) -> str:
-        """Return why no peer works on the job although there is something to do; empty if it does not wait."""
+        """Return why the job makes no progress, and what the user can do; empty if it does not wait."""
         if self.ended is not None:
             return ""
         eligible = self.supervisor.find_eligible()
         if why := self.ledger.explain_wait(eligible):
             return why
-        offers_work = self.ledger.open and self._may_lease(now)
-        if self.ledger.leases or not offers_work:
-            self._busy_at = now
-        if now - self._busy_at < IDLE_NS:
+        if self.is_local or self.ledger.is_complete or not self._may_lease(now):
+            self._advanced_at = now
+        if now - self._advanced_at < NO_PROGRESS_NS:
             return ""
+        family, _, task = self.job.kernel.partition(":")
+        holders = [record for record in self.supervisor.workers if record.leases]
+        if unblocked := [record for record in holders if not record.is_blocked]:
+            if any(now - record.advanced_at < NO_PROGRESS_NS for record in unblocked):
+                return self._waits or self._explain_busy(eligible)  # it is too early to tell
+            return "" if family == TASK_FAMILY else SLOW  # a task may take any time
+        if why := self._explain_busy(eligible):
+            return why
         if not eligible and self.supervisor.neighbours:
             return self._explain_outdated() or "all peers are banned from this job: waiting for another one"
         if not eligible:
-            return "no peer is connected: waiting for one"
-        family, _, task = self.job.kernel.partition(":")
+            return f"no peer is connected: waiting for one. {REMEDY}"
         if family == TASK_FAMILY:
             return f"no free peer has the task {task} installed: waiting for one"
-        return "all peers are paused, busy or too far away: waiting for one"
+        return f"all peers are paused, busy or too far away: waiting for one. {REMEDY}"
+
+    def _explain_busy(self, eligible: list[NodeId]) -> str:
+        workers = self.supervisor.workers
+        if any(workers[node].is_blocked for node in eligible if node in workers):
+            return BUSY
+        return ""
 
     def _advert(self, now: int) -> JobAdvert:
         unleased = 0
         if self.ended is None and self._may_lease(now):
             unleased = min(self.supervisor.scheduler.count_available(), COUNT_MAX)
+            if self.supervisor.stalls.has_any:
+                unleased = max(unleased, 1)
         return JobAdvert(
             self.me,
             self.incarnation,

@@ -17,6 +17,7 @@ from zlb.core.ids import JobId, LeaseId, NodeId
 from zlb.core.limits import TEAM_NAMED_MAX, TEXT_BYTES_MAX
 from zlb.core.node import Core
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
+from zlb.protocols.search.coordinator.stalls import StalledLeases
 from zlb.protocols.search.coordinator.worker_records import WorkerRecord, WorkerRecords
 from zlb.protocols.search.verification.trust import Trust
 from zlb.wire.messages import (
@@ -45,6 +46,7 @@ class LeaseServer(Core):
         self.job_id = job_id
         self.config = config
         self.workers = WorkerRecords(trust)
+        self.stalls = StalledLeases(self, job_id, self.workers, self._may_inherit)
         self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
         """Whether a worker is believed about its subworkers. The node that owns the links replaces this."""
         self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
@@ -82,10 +84,9 @@ class LeaseServer(Core):
 
     def answer_request(
         self, now: int, record: WorkerRecord, message: TaskRequest, spec: JobSpec, may_lease: bool = True
-    ) -> bool:
-        """Answer a request for leases. Return whether any were granted."""
+    ) -> None:
         if message.sequence < record.request:
-            return False
+            return
         is_new = message.sequence > record.request
         if is_new:
             record.request = message.sequence
@@ -96,12 +97,12 @@ class LeaseServer(Core):
                 record.team = tuple(map(NodeId, message.team))
             record.sizer.claim(message.rate)
             record.granted = ()
-            if may_lease and not message.only_spec:
+            self.stalls.on_request(now, record)
+            if may_lease and not message.only_spec and not self.stalls.must_yield(record):
                 record.granted = tuple(self._grant(now, record, message.want))
         grants = tuple(grant for lease in record.granted if (grant := self._find_grant(lease)) is not None)
         told = None if message.knows else spec
         self._send(record.node, TaskTransfer(self.job_id, message.sequence, grants, told))
-        return is_new and bool(grants)
 
     def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
         """Keep a worker's leases alive while its job parameters or a report are in transit."""
@@ -119,6 +120,10 @@ class LeaseServer(Core):
 
     def _grant(self, now: int, record: WorkerRecord, want: int) -> Iterable[LeaseId]:
         """Lease up to `want` subjobs to a worker."""
+        raise NotImplementedError
+
+    def _may_inherit(self, record: WorkerRecord, lease_id: LeaseId) -> bool:
+        """Return whether a worker could get the integers of another one's live lease."""
         raise NotImplementedError
 
     def _renew(self, now: int, lease_id: LeaseId) -> None:

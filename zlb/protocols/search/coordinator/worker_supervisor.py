@@ -24,7 +24,7 @@ from zlb.core.effects import Effect
 from zlb.core.events import Notice, WorkerAccused
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet, count_integers
-from zlb.core.limits import INTEGERS_MAX, SUBWORKER_SPANS_MAX, TEXT_BYTES_MAX, WORKERS_PER_JOB_MAX
+from zlb.core.limits import INTEGERS_MAX, SECOND, SUBWORKER_SPANS_MAX, TEXT_BYTES_MAX, WORKERS_PER_JOB_MAX
 from zlb.core.work import Hit, Oracle, SearchJob
 from zlb.protocols.search.coordinator.checkpoints import CheckpointBuffer
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
@@ -46,6 +46,8 @@ from zlb.wire.puzzle_support import is_extended_job
 FAILURES_MAX = 3
 """The job fails after this many workers have failed on the same integers. A worker is banned after this many successive
 failures."""
+RECALL_NS = 5 * SECOND
+"""By then, `stalls.py` has taken back a lease that waits for a slot beside an idle worker."""
 REPORTS = 3
 """A healthy worker reports this many times within `silence_ns`."""
 
@@ -115,8 +117,13 @@ class WorkerSupervisor(LeaseServer):
     def on_tick(self, now: int, may_lease: bool) -> None:
         if now >= self.scheduler.deadline():
             for lease in self.scheduler.relieve_stragglers(now, may_lease):
-                if lease.id in self.ledger.leases:
+                if lease.id in self.ledger.leases and not self._awaits_recall(now, lease):
                     self._revoke(now, lease)
+
+    def _awaits_recall(self, now: int, lease: Lease) -> bool:
+        """Return whether a late lease may only lack a slot. Revoking it would ban a peer for being busy."""
+        is_untouched = lease.unreported.measure == lease.size
+        return is_untouched and now - lease.granted_at < RECALL_NS
 
     def flush(self) -> list[Effect]:
         """Return the effects since the last call."""
@@ -135,6 +142,9 @@ class WorkerSupervisor(LeaseServer):
     def _grant(self, now: int, record: WorkerRecord, want: int) -> list[LeaseId]:
         self.ledger.teams[record.node] = record.list_team()
         return [lease.id for lease in self.scheduler.grant(now, record, want)]
+
+    def _may_inherit(self, record: WorkerRecord, lease_id: LeaseId) -> bool:
+        return self.ledger.may_search(record.node, self.ledger.leases[lease_id])
 
     def _renew(self, now: int, lease_id: LeaseId) -> None:
         self.ledger.leases[lease_id].heard_at = now

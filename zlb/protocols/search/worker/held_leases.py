@@ -20,6 +20,15 @@ from zlb.core.ids import NO_LEASE, JobId, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import Hit, Pattern, count_fitting, count_room
 from zlb.protocols.search.coordinator.checkpoints import ReportId
+from zlb.protocols.search.worker.states import (
+    DECLINED,
+    DECLINED_SILENT,
+    JOB_TRANSITIONS,
+    OPEN,
+    SILENT,
+    HeldJobEvent,
+    HeldJobState,
+)
 from zlb.protocols.search.worker.subworker_spans import SubworkerSpans
 from zlb.wire.messages import (
     JobAdvert,
@@ -173,8 +182,7 @@ class HeldJob(Struct):
     ancestors: tuple[NodeId, ...] = ()
     """The nodes through which a peer that passes the job on gets it, the true coordinator first."""
     priority: int = limits.PRIORITY_DEFAULT
-    silent: bool = False
-    """Whether the coordinator says nothing any more. The tracker will name another one."""
+    state: HeldJobState = OPEN
     beat_at: int = 0
     """When the next report has to name every lease, so that none expires."""
     unleased: bool = False
@@ -187,8 +195,6 @@ class HeldJob(Struct):
     """Until then a node closer to the job's owner offers it, too, and we ask for nothing more here."""
     has_begun: bool = False
     """Whether we have accepted a lease."""
-    declined: bool = False
-    """Whether we take no leases: the coordinator is further away than the user allows, or its coinbase is wrong."""
     rate: float = 0.0
     """Integers a second and CPU slot, once some were searched."""
     device_rates: dict[str, DeviceRate] = field(default_factory=dict)
@@ -224,6 +230,17 @@ class HeldJob(Struct):
     settled: OrderedDict[ReportId, None] = field(default_factory=OrderedDict)
     """The last reports of subworkers that were kept."""
 
+    def advance(self, event: HeldJobEvent) -> None:
+        self.state = JOB_TRANSITIONS[self.state].get(event, self.state)
+
+    @property
+    def silent(self) -> bool:
+        return self.state in (SILENT, DECLINED_SILENT)
+
+    @property
+    def declined(self) -> bool:
+        return self.state in (DECLINED, DECLINED_SILENT)
+
     @property
     def rtt_ns(self) -> int:
         """The shortest of the last round trips with the coordinator; 0 until there were `RTTS`."""
@@ -251,7 +268,7 @@ class HeldJob(Struct):
     @property
     def may_ask(self) -> bool:
         """Whether a request for leases can be sent now."""
-        if self.silent or self.declined:
+        if self.state is not OPEN:
             return False
         if self.orphans:  # they are reported first, or the coordinator would lease the same integers again
             return False
@@ -264,16 +281,17 @@ class HeldJob(Struct):
     # -- whom we work for
 
     def on_advert(self, now: int, advert: JobAdvert) -> bool:
-        """Note what the coordinator advertises. Return whether there is a new reason to ask for leases."""
+        """Note what the coordinator advertises. Return whether there is a reason to ask for leases."""
         was_open = self.unleased and not self.silent
         is_news = not was_open or advert.priority != self.priority
         self.heard_at = now
-        self.silent = False
+        self.advance("hear")
         self.priority = advert.priority
         self.unleased = advert.unleased > 0 and now >= self.closer_until
         self.is_open_above = self.unleased
         self.ancestors = tuple(map(NodeId, advert.ancestors))
-        return self.unleased and is_news
+        is_idle = not (self.leases or self.request)  # it may have given everything back
+        return self.unleased and (is_news or is_idle)
 
     def should_turn_to(self, me: NodeId, advert: JobAdvert) -> bool:
         """Return whether to work for the sender of this advert instead."""
@@ -316,7 +334,7 @@ class HeldJob(Struct):
         self.coordinator = coordinator
         self.epoch = epoch
         self.ancestors = ancestors
-        self.silent = False
+        self.advance("hear")
         self.unleased = False
         self.closer_until = 0
         self.answer_ns = 0

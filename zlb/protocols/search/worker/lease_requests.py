@@ -18,6 +18,7 @@ from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import LEASES_AHEAD_MAX, LEASES_PER_MESSAGE_MAX, MS, SECOND, SLOTS_MAX
 from zlb.core.node import Core
 from zlb.protocols.search.worker.held_leases import HeldJob, M, PendingMessage
+from zlb.protocols.search.worker.work_queue import WorkQueue
 from zlb.wire.messages import TaskRequest
 
 AHEAD_NS = 100 * MS
@@ -44,6 +45,7 @@ class LeaseRequester(Core):
         self,
         incarnation: int,
         config: WorkerConfig,
+        queue: WorkQueue,
         find_rate: Callable[[HeldJob], float],
         sequence: Iterator[int],
         count_slots_below: Callable[[JobId], int],
@@ -54,14 +56,14 @@ class LeaseRequester(Core):
         self.find_rate = find_rate
         self._sequence = sequence
         self._count_slots_below = count_slots_below
-        self.is_resting = False
+        self._queue = queue
         self._ahead = 1
         """Leases held in advance for each slot."""
 
     @property
     def slots(self) -> int:
         """The own slots that need leases."""
-        return 0 if self.is_resting else self.config.slots
+        return self._queue.slots
 
     def choose_jobs(self, jobs: Iterable[HeldJob]) -> Iterator[tuple[HeldJob, int]]:
         """Yield the jobs to ask for leases, and for how many: as many as there is room for."""
@@ -114,7 +116,7 @@ class LeaseRequester(Core):
             max(slots, 1),
             job.rtt_ns,
             team,
-            only_spec=self.is_resting and not team,
+            only_spec=self._queue.halted and not team,
         )
         job.request = self.send_until_answered(now, job, request)
 

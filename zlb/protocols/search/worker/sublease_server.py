@@ -165,7 +165,7 @@ class SubleaseServer(LeaseServer):
         return underserved
 
     def on_tick(self, now: int) -> bool:
-        """Take back what silent subworkers hold. Return whether there were any.
+        """Take back what silent subworkers hold, and recall from stalled ones. Return whether any was silent.
 
         Of a hub's many subworkers, one usually leaves just before the job ends. So while most have nothing to do, a
         hub waits only half as long. A false alarm then costs nothing but idle time.
@@ -178,6 +178,10 @@ class SubleaseServer(LeaseServer):
             sublease = self._subleases[lease_id]
             self._emit(Notice(f"{sublease.worker} is silent: its part of job {self.job_id} is taken back"))
             self._end(sublease)
+        spec = self.job.spec
+        self.stalls.on_tick(now, is_ordered=spec is not None and spec.hits_max > 0)
+        if self._queue.has_idle_slot(self.job):
+            self.stalls.recall_all(now)
         return bool(silent)
 
     def revoke_late(self, now: int, me: NodeId) -> bool:
@@ -236,6 +240,8 @@ class SubleaseServer(LeaseServer):
             del self.job.receipts[report]
             self._on_fault(src, fault, message.incarnation)
             return
+        if record is not None:
+            self.stalls.on_report(now, record, message)
         receipts = [] if receipt is None else [receipt]
         for settled in self.job.settle_receipts(receipts):
             if settled != report:
@@ -370,6 +376,9 @@ class SubleaseServer(LeaseServer):
         self._power_below += record.power - power
         if record.slots:
             self._counted[record.node] = record.slots, record.power
+
+    def _may_inherit(self, record: WorkerRecord, lease_id: LeaseId) -> bool:
+        return self._subleases[lease_id].lease.admits(record.list_team())
 
     def _renew(self, now: int, lease_id: LeaseId) -> None:
         self._renewals.hear(now, lease_id)

@@ -280,7 +280,8 @@ class Subleasing(Core):
     def _advert(self, job: HeldJob) -> JobAdvert:
         # A quorum may be waiting for a peer that is not in our team yet, and that joins it by asking.
         may_await_quorum = job.is_open_above and not job.leases
-        may_get_more = job.unleased or may_await_quorum
+        may_recall = job.id in self._servers and self._servers[job.id].stalls.has_any
+        may_get_more = job.unleased or may_await_quorum or may_recall
         unleased = min(job.left, COUNT_MAX)
         if may_get_more:
             unleased = max(unleased, 1)  # subworkers ask only if it is positive

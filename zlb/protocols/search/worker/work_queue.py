@@ -73,7 +73,7 @@ class WorkQueue(Core):
         self.running: dict[RunId, StartedSlice] = {}
         self.tested = 0
         self.halted = False
-        """Whether no run is started, and the rest of a stopped one is not kept for later."""
+        """Whether no run is started, and the rest of a stopped one is not kept for later. It follows `Worker.state`."""
         self.devices = DeviceSlots(self, config.devices, capacity.devices, run_ids)
         self._guesses: dict[RunId, int] = {}
         """When to stop each run whose size is a guess; `NEVER` once that is done."""
@@ -104,9 +104,15 @@ class WorkQueue(Core):
         """Return whether other kinds of work have all the slots that this job could use."""
         return not self.devices.list_usable(job.kernel) and self._lacks_slots(job)
 
+    def is_occupied(self, job: HeldJob) -> bool:
+        """Return whether a lease of this job would be blocked. Unlike `is_blocked`, this needs none to be held."""
+        if job.spec is None or self._needs or self.devices.list_usable(job.kernel):
+            return False
+        return not self._capacity.has_free(_find_needs(job))
+
     def has_idle_slot(self, job: HeldJob) -> bool:
         """Return whether a run of this job would start now."""
-        if self.halted:
+        if self.halted or self.is_occupied(job):
             return False
         if usable := self.devices.list_usable(job.kernel):
             return any(self._count_runs(device) == 0 for device in usable)
@@ -194,9 +200,7 @@ class WorkQueue(Core):
                 self._handle_failure(run, detail)
         return run
 
-    def halt(self) -> None:
-        """Stop all runs. Nothing more is started until `halted` is false again."""
-        self.halted = True
+    def stop_runs(self) -> None:
         for run_id in self.running:
             self._stop(run_id)
 

@@ -6,6 +6,7 @@
 ```
 
 Reports and requests wait for the next tick, so that everything that happened in one wake-up shares a message.
+`states.py` has the states of the worker and of its jobs.
 
 Invariants:
 
@@ -41,6 +42,7 @@ from zlb.core.work import Checker, Measure, Outcome, cannot_check, is_named_task
 from zlb.protocols.search.worker.held_leases import HeldJob, HeldLease
 from zlb.protocols.search.worker.lease_reports import LeaseReporter
 from zlb.protocols.search.worker.lease_requests import LeaseRequester
+from zlb.protocols.search.worker.states import MEASURING, STOPPING, WORKER_TRANSITIONS, WORKING, WorkerEvent
 from zlb.protocols.search.worker.subleasing import Subleasing
 from zlb.protocols.search.worker.work_queue import WorkQueue
 from zlb.wire.messages import (
@@ -64,7 +66,8 @@ BATCH_NS = 20 * MS
 HUB_BATCH_NS = 100 * MS
 """A hub (`Subleasing.is_hub`) reports and asks at multiples of this time, as each takes a pass over many leases."""
 HEAD_START_NS = 100 * MS
-"""A busy worker leaves a new job of a named task to idle ones for this long, because it often has only one call."""
+"""A busy worker leaves a new job of a named task to idle ones for this long, because it often has only one call. It
+does the same with returned integers while other work has all its slots."""
 ORPHAN_NS = 10 * SECOND
 """How long a job is kept whose parent in the tree is gone, until somebody else passes it on."""
 SAMPLES_MAX = limits.SAMPLES_PER_PART_MAX // 2
@@ -95,8 +98,7 @@ class Worker(Core):
         self.config = config
         self.rates: dict[str, float] = {}
         self.jobs_begun = 0
-        self.ready = True
-        """Whether to ask for leases. Adverts are remembered in any case."""
+        self.state = WORKING
         self._jobs: dict[JobId, HeldJob] = {}
         self._capacity = capacity or Capacity(config.slots)
         self._queue = WorkQueue(config, run_ids, self.rates, self._capacity, me)
@@ -109,7 +111,12 @@ class Worker(Core):
         self._sequence = itertools.count(1)
         """Numbers requests and reports together. It never restarts in this incarnation, not even for a new job."""
         self._requester = LeaseRequester(
-            incarnation, config, self.subleasing.find_rate, self._sequence, self.subleasing.count_slots
+            incarnation,
+            config,
+            self._queue,
+            self.subleasing.find_rate,
+            self._sequence,
+            self.subleasing.count_slots,
         )
         self._reporter = LeaseReporter(self, self._sequence, self._requester, self.subleasing)
         self._ask_at = NEVER
@@ -119,14 +126,18 @@ class Worker(Core):
         """Whether a job's kernel can run here. Of other jobs we take no notice."""
         self.review_mining: Callable[[NodeId, JobId, JobSpec], tuple[bool, list[Effect]]] | None = None
         """Decides whether a mining job is hashed; see `PayoutAuditor.review`."""
-        self._stopping = False
+
+    def _set_ready(self, is_ready: bool) -> None:
+        self._advance("measured" if is_ready else "measure")
+
+    ready = property(fset=_set_ready)
 
     # -- views
 
     @property
     def resting(self) -> bool:
-        """Whether the owner of the machine needs it: then leases are held only for subworkers."""
-        return self._queue.halted
+        """Whether its own slots must not search."""
+        return self.state not in (WORKING, MEASURING)
 
     @property
     def tested(self) -> int:
@@ -146,12 +157,14 @@ class Worker(Core):
     def explain_idleness(self) -> str:
         """Return why it would hold no lease while it is not resting."""
         jobs = [job for job in self._jobs.values() if not job.silent]
-        if not self.ready:
+        if self.state is MEASURING:
             return "measuring its speed"
         if not jobs:
             return "waiting for a coordinator" if self._jobs else "no job for it"
         if all(job.declined for job in jobs):
             return "too far from the coordinator"
+        if all(map(self._queue.is_occupied, jobs)):
+            return "its slots are busy with other work"
         return "nothing left to lease"
 
     @property
@@ -180,6 +193,10 @@ class Worker(Core):
         return self._queue.describe_devices()
 
     # -- events
+
+    def await_rate(self) -> None:
+        """Ask for no leases until `on_ready`."""
+        self._advance("measure")
 
     def measure_devices(self, work: Measure) -> list[Effect]:
         """Measure each device, which also tests it before a job comes."""
@@ -224,13 +241,13 @@ class Worker(Core):
         self._collect_effects()
         if now >= self._ask_at:
             self._ask_at = NEVER
-            if not self._stopping:
+            if self.state is not STOPPING:
                 self._request_leases(now)
         return self.flush()
 
     def on_ready(self, now: int) -> list[Effect]:
         """Ask for leases from now on."""
-        self.ready = True
+        self._advance("measured")
         self._ask_at = now
         return self.flush()
 
@@ -268,11 +285,13 @@ class Worker(Core):
             job.unleased = False
         if (job.coordinator, job.epoch) == (message.node, message.epoch):
             if self.me in message.ancestors:  # it has the job from us: a circle
-                job.silent = True
+                job.advance("lose")
                 job.heard_at = now - self.config.silence_ns
                 return self.flush()
             if job.on_advert(now, message):
                 self._ask_at = now
+                if self._queue.is_occupied(job) and now >= job.yields_until:
+                    job.yields_until = now + HEAD_START_NS
         return self.flush()
 
     def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect]:
@@ -312,7 +331,7 @@ class Worker(Core):
         if message.leases:
             self._queue_leases(now, job, message.leases)
         self._decline_if_far(job)
-        if self._stopping or job.declined:
+        if self.state is STOPPING or job.declined:
             self._give_back(now, [job])
         elif self.resting:
             if not self.subleasing.list_team(now, job):
@@ -321,7 +340,7 @@ class Worker(Core):
             self._announce_begin(job)
         self._start_runs(now)
         can_offer = message.leases or self.resting  # a resting peer gets leases only once it has subworkers
-        if can_offer and not self._stopping:
+        if can_offer and self.state is not STOPPING:
             self.subleasing.on_leases(now, job)
         if self._requester.is_worth_asking(self._queue.unfinished):
             self._ask_at = now
@@ -358,7 +377,7 @@ class Worker(Core):
         self.subleasing.on_lost(now, node, is_silent)
         for job in self._jobs.values():
             if job.coordinator == node and job.ancestors:
-                job.silent = True
+                job.advance("lose")
         self._start_runs(now)
         self._collect_effects()
         return self.flush()
@@ -470,14 +489,14 @@ class Worker(Core):
 
     def on_stop(self, now: int) -> list[Effect]:
         """Stop all runs, give back what is left, and ask for nothing more."""
-        self._stopping = True
+        self._advance("stop")
         self.subleasing.take_back()
         return self.on_rest(now)
 
     def on_rest(self, now: int) -> list[Effect]:
         """Stop all runs, give back what is left, and search nothing until `on_resume`."""
-        self._requester.is_resting = True
-        self._queue.halt()
+        self._advance("rest")
+        self._queue.stop_runs()
         self._collect_effects()
         self._give_back(now, self._jobs.values())
         self._ask_at = now
@@ -485,7 +504,7 @@ class Worker(Core):
 
     def on_resume(self, now: int) -> list[Effect]:
         """Ask for leases again."""
-        self._requester.is_resting = self._queue.halted = self._stopping
+        self._advance("resume")
         self._start_runs(now)
         self._ask_at = now
         return self.flush()
@@ -494,7 +513,7 @@ class Worker(Core):
 
     def _may_join(self, advert: JobAdvert) -> bool:
         """Return whether to take on a job that we do not hold yet."""
-        if self._stopping or len(self._jobs) >= limits.JOBS_PER_WORKER_MAX:
+        if self.state is STOPPING or len(self._jobs) >= limits.JOBS_PER_WORKER_MAX:
             return False
         if self.me in advert.ancestors:  # its sender got it from us, before we dropped it
             return False
@@ -511,7 +530,7 @@ class Worker(Core):
         if spec.mining and self.review_mining is not None:
             is_accepted, effects = self.review_mining(job.coordinator, job.id, spec)
             if not is_accepted:
-                job.declined = True
+                job.advance("decline")
             job.claims = [effect for effect in effects if isinstance(effect, Send)]
             self._out += effects
 
@@ -533,7 +552,7 @@ class Worker(Core):
         if limit_ns is None or job.declined:
             return
         if job.rtt_ns > limit_ns:
-            job.declined = True
+            job.advance("decline")
             self._emit(
                 Notice(f"{job.coordinator} takes {job.rtt_ns // MS} ms to answer: too far away to work for")
             )
@@ -547,6 +566,10 @@ class Worker(Core):
             self._emit(Notice(f"kernel {job.kernel} runs on the CPU: devices run only the built-in hashes"))
 
     # -- helpers
+
+    def _advance(self, event: WorkerEvent) -> None:
+        self.state = WORKER_TRANSITIONS[self.state].get(event, self.state)
+        self._queue.halted = self.resting
 
     def _find_job(self, now: int, src: NodeId, job_id: str) -> HeldJob | None:
         job = self._jobs.get(JobId(job_id))
@@ -575,9 +598,9 @@ class Worker(Core):
         self._collect_effects()
 
     def _needs_leases(self, now: int, job: HeldJob) -> bool:
-        if self.resting:  # it measures its rate only afterwards, so it may not be `ready`
+        if self.resting:
             return self.subleasing.needs_leases(now, job)
-        if not self.ready:
+        if self.state is MEASURING:
             return False
         # A blocked job must not take the room of a nested one, for which the calls that block it may be waiting.
         return not self._queue.is_blocked(job) or self.subleasing.count_slots(job.id) > 0
@@ -605,7 +628,7 @@ class Worker(Core):
     def _handle_silence(self, job: HeldJob, why: str) -> None:
         """Drop a job whose coordinator is gone, unless a tracker or another peer can name a new one."""
         if job.epoch or job.ancestors:
-            job.silent = True
+            job.advance("lose")
         else:
             self._drop_job(job, why)
 
