@@ -52,6 +52,8 @@ def test_the_plan_and_not_found_say_what_is_omitted(submit, grid, arguments, siz
         (r"[\w]:2", "write a-zA-Z0-9_"),
         ("[[:alpha:]]:2", "list the characters"),
         ("[a-z][0-9]:2", "share one set"),
+        ("[A-Z]:1[a-z]:3", "--mask"),
+        ("[A-Z]:1-2,[a-z]:3", "--mask"),
         ("[^a-z]:2", "cannot be negated"),
         ("[!?a-z^]:2", ""),
     ],

@@ -147,7 +147,10 @@ _FOREIGN_SYNTAX = (
         r"(?<![^[])\?[luahHs]|\[:[a-z]+:\]|\\[sSDWxtnr]",
         "list the characters themselves, as in [a-zA-Z]:4, or use --mask",
     ),
-    (r"\]\[", "all positions share one set of characters, as in [a-z0-9]:4, unless you use --mask"),
+    (
+        r"\](:[0-9]+(-[0-9]+)?[^[]*)?\[",
+        "all positions share one set of characters, as in [a-z0-9]:4, unless you use --mask",
+    ),
     (r"^\[\^", "a set cannot be negated"),
 )
 """Parts of regular expressions and of hashcat's masks, which mean nothing here, and what to do instead."""
