@@ -148,8 +148,11 @@ def test_an_explicit_chain_needs_no_warning(capsys, text, options):
         (f'["{A}", "{B}"]'.encode("utf-8-sig"), ""),
         (f"hash\n{A};\n{B};\n".encode(), "line 1: ignoring 'hash'"),
         (f"{A}  a.txt\n{B}  b.txt\n".encode(), "line 1: ignoring the text beside"),
+        (f"ann:{A}\n7:bob:{B}\n".encode(), "line 1: ignoring the text beside"),
+        (f"123e4567-e89b-12d3-a456-426614174000,{A}\n{B},1767225600000000000".encode(), "the text beside"),
+        (f"hex:{A} {B}".encode(), ""),
     ],
-    ids=["windows", "json", "heading", "md5sum"],
+    ids=["windows", "json", "heading", "md5sum", "names", "table", "one line"],
 )
 def test_a_list_opens_however_it_was_saved(tmp_path, capsys, content, warning):
     (tmp_path / "list").write_bytes(content)
@@ -158,7 +161,10 @@ def test_a_list_opens_however_it_was_saved(tmp_path, capsys, content, warning):
     assert warning in said and said.count("\n") == bool(warning)
 
 
-@pytest.mark.parametrize("line", [B[:-2], B[:-1] + "g", f"{B}:salt", "e7b0...", "1.2E+31"])
+@pytest.mark.parametrize(
+    "line",
+    [B[:-2], B[:-1] + "g", f"{B}:salt", f"{B}:{A}", f"ann:{B}:salt", f"{A} {B[:-2]}", "e7b0...", "1.2E+31"],
+)
 def test_a_bad_line_is_named(tmp_path, line):
     (tmp_path / "list").write_text(f"{A}\n\n{line}\n")
     with pytest.raises(InputError, match="list: line 3: "):

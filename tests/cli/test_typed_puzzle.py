@@ -90,3 +90,31 @@ def test_what_is_not_understood_is_said_in_one_line(puzzle: str, fault: str) -> 
         read(puzzle)
     assert refusal.value.message.startswith(fault) and "\n" not in refusal.value.message
     assert refusal.value.message.endswith('a puzzle looks like sha256(X + "YNT7") = "9a1f..."')
+
+
+@pytest.mark.parametrize(
+    ("php", "plain"),
+    [
+        ("substr(md5($x),0,5) === 'abcde'", "md5(X) = abcde..."),
+        ("substr(md5('a'.$code . 'b'), -3) == 'abc'", "md5('a' + X + 'b') = ...abc"),
+        ("substr(md5($x), 2, 3) === 'abc'", "md5(X) = ??abc..."),
+        ("substr(md5($x), -5, 3) === 'abc'", "md5(X) = ...abc??"),
+        ("substr(sha1(md5($x)), 0, 2) === 'ab'", "sha1(md5(X).hexdigest()) = ab..."),
+    ],
+)
+def test_php_is_understood(php, plain):
+    assert read(php) == read(plain)
+
+
+@pytest.mark.parametrize(
+    ("puzzle", "why"),
+    [
+        ("substr(md5($x), 0, 5) === 'abc'", "takes 5 digits"),
+        ("md5($salt . $x) === 'ab...'", "two unknowns"),
+        ("md5(md5(X).hexdigest() + 'salt') = ab...", "outer hash is not supported"),
+        ("md5('salt' . md5($x)) = ab...", "outer hash is not supported"),
+    ],
+)
+def test_a_puzzle_that_cannot_be_searched_says_why(puzzle, why):
+    with pytest.raises(click.BadParameter, match=why):
+        read(puzzle)

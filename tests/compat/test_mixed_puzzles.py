@@ -1,5 +1,7 @@
 """Puzzles that 0.7.0 cannot run never reach its peers, and are refused by name if there is no other."""
 
+from hashlib import md5
+
 import pytest
 
 from tests.compat.releases import CURRENT, RELEASE_0_7, open_releases
@@ -46,3 +48,14 @@ def test_an_older_coordinator_of_an_older_tracker_refuses_it(old_and_new):
     tracker = "--tracker", old.serve("tracker").endpoint
     old.serve("peer", *tracker)
     assert NEEDS_UPGRADE in new.run("submit", *PUZZLE.options, *tracker, code=6).err
+
+
+def test_a_word_search_skips_an_older_peer(tmp_path_factory, tmp_path):
+    words = tmp_path / "words"
+    words.write_text("".join(f"w{line}\n" for line in range(1, 201)))
+    digests = [f"--digest={md5(word).hexdigest()}" for word in (b"w1", b"w200")]
+    with open_releases(tmp_path_factory) as releases:
+        old, new = releases.install(RELEASE_0_7, "desk"), releases.install(CURRENT, "desk")
+        command = "submit", "--algo=md5", f"--words={words}", *digests, "--peer", old.serve("peer").endpoint
+        assert NEEDS_UPGRADE in new.run(*command, code=6).err
+        assert list_hits(new.run(*command, "--peer", new.serve("peer").endpoint)) == [1, 200]

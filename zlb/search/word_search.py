@@ -131,10 +131,10 @@ class WordSearch:
             status, detail = "cancelled", "timeout"
         except JobFailed as error:  # a part could not be run
             status, detail = "failed", error.reason
-        except (KernelError, KeyError) as error:  # how older releases refuse a parameter, and a hash
+        except (KernelError, KeyError, ImportError) as error:  # how older releases refuse it
             if not self._is_extended:
                 raise
-            status, detail = "failed", f"{NEEDS_UPGRADE} on every peer: {error}"
+            status, detail = "failed", f"{NEEDS_UPGRADE} on the peers: {error}"
         finally:
             self._results.close()
         return self._end(status, detail, done)
@@ -195,7 +195,11 @@ def start_word_search(
         pieces, bounds = (content[a:b] for a, b in parts), [(0, b - a) for a, b in parts]
         results = grid.map(search, pieces, bounds, timeout=timeout)
     else:
-        results = grid.map(partial(search, content), parts, timeout=timeout)
+        search = partial(search, content)
+        if is_extended_puzzle(kernel.name, params):
+            # Peers before 0.8.0 cannot unpickle this reference, so the scheduler gives their parts to others.
+            vars(search)["needs"] = is_extended_puzzle
+        results = grid.map(search, parts, timeout=timeout)
     assert isinstance(results, Results)
     return WordSearch(results, word_list, checkpoint, word_list.lines_before[first], kernel, params)
 

@@ -17,6 +17,8 @@ FILE_BYTES_MAX = 16 << 20
 _FIELD = re.compile(r"""[^\s,;|"'“”‘’`\[\]]+""")
 _COMMENT = re.compile(r"(^|\s)#.*")
 _MEANT_AS_DIGEST = re.compile(r"[0-9a-fA-F]{12}")
+_COLUMN_DIGITS_MAX = 19
+"""Beside a digest, a run of up to this many hex digits is another column: a UUID, or a time in nanoseconds."""
 _FUNCTION_OF_LENGTH = {
     16: ("MD5", "md5"),
     20: ("SHA-1", "sha1"),
@@ -48,13 +50,15 @@ def select_digests(typed: Sequence[bytes | str]) -> list[bytes | str]:
 def read_digest_file(path: Path, length: int) -> set[bytes]:
     """Return the digests, each of `length` bytes. Raise `InputError` for a line that has none, or a damaged one.
 
-    A heading and further columns are skipped, with a warning, because a column could be a salt.
+    A heading, further columns and the name in `name:digest` are skipped, with a warning, because each could be a salt.
     """
     digests: set[bytes] = set()
     has_warned_of_columns = False
+    long_run = re.compile(f"[0-9a-fA-F]{{{min(_COLUMN_DIGITS_MAX + 1, 2 * length)}}}")
     for number, line in enumerate(decode_lines(read_chunks(path, FILE_BYTES_MAX), str(path)), 1):
         fields = _FIELD.findall(_COMMENT.sub("", line))
-        meant = list(filter(_MEANT_AS_DIGEST.search, fields))
+        fields = [part for field in fields for part in _split_name(field, long_run)]
+        meant = list(filter(long_run.search, fields)) or list(filter(_MEANT_AS_DIGEST.search, fields))
         if fields and not meant:
             if digests:
                 raise InputError(str(path), f"{line[:40]!a} is not a digest", number)
@@ -75,9 +79,17 @@ def read_digest_file(path: Path, length: int) -> set[bytes]:
     return digests
 
 
+def _split_name(field: str, long_run: re.Pattern[str]) -> list[str]:
+    """Split `name:digest`. `digest:salt` stays whole and is refused, even if its salt looks like a digest."""
+    name, _, last = field.rpartition(":")
+    if name in ("", "hex") or long_run.search(name) or not long_run.search(last):
+        return [field]
+    return [name, last]
+
+
 def _read_field(field: str, length: int) -> bytes:
     if ":" in field.removeprefix("hex:"):
-        raise ValueError("give the digest without a name or salt; a common salt is a --prefix or --suffix")
+        raise ValueError("a salt for each digest is not supported; a common salt is a --prefix or --suffix")
     digest = HexType().parse(field)
     if len(digest) != length:
         raise ValueError(f"expected {2 * length} hex digits, not {2 * len(digest)}{suggest_hash(digest)}")

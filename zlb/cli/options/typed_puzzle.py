@@ -19,7 +19,7 @@ EXAMPLE = 'sha256(X + "YNT7") = "9a1f..."'
 _NAMES = {re.sub("[-_]", "", name): name for name in (*CHAINS, HEX)} | {"blake2b512": "blake2b"}
 _TOKEN = re.compile(
     r"""\s*(?:b?(?P<quote>["'])(?P<text>.*?)(?P=quote) | \[(?P<slice>:\d+|-\d+:)\]
-    | (?P<word>\.[a-z]+ | (\.{3}|…)?[\w?-]+((\.{3}|…)[\w?]*)?) | (?P<sign>==?|\|\||[()+,]))""",
+    | (?P<word>\.[a-z]+ | \$\w+ | (\.{3}|…)?[\w?-]+((\.{3}|…)[\w?]*)?) | (?P<sign>={1,3}|\|\||[()+,.]))""",
     re.VERBOSE,
 )
 _CODING = re.compile(r"\.(encode|digest|hexdigest|hex)")
@@ -28,6 +28,9 @@ _VARIABLE = re.compile(r"[a-z_]+|[A-Z_]+")
 _FORMATTED = re.compile(r"""\bf(["'])([^{}]*?)\{(x|X+)\}([^{}]*?)\1""")
 """Python's `f"salt{X}"`."""
 _CODECS = ("utf-8", "utf8", "ascii")
+_EQUALS = ("=", "==", "===")
+_JOINS = (("sign", "+"), ("sign", "||"), ("sign", "."))
+_OUTER_SALT = "a salt in an outer hash is not supported: write a kernel for it, with @zlb.kernel"
 _TESTS = {".startswith": "{}...", ".endswith": "...{}"}
 _VERBS = {"starts": "{}...", "begins": "{}...", "ends": "...{}"}
 
@@ -77,9 +80,16 @@ class _PuzzleReader:
         self._tokens.append(PuzzleToken("end", "", at))
         has_x = any(token.kind == "word" and re.fullmatch("x|X+", token.value) for token in self._tokens)
         self._unknown = "x|X+" if has_x else r"\?+"  # ??? stands for anything, of any length
+        self._is_php = any(token.kind == "word" and token.value[0] == "$" for token in self._tokens)
+        if self._is_php:
+            self._unknown = r"x|X+|\$\w+"
 
     def read(self) -> dict[str, object]:
         """The options."""
+        has_substr = self._tokens[0][:2] == ("word", "substr")
+        if has_substr:
+            self._take()
+            self._expect("(")
         names = []
         while self._tokens[0].value != "str" and [one.value for one in self._tokens[1:2]] == ["("]:
             names.append(_find_step(self._take().value))
@@ -92,7 +102,8 @@ class _PuzzleReader:
         if self._tokens[0][:2] == ("word", ".binary"):
             self._take()
             base = "bits:"
-        digest = DigestType().parse(base + self._read_goal())
+        goal = self._read_substr_goal() if has_substr else self._read_goal()
+        digest = DigestType().parse(base + goal)
         if self._tokens[0].kind != "end":
             self._refuse()
         return options | {"digest": digest}
@@ -103,10 +114,14 @@ class _PuzzleReader:
         while names:
             name = self._read_digest_size(names.pop())
             steps.append(name)
+            if self._tokens[0][:2] in _JOINS:
+                raise ValueError(_OUTER_SALT)
             self._expect(")")
             codings = self._skip_coding()
+            if self._is_php and not codings:  # its hashes return hex text
+                codings = [".hexdigest"]
             if not names:
-                if codings == [".digest"] and self._tokens[0].value not in ("=", "=="):
+                if codings == [".digest"] and self._tokens[0].value not in _EQUALS:
                     raise ValueError("to match part of a digest, use .hexdigest() and hexadecimal digits")
             elif ".hexdigest" in codings or ".hex" in codings:
                 steps.append(HEX)
@@ -135,6 +150,8 @@ class _PuzzleReader:
             self._take()
         while True:
             token = self._take()
+            if _simplify(token.value) in _NAMES.keys() - {HEX} and self._tokens[0][:2] == ("sign", "("):
+                raise ValueError(_OUTER_SALT)
             wrapped = token.value == "str" and self._tokens[0].value == "("
             if wrapped:
                 self._take()
@@ -155,7 +172,7 @@ class _PuzzleReader:
             else:
                 before += self._read_literal(token)
             self._skip_encode()
-            if self._tokens[0][:2] not in (("sign", "+"), ("sign", "||")):
+            if self._tokens[0][:2] not in _JOINS:
                 break
             self._take()
         if is_grouped:
@@ -169,6 +186,8 @@ class _PuzzleReader:
     def _read_literal(self, token: PuzzleToken) -> str:
         if token.kind == "word" and _VARIABLE.fullmatch(token.value):
             self.doubts.append(f'{token.value} is read as the text "{token.value}", not as a variable')
+        elif self._is_php and "$" in token.value:
+            self.doubts.append(f"{token.value!a} is read as text, without variables")
         return token.value
 
     def _skip_encode(self) -> None:
@@ -196,9 +215,33 @@ class _PuzzleReader:
             if len(digits) != count:
                 raise ValueError(f"[{token.value}] has {count} digits, but {digits[:20]!a} has {len(digits)}")
             return f"{digits}..." if token.value[0] == ":" else f"...{digits}"
-        if token.value not in ("=", "=="):
+        if token.value not in _EQUALS:
             self._refuse(token)
         return self._take_digits()
+
+    def _read_substr_goal(self) -> str:
+        """Read the rest of PHP's `substr(HASH, START, COUNT) === DIGITS`. Return it as `--digest` has it."""
+        start = self._take_argument()
+        count = -start
+        if start >= 0 or self._tokens[0].value == ",":
+            count = self._take_argument()
+        self._expect(")")
+        self._expect("=")
+        digits = self._take_digits()
+        if start < 0:
+            count = min(count, -start)
+        if len(digits) != count:
+            raise ValueError(f"substr() takes {count} digits, but {digits[:20]!a} has {len(digits)}")
+        if start < 0:
+            return "..." + digits.ljust(-start, "?")
+        return "?" * start + digits + "..."
+
+    def _take_argument(self) -> int:
+        self._expect(",")
+        token = self._take()
+        if not re.fullmatch("-?[0-9]{1,3}", token.value):
+            self._refuse(token)
+        return int(token.value)
 
     def _take_digits(self) -> str:
         token = self._take()
@@ -222,7 +265,8 @@ class _PuzzleReader:
 
     def _expect(self, value: str) -> None:
         token = self._take()
-        if token.kind == "text" or token.value not in (value, 2 * value if value == "=" else value):
+        spellings = _EQUALS if value == "=" else (value,)
+        if token.kind == "text" or token.value not in spellings:
             self._refuse(token)
 
     def _refuse(self, token: PuzzleToken | None = None) -> None:
@@ -231,8 +275,12 @@ class _PuzzleReader:
         raise ValueError(f"cannot parse {rest[:20]!a}" if rest else "the puzzle is incomplete")
 
 
+def _simplify(name: str) -> str:
+    return re.sub("[-_]", "", name.lower())
+
+
 def _find_step(given: str) -> str:
-    plain = re.sub("[-_]", "", given.lower())
+    plain = _simplify(given)
     if plain not in _NAMES:
         raise ValueError(f"unknown hash {given[:20]!a}; choose from {', '.join(HASHES)}")
     return _NAMES[plain]
