@@ -239,4 +239,6 @@ UNREACHABLE = ZlbError("no tracker answers at ipc://t", ExitCode.UNREACHABLE)
 def tracked(monkeypatch: pytest.MonkeyPatch) -> FakeTrackers:
     fake = FakeTrackers()
     monkeypatch.setattr(tracker_client, "Trackers", fake)
+    for module in "tracked_search", "wait_reasons":  # its peers do not exist
+        monkeypatch.setattr(f"zlb.search.{module}.ask_coordinator", lambda *_: "")
     return fake

@@ -18,6 +18,8 @@ from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import HITS_PER_REPORT_MAX, MS, SECOND
 from zlb.core.load import Load
 from zlb.core.work import StopRule
+from zlb.drivers.running_nodes import NodeEntry
+from zlb.nodes.observer import PeerWatched
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.search.verification.samples import share_pattern, share_word
 from zlb.protocols.tracker import commands
@@ -555,3 +557,15 @@ def test_cancel_defaults_to_the_only_open_job(call: Call, tracked: Any) -> None:
     said = [call(command).stdout for command in ("pause", "resume", "cancel")]
     assert said == ["j-1 is paused\n", "j-1 is running\n", "j-1 is cancelled\n"]
     assert call("cancel").stderr == "zlb cancel: there is no open job\n"
+
+
+def test_peers_of_this_machine_are_listed_without_a_tracker(call, tmp_path, monkeypatch):
+    def watch(entries):
+        return [PeerWatched("p-here", endpoint, Load(0, 0, 0, 1)) for endpoint in entries]
+
+    monkeypatch.setattr("zlb.cli.commands.jobs._watch_peers", watch)
+    monkeypatch.setattr("zlb.membership.peer_status.survey", lambda *_: [])
+    monkeypatch.setattr("zlb.tracker.lookup.listens", lambda *_: False)
+    with NodeEntry(tmp_path, "peer") as entry:
+        entry.publish("tcp://127.0.0.1:7555")
+        assert "127.0.0.1:7555" in call("peers", "--state-dir", str(tmp_path)).stdout

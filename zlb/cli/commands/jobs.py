@@ -99,11 +99,13 @@ def jobs(ctx: click.Context, open: bool, tracker: Endpoints, json: bool) -> None
 def peers(tracker: Endpoints, json: bool) -> None:
     """List peers with their hash rate, load, round-trip time and coordinated jobs.
 
-    They are those that the trackers have registered, or without a tracker those that answer in this machine's grid.
+    They are those that the trackers have registered, or without a tracker those of this machine and its grid.
     """
     from zlb.cli.output import tables
+    from zlb.drivers.running_nodes import select_peers
     from zlb.membership.addresses import locate_peers
     from zlb.membership.grid_membership import find_grid
+    from zlb.membership.own_nodes import find_own_nodes
     from zlb.membership.peer_status import survey
 
     state_dir = shared.chosen_state_dir()
@@ -112,8 +114,10 @@ def peers(tracker: Endpoints, json: bool) -> None:
     with open_catalog() as catalog:
         found = catalog.trackers.found
         entries: Endpoints = ()
-        if grid and not found.find_running(state_dir):
-            entries = tuple(dict.fromkeys(locate_peers(grid) + grid.peers))
+        local = select_peers(find_own_nodes(state_dir))
+        if (grid or local) and not found.find_running(state_dir):
+            members = locate_peers(grid) + grid.peers if grid else ()
+            entries = tuple(dict.fromkeys(local + members))
         if entries and found.own:
             click.echo("no tracker answers; asking the grid's peers instead", err=True)
         lines = _watch_peers(entries) if entries else catalog.trackers.connect(found.endpoints).list_peers()
