@@ -3,9 +3,18 @@
 import pytest
 
 from tests.sim_harness.calls import Call
-from tests.sim_harness.mixed_work import RATE, MixedScenario, run, run_under_faults
+from tests.sim_harness.mixed_work import (
+    HOURS_NS,
+    RATE,
+    BusyScenario,
+    MixedScenario,
+    run,
+    run_beside_long_calls,
+    run_under_faults,
+)
 from zlb.core.capacity import Capacity
 from zlb.core.limits import MS, SECOND
+from zlb.protocols.search.coordinator.coordinator import BUSY
 
 
 def make(count, duration_ns, peers=1, slots=1, **fields):
@@ -106,3 +115,67 @@ def test_a_program_that_exits_frees_its_slots():
     scenario.world.call(3 * SECOND, "s", lambda node, now: node.on_stop(now))
     scenario.world.run(5 * SECOND)
     assert "search" in scenario.ended_at
+
+
+@pytest.mark.slow
+def test_work_never_waits_beside_an_idle_peer():
+    for seed in range(4, 16):
+        run_beside_long_calls(seed)
+
+
+def occupy(*durations_ns):
+    calls = [Call(ns, 2, labels=(f"p{number}",)) for number, ns in enumerate(durations_ns)]
+    return BusyScenario(1, calls, peers=len(calls), slots=1)
+
+
+@pytest.mark.slow
+def test_busy_peers_do_not_use_up_the_moves_of_a_task():
+    scenario = occupy(*[HOURS_NS] * 6)
+    scenario.add_tasks(6, SECOND)
+    scenario.add_peer("late", 4 * SECOND)
+    scenario.world.run(4 * SECOND)
+    scenario.finish_beside(scenario.peers)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("freed", range(3))
+def test_a_single_integer_finds_the_peer_that_comes_free(freed):
+    scenario = occupy(*(12 * SECOND if number == freed else HOURS_NS for number in range(3)))
+    scenario.add_search("search", 1, SECOND)
+    scenario.world.run(12 * SECOND)
+    assert scenario.waits == [BUSY]
+    scenario.finish_beside([name for name in scenario.peers if name != f"p{freed}"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("helper", ["hub", "volunteer"])
+def test_a_hub_recalls_from_a_busy_subworker(helper):
+    scenario = occupy(8 * SECOND if helper == "hub" else HOURS_NS)
+    scenario.add_peer("busy", 0, listens=False)
+    scenario.world.run(SECOND)
+    scenario.occupy("busy")
+    scenario.add_search("search", 1, SECOND)
+    if helper == "volunteer":
+        scenario.add_peer("late", 8 * SECOND, listens=False)
+    scenario.world.run(9 * SECOND)  # it halts when the last call ends
+    scenario.world.run(13 * SECOND)
+    assert scenario.waits[0] == BUSY
+    assert "search" in scenario.ended_at
+
+
+@pytest.mark.slow
+def test_a_search_gets_its_turn_between_long_calls():
+    scenario = make(9, 8 * SECOND)
+    scenario.add_search("search", 1, SECOND)
+    scenario.world.run(10 * SECOND)
+    assert "search" in scenario.ended_at
+
+
+@pytest.mark.slow
+def test_a_free_slot_beside_a_long_call_takes_tasks():
+    calls = [Call(HOURS_NS, 2, cores=2, labels=("p0",))]
+    calls += [Call(6 * SECOND, 2, labels=("p1",)), Call(HOURS_NS, 2, labels=("p1",))]
+    scenario = MixedScenario(1, calls, peers=2, slots=2)
+    scenario.add_tasks(12, SECOND)
+    scenario.world.run(10 * SECOND)
+    assert not +scenario.unfinished

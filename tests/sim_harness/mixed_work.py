@@ -15,6 +15,7 @@ from functools import partial
 from tests.sim_harness.calls import MEMORY, Call, CallsScenario, draw_calls
 from tests.sim_harness.fault_mixes import draw_faults
 from tests.sim_harness.scenario import ScenarioOutcome, report_failure
+from zlb.core.capacity import Needs
 from zlb.core.config import CoordinatorConfig, Method, SubmitterConfig
 from zlb.core.devices import WHOLE_DEVICE, to_amount
 from zlb.core.events import JobEnded, JobWaits, TaskEnded
@@ -66,10 +67,15 @@ def run_beside_long_calls(seed: int) -> None:
             scenario.add_search(name, size, rng.randrange(SECOND, 3 * SECOND), kernel, copies=copies)
     if "tasks" in kinds:
         scenario.add_tasks(rng.choice([1, 3, 12]), rng.randrange(SECOND, 3 * SECOND))
+    has_busy_subworker = rng.random() < 0.2
+    if has_busy_subworker:
+        scenario.add_peer("subworker", 0, listens=False)
     with report_failure(
         scenario.world, f"{kinds}, {busy} busy, one {relief}, {slots} slots, {copies} copies"
     ):
         scenario.world.run(SECOND)
+        if has_busy_subworker:
+            scenario.occupy("subworker")
         if "calls" in kinds:
             scenario.add_calls([_draw_short_call(rng, slots, names[0]) for _ in range(6)], rng.choice("st"))
         scenario.world.run(SECOND if relief == "idle" else relief_at)
@@ -208,6 +214,10 @@ class BusyScenario(MixedScenario):
         boot = partial(self._boot, name, endpoint, self.endpoints[:1])
         self.world.add(name, boot, self._make_cpu, endpoint or None, starts=False)
         self.world.start(at, name)
+
+    def occupy(self, name: str) -> None:
+        """Take the slots of a peer that simulated programs cannot reach."""
+        assert self.pools[name].node.capacity.acquire("a local program", Needs(self.slots))
 
     def add_calls(self, calls: list[Call], program: str) -> None:
         """Submit calls from the program that has the long ones, or from another."""

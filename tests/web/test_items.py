@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from tests.support.checked_job import Bench
 from tests.support.programs import RUNNING, TRACEBACK, list_jobs, make_status, observe
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, PageQuery, RunningItem
@@ -14,7 +15,9 @@ from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.maps.checkpoint import journal_tables
 from zlb.maps.checkpoint.journal_tables import JournalWriter, NewAttempt, open_journal_file
 from zlb.membership.added_hosts import AddedHost
+from zlb.nodes.dashboard import ReportedJob
 from zlb.nodes.observer import PeerWatched
+from zlb.protocols.search.coordinator.job_status import describe_job
 from zlb.web import items
 from zlb.web.grid_link import TrackerPoll
 from zlb.web.items import PAGE_ITEMS, ItemsForm, read_items
@@ -160,3 +163,15 @@ def test_a_peer_is_shown_with_its_python_if_it_announces_one(software, python):
         observe([PeerWatched("p-1", "", Load(0, 0, 0, 0), software=software)]), TrackerPoll(), {}, []
     )
     assert [row["python"] for row in builder.latest.peers] == [python]
+
+
+@pytest.mark.parametrize(("coordinator", "why"), [("p-1", "no peer is connected"), ("", "for a coordinator")])
+def test_a_search_at_the_trackers_shows_why_it_waits(coordinator, why):
+    bench = Bench(nodes=[])
+    bench.pass_time(6)
+    report = ReportedJob(describe_job(bench.core, bench.now), 0, coordinator)
+    seen = observe([], jobs={"j": report} if coordinator else {})
+    builder = SnapshotBuilder()
+    builder.update(seen, TrackerPoll(jobs=[replace(report.to_line(0), detail="")]), {}, [])
+    (row,) = builder.latest.jobs
+    assert why in row["detail"]

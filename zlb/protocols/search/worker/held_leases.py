@@ -108,7 +108,7 @@ class HeldLease(Struct):
     alone: bool = False
     """Whether it shared a run that failed: it is then run alone, to find out which lease was at fault."""
     halted: bool = False
-    """Whether its runs were interrupted for good. What they searched is still reported."""
+    """Whether nothing of it is started again. What its runs have searched is still reported."""
     orphaned: bool = False
     """Whether its coordinator was replaced: what its last runs find is for the next one."""
     error: str = ""

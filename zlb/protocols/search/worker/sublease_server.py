@@ -274,11 +274,11 @@ class SubleaseServer(LeaseServer):
             self._send(sublease.worker, TaskCancel(self.job_id, (sublease.id,)))
             self._forget(sublease)
 
-    def halt(self, lease: HeldLease) -> None:
-        """Have subworkers stop their parts of this lease, and report them."""
+    def shrink(self, lease: HeldLease, halt: bool) -> None:
+        """Have subworkers give back what they have not begun of this lease. With `halt` they stop their runs too."""
         for sublease in self._subleases.values():
             if sublease.lease is lease:
-                self._send(sublease.worker, TaskShrink(self.job_id, sublease.id, 0, halt=True))
+                self._send(sublease.worker, TaskShrink(self.job_id, sublease.id, 0, halt))
 
     def take_back(self) -> None:
         """Stop all subworkers, and take back what they hold: we are about to leave."""

@@ -223,9 +223,9 @@ class Subleasing(Core):
             server.on_kept([piece.receipt for piece in lease.pieces if piece.receipt is not None])
             server.cancel(lease)
 
-    def halt(self, job: HeldJob, lease: HeldLease) -> None:
+    def shrink(self, job: HeldJob, lease: HeldLease, halt: bool) -> None:
         if job.id in self._servers:
-            self._servers[job.id].halt(lease)
+            self._servers[job.id].shrink(lease, halt)
 
     def drop(self, job: HeldJob, over: bool) -> None:
         """Forget a job: it is `over`, also for all below us, or we only leave it."""
