@@ -102,6 +102,8 @@ class Searcher:
             if process.code == 0:
                 said = process.stderr
                 named = [word for word in words if word.startswith("--tracker")]
+                if search.busy:  # the long command is an open job too
+                    named.append(process.stdout.strip())
                 process = lab.start(["zlb", "wait", *named], terminal)
         if search.kills_driver:
             self._kill_driver(process)
@@ -166,8 +168,8 @@ class Searcher:
 
         for index, machine in enumerate(machines[: search.peers]):
             lending = [] if index else _list_lending_options(search.lending)
-            labels = [f"--label=busy{index}"] if index < search.busy else []
-            self.peers.append(Server(lab, machine, honest_options + lending + labels))
+            for_command = _list_command_options(search, index)
+            self.peers.append(Server(lab, machine, honest_options + lending + for_command))
         for peer in self.peers:
             peer.start(**self._variables)
         self._start_trackers(machines, cluster)
@@ -243,6 +245,13 @@ class Searcher:
                 signs.append(" joined")
             for sign in signs:
                 peer.await_sign(sign)
+
+
+def _list_command_options(search: Search, index: int) -> list[str]:
+    if index >= search.busy:
+        return []
+    trust = ["--trust-owner"] if search.has_grid and index else []
+    return [f"--label=busy{index}", *trust]
 
 
 def _runs_sleep(peer: Server) -> bool:

@@ -434,17 +434,16 @@ class TaskQueue(Core):
             busy = [name for name in others if self._view.reported_ns(name) > 0]
             asked = others if move.asks_all else self._rng.sample(busy, min(1, len(busy)))
             self._offer, self._answered_by = self._offer + 1, None
-            wait_ns = queue.wait_ns
-            if not self._runs.is_locked_out:  # a task need not wait for the calls on other slots
-                wait_ns -= self.calls_ns
             for name in asked:
-                self._send(name, TasksWanted(self._offer, wait_ns))
+                self._send(name, TasksWanted(self._offer, queue.wait_ns))
 
     def _give_waiting(self, now: int, move: Move, to: NodeId, offer: int) -> None:
         """Give waiting tasks to `to`, as the policy says. Those that have moved too often stay."""
         if not self._may_give(to):
             return
         theirs_ns = self._view.see(now, to).wait_ns
+        if self._runs.is_locked_out:  # our own estimate may be hours too low
+            theirs_ns = 0
         waiting = [
             held
             for held in self._tasks.waiting.values()
