@@ -14,6 +14,7 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.work import Contacts, Oracle, Searched, StopRule
 from zlb.nodes.peer import Peer
+from zlb.nodes.peer_parts.life import PeerPhase
 from zlb.protocols.raft.sessions import Sessions
 from zlb.protocols.tracker import commands as c
 from zlb.protocols.tracker import queries
@@ -90,7 +91,7 @@ class Bench:
                 replies, self.replies = tuple(self.replies), []
                 self.hear(T, TrackerReply("t", "", replies))
                 continue
-            if self.peer.deadline() > until or self.peer._stopped:
+            if self.peer.deadline() > until or self.peer.life.phase is PeerPhase.STOPPED:
                 self.now = until
                 return
             self.now = max(self.now, self.peer.deadline())
@@ -161,7 +162,7 @@ def test_trackers_of_two_clusters_are_not_used_at_once() -> None:
 def test_a_peer_enrols_with_the_cluster_that_most_of_its_trackers_belong_to_whoever_answers_first() -> None:
     bench = Bench(trackers=3)
     for node, cluster in ((S, "other"), (T, "main"), (U, "main")):
-        assert bench.peer.tracker_client.trackers == []
+        assert bench.peer.trackers.client.trackers == []
         bench.link(node, cluster)
     bench.run(5 * SECOND)
     heard = {to for to, _ in bench.told(Heartbeat)}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 from zlb.core.effects import Effect, Emit
@@ -18,6 +19,9 @@ from zlb.wire.messages import ErrorReply, Goodbye, Hello, KeepAlive, Welcome
 from zlb.wire.transport_messages import TransferProgress
 
 ABOUT_LINKS = frozenset((Hello, Welcome, ErrorReply, Goodbye, KeepAlive))
+
+Absorb = Callable[[int, list[Effect]], None]
+"""A node's `_absorb`. A part calls it at once, because the node's reaction to an event may affect its next step."""
 
 
 class TimedCore(Protocol):

@@ -1,17 +1,26 @@
-"""A peer: it works on jobs and tasks, publishes its load, and coordinates the jobs that a tracker assigns to it."""
+"""A peer: it works on jobs and tasks, publishes its load, and coordinates the jobs that a tracker assigns to it.
+
+`Peer` only routes: messages to the part that they concern, and the events of one part to the others.
+
+```
+ links    neighbours, view, gossip     whom it is linked with, and how busy they are
+ work     worker, tasks, calls         searches, single tasks and Python calls, which share one `capacity`
+ jobs     coordinators, keeper         the searches that `trackers` assign to it, and detached maps and commands
+ life     life                         whether it runs, rests, drains or stops
+```
+"""
 
 from __future__ import annotations
 
 import itertools
 import random
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from zlb.core.capacity import Capacity
 from zlb.core.config import BALANCING_POLICY, BalancingConfig, PeerConfig
 from zlb.core.effects import Effect, Emit, Publish, Send
-from zlb.core.endpoints import is_local
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     ENDED_FOR_GOOD,
@@ -30,10 +39,7 @@ from zlb.core.ids import Address, Endpoint, JobId, NodeId, RunId, is_endpoint
 from zlb.core.limits import (
     COORDINATORS_DIALLED_MAX,
     LOAD_NS_MAX,
-    MS,
     NEIGHBOURS_MAX,
-    REPLICAS_MAX,
-    SECOND,
     STATUS_ROWS_MAX,
     TEXT_BYTES_MAX,
 )
@@ -42,22 +48,22 @@ from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.core.work import (
     Checker,
-    Measure,
-    Measured,
     Outcome,
-    Rate,
-    WorkFailed,
     cannot_check,
 )
 from zlb.nodes.linked_node import TimedCore
 from zlb.nodes.monitored_node import MonitoredNode
+from zlb.nodes.peer_parts.life import PeerLife, PeerPhase
+from zlb.nodes.peer_parts.measurement import StartMeasurement
+from zlb.nodes.peer_parts.program_requests import ProgramRequests
+from zlb.nodes.peer_parts.setup import PLAIN_SETUP, PeerSetup
+from zlb.nodes.peer_parts.trackers import PeerTrackers
 from zlb.protocols.balancing.policy_names import find_policy
 from zlb.protocols.balancing.task_queue import TaskQueue
 from zlb.protocols.calls.host.call_host import CallHost
 from zlb.protocols.calls.host.driver import HostDriver, Report
 from zlb.protocols.feeds.names import NeighbourFeeds
-from zlb.protocols.jobs.access import NOT_YOURS, Access, find_program_access
-from zlb.protocols.jobs.keeper import AnswerRequest, Keeper, KeptJob
+from zlb.protocols.jobs.keeper import Keeper, KeptJob
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.link_quota import rank_endpoint
 from zlb.protocols.membership.links import Links
@@ -68,11 +74,8 @@ from zlb.protocols.search.coordinator.assigned_jobs import AssignedJobs
 from zlb.protocols.search.coordinator.coordinator import Coordinator
 from zlb.protocols.search.verification.trust import Trust
 from zlb.protocols.search.worker.worker import Worker
-from zlb.protocols.tracker import commands
-from zlb.protocols.tracker.client import TrackerClient
 from zlb.protocols.tracker.registration import Registration
 from zlb.protocols.transfer.task_data import TaskData
-from zlb.wire import values
 from zlb.wire.balancing_messages import (
     TasksCancel,
     TasksDone,
@@ -81,18 +84,16 @@ from zlb.wire.balancing_messages import (
     TasksMoved,
     TasksWanted,
 )
-from zlb.wire.call_messages import CALL_MESSAGES, CallFrame, RunOpen, RunOrder
-from zlb.wire.capabilities import explain_outdated_calls
+from zlb.wire.call_messages import CALL_MESSAGES, CallFrame
 from zlb.wire.feed_messages import FeedFind, FeedOffer
 from zlb.wire.function_messages import (
     DataAsk,
     DataHeld,
     DataPiece,
     DataRequest,
-    FunctionsAnswer,
     FunctionsAsk,
 )
-from zlb.wire.job_messages import JobReply, JobRequest, OrderProgram
+from zlb.wire.job_messages import JobRequest
 from zlb.wire.messages import (
     ErrorReply,
     Hello,
@@ -107,14 +108,9 @@ from zlb.wire.messages import (
     TaskTransfer,
     Welcome,
 )
-from zlb.wire.status_messages import MachineUsage, NodeStatus
-from zlb.wire.tracker_messages import AskKind, HeartbeatAck, Roster, TrackerReply
+from zlb.wire.status_messages import NodeStatus
+from zlb.wire.tracker_messages import HeartbeatAck, Roster, TrackerReply
 from zlb.wire.transport_messages import TransferProgress
-
-NO_HIT = values.pack({"difficulty": 256})
-"""Parameters of a search that finds nothing: its rate is the kernel's."""
-MEASURE_NS = 100 * MS
-"""Aimed length of the measurement, on every slot at once, the kernel warm. Longer: a steadier first guess."""
 
 
 class Peer(MonitoredNode):
@@ -130,18 +126,6 @@ class Peer(MonitoredNode):
     Without a `call_driver`, it runs no Python calls.
     """
 
-    rest_reason = ""
-    """Why the peer rests; empty if it does not."""
-    keeps_jobs = False
-    """Whether a driver follows the events of `keeper`."""
-    _is_draining = False
-    _found_trackers: tuple[Endpoint, ...] = ()
-    _others_due_at: int | None = None
-    """The deadline before a series of call frames or load reports, which cannot make most parts due sooner."""
-
-    host = functions = ""
-    """For dashboards: see `NodeStatus`. The driver sets them."""
-
     def __init__(
         self,
         me: NodeId,
@@ -156,68 +140,82 @@ class Peer(MonitoredNode):
         trust: dict[NodeId, Trust] | None = None,
         hints: Iterable[Endpoint] = (),
         call_driver: HostDriver | None = None,
+        setup: PeerSetup = PLAIN_SETUP,
     ) -> None:
-        run_ids, adverts = itertools.count(1), itertools.count(1)
-        """The latter of jobs, our own and those we pass on: receivers know only which of our adverts is the newest."""
         super().__init__()
-        self.me, self.config = me, config
-        self.neighbours = Links(
-            me, incarnation, listen, publish, endpoints, config.neighbours, rng, hints=hints
-        )
-        self.neighbours.accepts_circuits = self.neighbours.has_quota = True
-        self.neighbours.has_heartbeat = not publish
-        self.gossip = Gossip(me, incarnation, config.gossip)
-        self.capacity = Capacity(config.worker.slots, config.memory, config.gpus, config.all_labels)
-        self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
-        self._connect_parts()
-        self._adverts = AdvertFilter(NEIGHBOURS_MAX)
-        slots = config.worker.slots
-        self.view = PartialView(listen, config.links, rng, partial(rank_endpoint, me))
-        self.worker.rates.update(rates)
-        self.worker.ready = config.measure_kernel in rates or not config.measure_kernel
-        self.tasks = TaskQueue(
-            me, slots, find_policy(BALANCING_POLICY), BalancingConfig(), run_ids, rng, checker, self.capacity
-        )
-        self.data = TaskData(rng, self.neighbours.is_linked, dial=self._dial_suppliers)
-        self.calls = CallHost(me, self.capacity, self.data, rng, call_driver or HostDriver())
+        self.me = me
+        self.config = config
+        self._setup = setup
+        self.life = PeerLife(config.idle_ns_max)
         self._trust = {} if trust is None else trust
-        self.tracker_client = TrackerClient(config.trackers)
-        self.registration = Registration(me, incarnation, listen, slots, rng)
-        self.coordinators = AssignedJobs(
-            me, incarnation, checker, self.tracker_client, rng, adverts, self._trust
-        )
-        self.coordinators.is_trusted_hub = self._is_trusted_hub
-        self.coordinators.runs_puzzles = self._runs_puzzles
-        self.keeper = Keeper()
-        self._feeds = NeighbourFeeds(self.neighbours)
-        self.parts = self._list_parts()
-        self.read_usage: Callable[[], MachineUsage | None] = lambda: None
-        self._run_ids = run_ids
-        self._measuring: RunId | None = None
         self._to_me: deque[Message] = deque()
         """Messages between our own coordinators and our worker."""
-        self._stop_at = NEVER
-        self._stopped = False
-        self._leaving = 0
-        """The ask that takes us off the roster."""
-        self._busy_at: int | None = None
-        """When there was something to do last, or we started."""
+        self._others_due_at: int | None = None
+        """The deadline before a series of call frames or load reports, which cannot make most parts due sooner."""
 
-    def _connect_parts(self) -> None:
-        self.neighbours.is_working = self.gossip.is_working
+        self.gossip = Gossip(me, incarnation, config.gossip)
+        self.neighbours = Links(
+            me,
+            incarnation,
+            listen,
+            publish,
+            endpoints,
+            config.neighbours,
+            rng,
+            hints=hints,
+            accepts_circuits=True,
+            has_quota=True,
+            has_heartbeat=not publish,
+            is_working=self.gossip.is_working,
+        )
+        self.view = PartialView(listen, config.links, rng, partial(rank_endpoint, me))
+        self.trackers = PeerTrackers(self, self._absorb, self.neighbours, config, rng)
+        self._adverts = AdvertFilter(NEIGHBOURS_MAX)
+        self._feeds = NeighbourFeeds(self.neighbours)
+
+        slots = config.worker.slots
+        run_ids = itertools.count(1)
+        adverts = itertools.count(1)  # one series for all jobs: receivers know only our newest advert
+        policy = setup.policy or find_policy(BALANCING_POLICY)
+        self.capacity = Capacity(slots, config.memory, config.gpus, config.all_labels)
+        self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
+        self._measurement = StartMeasurement(self, self._absorb, self.worker, config.measure_kernel, run_ids)
+        self.tasks = TaskQueue(me, slots, policy, BalancingConfig(), run_ids, rng, checker, self.capacity)
+        self.data = TaskData(rng, self.neighbours.is_linked, dial=self._dial_suppliers)
+        self.calls = CallHost(me, self.capacity, self.data, rng, call_driver or HostDriver())
+        self._programs = ProgramRequests(self, self._absorb, self.neighbours, self.calls, setup.keeps_jobs)
+
+        self.coordinators = AssignedJobs(
+            me, incarnation, checker, self.trackers.client, rng, adverts, self._trust
+        )
+        self.keeper = Keeper()
+        self._configure_searches(rates)
+        self.parts = self._list_parts()
+
+    def _configure_searches(self, rates: dict[str, float]) -> None:
+        kernel = self.config.measure_kernel
+        self.worker.rates.update(rates)
+        self.worker.ready = kernel in rates or not kernel
+        self.worker.knows_kernel = self._setup.knows_kernel
+        self.worker.review_mining = self._setup.review_mining
         self.worker.subleasing.is_permitted = self._may_sublease
-        self.worker.subleasing.is_trusted_hub = self._is_trusted_hub
-        self.worker.subleasing.runs_puzzles = self._runs_puzzles
         self.worker.subleasing.is_crowded = lambda: self.neighbours.is_crowded
+        for part in (self.worker.subleasing, self.coordinators):
+            part.is_trusted_hub = self._is_trusted_hub
+            part.runs_puzzles = self._runs_puzzles
 
     def _list_parts(self) -> tuple[TimedCore, ...]:
         working = self.worker, self.tasks, self.data, self.calls, self.keeper
-        return *working, self.coordinators, self.registration, self.tracker_client
+        return *working, self.coordinators, self.trackers.registration, self.trackers.client
+
+    @property
+    def registration(self) -> Registration:
+        return self.trackers.registration
 
     def deadline(self) -> int:
         if self._others_due_at is not None:
             return min(self._others_due_at, self.calls.deadline())
-        return min(super().deadline(), self._stop_at, self.gossip.deadline(), self.view.deadline())
+        return min(super().deadline(), self.life.stop_at, self.gossip.deadline(), self.view.deadline())
 
     def flush(self) -> list[Effect]:
         self._others_due_at = None
@@ -226,7 +224,7 @@ class Peer(MonitoredNode):
     def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
         """Call frames and load reports bypass the other parts, which would cost more than they do themselves."""
         node = NodeId(src)
-        if self._stop_at == NEVER and self.neighbours.is_linked(node):
+        if self.life.stop_at == NEVER and self.neighbours.is_linked(node):
             if type(message) is CallFrame:
                 return self._on_call_frame(now, node, message)
             if type(message) is LoadUpdate and self._is_routine(node, message):
@@ -278,11 +276,7 @@ class Peer(MonitoredNode):
         self._absorb(now, self.neighbours.on_start(now))
         self._absorb(now, self.gossip.on_start(now))
         self._absorb(now, self.registration.on_start(now, self.config.trackers > 0))
-        if self.config.measure_kernel:
-            self._measuring = RunId(next(self._run_ids))
-            work = Measure(self.config.measure_kernel, NO_HIT, self.config.worker.slots, MEASURE_NS)
-            self._run(self._measuring, work)
-            self._absorb(now, self.worker.measure_devices(work))
+        self._measurement.start(now)
         return self.flush()
 
     def on_tick(self, now: int) -> list[Effect]:
@@ -303,7 +297,7 @@ class Peer(MonitoredNode):
                 bool(self.coordinators.jobs) or self.keeper.has_open_jobs or self.worker.subleasing.is_busy
             )
             self._stop_if_idle(now, load.queue > 0 or has_jobs or self.calls.check_activity())
-        if self._is_draining and self.calls.drained and self._stop_at == NEVER and not self._stopped:
+        if self.life.phase is PeerPhase.DRAINING and self.calls.drained:
             effects = self.on_stop(now)  # with all that was in `_out`
             self._out += effects
         self._settle(now)
@@ -311,9 +305,8 @@ class Peer(MonitoredNode):
 
     def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> list[Effect]:
         """Pass the outcome of a run to the worker, the task queue, or the measurement."""
-        if run_id == self._measuring:
-            self._measuring = None
-            self._on_measured(now, outcome)
+        if run_id == self._measurement.run_id:
+            self._measurement.on_done(now, outcome, is_cancelled=self.life.is_ending)
         elif (effects := self.tasks.on_done(now, run_id, outcome)) is not None:
             self._absorb(now, effects)
         else:
@@ -323,33 +316,32 @@ class Peer(MonitoredNode):
 
     def on_stop(self, now: int) -> list[Effect]:
         """Give leases back, say goodbye, emit `Stopped`: within a second, acknowledged or not."""
-        self._stop_at = min(self._stop_at, now + SECOND)
+        self.life.begin_stop(now)
         self._absorb(now, self.tasks.on_rest(now))
         self._absorb(now, self.calls.on_stop(now))
         self._absorb(now, self.worker.on_stop(now))
         self._absorb(now, self.coordinators.on_stop(now))
-        if self._measuring is not None:
-            self._stop(self._measuring)
+        self._measurement.cancel()
         self._settle(now)
         return self.flush()
 
     def on_rest(self, now: int, why: str) -> list[Effect]:
         """Give work back, and do none until `on_resume`: the owner of the machine needs it."""
-        if not self.rest_reason:
+        if not self.life.rest_reason:
             self._emit(Notice(f"resting: {why}"))
             self._absorb(now, self.calls.on_pause(now, f"it is resting: {why}"))
             self._return_work(now)
-        self.rest_reason = why
+        self.life.rest_reason = why
         self._settle(now)
         return self.flush()
 
     def on_resume(self, now: int) -> list[Effect]:
         """Take leases again."""
-        if self.rest_reason and self._stop_at == NEVER:
-            self.rest_reason = ""
+        if self.life.rest_reason and not self.life.is_ending:
+            self.life.rest_reason = ""
             self._emit(Notice("working again"))
             self._absorb(now, self.calls.on_pause(now, ""))
-            if not self._is_draining:
+            if self.life.phase is PeerPhase.RUNNING:
                 self._absorb(now, self.tasks.on_resume(now))
                 self._absorb(now, self.worker.on_resume(now))
         self._settle(now)
@@ -357,7 +349,7 @@ class Peer(MonitoredNode):
 
     def on_drain(self, now: int) -> list[Effect]:
         """Take no more work, and stop once the calls that have started are finished and delivered."""
-        self._is_draining = True
+        self.life.drain()
         self._emit(Notice("draining: running calls finish, and then the peer exits"))
         self._absorb(now, self.calls.on_drain(now))
         self._return_work(now)
@@ -385,57 +377,29 @@ class Peer(MonitoredNode):
 
     def on_trackers_found(self, now: int, trackers: tuple[Endpoint, ...]) -> list[Effect]:
         """Treat the trackers that listen there as if they had been named, in place of those found before."""
-        for endpoint in trackers:
-            if endpoint not in self._found_trackers:
-                place = "on this machine" if is_local(endpoint) else "of the grid"
-                self._emit(Notice(f"found a tracker {place} at {endpoint}"))
-        self._found_trackers = trackers
-        self.tracker_client.named = len(trackers)
-        self._dial_trackers(now)
-        self._reconsider_trackers(now)
+        self.trackers.on_found(now, trackers)
         self._settle(now)
         return self.flush()
-
-    def _dial_trackers(self, now: int) -> None:
-        roster = self.registration.roster
-        listed = map(Endpoint, roster.trackers if roster else ())
-        self._absorb(now, self.neighbours.keep(now, Reason.TRACKER, (*self._found_trackers, *listed)))
-
-    def _consider_tracker(self, now: int, node: NodeId) -> None:
-        """Use a linked tracker if it belongs to our cluster, or to one that has taken its place."""
-        cluster = self.neighbours.identity_of(node)
-        if self.tracker_client.leave_minority(node, cluster):
-            self.registration.roster = None
-        self._absorb(now, self.tracker_client.on_tracker(now, node, cluster))
-
-    def _reconsider_trackers(self, now: int) -> None:
-        """The cluster that is found now may have been linked already while we were using another."""
-        if self._found_trackers and not self.tracker_client.trackers:
-            for node in filter(self.neighbours.cluster_of, self.neighbours.linked):
-                self._consider_tracker(now, node)
 
     def _list_coordinators(self) -> Iterable[Coordinator]:
         return filter(None, map(self.coordinators.coordinator, self.coordinators.jobs))
 
     def _describe(self, now: int) -> NodeStatus:
-        reason = (self.rest_reason or "draining") if self.worker.resting else self.worker.explain_idleness()
-        submitters = tuple(filter(self._may_be_submitter, self.worker.coordinators))
-        roster = self.registration.roster
-        linked = filter(self.neighbours.is_linked, self.tracker_client.trackers)
-        trackers = dict.fromkeys(
-            (*map(self.neighbours.listen_of, linked), *(roster.trackers if roster else ()))
+        reason = (
+            (self.life.rest_reason or "draining") if self.worker.resting else self.worker.explain_idleness()
         )
+        submitters = tuple(filter(self._may_be_submitter, self.worker.coordinators))
         return NodeStatus(
             self.worker.tested,
             reason[:TEXT_BYTES_MAX],
             submitters[:STATUS_ROWS_MAX],
             self.calls.list_status(),
-            trackers=tuple(trackers)[:REPLICAS_MAX],
+            trackers=self.trackers.list_endpoints(),
             programs=self.calls.list_programs(now),
             call_totals=self.calls.totals,
-            usage=self.read_usage(),
-            host=self.host,
-            functions=self.functions[:TEXT_BYTES_MAX],
+            usage=self._setup.read_usage(),
+            host=self._setup.host,
+            functions=self._setup.functions[:TEXT_BYTES_MAX],
             gpus=tuple(self.capacity.devices.used.items()),
             labels=self.config.labels,
             hash_devices=self.worker.describe_devices(),
@@ -443,11 +407,9 @@ class Peer(MonitoredNode):
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:
         """Stop if there has been nothing to do for as long as is allowed."""
-        if is_busy or self._busy_at is None or self._measuring is not None:
-            self._busy_at = now
-        limit_ns = self.config.idle_ns_max
-        if limit_ns is not None and now - self._busy_at >= limit_ns and self._stop_at == NEVER:
-            self._emit(Notice(f"stopping: nothing to do for {limit_ns / SECOND:g} s"))
+        is_measuring = self._measurement.run_id is not None
+        if why := self.life.check_idleness(now, is_busy or is_measuring):
+            self._emit(Notice(f"stopping: {why}"))
             effects = self.on_stop(now)  # with all that was in `_out`
             self._out += effects
 
@@ -463,12 +425,8 @@ class Peer(MonitoredNode):
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
         match message:
-            case RunOpen() if why := self._explain_outdated_program(src):
-                self._out += self.calls.refuse(src, message, why)
-            case FunctionsAsk() if why := self._explain_outdated_program(src):
-                self._send(src, FunctionsAnswer(0, why))
             case _ if type(message) in CALL_MESSAGES:
-                self._out += self.calls.on_message(now, src, message)
+                self._programs.on_call_message(now, src, message)
             case JobAdvert() | LoadUpdate() if message.node != src:
                 pass  # a claim to be somebody else
             case LoadUpdate():
@@ -484,13 +442,10 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case TasksMoved() | TasksWanted() | TasksDone() | TasksDoneAck() | TasksCancel():
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
-            case JobRequest(number, OrderProgram() as ask):
-                self._send(src, JobReply(number, self._forward_order(now, src, ask)))
-            case JobRequest() if self.keeps_jobs:
-                role = self.neighbours.role_of(src)
-                self._emit(AnswerRequest(src, role, message, self.calls.list_programs(now)))
-            case JobRequest(number):
-                self._send(src, JobReply(number, "it keeps no jobs", programs=self.calls.list_programs(now)))
+            case FunctionsAsk():
+                self._programs.on_functions_ask(src)
+            case JobRequest():
+                self._programs.on_job_request(now, src, message)
             case TaskRequest() | TaskReport():
                 effects = self.coordinators.on_message(now, src, message)
                 if effects is None:
@@ -502,29 +457,12 @@ class Peer(MonitoredNode):
             case FeedFind() | FeedOffer():
                 self._out += self._feeds.on_message(src, message)
             case TransferProgress():
-                for part in (self.coordinators, self.worker.subleasing, self.tasks, self.tracker_client):
+                for part in (self.coordinators, self.worker.subleasing, self.tasks, self.trackers.client):
                     part.on_progress(now, src, message)
-            case _:
-                self._on_tracker(now, src, message)
-
-    def _explain_outdated_program(self, node: NodeId) -> str:
-        """Return the refusal for a program of a release that is too old. It shows that after our name."""
-        why = explain_outdated_calls(self.neighbours.software_of(node))
-        return why and f"this program ({node}) {why}"
-
-    def _forward_order(self, now: int, asker: NodeId, ask: OrderProgram) -> str:
-        """Return why the order was not passed on; empty if it was."""
-        links = self.neighbours
-        program = self.calls.find_program(ask.job)
-        if program is None:
-            return f"the program of {ask.job} does not answer: give the command on its machine"
-        access = find_program_access(
-            links.role_of(asker), asker, links.find_own_role(), program, links.role_of(program)
-        )
-        if access is not Access.CONTROL:
-            return NOT_YOURS
-        self._absorb(now, self.calls.on_order(now, program, RunOrder(ask.job, ask.action)))
-        return ""
+            case TrackerReply() | Roster() if src in self.trackers.client.trackers:
+                self.trackers.on_message(now, src, message)
+            case HeartbeatAck() if src in self.trackers.client.trackers:
+                self._on_heartbeat_ack(now, src, message)
 
     def _on_load_update(self, now: int, src: NodeId, message: LoadUpdate) -> None:
         hearsay = self.gossip.on_load_update(now, message)
@@ -536,26 +474,14 @@ class Peer(MonitoredNode):
         if src in self._trust:
             self.tasks.on_trust(src, float(self._trust[src].accepted))
 
-    def _on_tracker(self, now: int, src: NodeId, message: Message) -> None:
-        match message:
-            case _ if src not in self.tracker_client.trackers:
-                pass
-            case TrackerReply(_, where):
-                if where:
-                    self._absorb(now, self.neighbours.try_dialling(now, Endpoint(where)))
-                self._absorb(now, self.tracker_client.on_tracker_reply(now, src, message))
-            case HeartbeatAck(version):
-                self._absorb(now, self.registration.on_heartbeat_ack(now, src, message))
-                self.view.hear_of(now, message.peers)
-                roster = self.registration.roster
-                if roster is not None and roster.version == version:
-                    # An advert may have come after the roster that has the job no more.
-                    open_jobs = {JobId(job.job) for job in roster.jobs}
-                    self._absorb(now, self.worker.on_open_jobs(now, open_jobs))
-            case Roster() if self.tracker_client.is_ours(now, src, message.history):
-                self._absorb(now, self.registration.on_roster(message, src))
-            case Roster():
-                self._absorb(now, self.tracker_client.flush())
+    def _on_heartbeat_ack(self, now: int, src: NodeId, message: HeartbeatAck) -> None:
+        self._absorb(now, self.registration.on_heartbeat_ack(now, src, message))
+        self.view.hear_of(now, message.peers)
+        roster = self.registration.roster
+        if roster is not None and roster.version == message.version:
+            # An advert may have come after the roster that has the job no more.
+            open_jobs = {JobId(job.job) for job in roster.jobs}
+            self._absorb(now, self.worker.on_open_jobs(now, open_jobs))
 
     def _dial_suppliers(self, now: int, endpoints: list[Endpoint]) -> list[Effect]:
         return self.neighbours.keep(now, Reason.DATA, endpoints)
@@ -583,7 +509,7 @@ class Peer(MonitoredNode):
         """Work for the present coordinators, and forget jobs that are over."""
         self._absorb(now, self.coordinators.on_roster(now, roster))
         self._absorb(now, self.worker.on_open_jobs(now, {JobId(job.job) for job in roster.jobs}))
-        self._dial_trackers(now)
+        self.trackers.dial(now)
         held = self.worker.jobs  # whose results we may have: their coordinators come first
         first = sorted(roster.jobs, key=lambda job: (job.job not in held, -job.priority))
         self.neighbours.sought = frozenset(job.node for job in first[:COORDINATORS_DIALLED_MAX]) - {
@@ -592,18 +518,6 @@ class Peer(MonitoredNode):
         }
         coordinators = [Endpoint(job.listen) for job in first if job.node != self.me]
         self._absorb(now, self.neighbours.keep(now, Reason.COORDINATOR, coordinators))
-
-    def _on_measured(self, now: int, outcome: Outcome) -> None:
-        """Use and save the measured rate. If measuring failed, begin without one: leases are small at first."""
-        kernel = self.config.measure_kernel
-        match outcome:
-            case Measured(per_s):
-                self.worker.rates[kernel] = per_s
-                self._persist(Rate(kernel, per_s))
-                self._emit(Notice(f"{kernel}: {per_s / 1e6:.1f} million integers a second on each slot"))
-            case WorkFailed(detail) if self._stop_at == NEVER and not self._stopped:  # else that is why
-                self._emit(Notice(f"rate of kernel {kernel} not measured: {detail}"))
-        self._absorb(now, self.worker.on_ready(now))
 
     def _deliver_own(self, now: int) -> None:
         """Deliver what our own parts say to each other."""
@@ -615,25 +529,25 @@ class Peer(MonitoredNode):
                 self._on_linked(now, self.me, message)
 
     def _settle(self, now: int) -> None:
-        """Deliver what our own parts say to each other. Once asked to stop: end when everything handed over is
-        acknowledged, or when time is up."""
-        self.registration.use(now, self.tracker_client.trackers)
+        """Deliver what our own parts say to each other. Then let them use the capacity that has become free."""
+        self.registration.use(now, self.trackers.client.trackers)
         self._deliver_own(now)
         while self.capacity.take_change():
             for part in (self.calls, self.tasks, self.worker):
                 self._absorb(now, part.on_capacity(now))
             self._deliver_own(now)
-        if self._stop_at == NEVER or self._stopped:
-            return
-        is_drained = self.worker.drained and self.calls.drained and self.coordinators.drained
-        if now < self._stop_at and not is_drained:
-            return
-        if now < self._stop_at and self.registration.roster is not None and self._leaving >= 0:
-            if not self._leaving:
-                leave = commands.pack(commands.Leave((self.me,)))
-                self._leaving = self.tracker_client.ask(now, AskKind.COMMAND, leave)
-            return
-        self._stopped, self._stop_at = True, NEVER
+        if self.life.phase is PeerPhase.STOPPING:
+            self._continue_stop(now)
+
+    def _continue_stop(self, now: int) -> None:
+        """End when all that was handed over is acknowledged and we are off the roster, or when time is up."""
+        if now < self.life.stop_at:
+            if not all(part.drained for part in (self.worker, self.calls, self.coordinators)):
+                return
+            if self.trackers.is_registered:
+                self.trackers.leave(now)
+                return
+        self.life.finish_stop()
         self._absorb(now, self.neighbours.on_stop(now))
         self._emit(Stopped())
 
@@ -653,7 +567,7 @@ class Peer(MonitoredNode):
     def _on_event(self, now: int, event: Event) -> None:
         match event:
             case NeighbourUp(node) if self.neighbours.cluster_of(node):
-                self._consider_tracker(now, node)
+                self.trackers.consider(now, node)
             case NeighbourUp(node):
                 self.view.hear_of(now, (self.neighbours.listen_of(node),))
                 self._absorb(now, self.coordinators.on_neighbour(now, node))
@@ -672,10 +586,7 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.data.on_lost(now, node))
                 self._absorb(now, self.tasks.on_lost(now, node))
                 self._adverts.forget(node)
-                was_tracker = node in self.tracker_client.trackers
-                self._absorb(now, self.tracker_client.on_lost(now, node))
-                if was_tracker:
-                    self._reconsider_trackers(now)
+                self.trackers.on_lost(now, node)
                 self._absorb(now, self.coordinators.on_lost(now, node, reason == SILENT))
                 self._absorb(now, self.worker.on_lost(now, node, reason == SILENT))
             case EndpointSilent(endpoint) if not self.config.trackers:
@@ -685,8 +596,6 @@ class Peer(MonitoredNode):
                 self._on_roster(now, self.registration.roster)
             case DataFetched(name):
                 self._absorb(now, self.calls.on_fetched(now, name))
-            case Answered(number):
-                if number == self._leaving:
-                    self._leaving = -1
-                elif self.coordinators.on_answered(now, event):
+            case Answered(number) if not self.trackers.take_answer(number):
+                if self.coordinators.on_answered(now, event):
                     self._absorb(now, self.coordinators.flush())

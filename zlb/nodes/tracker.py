@@ -95,8 +95,9 @@ class Tracker(LinkedNode):
         self.replica = Replica(me, saved, Configuration(()), sessions, config, rng, must_abstain(saved))
         self._endpoints = {**endpoints, **read_endpoints(saved.entries)}
         identity = ClusterIdentity(cluster, self.registry.history)
-        self.neighbours = Links(me, incarnation, listen, "", (), NeighboursConfig(), rng, cluster=identity)
-        self.neighbours.has_quota = True
+        self.neighbours = Links(
+            me, incarnation, listen, "", (), NeighboursConfig(), rng, cluster=identity, has_quota=True
+        )
         self._founding = Founding(founders or {}, saved.refused, self.neighbours, self.replica, self.registry)
         self._upgrade = Upgrade(self.neighbours, self.replica, self.registry)
         self._rng = rng

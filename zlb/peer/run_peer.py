@@ -39,6 +39,7 @@ from zlb.membership.connections import open_bus
 from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
+from zlb.nodes.peer_parts.setup import PLAIN_SETUP, PeerSetup
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
 from zlb.peer.local_nodes import NodeWatch
 from zlb.peer.member_peer import apply_settings, mention_known_peers
@@ -111,6 +112,7 @@ def make_peer_reactor(
     owners: FunctionOwners | None = None,
     gpus: Gpus = NO_GPUS,
     devices: Sequence[DeviceInfo] = (),
+    setup: PeerSetup = PLAIN_SETUP,
 ) -> Reactor:
     """Return a reactor that drives a peer with kernel threads. Its bus listens.
 
@@ -127,6 +129,7 @@ def make_peer_reactor(
     assert bus.listen is not None
     owners = owners or FunctionOwners(refusal="it runs no functions of others")
     resources = HostResources(owners)
+    knows_kernel = partial(_knows_kernel, not config.searches_only)
     node = Peer(
         bus.me,
         incarnation,
@@ -140,6 +143,7 @@ def make_peer_reactor(
         {standing.node: read_standing(standing) for standing in state.standings()},
         hints,
         resources,
+        setup._replace(knows_kernel=knows_kernel, read_usage=UsageMeter().read),
     )
     slots = config.worker.slots
     workers = FunctionRuns(
@@ -149,9 +153,7 @@ def make_peer_reactor(
         lending,
         node.capacity,
     )
-    node.worker.knows_kernel = partial(_knows_kernel, not config.searches_only)
     connect_devices(node.worker)
-    node.read_usage = UsageMeter().read
     reactor = Reactor(node, bus, on_event, workers, state.save)
     calls = HostedSessions(node, workers.get_pool, reactor, resources, gpus)
     calls.on_space = cache(partial(note_space, state.path))
@@ -229,10 +231,12 @@ def _run_as(
         on_event(event)
 
     owners = _name_owners(options, state, sandbox, bus)
+    config = _configure(options, slots, gpus)
+    setup = _make_setup(options, state, bus.me)
     reactor = make_peer_reactor(
         me.incarnation,
         bus,
-        _configure(options, slots, gpus),
+        config,
         state,
         watch,
         endpoints=tuple(dict.fromkeys(one for one in dialled if one not in (bus.listen, own))),
@@ -242,13 +246,11 @@ def _run_as(
         owners=owners,
         gpus=gpus,
         devices=options.hash_on.devices if options.hash_on else (),
+        setup=setup,
     )
-    assert isinstance(reactor.node, Peer)
-    reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
-    reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     _record_trackers(reactor, options)
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
-    _announce_functions(reactor.node, options, sandbox, on_event)
+    _announce_functions(config, setup, options, sandbox, on_event)
     with _keep_jobs(reactor, options, state, owners), _link_local_nodes(reactor, options, state):
         _serve(reactor, bus, options, on_event, stop, drain)
     context.term()  # its ports are free then
@@ -310,19 +312,21 @@ def _keep_jobs(
 
 
 def _announce_functions(
-    peer: Peer, options: PeerOptions, sandbox: Sandbox | None, on_event: Callable[[PeerEvent], None]
+    config: PeerConfig,
+    setup: PeerSetup,
+    options: PeerOptions,
+    sandbox: Sandbox | None,
+    on_event: Callable[[PeerEvent], None],
 ) -> None:
-    """Tell the user and dashboards whose code runs here, unless there can be nobody but our own account."""
+    """Tell the user what this peer lends, and whose code runs here."""
     if options.hash_on:
         on_event(Notice(f"this peer hashes on {options.hash_on.describe()}"))
-    if peer.config.gpus:
-        on_event(Notice(f"this peer lends the GPUs {', '.join(peer.config.gpus)}"))
+    if config.gpus:
+        on_event(Notice(f"this peer lends the GPUs {', '.join(config.gpus)}"))
     if sandbox is not None:
         on_event(Notice(f"the sandbox is on: {sandbox.describe()}"))
-    if options.grid or options.functions_from or options.sandbox:
-        peer.host = read_host_name()
-        peer.functions = describe_functions(options.settings)
-        on_event(Notice(f"this peer runs {peer.functions}"))
+    if setup.functions:
+        on_event(Notice(f"this peer runs {setup.functions}"))
 
 
 def _serve(
@@ -375,6 +379,14 @@ def _configure(options: PeerOptions, slots: int, gpus: Gpus) -> PeerConfig:
         spelled_labels=options.labels,
         names=names,
     )
+
+
+def _make_setup(options: PeerOptions, state: State, me: NodeId) -> PeerSetup:
+    auditor = PayoutAuditor(me, _make_payee(options, state))
+    setup = PeerSetup(keeps_jobs=True, policy=options.policy, review_mining=auditor.review)
+    if options.grid or options.functions_from or options.sandbox:  # else only our own account can use it
+        return setup._replace(host=read_host_name(), functions=describe_functions(options.settings))
+    return setup
 
 
 def _make_payee(options: PeerOptions, state: State) -> Payee | None:
@@ -474,8 +486,8 @@ def _rest_when_due(
 
     def rest(why: str) -> None:
         def step(now: int) -> list[Effect]:
-            if peer.rest_reason:  # then the node has nothing to say, but the reason is another one
-                peer.rest_reason = why
+            if peer.life.rest_reason:  # then the node has nothing to say, but the reason is another one
+                peer.life.rest_reason = why
                 return [Emit(Notice(f"still resting: {why}"))]
             return peer.on_rest(now, why)
 

@@ -105,7 +105,6 @@ class KeeperService:
 
     def __enter__(self) -> None:
         self._thread.start()
-        self._peer.keeps_jobs = True
         on_other = self._reactor.on_event
         self._reactor.on_event = lambda event: (
             self._events.put(event) if isinstance(event, KeeperEvent) else on_other(event)

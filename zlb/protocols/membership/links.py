@@ -92,6 +92,11 @@ class Links(Core):
         explore: bool = False,
         cluster: ClusterIdentity = NO_CLUSTER,
         hints: Iterable[Endpoint] = (),
+        *,
+        accepts_circuits: bool = False,
+        has_quota: bool = False,
+        has_heartbeat: bool = False,
+        is_working: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
         super().__init__()
         self.me, self.incarnation, self.config = me, incarnation, config
@@ -101,7 +106,7 @@ class Links(Core):
         """The role of a neighbour, as its connection has proved it. A driver with real sockets replaces this."""
         self.find_own_role: Callable[[], Role] = lambda: LocalRole.SELF
         """The role that other machines give to ours. The driver replaces this too."""
-        self.accepts_circuits = False
+        self.accepts_circuits = accepts_circuits
         """Whether others may reach us through our neighbours."""
         self.contacts: set[Endpoint] = set()
         """Peers that a node of another kind dials. Neither end learns where the other listens, or whom it knows:
@@ -110,11 +115,11 @@ class Links(Core):
         """Further nodes that are not told where we listen."""
         self.is_service = False
         """Whether those who know our id may reach us through `contacts`."""
-        self.has_quota = False
+        self.has_quota = has_quota
         """Whether `link_quota` applies, as for peers and trackers. Other nodes refuse all alike when they are full."""
-        self.has_heartbeat = False
+        self.has_heartbeat = has_heartbeat
         """Whether our node reports its load over all links, which does as well as KEEP_ALIVE."""
-        self.is_working: Callable[[NodeId], bool] = lambda node: False
+        self.is_working = is_working
         """Whether a neighbour is a peer that is not resting. Before 0.8.0, only those pass jobs on."""
         self.sought: frozenset[str] = frozenset()
         """Nodes to reach through a relay if need be, even without `config.uses_relays`."""

@@ -1,0 +1,1 @@
+"""The parts that only `zlb.nodes.peer.Peer` uses. Each owns the state of one concern, and none knows the peer."""
