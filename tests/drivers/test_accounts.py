@@ -99,7 +99,7 @@ def test_a_connection_does_not_inherit_the_check_of_one_that_broke(is_second_our
             program.send(first.listen, Hello(program.me, 1, first.listen, "", ""))
             (questions,) = program.guard.sockets
             assert questions.poll(WITHIN_S * 1000)
-            dealer = program._dealers[first.listen]
+            dealer = program._dealers.at[first.listen]
             monitor = dealer.get_monitor_socket(zmq.EVENT_DISCONNECTED)
         with monitor:
             assert monitor.poll(WITHIN_S * 1000)

@@ -148,7 +148,7 @@ def test_a_stranger_is_answered_over_its_connection_and_leaves_nothing_behind(ma
                 src, _ = wait_for(listener, Hello)
                 listener.send(src, ErrorReply(5, "full"))
                 assert wait_for(stranger, ErrorReply)[0] == listener.listen
-        assert not listener._nodes and not listener._publications.publishers
+        assert not listener._routes.nodes and not listener._publications.publishers
         wait_until_closed(files)
 
 
@@ -243,7 +243,10 @@ def test_a_slow_machine_is_deaf_for_a_short_time_only_after_many_messages(
         listener.yields = True
         clock = itertools.count(time.monotonic_ns(), SECOND)  # each look at it is a second later
         by = time.monotonic() + WITHIN_S
-        monkeypatch.setattr("zlb.drivers.bus.time", SimpleNamespace(monotonic_ns=lambda: next(clock)))
+        for module in ("bus", "bus_floods"):
+            monkeypatch.setattr(
+                f"zlb.drivers.{module}.time", SimpleNamespace(monotonic_ns=lambda: next(clock))
+            )
         while listener.deadline() == NEVER and time.monotonic() < by:
             for _ in range(FLOOD_BURST):
                 busy.send(L, WORK)

@@ -139,7 +139,7 @@ def test_guests_get_no_circuits(open_bus: Open) -> None:
 def test_a_goodbye_gets_through_before_the_relay_hangs_up(
     open_bus: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zlb.drivers.bus.LINGER_MS", 20_000)
+    monkeypatch.setattr("zlb.drivers.bus_circuits.LINGER_MS", 20_000)
     grid = Triangle(open_bus)
     for other in (grid.relay, grid.target):
         grid.dialler.send(other.me, Goodbye("stopped"))
@@ -158,7 +158,9 @@ def test_one_relay_cannot_keep_others_from_a_target(open_bus: Open, monkeypatch:
             relay.send(target.me, CircuitOpen(circuit, target.me))
         relay.send(target.me, Goodbye("after the circuits"))
         hear(Goodbye, target)
-    assert [sum(end.relay == relay.me for end in target._tunnels._ends.values()) for relay in relays] == [
+    assert [
+        sum(end.relay == relay.me for end in target._circuits.tunnels._ends.values()) for relay in relays
+    ] == [
         2,
         2,
     ]

@@ -14,14 +14,13 @@ table. Nothing here blocks: a message that cannot be sent is lost and counted, a
 message is decoded, then checked by `link_guard`, and only then yielded; an invalid one is counted and answered, never
 raised. Large messages go in paced fragments (`wire.bulk_lane`). See docs/protocol.md, "Links".
 
-Floods get back-pressure. A socket that one link keeps full is read a tenth of the time. A rate limit would cost as much
-to enforce as the messages cost to handle.
+`Bus` itself holds only the path of a message. `bus_dealers` dials, `bus_circuits` arranges relays, `bus_floods` slows
+down floods, and `bus_roles` follows certificates and revocations.
 """
 
 from __future__ import annotations
 
 import logging
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -35,19 +34,20 @@ from zlb.core.errors import ErrorCode, ExitCode, RemoteProtocolError, ZlbError
 from zlb.core.ids import Address, Connection, Endpoint, NodeId, is_endpoint
 from zlb.core.message import Advert, Message
 from zlb.core.routes import Routes
-from zlb.core.timers import NEVER
-from zlb.drivers.bus_sockets import LINGER_MS, add_source, bind_socket, open_socket
+from zlb.drivers.bus_circuits import BusCircuits
+from zlb.drivers.bus_dealers import Dealers
+from zlb.drivers.bus_floods import FloodControl
+from zlb.drivers.bus_roles import RoleReview
+from zlb.drivers.bus_sockets import LINGER_MS, PolledSockets, bind_socket
 from zlb.drivers.dns import Resolver
 from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_part, take_content
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, Visitor
 from zlb.drivers.publications import Publications
 from zlb.drivers.socket_poller import SocketPoller
-from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.drivers.system.sockets import name_remote_host
-from zlb.drivers.tunnels import Tunnels, choose_local_endpoint
 from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled
-from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK, Capability
+from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK
 from zlb.wire.function_messages import DataPiece
 from zlb.wire.membership_messages import Credential, JoinReply, JoinRequest, ReachReply, ReachRequest, Revoked
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
@@ -87,6 +87,7 @@ class Bus:
     At most `queue_max` messages wait for each link. Raises `ZlbError` (BIND) when an endpoint cannot be
     bound, (USAGE) when it may not: without keys, nothing but this machine may reach us.
     An `insecure` bus has no keys and links with other machines anyway. Only searches and trackers may use one.
+    `expected` are the machines that the node will dial, and that have just answered a check.
     """
 
     def __init__(
@@ -98,54 +99,36 @@ class Bus:
         keys: Keys | None = None,
         queue_max: int = limits.SEND_QUEUE_MAX,
         insecure: bool = False,
+        expected: frozenset[str] = frozenset(),
     ) -> None:
-        self.me, self._queue_max = me, queue_max
+        self.me = me
+        self.keys = keys
+        self.expected = expected
         self._insecure = insecure and keys is None
         self.sent = self.received = 0
         self.counts: Counter[str] = Counter()
         """Counts errors: messages `lost` (they could not be sent), refused ones by their `ErrorCode`, and others."""
-        self._context = context
-        self._resolver = Resolver()
-        self._dealers: dict[Endpoint, Socket] = {}
-        self._dialled: dict[Socket, Endpoint] = {}
-        """The same the other way round."""
-        self._detours: dict[Route, Endpoint] = {}
-        """Where those DEALERs are really connected that `Keys.find_detour` has sent elsewhere."""
-        self._routes: Routes[Route] = Routes()
-        self._to, self._nodes = self._routes.to, self._routes.nodes
-        self.expected: frozenset[str] = frozenset()
-        """The machines that the node will dial, and that have just answered a check."""
         self.yields = False
         """Whether this process computes, too: then a flood must not take its time."""
         self._was_quiet = True
         """Whether the last message came alone, so that the next one probably does too."""
-        self._busy_ns: dict[Socket, int] = {}
-        """Time spent on sockets that have been full of messages of one link, since they were last empty."""
-        self._resting: dict[Socket, int] = {}
-        """Sockets that one link floods, and until when they are left alone, in ns."""
-        self.poller = SocketPoller()
-        self.keys = keys
-        self.guard = Guard(me, keys, context, self.poller, self._nodes, self._on_replaced)
-        if self._insecure and listen is not None:
-            self.guard.admit_insecure()
-        self._review_at = NEVER if keys is None else 0
-        self._shown = (None, ()) if keys is None else (keys.rules.certificate, keys.rules.revocations)
-        """The certificate and the revocation lists that our neighbours have had from us."""
         self._notices: list[Arrival] = []
         """What the bus itself has to tell the node, with the next `resume`."""
+
+        self.poller = SocketPoller()
+        sockets = PolledSockets(context, self.poller, queue_max)
+        resolver = Resolver()
+        self._routes: Routes[Route] = Routes()
+        self.guard = Guard(me, keys, context, self.poller, self._routes.nodes, self._on_replaced)
+        if self._insecure and listen is not None:
+            self.guard.admit_insecure()
+        self._roles = RoleReview(keys, self.guard, self.send)
+        self._floods = FloodControl(sockets, self._routes.nodes, self.counts)
         self._lanes: BulkLanes[Route] = BulkLanes(self._send_unpaced, self.guard.find_holder)
-        self._tunnels = Tunnels(me, self.poller, self.send, self._listen_for_tunnels)
-        self._accepts_circuits = False
-        """Whether our node has offered that in a greeting."""
-        self._tunnel_router: Socket | None = None
-        """Apart from `_router`, because the addresses of its connections say nothing about their senders."""
-        self._held_goodbyes: dict[Address, Message] = {}
-        """A relay closes our circuits at GOODBYE, so it gets that after the nodes behind it have had theirs."""
-        self._greeting: tuple[Route, Hello] | None = None
-        self._welcome: tuple[Route, Welcome] | None = None
-        """These two are the latest greetings, which the node is handling."""
-        self._router: Socket | None = None
-        self._publications = Publications(self._socket, self._resolver)
+        self._circuits = BusCircuits(me, sockets, self.guard, self._routes, self.send)
+        self._dealers = Dealers(sockets, self.guard, self._circuits, resolver, self.counts, self._insecure)
+        self._publications = Publications(sockets.open, resolver)
+        self._router = None if listen is None else sockets.open_router()
         self.listen, self.publish_endpoint = self._bind_all(listen, publish)
         if self._insecure and listen is not None:
             _warn_insecure()
@@ -155,8 +138,7 @@ class Bus:
     ) -> tuple[Endpoint | None, Endpoint | None]:
         try:
             if listen is not None:
-                self._router = self._socket(zmq.ROUTER)
-                self._router.router_mandatory = 1
+                assert self._router is not None
                 listen = self._listen(self._router, listen)
             if self.keys is not None:  # Any account could subscribe.
                 publish = None
@@ -171,7 +153,7 @@ class Bus:
 
     def send(self, to: Address, message: Message) -> None:
         """Send to a linked node, to one that is not linked yet, or to an endpoint, which is dialled first if needed."""
-        route = self._to.get(to)
+        route = self._routes.to.get(to)
         if route is None:
             if type(message) is Hello:
                 self._drop_if_outdated(Endpoint(to))
@@ -183,14 +165,13 @@ class Bus:
         if type(message) in codec.WITH_DATA:
             message, content = codec.detach_content(message)
         elif type(message) in NEED_PREPARING:
-            if type(message) is Goodbye and self._tunnels.uses(to):
-                self._held_goodbyes[to] = message
+            if type(message) is Goodbye and self._circuits.hold_goodbye(to, message):
                 return
             message = self._prepare(route, message)
         if self.keys is None or not self.guard.is_keyed(route):
             frame = codec.encode(message)
         else:
-            if to not in self._to or type(message) in GREETINGS:
+            if to not in self._routes.to or type(message) in GREETINGS:
                 self._introduce(route)
             frame = codec.encode_keyed(message)
         may_wait = content or len(frame) > limits.BULK_BYTES_MIN or self._lanes.backlogged
@@ -198,7 +179,7 @@ class Bus:
             self._send_paced(route, message, frame, content)
             return
         is_sent = self._transmit(route, frame, content)
-        if to in self._dealers and (
+        if to in self._dealers.at and (
             not is_sent or (type(message) is Hello and self.guard.count_hello(route))
         ):
             self._drop_if_dead(Endpoint(to))
@@ -208,7 +189,7 @@ class Bus:
         frames: dict[Callable[[Message], codec.Frame], tuple[codec.Frame, zmq.Frame]] = {}
         for_router: zmq.Frame | None = None  # set once all who have dialled us are known to get it unpaced
         for node in to:
-            route = self._to.get(node)
+            route = self._routes.to.get(node)
             if for_router is not None and type(route) is bytes:
                 try:
                     send_part(self._router, route, MORE)
@@ -237,7 +218,7 @@ class Bus:
         if self._publications.publish(message):
             self.sent += 1
         else:
-            self.multicast(self._to, message)
+            self.multicast(self._routes.to, message)
 
     def _introduce(self, route: Route) -> None:
         """Show our certificate, without which the other end of a connection with keys takes us for a stranger."""
@@ -250,39 +231,16 @@ class Bus:
             capabilities = *message.software.capabilities, INSECURE_MARK
             software = msgspec.structs.replace(message.software, capabilities=capabilities)
             message = msgspec.structs.replace(message, software=software)
-        if isinstance(message, Hello | Welcome):
-            self._accepts_circuits |= message.accepts_circuits
-        if isinstance(message, Goodbye):
-            self._lanes.flush(time.monotonic_ns(), route)
-        elif isinstance(message, Hello):
-            self._accepts_circuits |= message.is_service
-            if route in self._detours and endpoints.is_wildcard(
-                message.listen
-            ):  # it would seem to be on that host
-                return msgspec.structs.replace(message, listen="")
-        elif (
-            self._greeting is not None and self._greeting[0] == route and (key := self._find_relay_key(route))
-        ):
-            hello, node, relay = self._greeting[1], self._nodes[route], self._tunnels.relay
-            if hello.accepts_circuits:
-                relay.add_target(node, key, self.guard.may_return_pickles(node))
-            if hello.is_service:
-                relay.add_service(node)
-            if hello.wants_circuits:
-                asker = node if Capability.MEMBER_LIST in hello.software.capabilities else None
-                return msgspec.structs.replace(message, relayed=relay.mention_targets(asker))
+        match message:
+            case Goodbye():
+                self._lanes.flush(time.monotonic_ns(), route)
+            case Welcome():
+                return self._circuits.complete_welcome(route, message)
+            case Hello():
+                self._circuits.on_own_hello(message)
+                if self._dealers.is_detoured(route) and endpoints.is_wildcard(message.listen):
+                    return msgspec.structs.replace(message, listen="")  # it would seem to be on that host
         return message
-
-    def _find_relay_key(self, route: Route) -> bytes:
-        """Return the key at the other end of a link that may carry circuits: a direct one with a member. Else empty."""
-        if route not in self._nodes or self._is_tunnel(route):
-            return b""
-        return self.guard.find_relay_key(self._nodes[route])
-
-    def _is_tunnel(self, route: Route) -> bool:
-        if isinstance(route, bytes | Tunnelled):
-            return isinstance(route, Tunnelled)
-        return endpoints.is_relayed(self._dialled[route])
 
     # -- links
 
@@ -295,11 +253,7 @@ class Bus:
         if self._insecure and is_endpoint(connection) and not endpoints.is_local(connection):
             _warn_insecure()
         self.guard.link(node, route)
-        is_offered = (
-            self._welcome is not None and self._welcome[0] is route and self._welcome[1].accepts_circuits
-        )
-        if is_offered and (key := self._find_relay_key(route)):
-            self._tunnels.relay.add_target(node, key, self.guard.may_return_pickles(node))
+        self._circuits.on_link(node, route)
         if self.keys is None or not self.guard.is_keyed(route):
             if publish and not self._publications.subscribe(node, publish):
                 self.counts["unsubscribed"] += 1
@@ -314,58 +268,37 @@ class Bus:
 
     def explain_silence(self, endpoint: Endpoint) -> str:
         """Return why a dialled endpoint does not answer, if keys are the reason. For clients that send no HELLO."""
-        dealer = self._dealers.get(endpoint)
+        dealer = self._dealers.at.get(endpoint)
         return "" if dealer is None else self.guard.probe_mismatch(dealer, endpoint)
 
     def hang_up(self, who: Address) -> None:
         """Perform the effect `HangUp`."""
-        dealer = self._dealers.pop(Endpoint(who), None)
+        dealer = self._dealers.at.get(Endpoint(who))
         if dealer is not None:
             if why := self.guard.explain_mismatch(dealer, Endpoint(who)):
                 self._notices.append((who, ErrorReply(ErrorCode.DENIED, why)))
             self._routes.close(dealer)
             self._lanes.forget(dealer)
-            if endpoints.is_relayed(who):
-                self._tunnels.close_entrance(endpoints.split_relayed(who))
-            del self._dialled[dealer]
-            self._detours.pop(dealer, None)
-            self._resting.pop(dealer, None)
-            self.poller.unregister(dealer)
-            LINK_DESCRIPTORS.release(_count_descriptors(who))
-            self._busy_ns.pop(dealer, None)
-            self.guard.forget_dealer(dealer)
-            dealer.close(LINGER_MS)
-        self._tunnels.on_lost(NodeId(who))
-        if who in self._held_goodbyes:
-            self.send(who, self._held_goodbyes.pop(who))
+            self._floods.forget(dealer)
+            self._dealers.close(dealer)
+        self._circuits.on_lost(who)
         for route in self._routes.forget(who):
             self._lanes.forget(route)
             if not isinstance(route, bytes | Tunnelled):
-                self.hang_up(self._dialled[route])
+                self.hang_up(self._dealers.endpoint_of[route])
         self.guard.forget_node(NodeId(who))
         self._publications.unsubscribe(NodeId(who))
 
     def close(self) -> None:
         """Close all sockets. Messages in their queues may still be sent for `LINGER_MS`."""
-        for socket in (self._tunnel_router, *filter(self._is_tunnel, self._dealers.values())):
-            if socket is not None:
-                socket.close(LINGER_MS)
-        self._tunnels.close(LINGER_MS / 1000)
-        while self._held_goodbyes:
-            self.send(*self._held_goodbyes.popitem())
+        self._circuits.close()
         for route in list(self._lanes.backlogged):
             self._lanes.flush(time.monotonic_ns(), route)
         self.guard.stop_watching()
-        for socket in (
-            self._router,
-            self._publications.xpub,
-            self._publications.sub,
-            *self._dealers.values(),
-        ):
+        for socket in (self._router, self._publications.xpub, self._publications.sub):
             if socket is not None:
                 socket.close(LINGER_MS)
-        LINK_DESCRIPTORS.release(sum(map(_count_descriptors, self._dealers)))
-        self._dealers.clear()
+        self._dealers.close_all()
         self.guard.close()
         self.poller.close()
 
@@ -378,23 +311,23 @@ class Bus:
         always the connection: it says anew who is there.
         """
         if isinstance(socket, int):
-            self._tunnels.on_ready(time.monotonic_ns(), socket)
+            self._circuits.tunnels.on_ready(time.monotonic_ns(), socket)
             return
         if socket in self.guard.sockets:
             self.guard.on_ready()
             return
-        is_tunnel = socket is self._tunnel_router
+        is_tunnel = socket is self._circuits.router
         routed = is_tunnel or socket is self._router
         began_ns, size, paced, samples = time.monotonic_ns(), 0, 0, []
         route: Route = socket
         most, most_bytes = limits.DRAIN_MAX, limits.DRAIN_BYTES_MAX
-        if socket in self._busy_ns:  # it was flooded
+        if socket in self._floods.busy_ns:  # it was flooded
             most, most_bytes = limits.FLOOD_DRAIN_MAX, limits.FLOOD_BYTES_MAX
         for count in range(most):
             if size > most_bytes:
                 break
             try:
-                if count == 1 and self._was_quiet and not self._busy_ns and not is_readable(socket):
+                if count == 1 and self._was_quiet and not self._floods.busy_ns and not is_readable(socket):
                     return
                 if routed:
                     routing_id = socket.recv(DONTWAIT)
@@ -406,7 +339,7 @@ class Bus:
                 self._was_quiet = count <= 1
                 if count >= limits.FLOOD_BURST:
                     break
-                self._busy_ns.pop(socket, None)
+                self._floods.busy_ns.pop(socket, None)
                 return
             frame = part.bytes if len(part) < codec.LARGE_BYTES else part.buffer
             size += len(frame)
@@ -428,9 +361,9 @@ class Bus:
             self.received += 1
             yield arrival
         if 2 * paced > size:  # a transfer, not a flood
-            self._busy_ns.pop(socket, None)
-        else:
-            self._limit_flood(socket, began_ns, samples)
+            self._floods.busy_ns.pop(socket, None)
+        elif self.yields:
+            self._floods.on_full(socket, began_ns, samples)
 
     def _admit(self, route: Route, part: zmq.Frame, frame: codec.Frame, content: codec.Frame) -> Arrival:
         """Decode a message and find its source. Raises `RemoteProtocolError` if it is invalid or not allowed."""
@@ -442,7 +375,7 @@ class Bus:
             self.guard.check_publication(node, message)
             return node, message
         visitor = self.guard.identify(route, part)
-        src = self._nodes.get(route)
+        src = self._routes.nodes.get(route)
         if src is None or type(message) in ABOUT_CONNECTIONS:
             return self._on_unlinked(route, part, visitor, message)
         self.guard.check(visitor, message, len(frame))
@@ -460,8 +393,8 @@ class Bus:
             result = self._lanes.on_ack(now, route, message)
         elif not isinstance(message, CircuitMessage):
             yield from self._on_keys(route, message)
-        elif self._find_relay_key(route):
-            self._tunnels.on_message(now, NodeId(src), message)
+        elif self._circuits.find_relay_key(route):
+            self._circuits.tunnels.on_message(now, NodeId(src), message)
             result = self._lanes.note_progress(now, route, codec.topic(CircuitData)[-1])
         if isinstance(result, Reassembled):
             size -= len(result.frame)
@@ -492,61 +425,30 @@ class Bus:
         """Return the time in ns at which to call `resume`."""
         if self._notices:
             return 0
-        review_by = self._review_at + limits.ROLE_REVIEW_NS // 2  # most nodes wake up meanwhile anyway
-        at = min(review_by, self.guard.deadline(), self._lanes.tick_at, self._tunnels.tick_at)
-        return min(at, *self._resting.values()) if self._resting else at
+        review_by = self._roles.due_at + limits.ROLE_REVIEW_NS // 2  # most nodes wake up meanwhile anyway
+        at = min(review_by, self.guard.deadline(), self._lanes.tick_at, self._circuits.tunnels.tick_at)
+        return min(at, *self._floods.resting.values()) if self._floods.resting else at
 
     def resume(self, now: int) -> list[Arrival]:
         """Run the timers, and resume reading flooded sockets. Return messages for the node, as `receive` does."""
         if now >= self._lanes.tick_at:
             self._lanes.on_tick(now)
-        if now >= self._tunnels.tick_at:
-            self._tunnels.on_tick(now)
+        if now >= self._circuits.tunnels.tick_at:
+            self._circuits.tunnels.on_tick(now)
         if self.keys is not None:
             self.guard.on_tick(now)
-            if now >= self._review_at:
-                self._review_at = now + limits.ROLE_REVIEW_NS
-                self.keys.refresh()
-                self._notices += self._review_roles(self.keys)
-        if self._resting:
-            for socket in [socket for socket, until in self._resting.items() if now >= until]:
-                del self._resting[socket]
-                self._poll(socket)
+            if now >= self._roles.due_at:
+                self._notices += self._roles.on_tick(now, self.keys)
+        if self._floods.resting:
+            self._floods.on_tick(now)
         notices, self._notices = self._notices, []
         return notices
-
-    def _review_roles(self, keys: Keys) -> list[Arrival]:
-        """Pass on a new certificate or revocation list. Return a GOODBYE for each neighbour that has lost its role."""
-        certificate, revocations = keys.rules.certificate, keys.rules.revocations
-        keyed = (node for node, visitor in self.guard.linked.items() if visitor.key)
-        news: list[Message] = []
-        if certificate is not None and certificate != self._shown[0]:
-            news.append(Credential(certificate))
-        if revocations != self._shown[1]:
-            news += [Revoked(revocation) for revocation in revocations if revocation not in self._shown[1]]
-            self.guard.review_soon()
-        self._shown = certificate, revocations
-        for node in list(keyed) if news else ():
-            for message in news:
-                self.send(node, message)
-        return [(node, Goodbye(why)) for node, why in self.guard.review(time.monotonic_ns())]
-
-    def _limit_flood(self, socket: Socket, began_ns: int, samples: list[Route]) -> None:
-        """Leave a socket alone for a while if most of its messages come from one of several links, and go on and on."""
-        source, times = Counter(samples).most_common(1)[0]
-        if not self.yields or 2 * times <= len(samples) or not self._nodes.keys() - {source}:
-            return
-        now = time.monotonic_ns()
-        busy_ns = self._busy_ns[socket] = self._busy_ns.get(socket, 0) + now - began_ns
-        if busy_ns > limits.FLOOD_NS and not socket.closed:
-            self._resting[socket] = now + min(limits.FLOOD_REST * (now - began_ns), limits.FLOOD_REST_NS_MAX)
-            self.poller.unregister(socket)
-            self.counts[f"flood of {self._nodes.get(source, 'strangers')}"] += 1
 
     def _on_unlinked(self, route: Route, part: zmq.Frame, visitor: Visitor, message: Message) -> Arrival:
         """Check a greeting, or a message over a connection that is no link yet. Its source is the connection."""
         if isinstance(message, Hello | Welcome):
-            if self._is_tunnel(route) or route in self._detours:  # Its address here is one of ours.
+            if self._circuits.is_tunnel(route) or self._dealers.is_detoured(route):
+                # Its address here is one of ours.
                 message = msgspec.structs.replace(message, listen="", publish="")
             message = _name_hosts(message, part)
             if _is_first_release(message, route, part):
@@ -557,18 +459,17 @@ class Bus:
             self._check_dialled(route, message)
         message = self.guard.greet(visitor, message)
         self._lanes.on_unlinked(route, message)
-        if isinstance(message, Hello):
-            self._greeting = route, message
-        elif isinstance(message, Welcome):
-            self._welcome = route, message
+        self._circuits.on_received(route, message)
         if isinstance(route, Tunnelled):
             return Connection(TUNNELLED + route.routing_id.hex()), message
-        return Connection(IN + route.hex()) if isinstance(route, bytes) else self._dialled[route], message
+        if isinstance(route, bytes):
+            return Connection(IN + route.hex()), message
+        return self._dealers.endpoint_of[route], message
 
     def _check_dialled(self, route: Route, message: Message) -> None:
         """Refuse a WELCOME that names another connection: its sender would get the role of that one."""
         names_endpoint = isinstance(message, Welcome) and is_endpoint(dialled := Endpoint(message.dialled))
-        if names_endpoint and self._dealers.get(dialled) is not route:
+        if names_endpoint and self._dealers.at.get(dialled) is not route:
             raise RemoteProtocolError(ErrorCode.DENIED, "this WELCOME answers a HELLO of another connection")
 
     def _on_keys(self, route: Route, message: Message) -> Iterator[Arrival]:
@@ -576,9 +477,8 @@ class Bus:
         assert self.keys is not None, "no such message type"
         if answer := self.guard.answer_question(route, message):
             self._transmit(route, codec.encode_keyed(answer))
-        elif isinstance(message, Revoked) and self.keys.rules.on_revoked(message.revocation):
-            self.keys.on_revoked(message.revocation)
-            yield from self._review_roles(self.keys)
+        elif isinstance(message, Revoked):
+            yield from self._roles.on_revoked(self.keys, message)
 
     def _refuse(self, route: Route, frame: codec.Frame, error: RemoteProtocolError) -> None:
         self.counts[error.code.name] += 1
@@ -590,19 +490,10 @@ class Bus:
 
     # -- sockets
 
-    def _socket(self, kind: int) -> Socket:
-        socket = open_socket(self._context, kind, self._queue_max)
-        self._poll(socket)
-        return socket
-
-    def _poll(self, socket: Socket) -> None:
-        register = self.poller.register_link if socket.type == zmq.DEALER else self.poller.register
-        register(socket, zmq.POLLIN)
-
     def _listen(self, router: Socket, endpoint: Endpoint) -> Endpoint:
         """Bind the ROUTER. Return its endpoint, which names our key unless only this machine can reach it."""
         try:
-            names_key = endpoints.needs_key(endpoint) and not self._waives_key(endpoint)
+            names_key = endpoints.needs_key(endpoint) and not self._dealers.waives_key(endpoint)
         except ValueError as error:
             raise ZlbError(str(error), ExitCode.USAGE) from None
         if names_key and self.keys is None:
@@ -613,69 +504,13 @@ class Bus:
         bound = bind_socket(router, endpoint)
         return self.add_key(bound) if names_key else bound
 
-    def _listen_for_tunnels(self) -> Endpoint | None:
-        """Return the local endpoint at which incoming circuits end; None if our node accepts none."""
-        if self.keys is None or not self._accepts_circuits:
-            return None
-        if self._tunnel_router is None:
-            self._tunnel_router = self._socket(zmq.ROUTER)
-            self._tunnel_router.router_mandatory = 1
-            self.guard.protect_listener(self._tunnel_router, None)
-        if not self._tunnel_router.last_endpoint:
-            self._tunnel_router.bind(choose_local_endpoint())
-        return Endpoint(self._tunnel_router.getsockopt_string(zmq.LAST_ENDPOINT))
-
-    def _waives_key(self, endpoint: Endpoint) -> bool:
-        """Return whether to use plain text at `endpoint`, wherever it is. One that names a key is never downgraded."""
-        return self._insecure and not endpoints.parse(endpoint).key
-
     def _find_route(self, address: Address) -> Route | None:
         """Return the connection of that name; an endpoint is dialled first if needed."""
         if is_endpoint(address):
-            return self._dealers.get(Endpoint(address)) or self._dial(Endpoint(address))
+            return self._dealers.at.get(Endpoint(address)) or self._dealers.dial(Endpoint(address))
         if address.startswith(TUNNELLED):
             return Tunnelled(bytes.fromhex(address.removeprefix(TUNNELLED)))
         return bytes.fromhex(address.removeprefix(IN)) if address.startswith(IN) else None
-
-    def _dial(self, endpoint: Endpoint) -> Socket | None:
-        try:
-            if len(self._dealers) >= limits.SOCKETS_MAX:
-                raise ValueError("too many endpoints")
-            detour = self.keys.find_detour(endpoint) if self.keys else None
-            where, key = self._locate(endpoint, detour)
-            if where is None:  # not known yet; HELLO is repeated
-                return None
-            with LINK_DESCRIPTORS.acquire(_count_descriptors(endpoint)):
-                dealer = self._socket(zmq.DEALER)
-        except (ValueError, OSError, zmq.ZMQError):  # no endpoint; or as many sockets as there can be
-            self.counts["undialled"] += 1
-            return None
-        self._dealers[endpoint], self._dialled[dealer] = dealer, endpoint
-        if detour is not None:
-            self._detours[dealer] = detour
-        try:
-            self.guard.protect_dialler(dealer, where, key)
-            if endpoints.is_relayed(where):
-                where = self._tunnels.open_entrance(endpoints.split_relayed(where))
-            dealer.ipv6 = "[" in where
-            dealer.connect(add_source(where))
-        except (OSError, zmq.ZMQError):
-            self.counts["undialled"] += 1
-            self.hang_up(endpoint)
-            return None
-        return dealer
-
-    def _locate(self, endpoint: Endpoint, detour: Endpoint | None) -> tuple[Endpoint | None, bytes]:
-        """Return the resolved endpoint, or None if it cannot be dialled yet, and its key. Raises `ValueError`."""
-        if detour is not None:  # It is local, but the key is still that of the distant machine.
-            return detour, self.guard.find_key(endpoint, endpoint)
-        if endpoints.is_relayed(endpoint):
-            key, relay, _ = endpoints.split_relayed(endpoint)
-            return endpoint if relay in self._to and self._find_relay_key(self._to[relay]) else None, key
-        where = self._resolver.resolve(Endpoint(endpoints.shown(endpoint)))
-        if where is None or self._waives_key(endpoint):
-            return where, b""
-        return where, self.guard.find_key(endpoint, where)
 
     def add_key(self, endpoint: Endpoint) -> Endpoint:
         """Return `endpoint`, at which others reach us, with our public key if we have one."""
@@ -685,16 +520,15 @@ class Bus:
 
     def _drop_if_outdated(self, endpoint: Endpoint) -> None:
         """Close a DEALER without a link if its account check lags, or there is a new route to its endpoint."""
-        dealer = self._dealers.get(endpoint)
-        if dealer is None or dealer in self._nodes:
+        dealer = self._dealers.at.get(endpoint)
+        if dealer is None or dealer in self._routes.nodes:
             return
-        is_rerouted = self.keys is not None and self.keys.find_detour(endpoint) != self._detours.get(dealer)
-        if is_rerouted or dealer in self.guard.unchecked:
+        if self._dealers.is_outdated(dealer):
             self.hang_up(endpoint)
 
     def _drop_if_dead(self, endpoint: Endpoint) -> None:
         """Close a DEALER that gets nowhere because of keys, so that the next message dials anew."""
-        if self.guard.explain_mismatch(self._dealers[endpoint], endpoint):
+        if self.guard.explain_mismatch(self._dealers.at[endpoint], endpoint):
             self.hang_up(endpoint)
 
     def _send_paced(self, route: Route, message: Message, frame: codec.Frame, content: codec.Frame) -> None:
@@ -716,7 +550,7 @@ class Bus:
             elif isinstance(route, bytes):
                 send_part(socket := self._router, route, MORE)
             else:
-                send_part(socket := self._tunnel_router, route.routing_id, MORE)
+                send_part(socket := self._circuits.router, route.routing_id, MORE)
             if content:
                 send_part(socket, frame, MORE)
                 frame = content
@@ -726,11 +560,6 @@ class Bus:
             return False
         self.sent += 1
         return True
-
-
-def _count_descriptors(endpoint: str) -> int:
-    """A DEALER has a connection, and a mailbox that takes two except on Linux. A circuit takes two more."""
-    return (2 if sys.platform == "linux" else 3) + (2 if endpoints.is_relayed(endpoint) else 0)
 
 
 @cache  # once per process

@@ -12,6 +12,7 @@ from zlb.core import endpoints, limits
 from zlb.core.errors import EndpointInUse, ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.drivers.dns import resolve_now
+from zlb.drivers.socket_poller import SocketPoller
 from zlb.drivers.system.shell import quote
 from zlb.drivers.system.sockets import can_limit_retransmission, choose_source_host, create_unix_socket
 from zlb.drivers.system.tcp_buffers import choose_buffer_bytes
@@ -25,6 +26,32 @@ KEEP_ALIVE_S = 10
 if one is due on a connection that failed while its queue was full."""
 DEAD_MS = 30_000
 """A connection on which sent data is not acknowledged for this long is cut."""
+
+
+class PolledSockets:
+    """The source of the sockets of one bus, which `poller` watches. See `open_socket` for `queue_max`."""
+
+    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], poller: SocketPoller, queue_max: int) -> None:
+        self._context = context
+        self.poller = poller
+        self._queue_max = queue_max
+
+    def open(self, kind: int) -> zmq.Socket[bytes]:
+        socket = open_socket(self._context, kind, self._queue_max)
+        self.watch(socket)
+        return socket
+
+    def open_router(self) -> zmq.Socket[bytes]:
+        """Return a ROUTER that reports a message which it cannot send."""
+        router = self.open(zmq.ROUTER)
+        router.router_mandatory = 1
+        return router
+
+    def watch(self, socket: zmq.Socket[bytes]) -> None:
+        if socket.type == zmq.DEALER:
+            self.poller.register_link(socket, zmq.POLLIN)
+        else:
+            self.poller.register(socket, zmq.POLLIN)
 
 
 def open_socket(context: zmq.Context[zmq.Socket[bytes]], kind: int, queue_max: int) -> zmq.Socket[bytes]:
