@@ -53,28 +53,41 @@ def open_bus(
     """
     try:
         dialled = tuple(dialled)
-        uses_sockets = any(
-            not endpoint.startswith("inproc://") for endpoint in (*dialled, listen) if endpoint
+        grid = _choose_grid(state_dir, dialled, listen)
+        keys = None
+        expected: frozenset[str] = frozenset()
+        if grid is None:
+            require_keys(dialled, None)
+        else:
+            if listen is not None:
+                _warn_if_refused(grid, listen, offers)
+                _catch_up(grid)
+            keys = _follow_grid(grid, dialled)
+            require_keys(dialled, keys)
+            if listen is None:
+                expected = _await_hosts(grid, dialled)
+            if not is_tracker:
+                me = grid.name_node(me)
+        return Bus(
+            me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure, expected
         )
-        grid = find_grid(state_dir) if uses_sockets else None
-        if uses_sockets and grid is None:
-            _warn_if_inaccessible(state_dir)
-        if grid is not None and offers is not None and listen and endpoints.needs_key(listen):
-            _warn_if_refused(grid, offers)
-        if grid is not None and listen is not None:
-            _catch_up(grid)
-        keys = None if grid is None else _follow_grid(grid, dialled)
-        require_keys(dialled, keys)
-        expected = _await_hosts(grid, dialled) if grid is not None and listen is None else frozenset()
-        if grid is not None and not is_tracker:
-            me = grid.name_node(me)
-        bus = Bus(me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure)
-        bus.expected = expected
-        return bus
     except ZlbError:
         if context is not None:
             context.term()
         raise
+
+
+def _choose_grid(
+    state_dir: Path, dialled: tuple[Endpoint, ...], listen: Endpoint | None
+) -> GridMembership | None:
+    """Return the grid whose keys the bus uses. One that stays within its process needs none."""
+    used = filter(None, (*dialled, listen))
+    if all(endpoint.startswith("inproc://") for endpoint in used):
+        return None
+    grid = find_grid(state_dir)
+    if grid is None:
+        _warn_if_inaccessible(state_dir)
+    return grid
 
 
 @cache  # once per process
@@ -87,7 +100,9 @@ def _warn_if_inaccessible(state_dir: Path) -> None:
         pass
 
 
-def _warn_if_refused(grid: GridMembership, operation: Operation) -> None:
+def _warn_if_refused(grid: GridMembership, listen: Endpoint, operation: Operation | None) -> None:
+    if operation is None or not endpoints.needs_key(listen):
+        return
     if why := explain_denial(grid.role, operation):
         log.warning("other machines will refuse this service, because %s", why)
 

@@ -129,46 +129,81 @@ class CertificateAuthority:
 
         A member that presents its certificate in place of an invitation has it renewed.
         """
-        if curve in self.revoked.curves or request.signing in self.revoked.signing_keys:
+        if self._is_listed(curve, request.signing):
             return REMOVED
         if request.proof and not self._verify(request.signing, request.proof, describe_claim(curve)):
             return "the signature of this request is wrong"
         certificate = read_payload(request.invitation, Membership, self.grid, self._verify)
         if certificate is not None and certificate.curve == curve:
             self.recall(now_s, certificate)
-        known = next((member for member in self.members if member.curve == curve), None)
-        if known is not None and known.is_revoked:
-            return REMOVED
-        if known is not None and certificate is not None:
-            return self._renew(now_s, known, request)
+        known = self._find_member(curve)
+        if known is not None:
+            if known.is_revoked:
+                return REMOVED
+            if certificate is not None:
+                return self._renew(now_s, known, request)
         invitation = read_payload(request.invitation, Invitation, self.grid, self._verify)
         if invitation is None:
             return NOT_OURS
-        if known is not None and (invitation.id in known.invitations or known.role == GridRole.OWNER):
-            return self._certify(known) if now_s < known.expires_s else EXPIRED
-        if (state := self.find_state(now_s, invitation)) != "open":
-            return f"this invitation {'has' if state == 'expired' else 'is'} {state}: ask for another one"
-        if known is None and len(self.members) >= MEMBERS_MAX:
+        if known is None:
+            return self._admit_new(now_s, curve, request, invitation)
+        return self._admit_again(now_s, known, request, invitation)
+
+    def _admit_new(
+        self, now_s: int, curve: bytes, request: JoinRequest, invitation: Invitation
+    ) -> JoinReply | str:
+        if why := self._explain_closed(now_s, invitation):
+            return why
+        if len(self.members) >= MEMBERS_MAX:
             return f"the grid has {MEMBERS_MAX} members already"
-        if known is not None:  # it comes with another invitation: for another role, say
-            self.members.remove(known)
-        name = self._find_free_name(request.name if known is None else known.name)
+        return self._certify(self._enrol(now_s, request.name, curve, request, invitation))
+
+    def _admit_again(
+        self, now_s: int, known: Member, request: JoinRequest, invitation: Invitation
+    ) -> JoinReply | str:
+        """A further invitation replaces a member's role, except the owner's. A repeated one changes nothing."""
+        is_repeated = invitation.id in known.invitations
+        if is_repeated or known.role == GridRole.OWNER:
+            if now_s >= known.expires_s:
+                return EXPIRED
+            return self._certify(known)
+        if why := self._explain_closed(now_s, invitation):
+            return why
+        self.members.remove(known)
+        member = self._enrol(now_s, known.name, known.curve, request, invitation)
+        member.former_invitations = known.invitations
+        return self._certify(member)
+
+    def _explain_closed(self, now_s: int, invitation: Invitation) -> str:
+        """Return why an invitation admits no further machine; empty if it does."""
+        state = self.find_state(now_s, invitation)
+        if state == "open":
+            return ""
+        verb = "has" if state == "expired" else "is"
+        return f"this invitation {verb} {state}: ask for another one"
+
+    def _enrol(
+        self, now_s: int, wanted_name: str, curve: bytes, request: JoinRequest, invitation: Invitation
+    ) -> Member:
+        name = self._find_free_name(wanted_name)
         role = min(invitation.role, GridRole.TRACKER)
         expires_s = now_s + MEMBERSHIP_S
         member = Member(name, role, curve, request.signing, now_s, expires_s, invitation.id)
-        member.former_invitations = () if known is None else known.invitations
         member.is_own = invitation.is_own
         member.is_signing_proven = bool(request.proof)
         member.host = request.host
         self.members.append(member)
-        return self._certify(member)
+        return member
+
+    def _find_member(self, curve: bytes) -> Member | None:
+        return next((member for member in self.members if member.curve == curve), None)
 
     def recall(self, now_s: int, certificate: Membership) -> None:
         """List the holder of a certificate that was issued after the backup that our record comes from.
 
         It may be listed with an earlier role, which its next renewal would bring back.
         """
-        known = next((member for member in self.members if member.curve == certificate.curve), None)
+        known = self._find_member(certificate.curve)
         *former, invitation = certificate.invitations or (b"",)
         if known is not None:
             is_newer = certificate.joined_s > known.joined_s and invitation not in known.invitations
@@ -194,7 +229,8 @@ class CertificateAuthority:
             return EXPIRED
         if member.expires_s - now_s < RENEWAL_S:
             member.expires_s = now_s + MEMBERSHIP_S
-        member.is_signing_proven |= bool(request.proof) and request.signing == member.signing
+        if request.proof and request.signing == member.signing:
+            member.is_signing_proven = True
         member.host = request.host or member.host
         return self._certify(member)
 
@@ -219,14 +255,18 @@ class CertificateAuthority:
 
         Memberships with the same signing key end too. Return None if there is no such machine, or it is the owner's.
         """
-        found = [one for one in self.members if one.name == name and one.role != GridRole.OWNER]
-        if not found:
+        revocable = [member for member in self.members if member.role != GridRole.OWNER]
+        named = [member for member in revocable if member.name == name]
+        if not named:
             return None
-        # An unproven key may be that of another member, whom this must not remove.
-        proven = {one.signing for one in self.members if one.is_signing_proven and one not in found}
-        keys = {one.signing for one in found if one.is_signing_proven or one.signing not in proven}
-        others = [one for one in self.members if one.role != GridRole.OWNER]
-        self._remove(now_s, [one for one in others if one in found or one.signing in keys])
+        others = [member for member in self.members if member not in named]
+        proven_by_others = {member.signing for member in others if member.is_signing_proven}
+        keys = set()
+        for member in named:
+            # An unproven key may be that of another member, whom this must not remove.
+            if member.is_signing_proven or member.signing not in proven_by_others:
+                keys.add(member.signing)
+        self._remove(now_s, [member for member in revocable if member in named or member.signing in keys])
         return self.revoked.lists[0]
 
     def release_name(self, name: str, host: str) -> None:
@@ -239,14 +279,20 @@ class CertificateAuthority:
         """Apply lists that the grid has brought back to us, and sign their union if there is no such list yet."""
         for signed in lists:
             self.revoked.add(signed)
-        removed = []
-        for member in self.members:
-            is_listed = member.curve in self.revoked.curves or member.signing in self.revoked.signing_keys
-            # It has joined while a restored backup had made us forget that its invitation was withdrawn.
-            is_late = member.joined_s > self.revoked.invitations.get(member.invitation, member.joined_s)
-            if member.role != GridRole.OWNER and not member.is_revoked and (is_listed or is_late):
-                removed.append(member)
-        self._remove(now_s, removed)
+        self._remove(now_s, list(filter(self._must_be_removed, self.members)))
+
+    def _must_be_removed(self, member: Member) -> bool:
+        if member.role == GridRole.OWNER or member.is_revoked:
+            return False
+        if self._is_listed(member.curve, member.signing):
+            return True
+        # It may have joined while a restored backup had made us forget that its invitation was withdrawn.
+        withdrawn_s = self.revoked.invitations.get(member.invitation)
+        return withdrawn_s is not None and member.joined_s > withdrawn_s
+
+    def _is_listed(self, curve: bytes, signing: bytes) -> bool:
+        """Return whether either key of a machine is revoked."""
+        return curve in self.revoked.curves or signing in self.revoked.signing_keys
 
     def _remove(self, now_s: int, members: Collection[Member]) -> None:
         for member in members:
@@ -293,8 +339,10 @@ class CertificateAuthority:
             or any(key not in known.signing_keys for key in content.signing_keys)
             or any(invitation not in known.invitations for invitation, _ in content.invitations)
         )
-        if is_new or not known.lists:
-            return is_new
+        if is_new:
+            return True
+        if not known.lists:
+            return False
         latest = known.find_latest()
         if latest is None or _count_entries(latest) < _count_entries(content):
             return True
