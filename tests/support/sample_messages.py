@@ -185,6 +185,9 @@ SAMPLES: list[Message] = [
     g.Revoked(SIGNED),
     g.ReachRequest(7401),
     g.ReachReply(7401, "203.0.113.5", True),
+    g.NameRequest("store"),
+    g.NameReply(SIGNED, "tcp://203.0.113.5:7401"),
+    g.NameReply(None),
     b.TasksMove(
         (
             b.SentTask("s/1", 1, 20_000_000, "sleep", b"\x80", 0, 1, 1),

@@ -49,7 +49,16 @@ from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled
 from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK
 from zlb.wire.function_messages import DataPiece
-from zlb.wire.membership_messages import Credential, JoinReply, JoinRequest, ReachReply, ReachRequest, Revoked
+from zlb.wire.membership_messages import (
+    Credential,
+    JoinReply,
+    JoinRequest,
+    NameReply,
+    NameRequest,
+    ReachReply,
+    ReachRequest,
+    Revoked,
+)
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
 from zlb.wire.transport_messages import (
     CircuitAck,
@@ -62,7 +71,9 @@ from zlb.wire.transport_messages import (
 
 GREETINGS = frozenset((Hello, Welcome))
 """Messages that say who is at the other end of a connection."""
-ABOUT_KEYS = frozenset((Credential, JoinRequest, JoinReply, ReachRequest, ReachReply, Revoked))
+ABOUT_KEYS = frozenset(
+    (Credential, JoinRequest, JoinReply, NameRequest, NameReply, ReachRequest, ReachReply, Revoked)
+)
 """Messages that the bus handles itself."""
 ABOUT_CONNECTIONS = GREETINGS | ABOUT_KEYS
 ABOUT_LANES = frozenset((Fragment, FragmentAck))

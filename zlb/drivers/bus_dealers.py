@@ -89,6 +89,9 @@ class Dealers:
         if endpoints.is_relayed(endpoint):
             key, relay, _ = endpoints.split_relayed(endpoint)
             return endpoint if self._circuits.can_relay(relay) else None, key
+        keys = self._guard.keys
+        if keys is not None and keys.names is not None:
+            endpoint = keys.names.complete(endpoint)
         where = self._resolver.resolve(Endpoint(endpoints.shown(endpoint)))
         if where is None or self.waives_key(endpoint):
             return where, b""

@@ -59,6 +59,8 @@ from zlb.wire.membership_messages import (
     Credential,
     JoinReply,
     JoinRequest,
+    NameReply,
+    NameRequest,
     ReachReply,
     ReachRequest,
     SignedByGrid,
@@ -116,6 +118,16 @@ class Rules(Protocol):
     def on_revoked(self, revocation: SignedByGrid) -> bool: ...
 
 
+class Names(Protocol):
+    """What the users of a bus need of `membership.named_endpoints.NamedEndpoints`, which documents it."""
+
+    def add(self, endpoint: Endpoint, name: str = "", offers: Operation | None = None) -> None: ...
+
+    def require(self, endpoint: Endpoint) -> None: ...
+
+    def complete(self, endpoint: Endpoint) -> Endpoint: ...
+
+
 def _refuse_to_join(key: bytes, request: JoinRequest) -> JoinReply | str:
     return "this peer does not admit members: use the address in the invitation"
 
@@ -137,6 +149,10 @@ class Keys(NamedTuple):
     """Called with each accepted greeting and the key that its connection has proved."""
     find_detour: Callable[[Endpoint], Endpoint | None] = lambda endpoint: None
     """Returns a local endpoint that leads to this one, such as that of an SSH tunnel; None to dial it directly."""
+    on_name: Callable[[str], NameReply | str] = lambda name: "only the owner's peer knows the members' names"
+    """Answers who has a name, or says why not."""
+    names: Names | None = None
+    """Completes the endpoints that name a member, where DNS and `hosts` are not enough."""
 
 
 @dataclass(slots=True, eq=False)
@@ -508,11 +524,14 @@ class Guard:
         return message
 
     def answer_question(self, route: Route, message: Message) -> Message | None:
-        """Return the answer to a request to join or to be dialled back; None if it is not known yet."""
+        """Return the answer to a question about membership or reachability; None if it is not known yet."""
         visitor = self._visitors[route]
         if isinstance(message, JoinRequest) and self.keys is not None:
             answer = self.keys.on_join(visitor.key, message)
             return ErrorReply(ErrorCode.DENIED, answer) if isinstance(answer, str) else answer
+        if isinstance(message, NameRequest) and self.keys is not None:
+            reply = self.keys.on_name(message.name)
+            return ErrorReply(ErrorCode.DENIED, reply) if isinstance(reply, str) else reply
         if isinstance(message, ReachRequest) and visitor.connection is not None:
             host = visitor.connection.host
             is_reached = self._probe.accepts_connections(host, message.port)

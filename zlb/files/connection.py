@@ -77,7 +77,9 @@ class FileConnection:
         """The number of requests sent, for statistics."""
         name = f"f-{secrets.token_hex(8)}"
         self._name = name
-        self._bus = open_bus(NodeId(name), state_dir, (server,))
+        self._problems: deque[str] = deque(maxlen=1)
+        """The latest reason why the bus could not dial a server."""
+        self._bus = open_bus(NodeId(name), state_dir, (server,), on_problem=self._problems.append)
         # The threads of libraries never call `close`. At exit, an open file may still need the bus.
         self._close_bus = weakref.finalize(self, _close_unless_forked, self._bus, os.getpid())
         self._close_bus.atexit = False
@@ -168,6 +170,7 @@ class FileConnection:
             endpoint = self._servers.get(handle.server, self.server)
         calls = self._calls.get(endpoint)
         if calls is None:
+            self._look_up(endpoint)
             calls = self._calls[endpoint] = FileCalls(self._name, endpoint)
         # No thread serves an idle connection, so its certificate and revocations may be out of date.
         sequence, effects = calls.ask(self._resume_bus(), operation)
@@ -184,12 +187,7 @@ class FileConnection:
                 self.patience_ns if endpoint in self._answered else min(CONNECT_NS, self.patience_ns)
             ):
                 calls.forget(sequence)
-                if mismatch := self._bus.explain_silence(endpoint):
-                    raise NoFileServer(errno.EPROTO, f"{endpoint} refused: {mismatch}")
-                why = f"no file server answers at {show_address(endpoint)}: is zlb files serve running there?"
-                if PEER_STATE_VARIABLE in os.environ and is_local(endpoint):
-                    why += " In a call on a peer, that address is the peer's own"
-                raise NoFileServer(errno.EHOSTUNREACH, why)
+                raise self._explain_silence(endpoint)
             try:
                 self._poll(now)
             except BaseException:  # A refused request must not be repeated later, when it may be allowed.
@@ -203,6 +201,30 @@ class FileConnection:
             for handle in _find_handles(answer.result):
                 self._servers[handle.server] = answer.files
         return answer.result
+
+    def _look_up(self, endpoint: Endpoint) -> None:
+        """A directory server may refer us to its file server by a member's name."""
+        keys = self._bus.keys
+        if keys is None or keys.names is None:
+            return
+        try:
+            keys.names.add(endpoint)
+        except ValueError as error:
+            raise NoFileServer(
+                errno.EHOSTUNREACH, f"{self.server} names no valid file server: {error}"
+            ) from None
+
+    def _explain_silence(self, endpoint: Endpoint) -> NoFileServer:
+        if self._problems and endpoint not in self._answered:
+            return NoFileServer(
+                errno.EHOSTUNREACH, f"cannot reach {show_address(endpoint)}: {self._problems[0]}"
+            )
+        if mismatch := self._bus.explain_silence(endpoint):
+            return NoFileServer(errno.EPROTO, f"{endpoint} refused: {mismatch}")
+        why = f"no file server answers at {show_address(endpoint)}: is zlb files serve running there?"
+        if PEER_STATE_VARIABLE in os.environ and is_local(endpoint):
+            why += " In a call on a peer, that address is the peer's own"
+        return NoFileServer(errno.EHOSTUNREACH, why)
 
     def _poll(self, now: int) -> None:
         deadline = min((calls.deadline() for calls in self._calls.values()), default=now)

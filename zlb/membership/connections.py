@@ -9,7 +9,8 @@ this is where a bus gets `upkeep`, so that no service can forget to follow revoc
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+import threading
+from collections.abc import Callable, Iterable
 from functools import cache
 from pathlib import Path
 
@@ -20,7 +21,8 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SEND_QUEUE_MAX
 from zlb.drivers.bus import Bus
-from zlb.drivers.dns import resolve_now
+from zlb.drivers.curve import KEYED, find_mechanism
+from zlb.drivers.dns import resolve_all, resolve_now
 from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import draw_node_id
 from zlb.membership.grid_files import GRID_FILE
@@ -28,6 +30,11 @@ from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.protocols.membership.permissions import Operation, explain_denial
 
 log = logging.getLogger(__name__)
+
+
+@cache  # once per process
+def _warn_once(problem: str) -> None:
+    log.warning("%s", problem)
 
 
 def open_bus(
@@ -42,6 +49,7 @@ def open_bus(
     insecure: bool = False,
     is_tracker: bool = False,
     offers: Operation | None = None,
+    on_problem: Callable[[str], None] = _warn_once,
 ) -> Bus:
     """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
 
@@ -49,6 +57,7 @@ def open_bus(
     A node that must flush its last messages passes a `context` of its own, which is terminated if opening fails.
     With `insecure`, a machine that is in no grid links without keys: never pass it for Python calls or files.
     A service names the operation that it `offers` at `listen`, and gets a warning if other members would refuse it.
+    `on_problem` is told why an endpoint cannot be reached, also later and in other threads.
     Raise `ZlbError` as `Bus` does, and (USAGE) if an endpoint needs a key that this machine lacks.
     """
     try:
@@ -58,11 +67,12 @@ def open_bus(
         expected: frozenset[str] = frozenset()
         if grid is None:
             require_keys(dialled, None)
+            _report_missing_membership(dialled, insecure, on_problem)
         else:
             if listen is not None:
                 _warn_if_refused(grid, listen, offers)
                 _catch_up(grid)
-            keys = _follow_grid(grid, dialled)
+            keys = _follow_grid(grid, dialled, on_problem)
             require_keys(dialled, keys)
             if listen is None:
                 expected = _await_hosts(grid, dialled)
@@ -126,37 +136,69 @@ def _await_hosts(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> frozens
     return frozenset(fingerprint_of(hosts[one].curve) for one in routes.find_open(dialled) if one in hosts)
 
 
-def _follow_grid(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> Keys:
+def _follow_grid(
+    grid: GridMembership, dialled: tuple[Endpoint, ...], on_problem: Callable[[str], None]
+) -> Keys:
     """Return keys that stay current while the bus is open."""
     # loads cryptography, which a machine outside a grid may not need
+    from zlb.membership.named_endpoints import NamedEndpoints
     from zlb.membership.upkeep import Upkeep
 
-    return Upkeep(grid, dialled, lambda peers: open_bus(draw_node_id("k"), grid.state_dir, peers)).keys
+    upkeep = Upkeep(grid, dialled, lambda peers: open_bus(draw_node_id("k"), grid.state_dir, peers))
+    return upkeep.keys._replace(names=NamedEndpoints(grid.state_dir, on_problem))
 
 
 def require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
-    """Raise `ZlbError` (USAGE) for an endpoint that a bus with these keys could never dial."""
+    """Look up the keys that are missing. Raise `ZlbError` (USAGE) for an endpoint that the bus could never dial."""
     try:
         remote = [endpoint for endpoint in dialled if endpoints.needs_key(endpoint)]
     except ValueError as error:
         raise ZlbError(str(error), ExitCode.USAGE) from None
     for endpoint in remote:
-        parts = endpoints.parse(endpoint)
-        if keys is None and parts.key:
-            why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"
-            raise ZlbError(why, ExitCode.USAGE)
-        if keys is not None and not is_key_known(endpoint, keys.hosts):
-            why = (
-                f"the public key of {parts.host} is unknown: write KEY@{parts.address}, "
-                "with the key that zlb doctor prints on that machine"
+        if keys is None:
+            if endpoints.parse(endpoint).key:
+                why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"
+                raise ZlbError(why, ExitCode.USAGE)
+        elif keys.names is not None:
+            keys.names.require(endpoint)
+
+
+def expand_trackers(bus: Bus, trackers: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+    """A host name with several addresses stands for several trackers, unless it is the name of one member."""
+    names = bus.keys.names if bus.keys else None
+    expanded: list[Endpoint] = []
+    for tracker in trackers:
+        if names is not None and names.complete(tracker) != tracker:
+            expanded.append(tracker)
+        else:
+            expanded += resolve_all([tracker])
+    return tuple(dict.fromkeys(expanded))
+
+
+def _report_missing_membership(
+    dialled: tuple[Endpoint, ...], insecure: bool, on_problem: Callable[[str], None]
+) -> None:
+    """A grid's nodes cannot answer a machine without keys, not even to refuse it. So look at them, in threads."""
+    remedy = "ask the grid's owner for an invitation (zlb grid invite), and run zlb grid join"
+
+    def check(endpoint: Endpoint) -> None:
+        where = resolve_now(endpoint)
+        if where is None:
+            host = endpoints.parse(endpoint).host
+            on_problem(f"the name {host} is unknown to DNS, and this machine is not in a grid")
+        elif endpoints.is_local(where):  # the bus explains those itself
+            return
+        elif not insecure or _demands_keys(where):
+            on_problem(
+                f"only members of a grid can reach {endpoint}, and this machine is not in one: {remedy}"
             )
-            raise ZlbError(why, ExitCode.USAGE)
+
+    for endpoint in filter(endpoints.needs_key, dialled):
+        threading.Thread(target=check, args=(endpoint,), name="membership check", daemon=True).start()
 
 
-def is_key_known(endpoint: Endpoint, hosts: Mapping[str, bytes]) -> bool:
-    """Return whether `Bus` can dial it. A host without an address may get one later."""
-    parts = endpoints.parse(endpoint)
-    if parts.key or parts.host in hosts:
-        return True
-    where = resolve_now(endpoint)
-    return where is None or endpoints.is_local(where) or endpoints.parse(where).host in hosts
+def _demands_keys(where: Endpoint) -> bool:
+    try:
+        return find_mechanism(where) == KEYED
+    except ValueError:  # nobody listens, which the node reports
+        return False

@@ -22,7 +22,7 @@ from zlb.drivers.secret_files import MODE
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.locks import lock_folder
 from zlb.protocols.membership.certificate_authority import MembersRecord
-from zlb.wire.membership_messages import SignedByGrid
+from zlb.wire.membership_messages import NameReply, SignedByGrid
 
 GRID_FILE, MEMBERS_FILE, GRID_KEY_FILE = "grid.json", "members.json", "grid.pem"
 FORMAT = StoredFormat("grid file", 2)
@@ -60,6 +60,8 @@ class GridRecord(Struct):
     """Where peers of other members were seen, the likeliest first: see `zlb.membership.addresses`."""
     invitations: tuple[bytes, ...] = ()
     """The signatures of the invitations used here. Empty if the machine joined before 0.3.0."""
+    names: dict[str, NameReply] = msgspec.field(default_factory=dict)
+    """The members that this machine has looked up: see `zlb.membership.member_names`."""
 
     @property
     def revocations(self) -> tuple[SignedByGrid, ...]:

@@ -20,7 +20,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Collection
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -36,6 +36,7 @@ from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.host_routes import find_routes
 from zlb.membership.member_list import recall_member
+from zlb.membership.member_names import answer_name
 from zlb.membership.renewal import RETRY_S_MAX, Renewal
 from zlb.membership.signing_key import is_signed
 from zlb.nodes.grid_contact import GridContact
@@ -81,6 +82,8 @@ class Upkeep:
             on_greeting=self._on_greeting,
             find_detour=find_routes(grid).find_detour,
         )
+        if self._is_owner:
+            self.keys = self.keys._replace(on_name=partial(answer_name, grid.state_dir))
         assert isinstance(self.keys.rules, Admission)
         self._rules = self.keys.rules
         self._check_renewal(may_wait=True)

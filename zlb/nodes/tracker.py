@@ -14,6 +14,7 @@ from functools import partial
 
 from zlb.core.config import GossipConfig, NeighboursConfig, RaftConfig
 from zlb.core.effects import Effect, Emit, Send
+from zlb.core.endpoints import shown
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     ClusterKnown,
@@ -66,7 +67,7 @@ PATIENCE_NS = 5 * SECOND
 LOOK_NS = SECOND // 4
 """The time between two looks of a leader at its cluster."""
 QUIET_ELECTIONS = 3
-"""After this many elections without a result, a tracker says which empty logs prevent one."""
+"""After this many elections without a result, a tracker says what prevents one."""
 
 
 class Tracker(LinkedNode):
@@ -93,6 +94,7 @@ class Tracker(LinkedNode):
         self.registry = Registry()
         sessions = Sessions(self.registry)
         self.replica = Replica(me, saved, Configuration(()), sessions, config, rng, must_abstain(saved))
+        self._listed = endpoints
         self._endpoints = {**endpoints, **read_endpoints(saved.entries)}
         identity = ClusterIdentity(cluster, self.registry.history)
         self.neighbours = Links(
@@ -134,6 +136,9 @@ class Tracker(LinkedNode):
         """Call the other members. Follow until somebody leads."""
         self._absorb(now, self.neighbours.on_start(now))
         self._absorb(now, self._founding.on_start())
+        if not members(self.replica.configuration):
+            add = f"zlb tracker add {self.me}={shown(self.listen)}"
+            self._emit(Notice(f"{self.me} is not in its --cluster list, and waits for '{add}'"))
         self._call_trackers(now)
         self._absorb(now, self.replica.on_start(now))
         self._settle(now)
@@ -308,7 +313,7 @@ class Tracker(LinkedNode):
     def _call_trackers(self, now: int) -> None:
         """Keep links with all members: where the log says, or before it does, where we were told at the start."""
         known = self.registry.trackers
-        unlisted = set(self._endpoints) - set(known)
+        unlisted = set(self._endpoints) - {self.me, *known}
         if known:  # the list from our start may name members that were removed since
             unlisted &= set(members(self.replica.configuration))
         configured = [at for node, at in self._endpoints.items() if node in unlisted]
@@ -387,8 +392,8 @@ class Tracker(LinkedNode):
             self._elections = 0
         elif role == Role.PRE_CANDIDATE:
             self._elections += 1
-            if self._elections > QUIET_ELECTIONS and (why := self._admin.explain_empty_logs()):
-                self._emit_once(why)
+            if self._elections > QUIET_ELECTIONS:
+                self._on_stalled(now)
         if role == Role.LEADER:
             self._led = True
             is_permitted = partial(may_coordinate, self.neighbours)
@@ -403,6 +408,16 @@ class Tracker(LinkedNode):
         self._own.clear()
         if role == Role.FOLLOWER and "stop" in self.timers:
             self._end(now)
+
+    def _on_stalled(self, now: int) -> None:
+        """Say why elections fail. Members may have left the addresses in the log, which only a leader can change."""
+        if why := self._admin.explain_empty_logs() or self._admin.explain_missing_majority():
+            self._emit_once(why)
+        for node in self._admin.list_missing():
+            listed = self._listed.get(node)
+            logged = self.registry.trackers.get(node) or self._endpoints.get(node)
+            if listed is not None and listed != logged:
+                self._absorb(now, self.neighbours.try_dialling(now, listed))
 
     def _end(self, now: int) -> None:
         if not self._stopped:

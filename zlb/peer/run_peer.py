@@ -23,7 +23,6 @@ from zlb.core.labels import list_name_labels, read_labels
 from zlb.core.limits import DEVICES_MAX
 from zlb.core.work import TASK_FAMILY
 from zlb.drivers.bus import Bus
-from zlb.drivers.dns import resolve_all
 from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.reactor import Reactor
@@ -35,7 +34,7 @@ from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.gpus import NO_GPUS, Gpus, find_gpus
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.memory import memory_here
-from zlb.membership.connections import open_bus
+from zlb.membership.connections import expand_trackers, open_bus
 from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
@@ -180,8 +179,7 @@ def publish_beside(listen: Endpoint) -> Endpoint | None:
         raise ZlbError(str(error), ExitCode.USAGE) from None
 
 
-def _list_dialled(options: PeerOptions) -> tuple[Endpoint, ...]:
-    trackers = resolve_all(options.trackers) if options.trackers else ()
+def _list_dialled(options: PeerOptions, trackers: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
     remembered = options.grid.record.peers if options.grid else ()
     return *options.peers, *trackers, *map(Endpoint, remembered)
 
@@ -211,13 +209,14 @@ def _run_as(
     sandbox = open_sandbox(options, state.path)
     gpus = _choose_gpus(options, on_event)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-    dialled = _list_dialled(options)
+    named = _list_dialled(options, options.trackers)
     # An insecure peer publishes over its links, which reach other machines.
     publish = None if options.insecure else options.publish or publish_beside(options.listen)
     bus = open_bus(
-        me.node, state.path, dialled, options.listen, publish, context=context, insecure=options.insecure
+        me.node, state.path, named, options.listen, publish, context=context, insecure=options.insecure
     )
     assert bus.listen is not None
+    dialled = _list_dialled(options, expand_trackers(bus, options.trackers))
     slots = options.slots or count_cores()
     hints = _list_hints(options, state)  # before this peer becomes the latest one
     own = _note_peer(options, bus.listen)

@@ -18,13 +18,14 @@ from zlb.core.events import Event, Notice
 from zlb.core.ids import LONE_TRACKER, Endpoint, NodeId
 from zlb.core.limits import REPLICAS_MAX
 from zlb.core.replica import Configuration, ReplicaRecord, Saved
-from zlb.drivers.dns import with_own_address
+from zlb.drivers.bus import Bus
+from zlb.drivers.dns import resolve_now, with_own_address
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.durable_files import replace_file
 from zlb.membership.addresses import list_remote_endpoints
-from zlb.membership.connections import is_key_known, open_bus
+from zlb.membership.connections import open_bus
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.permissions import Operation, permits
 
@@ -53,6 +54,8 @@ class TrackerOptions:
     survivor: Path | None = None
     insecure: bool = False
     """Deprecated: link with other machines without keys."""
+    is_named: bool = False
+    """Whether `endpoints` come from machines' names alone: see `named_cluster`."""
 
 
 class TrackerStarted(NamedTuple):
@@ -86,7 +89,13 @@ def run_tracker(
     if endpoints.needs_key(options.listen):
         _require_role(options.me, options.state_dir, has_log=first is None)
     bus = open_bus(
-        options.me, options.state_dir, (), options.listen, insecure=options.insecure, is_tracker=True
+        options.me,
+        options.state_dir,
+        (),
+        options.listen,
+        insecure=options.insecure,
+        is_tracker=True,
+        on_problem=lambda why: on_event(Notice(why)),
     )
     assert bus.listen is not None
     store = RaftStorage(
@@ -96,7 +105,12 @@ def run_tracker(
         adopt=options.adopt,
         on_adopt=partial(_begin_epoch, options.me),
     )
-    saved, is_new, line = _load_state(store, options, first)
+    try:
+        saved, is_new, line = _load_state(store, options, first)
+    except ZlbError:
+        store.close()
+        bus.close()
+        raise
     raft = RaftConfig(
         election_ns_min=options.election_ns,
         heartbeat_ns=min(RaftConfig().heartbeat_ns, options.election_ns // 5),
@@ -104,7 +118,7 @@ def run_tracker(
     node = Tracker(
         options.me,
         next_incarnation(options.data),
-        options.advertise or options.endpoints.get(options.me) or with_own_address(bus.listen),
+        _choose_advertised(options, bus),
         options.cluster,
         options.endpoints,
         saved,
@@ -118,9 +132,8 @@ def run_tracker(
     on_event(TrackerStarted(options.me, bus.listen, options.cluster, len(options.founders.voters) * is_new))
     if line:
         on_event(Notice(line))
-    if why := _explain_unknown_keys(options):
-        on_event(Notice(why))
     try:
+        _look_up_members(options, bus)
         run_reactor(Reactor(node, bus, on_event, save=store.save), stop)  # type: ignore[arg-type]
     finally:
         store.close()
@@ -143,8 +156,11 @@ def _load_state(
     from zlb.protocols.raft.log import Log
     from zlb.protocols.raft.majority import members
     from zlb.protocols.tracker.cluster_start import correct_founders
+    from zlb.tracker.named_cluster import claim_log
 
     saved = store.load()
+    if options.is_named:
+        claim_log(options.data, saved, options.endpoints)
     is_new, line = saved == Saved(), ""
     if is_new and options.founders.voters:
         records, line = first or _first_records(options)
@@ -166,23 +182,25 @@ def _load_state(
     return saved, is_new, line
 
 
-def _explain_unknown_keys(options: TrackerOptions) -> str:
-    """Return which trackers this one cannot dial. That is no error, because they may be able to dial this one."""
-    grid = find_grid(options.state_dir)
-    if grid is None:
-        return ""
-    hosts = grid.list_host_keys()
-    unknown = [
-        node
-        for node, endpoint in options.endpoints.items()
-        if node != options.me and endpoints.needs_key(endpoint) and not is_key_known(endpoint, hosts)
-    ]
-    if not unknown:
-        return ""
-    return (
-        f"this machine does not know the public key of {', '.join(unknown)}. If the cluster does not form, write "
-        "--cluster ID=tcp://KEY@HOST:PORT,... on all trackers, with the key that zlb doctor prints on each machine"
-    )
+def _choose_advertised(options: TrackerOptions, bus: Bus) -> Endpoint:
+    """Return where peers and clients are told to dial us. In a grid they ignore an endpoint without our key."""
+    assert bus.listen is not None
+    listed = options.endpoints.get(options.me)
+    if listed is not None and options.is_named:
+        listed = resolve_now(listed)  # perhaps only the trackers have these names in /etc/hosts
+        if listed is not None and endpoints.is_local(listed):  # as a machine's own name is on Debian
+            listed = None
+    chosen = options.advertise or listed or with_own_address(bus.listen)
+    return chosen if endpoints.is_local(chosen) else bus.add_key(chosen)
+
+
+def _look_up_members(options: TrackerOptions, bus: Bus) -> None:
+    """A tracker's id is its machine's name. A failure is no error: that machine may join later, or dial this one."""
+    if bus.keys is None or bus.keys.names is None:
+        return
+    for node, endpoint in options.endpoints.items():
+        if node != options.me:
+            bus.keys.names.add(endpoint, node, Operation.REPLICATE)
 
 
 def _require_role(me: NodeId, state_dir: Path, has_log: bool) -> None:
@@ -192,7 +210,10 @@ def _require_role(me: NodeId, state_dir: Path, has_log: bool) -> None:
         return
     member = grid.read_membership()
     if member is None or not permits(member.role, Operation.REPLICATE):
-        why = "this machine may not run a tracker: ask the owner for zlb grid invite --role tracker, and join again"
+        invite = "zlb grid invite --own --role tracker"
+        why = f"this machine may not run a tracker: ask the owner for {invite}, and join again"
+        if member is None or not member.is_own:
+            why += ". Leave out --own unless this machine is the owner's"
         raise ZlbError(why, ExitCode.USAGE)
     if me not in (member.name, LONE_TRACKER):
         why = f"in a grid, a tracker's id must be its machine's name: {member.name}, not {me}"

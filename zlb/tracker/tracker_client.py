@@ -17,11 +17,10 @@ from zlb.core.events import Answered, Event, NeighbourRefused, NeighbourUp, NoTr
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import Endpoint
 from zlb.core.limits import DRAIN_NS_MAX, ENTRY_BYTES_MAX, HITS_PER_JOB_MAX, MS, SECOND
-from zlb.drivers.dns import resolve_all
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.system.directories import default_state_dir
-from zlb.membership.connections import open_bus
+from zlb.membership.connections import expand_trackers, open_bus
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.own_nodes import identify_grid
 from zlb.nodes.client import Client
@@ -90,7 +89,7 @@ class Trackers:
         """Whether a tracker has denied the current request because of our role."""
         bus = open_bus(draw_node_id("u"), self.state_dir, endpoints, insecure=True)
         self._clusters = ClusterRecorder(self.state_dir, identify_grid(self.state_dir))
-        self._client = Client(bus.me, time.time_ns(), resolve_all(endpoints), random.Random())
+        self._client = Client(bus.me, time.time_ns(), expand_trackers(bus, endpoints), random.Random())
         self._reactor = Reactor(self._client, bus, self._on_event)
         self._thread = ReactorThread(self._reactor, "trackers")
         # Not sooner: loading the keys can take seconds on a busy machine.

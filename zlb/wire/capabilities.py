@@ -32,6 +32,7 @@ class Capability(StrEnum):
     JOBS = "jobs"
     KEEP_ALIVE = "keep-alive"
     MEMBER_LIST = "member-list"
+    MEMBER_NAMES = "member-names"
     PROGRESS = "progress"
     PUZZLES = "puzzles"
     ROSTER_CHANGES = "roster-changes"

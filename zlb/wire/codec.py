@@ -89,6 +89,8 @@ KINDS: dict[int, type[Message]] = {
     51: membership_messages.Revoked,
     52: membership_messages.ReachRequest,
     53: membership_messages.ReachReply,
+    54: membership_messages.NameRequest,
+    55: membership_messages.NameReply,
     56: feed_messages.FeedFind,
     57: feed_messages.FeedServer,
     58: feed_messages.FeedPoll,

@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from zlb.core.limits import GRID_NAME_MAX, HOST_NAME_MAX, REVOKED_EXTRAS_MAX, REVOKED_MAX
-from zlb.core.message import Count, Message
+from zlb.core.message import Count, Message, Where
 
 Public = Annotated[bytes, Meta(min_length=32, max_length=32)]
 """A public key, CURVE or Ed25519."""
@@ -102,6 +102,20 @@ class ReachReply(Message, frozen=True):
     port: PortNumber
     host: Annotated[str, Meta(max_length=64)]
     is_reached: bool
+
+
+class NameRequest(Message, frozen=True):
+    """Asks the owner's peer for the member with exactly this name. Repeated until answered."""
+
+    name: GridName
+
+
+class NameReply(Message, frozen=True):
+    """The certificate of that member; None if there is none, or it is revoked or has expired."""
+
+    certificate: SignedByGrid | None
+    peer: Where = ""
+    """Where the member's peer was last seen to listen, if anywhere."""
 
 
 class Credential(Message, frozen=True):

@@ -13,6 +13,7 @@ from zlb.cli.commands import tracker_history, tracker_members
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
+from zlb.cli.options.cluster_list import ClusterType
 from zlb.cli.options.command import option
 from zlb.cli.options.insecure import insecure_option, require_no_grid
 from zlb.cli.output.event_log import EventLog
@@ -31,6 +32,7 @@ DEFAULT_DATA = "tracker"
 EPILOG = """\b
 Examples:
   zlb-tracker
+  zlb-tracker --cluster lab1,lab2,lab3    # the same line on these three machines of a grid
   zlb-tracker --data a --listen tcp://127.0.0.1:7101 --cluster a=tcp://127.0.0.1:7101,b=tcp://127.0.0.1:7102,c=tcp://127.0.0.1:7103
   zlb tracker status --tracker tcp://127.0.0.1:7101
   zlb tracker add d=tcp://127.0.0.1:7104 --tracker tcp://127.0.0.1:7101
@@ -46,7 +48,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     heading=WHERE,
     type=types.DIRECTORY,
     metavar="DIR",
-    show_default=f"{DEFAULT_DATA} in the state directory, for a cluster of one",
+    show_default=f"{DEFAULT_DATA} in the state directory, unless --cluster has endpoints",
     help="Directory of the Raft log.",
 )
 @shared.listen_options(
@@ -57,8 +59,9 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 @option(
     "--cluster",
     heading=CLUSTER,
-    type=types.MembersType(),
-    help="All founding members, identical on each of them. When joining later: the current members.",
+    type=ClusterType(),
+    help="All founding members, identical on each of them. When joining later: the current members. "
+    "The names of a grid's machines alone imply --id, --data and --listen 'tcp://*:7101'.",
 )
 @option("--bootstrap", is_flag=True, help="Start a single-member cluster; members can be added later.")
 @option(
@@ -112,6 +115,11 @@ def tracker(ctx: click.Context, /, **given: Any) -> None:
                 f"{option_name} is for starting a tracker; put a subcommand's options after its name"
             )
         return
+    given["is_named"] = isinstance(given["cluster"], list)
+    if given["is_named"]:
+        given |= _expand_names(
+            given, has_listen=ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT
+        )
     if given["data"] is None and (given["cluster"] or given["new_cluster_from"]):
         raise click.UsageError("with --cluster or --new-cluster-from, a tracker needs --data DIR for its log")
     entry = None
@@ -150,6 +158,7 @@ def _serve(given: dict[str, Any], entry: NodeEntry | None) -> None:
         state_dir=given["state_dir"],
         survivor=given["new_cluster_from"],
         insecure=given["insecure"],
+        is_named=given["is_named"],
     )
     with (
         TrackerLog(given["json"], given["quiet"], given["verbose"]) as journal,
@@ -172,6 +181,35 @@ def _refuse_twin(state_dir: Path, listen: Endpoint) -> None:
         if node.kind == "tracker" and endpoints.shown(node.endpoint) == local:
             why = f"{listen} is in use: your tracker is running already, as process {node.pid}"
             raise ZlbError(why, ExitCode.BIND)
+
+
+def _expand_names(given: dict[str, Any], has_listen: bool) -> dict[str, Any]:
+    """Return the options that a --cluster of machines' names implies. All members use the port of --listen."""
+    from zlb.membership.grid_membership import find_grid
+    from zlb.tracker.named_cluster import refuse_log
+    from zlb.tracker.raft_store import RaftStorage
+
+    grid = find_grid(given["state_dir"])
+    if grid is None:
+        raise click.UsageError(
+            "--cluster names machines of a grid, but this machine is not in one: run zlb grid join with an "
+            "invitation from zlb grid invite --own --role tracker. On one machine, write ID=ENDPOINT"
+        )
+    port = endpoints.parse(given["listen"]).port
+    listen = given["listen"] if has_listen else Endpoint(f"tcp://*:{port}")
+    if endpoints.is_local(listen) or port == "*":
+        raise click.UsageError(
+            "with names in --cluster, --listen needs a fixed port that other machines can reach"
+        )
+    me = NodeId(grid.record.name)
+    if given["id"] not in (None, me):
+        raise click.UsageError(f"with names in --cluster, --id must be this machine's name: {me}")
+    data = given["data"] or given["state_dir"] / DEFAULT_DATA
+    logged = RaftStorage.read_node(data, given["name"])
+    if logged is not None and logged != me:
+        raise refuse_log(data, [logged])
+    members = {name: Endpoint(f"tcp://{name}:{port}") for name in given["cluster"]}
+    return {"id": me, "data": data, "listen": listen, "cluster": members}
 
 
 def _choose_default_data(given: dict[str, Any]) -> dict[str, Any]:
@@ -225,12 +263,31 @@ def _choose_id(given: dict[str, Any]) -> NodeId:
     if logged := RaftStorage.read_node(given["data"], given["name"]):
         return logged
     if endpoints.needs_key(given["listen"]) and not given["insecure"]:
-        return _find_machine_name()
+        me = _find_machine_name()
+        if me not in (*others, LONE_TRACKER):
+            _refuse_other_id(me, given["listen"], others)
+        return me
     if not others:
         return LONE_TRACKER
     raise click.UsageError(
         f"--cluster has no entry for {given['listen']}: correct --listen, or give this tracker's --id"
     )
+
+
+def _refuse_other_id(me: NodeId, listen: Endpoint, listed: dict[NodeId, Endpoint]) -> None:
+    """If every founder were listed under another id than its own, all would wait to be added."""
+    from zlb.drivers.dns import list_own_addresses, resolve_now
+
+    port = endpoints.parse(listen).port
+    for node, endpoint in listed.items():
+        where = resolve_now(endpoint)
+        if where is None or endpoints.parse(where).port != port:
+            continue
+        if endpoints.is_local(where) or endpoints.parse(where).host in list_own_addresses():
+            raise click.UsageError(
+                f"--cluster calls this machine {node}, but in a grid a tracker's id is its machine's name: write "
+                f"{me}={endpoints.shown(endpoint)}, and likewise for the others. To replace {node}, give --id {me}"
+            )
 
 
 for each in (*tracker_members.ALL, *tracker_history.ALIASES):

@@ -129,7 +129,7 @@ class CertificateAuthority:
 
         A member that presents its certificate in place of an invitation has it renewed.
         """
-        if self._is_listed(curve, request.signing):
+        if self.revoked.has_machine(curve, request.signing):
             return REMOVED
         if request.proof and not self._verify(request.signing, request.proof, describe_claim(curve)):
             return "the signature of this request is wrong"
@@ -243,6 +243,15 @@ class CertificateAuthority:
         self.members.append(member)
         return self._certify(member).certificate
 
+    def find_certificate(self, now_s: int, name: str) -> SignedByGrid | None:
+        """Return the valid certificate of the member with exactly that name, if there is one."""
+        for member in reversed(self.members):  # an owner that has replaced its keys is listed twice
+            if member.name != name or member.is_revoked:
+                continue
+            if now_s < member.expires_s:
+                return self._certify(member).certificate
+        return None
+
     def _certify(self, member: Member) -> JoinReply:
         fields = member.name, member.role, member.curve, member.signing, member.expires_s, member.is_own
         certificate = Membership(*fields, tuple(filter(None, member.invitations)), member.joined_s)
@@ -284,15 +293,11 @@ class CertificateAuthority:
     def _must_be_removed(self, member: Member) -> bool:
         if member.role == GridRole.OWNER or member.is_revoked:
             return False
-        if self._is_listed(member.curve, member.signing):
+        if self.revoked.has_machine(member.curve, member.signing):
             return True
         # It may have joined while a restored backup had made us forget that its invitation was withdrawn.
         withdrawn_s = self.revoked.invitations.get(member.invitation)
         return withdrawn_s is not None and member.joined_s > withdrawn_s
-
-    def _is_listed(self, curve: bytes, signing: bytes) -> bool:
-        """Return whether either key of a machine is revoked."""
-        return curve in self.revoked.curves or signing in self.revoked.signing_keys
 
     def _remove(self, now_s: int, members: Collection[Member]) -> None:
         for member in members:

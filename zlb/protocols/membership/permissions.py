@@ -76,6 +76,7 @@ class Operation(Enum):
     JOIN = "present an invitation or a certificate"
     SEARCH = "link, and work on jobs"
     RELAY = "use relays"
+    LOOK_UP = "look up members by name"
     RUN_TASKS = "run single tasks"
     SHARE_DATA = "exchange the inputs of tasks and calls"
     READ_FILES = "read files"
@@ -108,6 +109,7 @@ LEAST_ROLE: dict[Operation, GridRole] = {
     _Op.JOIN: GridRole.STRANGER,
     _Op.SEARCH: GridRole.GUEST,
     _Op.RELAY: GridRole.WORKER,
+    _Op.LOOK_UP: GridRole.WORKER,
     _Op.RUN_TASKS: GridRole.WORKER,
     _Op.SHARE_DATA: GridRole.WORKER,
     _Op.READ_FILES: GridRole.WORKER,
@@ -136,7 +138,7 @@ ALLOWED: dict[Role, frozenset[Operation]] = {
     **{role: frozenset(op for op, least in LEAST_ROLE.items() if role >= least) for role in GridRole},
     LocalRole.SELF: frozenset(Operation),
     LocalRole.OTHER_ACCOUNT: frozenset(Operation)
-    - {_Op.RETURN_PICKLES, _Op.RELAY, _Op.ADMIT, _Op.KEEP_JOBS, _Op.CONTROL_ALL_JOBS},
+    - {_Op.RETURN_PICKLES, _Op.RELAY, _Op.LOOK_UP, _Op.ADMIT, _Op.KEEP_JOBS, _Op.CONTROL_ALL_JOBS},
     # Searches, and the trackers that keep them.
     LocalRole.INSECURE: frozenset(
         (
@@ -195,6 +197,7 @@ _KINDS: dict[Operation, tuple[type[Message], ...]] = {
         *(transport.Fragment, transport.FragmentAck),  # The reassembled message is checked again.
     ),
     _Op.RELAY: (transport.CircuitOpen, transport.CircuitData, transport.CircuitAck),
+    _Op.LOOK_UP: (members.NameRequest, members.NameReply),
     _Op.RUN_TASKS: (balancing.TasksMoved, balancing.TasksWanted, balancing.TasksDone, balancing.TasksDoneAck),
     _Op.SHARE_DATA: (functions.DataRequest, functions.DataPiece, functions.DataAsk, functions.DataHeld),
     _Op.READ_FILES: (FileRequest,),

@@ -38,6 +38,10 @@ class RevocationSet:
         """The highest number of a list; 0 if there is none."""
         return self._contents[self.lists[0]].number if self.lists else 0
 
+    def has_machine(self, curve: bytes, signing: bytes) -> bool:
+        """Return whether either key of a machine is revoked."""
+        return curve in self.curves or signing in self.signing_keys
+
     def find_latest(self) -> Revocation | None:
         """Return the list with the highest number; None unless there is exactly one."""
         latest = [content for content in self._contents.values() if content.number == self.number]

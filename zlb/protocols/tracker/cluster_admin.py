@@ -121,12 +121,23 @@ class ClusterAdmin(Core):
         voters = self.replica.configuration.voters
         if not voters:
             return f"{self.me} is not a member of the cluster yet"
-        reachable = [voter for voter in voters if voter == self.me or self.neighbours.is_linked(voter)]
-        missing = [voter for voter in voters if voter not in reachable]
-        reach = f"{self.me} reaches {len(reachable)} of {len(voters)} trackers"
-        if 2 * len(reachable) > len(voters):
-            return f"no leader yet: {reach}"
-        return f"no majority: {reach}, {', '.join(missing)} missing"
+        return self.explain_missing_majority() or f"no leader yet: {self._describe_reach()}"
+
+    def list_missing(self) -> list[NodeId]:
+        """Return the other voters with which we have no link."""
+        others = [voter for voter in self.replica.configuration.voters if voter != self.me]
+        return [voter for voter in others if not self.neighbours.is_linked(voter)]
+
+    def explain_missing_majority(self) -> str:
+        """Return which voters are missing; empty if the rest are a majority."""
+        missing = self.list_missing()
+        if 2 * len(missing) < len(self.replica.configuration.voters):
+            return ""
+        return f"no majority: {self._describe_reach()}, {', '.join(missing)} missing"
+
+    def _describe_reach(self) -> str:
+        voters = len(self.replica.configuration.voters)
+        return f"{self.me} reaches {voters - len(self.list_missing())} of {voters} trackers"
 
     def explain_empty_logs(self) -> str:
         """Return how to go on if voters with empty logs prevent an election; empty if they do not."""
@@ -135,7 +146,7 @@ class ClusterAdmin(Core):
         if self._founding.obstacle or self.me not in voters or replica.known_leader is not None:
             return ""
         others = [node for node in voters if node != self.me]
-        missing = ", ".join(node for node in others if not links.is_linked(node))
+        missing = ", ".join(self.list_missing())
         has_formed = self.registry.history or any(links.identity_of(node).history for node in others)
         if not has_formed:
             return self._explain_missing_founders(missing) if replica.abstains and missing else ""

@@ -1,0 +1,202 @@
+"""Members' names as addresses, with a pretended DNS and an owner's peer that answers without a network."""
+
+from contextlib import closing
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.sample_messages import SAMPLES
+from zlb.core.endpoints import with_key
+from zlb.core.errors import ZlbError
+from zlb.drivers import dns
+from zlb.drivers.curve import KEYED, PLAIN
+from zlb.files.connection import FileConnection, NoFileServer
+from zlb.membership import connections, member_names, named_endpoints
+from zlb.membership.addresses import store_address
+from zlb.membership.grid_membership import join_grid
+from zlb.membership.member_list import change_members
+from zlb.membership.named_endpoints import NamedEndpoints
+from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S
+from zlb.protocols.membership.permissions import GridRole, Operation
+from zlb.wire.capabilities import CURRENT, UNANNOUNCED
+from zlb.wire.file_messages import FileRequest
+from zlb.wire.membership_messages import NameReply
+from zlb.wire.messages import Welcome
+
+STORE = "tcp://store:7201"
+OPERATION = next(sample.operation for sample in SAMPLES if isinstance(sample, FileRequest))
+
+
+def run_at_once(target, args, **_):
+    return SimpleNamespace(start=lambda: target(*args))
+
+
+class Desk:
+    """A member that has only joined. Its lookups are repeated at each dial, and in the same thread."""
+
+    def __init__(self, offline, monkeypatch):
+        self.offline = offline
+        self.grid = offline.join("desk")
+        self.dns = {"store": ["192.0.2.7"]}
+        self.software = CURRENT
+        self.asked = []
+        self.problems = []
+        self.answer = lambda name: member_names.answer_name(offline.owner.state_dir, name)
+        monkeypatch.setattr(dns, "_look_up", lambda host: self.dns.get(host, []))
+        monkeypatch.setattr(member_names, "is_any_listening", lambda *_: offline.is_up)
+        monkeypatch.setattr(member_names, "link_briefly", self._greet)
+        monkeypatch.setattr(member_names, "call_peers", self._call)
+        monkeypatch.setattr(named_endpoints, "RETRY_S_MIN", 0)
+        for module in (named_endpoints, connections):
+            monkeypatch.setattr(module, "threading", SimpleNamespace(Thread=run_at_once))
+
+    def _greet(self, *_, **__):
+        return [Mock(Welcome, software=self.software)]
+
+    def _call(self, curve, peers, question, *_, **__):
+        self.asked.append(question[-1].name)
+        return {peers[0]: self.answer(question[-1].name)}
+
+    def start(self, endpoint=STORE, *more):
+        names = NamedEndpoints(self.grid.state_dir, self.problems.append)
+        names.add(endpoint, *more)
+        return names
+
+    def dial(self, endpoint=STORE):
+        return self.start(endpoint).complete(endpoint)
+
+
+@pytest.fixture
+def desk(offline, monkeypatch):
+    return Desk(offline, monkeypatch)
+
+
+def at(member, host="store"):
+    return with_key(f"tcp://{host}:7201", member.curve.public)
+
+
+def meet_peer(observer, member, host):
+    observer.change(lambda record: store_address(record, with_key(f"tcp://{host}:7401", member.curve.public)))
+
+
+def test_a_name_is_asked_once_and_works_while_the_owner_is_off(offline, desk):
+    store = offline.join("store")
+    desk.start()
+    desk.start()
+    assert desk.asked == ["store"]
+    offline.is_up = False
+    assert (desk.dial(), desk.problems) == (at(store), [])
+
+
+def test_a_known_key_at_the_address_from_dns_comes_first(offline, desk):
+    offline.join("store")
+    meet_peer(desk.grid, offline.join("nas"), "192.0.2.7")
+    assert (desk.dial(), desk.asked, desk.problems) == (STORE, [], [])
+
+
+def test_without_dns_the_address_is_that_of_the_peer_and_follows_it(offline, desk):
+    desk.dns.clear()
+    store = offline.join("store")
+    names = desk.start()
+    assert "the member store has no known address" in desk.problems[0]
+    for host in ("192.0.2.8", "192.0.2.9"):
+        meet_peer(offline.owner, store, host)
+        assert names.complete(STORE) == at(store, host)
+    assert desk.dial("tcp://owner:7201") == at(offline.owner, "10.0.0.1")
+    assert desk.dial("tcp://desk:7201") == at(desk.grid, "127.0.0.1")
+
+
+def test_a_volunteer_is_found_only_where_dns_says(offline, desk):
+    volunteer = offline.join("store", offline.invite(GridRole.WORKER))
+    meet_peer(offline.owner, volunteer, "192.0.2.66")
+    assert desk.dial() == at(volunteer)
+    desk.dns.clear()
+    assert desk.dial() == STORE
+    assert "is a volunteer" in desk.problems[0]
+
+
+def test_claimed_host_names_and_similar_names_do_not_count(offline, desk, monkeypatch):
+    desk.dns.clear()
+    monkeypatch.setattr("zlb.membership.grid_membership.read_host_name", lambda: "store")
+    meet_peer(desk.grid, offline.join("store-2"), "store")
+    assert desk.answer("store") == NameReply(None)
+    assert desk.dial() == STORE
+    (problem,) = desk.problems
+    assert problem.startswith("the name store is unknown to DNS, and the grid has no member called store")
+
+
+def test_a_certificate_with_another_name_or_a_wrong_signature_is_ignored(offline, desk):
+    unsigned = replace(offline.join("store").record.certificate, signature=bytes(64))
+    for certificate in (unsigned, offline.join("other").record.certificate):
+        desk.answer = Mock(return_value=NameReply(certificate))
+        assert desk.dial() == STORE
+
+
+def test_a_revoked_key_is_dropped_and_its_successor_is_found(offline, desk):
+    offline.join("store")
+    names = desk.start()
+    desk.grid.save_revocation(offline.revoke("store"))
+    assert desk.answer("store") == NameReply(None)
+    assert names.complete(STORE) == STORE
+    change_members(offline.owner.state_dir, lambda owner: owner.release_name("store", owner.members[-1].host))
+    successor = join_grid(offline.invite(), offline.folder / "reinstalled", "store")
+    assert names.complete(STORE) == at(successor)
+
+
+def test_an_expired_certificate_is_neither_sent_nor_used(offline, desk):
+    offline.join("store")
+    desk.start()
+    offline.now_s += MEMBERSHIP_S
+    assert desk.answer("store") == NameReply(None)
+    assert desk.dial() == STORE
+
+
+def test_a_founder_is_awaited_until_it_has_joined_with_the_right_role(offline, desk):
+    listed = "tcp://192.0.2.7:7201"
+    names = desk.start(listed, "lab2", Operation.REPLICATE)
+    offline.join("lab2")
+    assert names.complete(listed) == names.complete(listed) == listed
+    lab2 = offline.join("lab2", offline.invite(GridRole.TRACKER))
+    assert names.complete(listed) == at(lab2, "192.0.2.7")
+    absent, unfit = desk.problems
+    assert "no member called lab2" in absent and "lab2 has the wrong role" in unfit
+
+
+def test_an_old_or_absent_owner_is_named_as_the_reason(offline, desk):
+    desk.software = UNANNOUNCED
+    with pytest.raises(ZlbError, match=r"key of store is unknown: the owner's peer needs zlb 0\.9"):
+        connections.open_bus("u", desk.grid.state_dir, [STORE])
+    offline.is_up = False
+    with pytest.raises(ZlbError, match=r"the owner's peer.* does not answer"):
+        connections.open_bus("u", desk.grid.state_dir, [STORE])
+    assert not desk.asked
+
+
+def test_a_member_with_two_addresses_stays_one_tracker(offline, desk):
+    offline.join("store")
+    desk.dns["store"] = desk.dns["all"] = ["192.0.2.7", "192.0.2.8"]
+    with closing(connections.open_bus("u", desk.grid.state_dir, [STORE])) as bus:
+        expanded = connections.expand_trackers(bus, [STORE, "tcp://all:1"])
+    assert expanded == (STORE, "tcp://192.0.2.7:1", "tcp://192.0.2.8:1")
+
+
+def test_a_file_client_says_that_the_name_is_unknown(desk, tmp_path):
+    desk.dns.clear()
+    for state_dir, why in (
+        (desk.grid.state_dir, "no member called"),
+        (tmp_path / "outsider", "not in a grid"),
+    ):
+        connection = FileConnection(STORE, state_dir, patience_ns=0)
+        with closing(connection), pytest.raises(NoFileServer, match=f"store is unknown to DNS.*{why}"):
+            connection.ask(OPERATION)
+
+
+@pytest.mark.parametrize(("listener", "is_told"), [(KEYED, True), (PLAIN, False), (ValueError(), False)])
+def test_a_non_member_hears_of_invitations_if_a_grid_listens(desk, tmp_path, monkeypatch, listener, is_told):
+    monkeypatch.setattr(connections, "find_mechanism", Mock(side_effect=[listener]))
+    connections.open_bus(
+        "u", tmp_path / "outsider", [STORE], insecure=True, on_problem=desk.problems.append
+    ).close()
+    assert ["invitation" in problem for problem in desk.problems] == [True] * is_told
