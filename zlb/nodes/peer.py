@@ -195,7 +195,8 @@ class Peer(MonitoredNode):
     def _configure_searches(self, rates: dict[str, float]) -> None:
         kernel = self.config.measure_kernel
         self.worker.rates.update(rates)
-        self.worker.ready = kernel in rates or not kernel
+        if kernel and kernel not in rates:
+            self.worker.await_rate()
         self.worker.knows_kernel = self._setup.knows_kernel
         self.worker.review_mining = self._setup.review_mining
         self.worker.subleasing.is_permitted = self._may_sublease
