@@ -23,7 +23,6 @@ from zlb.core.labels import list_name_labels, read_labels
 from zlb.core.limits import DEVICES_MAX
 from zlb.core.work import TASK_FAMILY
 from zlb.drivers.bus import Bus
-from zlb.drivers.dns import resolve_all
 from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.reactor import Reactor
@@ -35,10 +34,11 @@ from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.gpus import NO_GPUS, Gpus, find_gpus
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.memory import memory_here
-from zlb.membership.connections import open_bus
+from zlb.membership.connections import expand_trackers, open_bus
 from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
+from zlb.nodes.peer_parts.setup import PLAIN_SETUP, PeerSetup
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
 from zlb.peer.local_nodes import NodeWatch
 from zlb.peer.member_peer import apply_settings, mention_known_peers
@@ -111,6 +111,7 @@ def make_peer_reactor(
     owners: FunctionOwners | None = None,
     gpus: Gpus = NO_GPUS,
     devices: Sequence[DeviceInfo] = (),
+    setup: PeerSetup = PLAIN_SETUP,
 ) -> Reactor:
     """Return a reactor that drives a peer with kernel threads. Its bus listens.
 
@@ -127,6 +128,7 @@ def make_peer_reactor(
     assert bus.listen is not None
     owners = owners or FunctionOwners(refusal="it runs no functions of others")
     resources = HostResources(owners)
+    knows_kernel = partial(_knows_kernel, not config.searches_only)
     node = Peer(
         bus.me,
         incarnation,
@@ -140,6 +142,7 @@ def make_peer_reactor(
         {standing.node: read_standing(standing) for standing in state.standings()},
         hints,
         resources,
+        setup._replace(knows_kernel=knows_kernel, read_usage=UsageMeter().read),
     )
     slots = config.worker.slots
     workers = FunctionRuns(
@@ -149,9 +152,7 @@ def make_peer_reactor(
         lending,
         node.capacity,
     )
-    node.worker.knows_kernel = partial(_knows_kernel, not config.searches_only)
     connect_devices(node.worker)
-    node.read_usage = UsageMeter().read
     reactor = Reactor(node, bus, on_event, workers, state.save)
     calls = HostedSessions(node, workers.get_pool, reactor, resources, gpus)
     calls.on_space = cache(partial(note_space, state.path))
@@ -178,8 +179,7 @@ def publish_beside(listen: Endpoint) -> Endpoint | None:
         raise ZlbError(str(error), ExitCode.USAGE) from None
 
 
-def _list_dialled(options: PeerOptions) -> tuple[Endpoint, ...]:
-    trackers = resolve_all(options.trackers) if options.trackers else ()
+def _list_dialled(options: PeerOptions, trackers: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
     remembered = options.grid.record.peers if options.grid else ()
     return *options.peers, *trackers, *map(Endpoint, remembered)
 
@@ -209,13 +209,14 @@ def _run_as(
     sandbox = open_sandbox(options, state.path)
     gpus = _choose_gpus(options, on_event)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-    dialled = _list_dialled(options)
+    named = _list_dialled(options, options.trackers)
     # An insecure peer publishes over its links, which reach other machines.
     publish = None if options.insecure else options.publish or publish_beside(options.listen)
     bus = open_bus(
-        me.node, state.path, dialled, options.listen, publish, context=context, insecure=options.insecure
+        me.node, state.path, named, options.listen, publish, context=context, insecure=options.insecure
     )
     assert bus.listen is not None
+    dialled = _list_dialled(options, expand_trackers(bus, options.trackers))
     slots = options.slots or count_cores()
     hints = _list_hints(options, state)  # before this peer becomes the latest one
     own = _note_peer(options, bus.listen)
@@ -229,10 +230,12 @@ def _run_as(
         on_event(event)
 
     owners = _name_owners(options, state, sandbox, bus)
+    config = _configure(options, slots, gpus)
+    setup = _make_setup(options, state, bus.me)
     reactor = make_peer_reactor(
         me.incarnation,
         bus,
-        _configure(options, slots, gpus),
+        config,
         state,
         watch,
         endpoints=tuple(dict.fromkeys(one for one in dialled if one not in (bus.listen, own))),
@@ -242,13 +245,11 @@ def _run_as(
         owners=owners,
         gpus=gpus,
         devices=options.hash_on.devices if options.hash_on else (),
+        setup=setup,
     )
-    assert isinstance(reactor.node, Peer)
-    reactor.node.tasks.policy = options.policy or reactor.node.tasks.policy
-    reactor.node.worker.review_mining = PayoutAuditor(bus.me, _make_payee(options, state)).review
     _record_trackers(reactor, options)
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))
-    _announce_functions(reactor.node, options, sandbox, on_event)
+    _announce_functions(config, setup, options, sandbox, on_event)
     with _keep_jobs(reactor, options, state, owners), _link_local_nodes(reactor, options, state):
         _serve(reactor, bus, options, on_event, stop, drain)
     context.term()  # its ports are free then
@@ -310,19 +311,21 @@ def _keep_jobs(
 
 
 def _announce_functions(
-    peer: Peer, options: PeerOptions, sandbox: Sandbox | None, on_event: Callable[[PeerEvent], None]
+    config: PeerConfig,
+    setup: PeerSetup,
+    options: PeerOptions,
+    sandbox: Sandbox | None,
+    on_event: Callable[[PeerEvent], None],
 ) -> None:
-    """Tell the user and dashboards whose code runs here, unless there can be nobody but our own account."""
+    """Tell the user what this peer lends, and whose code runs here."""
     if options.hash_on:
         on_event(Notice(f"this peer hashes on {options.hash_on.describe()}"))
-    if peer.config.gpus:
-        on_event(Notice(f"this peer lends the GPUs {', '.join(peer.config.gpus)}"))
+    if config.gpus:
+        on_event(Notice(f"this peer lends the GPUs {', '.join(config.gpus)}"))
     if sandbox is not None:
         on_event(Notice(f"the sandbox is on: {sandbox.describe()}"))
-    if options.grid or options.functions_from or options.sandbox:
-        peer.host = read_host_name()
-        peer.functions = describe_functions(options.settings)
-        on_event(Notice(f"this peer runs {peer.functions}"))
+    if setup.functions:
+        on_event(Notice(f"this peer runs {setup.functions}"))
 
 
 def _serve(
@@ -375,6 +378,14 @@ def _configure(options: PeerOptions, slots: int, gpus: Gpus) -> PeerConfig:
         spelled_labels=options.labels,
         names=names,
     )
+
+
+def _make_setup(options: PeerOptions, state: State, me: NodeId) -> PeerSetup:
+    auditor = PayoutAuditor(me, _make_payee(options, state))
+    setup = PeerSetup(keeps_jobs=True, policy=options.policy, review_mining=auditor.review)
+    if options.grid or options.functions_from or options.sandbox:  # else only our own account can use it
+        return setup._replace(host=read_host_name(), functions=describe_functions(options.settings))
+    return setup
 
 
 def _make_payee(options: PeerOptions, state: State) -> Payee | None:
@@ -474,8 +485,8 @@ def _rest_when_due(
 
     def rest(why: str) -> None:
         def step(now: int) -> list[Effect]:
-            if peer.rest_reason:  # then the node has nothing to say, but the reason is another one
-                peer.rest_reason = why
+            if peer.life.rest_reason:  # then the node has nothing to say, but the reason is another one
+                peer.life.rest_reason = why
                 return [Emit(Notice(f"still resting: {why}"))]
             return peer.on_rest(now, why)
 
