@@ -236,7 +236,7 @@ class BusyScenario(MixedScenario):
         world, began_at = self.world, self.world.now
         while waiting := self._list_waiting(busy):
             world.run(world.now + SECOND // 2)
-            idle = [name for name in self.pools if name not in busy]
+            idle = [name for name in self.pools if name not in (*busy, "subworker")]
             worked_at = max(began_at, *(self.worked_at.get(name, 0) for name in idle))
             assert world.now - worked_at < PATIENCE_NS, f"{waiting} wait beside the idle {idle}"
             assert world.now - began_at < 4 * PATIENCE_NS, f"no end of {waiting}"

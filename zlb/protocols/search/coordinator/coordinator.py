@@ -53,6 +53,7 @@ from zlb.core.timers import NEVER
 from zlb.core.work import TASK_FAMILY, Hit, Oracle, SearchJob, StopRule
 from zlb.protocols.search.coordinator.checkpoints import CheckpointBuffer, ReportId, ResumedState
 from zlb.protocols.search.coordinator.ledger import Lease
+from zlb.protocols.search.coordinator.stalls import PROBE_NS
 from zlb.protocols.search.coordinator.voting_ledger import new_ledger
 from zlb.protocols.search.coordinator.worker_supervisor import AcceptedReport, WorkerSupervisor
 from zlb.protocols.search.verification.trust import Trust
@@ -76,8 +77,6 @@ CROWD_ADVERT_PERIODS = 3
 SWEEPS = 8
 """How often silent leases are looked for within `silence_ns`: an expiry is noticed at most an eighth late, and a step
 costs O(1)."""
-PROBE_NS = 3 * SECOND
-"""After this long without progress, a job finds out whether its workers are busy or slow."""
 SPOT_NS = 10 * SECOND
 """How long a finished job waits for its last spot checks."""
 BANNED_NS = 3 * SECOND

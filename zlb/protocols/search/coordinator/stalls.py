@@ -29,8 +29,10 @@ STALL_NS = 1500 * MS
 """A worker is stalled from its second periodic report without a result."""
 TURN_NS = SECOND
 """The time for recalled integers to return and be advertised, and also the pause between two rounds."""
-WAITING_NS = 2 * SECOND
-"""A worker without leases counts as waiting for this long after a request. Adverts make it ask more often."""
+WAITING_NS = 4 * SECOND
+"""A worker without leases counts as waiting for this long after a request. That lasts until the next round."""
+PROBE_NS = 3 * SECOND
+"""By then, an heir would have asked. A job without any result for so long needs to know the reason."""
 BUSY_HEIR_NS = 10 * SECOND
 """The pause between rounds for heirs that have other work. In each, the recalled workers may miss a free slot."""
 
@@ -117,7 +119,7 @@ class StalledLeases(Subcore):
     def probe(self, now: int) -> None:
         """Recall once without an heir, to learn which stalled workers are blocked."""
         for record in self._stalled.values():
-            if not record.recalled_at:
+            if not record.recalled_at and now - record.advanced_at >= PROBE_NS:
                 self._recall(now, record)
 
     def recall_all(self, now: int) -> None:

@@ -127,11 +127,6 @@ class Worker(Core):
         self.review_mining: Callable[[NodeId, JobId, JobSpec], tuple[bool, list[Effect]]] | None = None
         """Decides whether a mining job is hashed; see `PayoutAuditor.review`."""
 
-    def _set_ready(self, is_ready: bool) -> None:
-        self._advance("measured" if is_ready else "measure")
-
-    ready = property(fset=_set_ready)
-
     # -- views
 
     @property
