@@ -41,7 +41,7 @@ SLOW_MACHINE = (
     r"r-\w+ waits: ",
     "data is still being transferred$",
     "its slots are busy with other programs$",
-    "^waiting for results: the peers have started",
+    "^waiting for results: the peers have their parts",
 )
 """True statements that only depend on the load."""
 USERS_WORDS = re.compile(r"STAGE|model\.bin|\bsorted\b|all\.log|helper|report|\b[a-e]\.txt|\bref\b|\blast\b")

@@ -72,7 +72,7 @@ class SearchRequest(NamedTuple):
         request = cls(target, job, kernel, dict(params), spans)
         if hint := describe_foreign_syntax(request.encoding or ""):
             logging.getLogger(__name__).warning(
-                "each character of %s is searched as it is; %s", request.encoding, hint
+                "warning: each character of %s is searched as it is; %s", request.encoding, hint
             )
         return request if request.can_verify(Method.SHARES) else request.with_options(verify=Method.NONE)
 

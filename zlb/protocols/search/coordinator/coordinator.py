@@ -87,7 +87,7 @@ BANNED_NAMED_MAX = 4
 """Peers with a failed check in an earlier job that a message names."""
 REMEDY = "Start another peer, or search with --local"
 BUSY = f"the peers are busy with other work (see zlb jobs): waiting for a free slot. {REMEDY}"
-SLOW = f"waiting for results: the peers have started, but are compiling, throttled or slow (see zlb top). {REMEDY}"
+SLOW = f"waiting for results: the peers have their parts, but may be compiling, throttled or slow. {REMEDY}"
 
 
 class Coordinator(Core):
@@ -562,8 +562,9 @@ class Coordinator(Core):
         family, _, task = self.job.kernel.partition(":")
         holders = [record for record in self.supervisor.workers if record.leases]
         if unblocked := [record for record in holders if not record.is_blocked]:
-            if any(now - record.advanced_at < NO_PROGRESS_NS for record in unblocked):
-                return self._waits or self._explain_busy(eligible)  # it is too early to tell
+            is_unproven = any(now - record.advanced_at < NO_PROGRESS_NS for record in unblocked)
+            if is_unproven and (why := self._waits or self._explain_busy(eligible)):
+                return why  # a worker that has just got its leases may turn out to be busy too
             return "" if family == TASK_FAMILY else SLOW  # a task may take any time
         if why := self._explain_busy(eligible):
             return why

@@ -278,6 +278,7 @@ class SubleaseServer(LeaseServer):
         """Have subworkers give back what they have not begun of this lease. With `halt` they stop their runs too."""
         for sublease in self._subleases.values():
             if sublease.lease is lease:
+                lease.halted = True
                 self._send(sublease.worker, TaskShrink(self.job_id, sublease.id, 0, halt))
 
     def take_back(self) -> None:

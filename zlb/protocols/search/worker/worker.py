@@ -396,10 +396,10 @@ class Worker(Core):
             if not lease.todo:
                 self._queue.remove(lease)
             if message.halt:
+                lease.halted = True
                 job.unleased = False
                 self._queue.cancel(lease)
             if message.halt or message.stop == 0:  # all of it is wanted back, also what waits at subworkers
-                lease.halted = True
                 self.subleasing.shrink(job, lease, message.halt)
                 self._collect_effects()
             job.beat_at = now  # an answer is due, even if nothing is given back
