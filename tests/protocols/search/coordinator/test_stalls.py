@@ -114,3 +114,15 @@ def test_a_local_search_waits_for_nobody():
     bench.lease(A)
     hold(bench, A, 9)
     assert not list_reasons(bench) and not list_sent(bench.effects, TaskShrink)
+
+
+def test_two_busy_peers_do_not_keep_a_lease_from_a_third():
+    bench = Bench(Method.QUORUM, size=100, copies=2)
+    holders = []
+    for _ in range(6):
+        (lease,) = [lease for node in (A, B, C) for lease in bench.lease(node)]
+        holders.append(lease.worker)
+        hold(bench, lease.worker, 2)
+        bench.pass_time(1)
+        give_back(bench, lease)
+    assert holders == [A, B, C, A, B, C]
