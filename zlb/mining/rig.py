@@ -43,6 +43,7 @@ from zlb.mining.store import MiningStore
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.addresses import POOL, parse_address
 from zlb.protocols.mining.headers import Solution, difficulty_of, expected_hashes
+from zlb.protocols.search.coordinator.coordinator import REMEDY
 
 CONNECT_S = 5.0
 STATUS_S = 1.0
@@ -226,7 +227,8 @@ class Rig:
             case Notice(text):
                 self.report.warn_sparingly(text)
             case JobWaits(why=text) if text:
-                self.report.warn_sparingly(f"{text} (a peer that refuses to mine logs its reason)")
+                why = text.removesuffix(f". {REMEDY}")  # that advice is for searches
+                self.report.warn_sparingly(f"{why} (a peer that refuses to mine logs its reason)")
 
     def _admit(self, worker: str, claimed: str) -> str:
         try:
