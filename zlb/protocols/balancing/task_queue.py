@@ -339,6 +339,8 @@ class TaskQueue(Core):
         if self._rests or self.slots == 0 or not self._tasks.has_room(sent):
             return False
         if sent.offer:
+            if sent.hops > 1 and self._runs.is_locked_out:
+                return False  # busy peers would use up its moves, and no idle one could take it afterwards
             if sent.offer != self._offer or self._answered_by not in (None, src):
                 return False
             self._answered_by = src
@@ -440,6 +442,8 @@ class TaskQueue(Core):
         if not self._may_give(to):
             return
         theirs_ns = self._view.see(now, to).wait_ns
+        if self._runs.is_locked_out:  # our own estimate may be hours too low
+            theirs_ns = 0
         waiting = [
             held
             for held in self._tasks.waiting.values()

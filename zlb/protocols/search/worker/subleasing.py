@@ -223,9 +223,9 @@ class Subleasing(Core):
             server.on_kept([piece.receipt for piece in lease.pieces if piece.receipt is not None])
             server.cancel(lease)
 
-    def halt(self, job: HeldJob, lease: HeldLease) -> None:
+    def shrink(self, job: HeldJob, lease: HeldLease, halt: bool) -> None:
         if job.id in self._servers:
-            self._servers[job.id].halt(lease)
+            self._servers[job.id].shrink(lease, halt)
 
     def drop(self, job: HeldJob, over: bool) -> None:
         """Forget a job: it is `over`, also for all below us, or we only leave it."""
@@ -280,7 +280,8 @@ class Subleasing(Core):
     def _advert(self, job: HeldJob) -> JobAdvert:
         # A quorum may be waiting for a peer that is not in our team yet, and that joins it by asking.
         may_await_quorum = job.is_open_above and not job.leases
-        may_get_more = job.unleased or may_await_quorum
+        may_recall = job.id in self._servers and self._servers[job.id].stalls.has_any
+        may_get_more = job.unleased or may_await_quorum or may_recall
         unleased = min(job.left, COUNT_MAX)
         if may_get_more:
             unleased = max(unleased, 1)  # subworkers ask only if it is positive
