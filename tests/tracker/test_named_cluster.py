@@ -42,7 +42,7 @@ def machines(tmp_path, spawn):
 
 
 def create_grid(laptop, role):
-    peer = laptop.start("grid", "create", "--slots", "1", "--nice", "0", "--simd", "hashlib")
+    peer = laptop.start("grid", "create", "--slots", "1", "--nice", "0")
     peer.wait_for("listening")
     invited = laptop.zlb("grid", "invite", "--own", "--role", role, "--uses", "3")
     return peer, re.search(r"zlb1:[\w=-]+", invited.out)[0]
@@ -79,13 +79,15 @@ def test_files_and_gateways_are_reached_by_name_even_after_the_owner_has_left(ma
         assert machine.zlb("grid", "join", invitation).code == 0
     (server.home / "data").mkdir()
     (server.home / "data" / "a.csv").touch()
-    server.start("files", "serve", str(server.home / "data"), "--listen", "tcp://*:7201").wait_for("zlb://")
+    server.start("files", "serve", str(server.home / "data"), "--listen", "tcp://*:7201").wait_for(
+        "zlb://lab1/"
+    )
     listed = client.zlb("files", "ls", "zlb://lab1/")
     assert (listed.out, listed.err) == ("a.csv\n", "")
 
     peer.end(signal.SIGTERM)
     gateway = "gateway", "--backend", "127.0.0.1:8000", "--slots", "4"
-    server.start(*gateway, "--gossip", "tcp://*:7501")
+    server.start(*gateway, "--gossip", "tcp://*:7501").wait_for("--peer lab1:7501")
     client.start(*gateway, "--peer", "lab1:7501").wait_for("lab1.* shares these servers")
     outsider.start("submit", "--range", ":10", "--difficulty", "1", "--peer", "lab1:7501").wait_for(
         "invitation"
@@ -186,6 +188,7 @@ def test_a_tracker_says_that_it_waits_to_be_added_or_for_a_majority():
     assert list_notices(room, "a") == ["no majority: a reaches 1 of 3 trackers, b, c missing"]
 
 
+@pytest.mark.slow
 def test_trackers_meet_by_their_list_after_all_addresses_have_changed():
     room = Room()
     for name in "abc":

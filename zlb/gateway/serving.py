@@ -38,6 +38,7 @@ from zlb.gateway.port_sharing import join_port
 from zlb.gateway.proxy.client_connection import ClientConnection
 from zlb.gateway.proxy.server import Proxy
 from zlb.gateway.status import describe_gateway, show_status
+from zlb.membership.grid_membership import name_own_address
 from zlb.protocols.gateway.policies import POLICIES
 from zlb.protocols.gateway.router import PERIOD_NS, Router
 
@@ -151,6 +152,8 @@ class Gateway:
         if options.status is not None:
             await self._serve_status(*options.status)
         self._say(f"other gateways join with --peer {with_own_address(self._link.endpoint)}")
+        if named := name_own_address(options.state_dir, self._link.endpoint):
+            self._say(f"or by this machine's name in the grid: --peer {named}")
         gc.freeze()  # or each full collection would stall all requests while it visits the imported modules
         await self._stopped.wait()
 

@@ -209,6 +209,14 @@ def require_grid(state_dir: Path) -> GridMembership:
     return grid
 
 
+def name_own_address(state_dir: Path, listen: Endpoint) -> str:
+    """Return NAME:PORT, by which other members reach a service of this machine; empty if they cannot."""
+    grid = None if endpoints.is_local(listen) else find_grid(state_dir)
+    if grid is None:
+        return ""
+    return f"{grid.record.name}:{endpoints.parse(listen).port}"
+
+
 def join_grid(
     text: str, state_dir: Path, name: str | None = None, check_demotion: Callable[[], None] = lambda: None
 ) -> GridMembership:

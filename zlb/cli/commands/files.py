@@ -286,12 +286,15 @@ def _show_serving(
     from zlb.drivers.process_setup import prepare_process
     from zlb.files.address import show_address
     from zlb.files.serving import SharingStarted
+    from zlb.membership.grid_membership import name_own_address
 
     refused: list[str] = []
 
     def on_event(event: Event | SharingStarted) -> None:
         if isinstance(event, SharingStarted) and not quiet:
             click.echo(started.format(show_address(show_own(event.endpoint))))
+            if named := name_own_address(shared.chosen_state_dir(), event.endpoint):
+                click.echo(f"members of the grid reach it by name as {show_address(named)}", err=True)
         elif isinstance(event, NeighbourRefused):
             refused.append(f"{show_address(event.where)} {event.detail}")
         elif isinstance(event, EndpointSilent):
