@@ -37,7 +37,8 @@ Examples:
   zlb tracker status --tracker tcp://127.0.0.1:7101
   zlb tracker add d=tcp://127.0.0.1:7104 --tracker tcp://127.0.0.1:7101
 
-A new cluster forms once all trackers in --cluster run.
+A new cluster forms once all trackers in --cluster run, with the same list.
+Names alone imply --id, --data and --listen 'tcp://*:7101'.
 Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same directory.
 """
 
@@ -60,8 +61,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
     "--cluster",
     heading=CLUSTER,
     type=ClusterType(),
-    help="All founding members, identical on each of them. When joining later: the current members. "
-    "The names of a grid's machines alone imply --id, --data and --listen 'tcp://*:7101'.",
+    help="All founders, or when joining the current members: names in the grid, or ID=ENDPOINT.",
 )
 @option("--bootstrap", is_flag=True, help="Start a single-member cluster; members can be added later.")
 @option(

@@ -10,7 +10,7 @@ from zlb.core.ids import Endpoint, NodeId
 class ClusterType(TextType[dict[NodeId, Endpoint] | list[NodeId]]):
     """`lab1,lab2,lab3`, or what `MembersType` reads."""
 
-    name = "name,…|id=endpoint,…"
+    name = "member,…"
 
     def parse(self, text: str) -> dict[NodeId, Endpoint] | list[NodeId]:
         pieces = endpoints.split(text)
