@@ -26,7 +26,9 @@ from zlb.wire.membership_messages import NameReply
 from zlb.wire.messages import Welcome
 
 STORE = "tcp://store:7201"
-OPERATION = next(sample.operation for sample in SAMPLES if isinstance(sample, FileRequest))
+OPERATIONS = [sample.operation for sample in SAMPLES if isinstance(sample, FileRequest)]
+OPERATION = next(operation for operation in OPERATIONS if hasattr(operation, "offset"))
+"""It names a file by its handle."""
 
 
 def run_at_once(target, args, **_):
@@ -41,6 +43,7 @@ class Desk:
         self.grid = offline.join("desk")
         self.dns = {"store": ["192.0.2.7"]}
         self.software = CURRENT
+        self.greetings = 0
         self.asked = []
         self.problems = []
         self.answer = lambda name: member_names.answer_name(offline.owner.state_dir, name)
@@ -53,6 +56,7 @@ class Desk:
             monkeypatch.setattr(module, "threading", SimpleNamespace(Thread=run_at_once))
 
     def _greet(self, *_, **__):
+        self.greetings += 1
         return [Mock(Welcome, software=self.software)]
 
     def _call(self, curve, peers, question, *_, **__):
@@ -104,7 +108,7 @@ def test_without_dns_the_address_is_that_of_the_peer_and_follows_it(offline, des
     for host in ("192.0.2.8", "192.0.2.9"):
         meet_peer(offline.owner, store, host)
         assert names.complete(STORE) == at(store, host)
-    assert desk.dial("tcp://owner:7201") == at(offline.owner, "10.0.0.1")
+    assert desk.dial("tcp://Owner:7201") == at(offline.owner, "10.0.0.1")
     assert desk.dial("tcp://desk:7201") == at(desk.grid, "127.0.0.1")
 
 
@@ -160,6 +164,7 @@ def test_a_founder_is_awaited_until_it_has_joined_with_the_right_role(offline, d
     assert names.complete(listed) == names.complete(listed) == listed
     lab2 = offline.join("lab2", offline.invite(GridRole.TRACKER))
     assert names.complete(listed) == at(lab2, "192.0.2.7")
+    assert desk.greetings == 1
     absent, unfit = desk.problems
     assert "no member called lab2" in absent and "lab2 has the wrong role" in unfit
 
@@ -190,6 +195,14 @@ def test_a_file_client_says_that_the_name_is_unknown(desk, tmp_path):
     ):
         connection = FileConnection(STORE, state_dir, patience_ns=0)
         with closing(connection), pytest.raises(NoFileServer, match=f"store is unknown to DNS.*{why}"):
+            connection.ask(OPERATION)
+
+
+def test_a_file_server_that_a_directory_server_names_is_looked_up(desk):
+    desk.dns.clear()
+    with closing(FileConnection("tcp://names:7201", desk.grid.state_dir, patience_ns=0)) as connection:
+        connection._servers[OPERATION.handle.server] = STORE  # as after a referral
+        with pytest.raises(NoFileServer, match="no member called store"):
             connection.ask(OPERATION)
 
 

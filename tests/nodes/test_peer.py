@@ -284,3 +284,9 @@ def test_tasks_leave_a_neighbour_as_soon_as_it_reports_that_it_rests() -> None:
     node.on_message(0, other, LoadUpdate("t", 1, 1, 0, 0.0, 0, 1))
     effects = node.on_message(0, S, LoadUpdate("s", 1, 2, 0, 0.0, 0, 0))
     assert [effect.to for effect in effects if isinstance(effect, Send)] == [other]
+
+
+def test_a_late_request_to_drain_does_not_stop_a_peer_twice() -> None:
+    node = peer()
+    effects = node.on_start(0) + node.on_stop(0) + node.on_drain(1) + node.on_tick(2 * SECOND)
+    assert sum(isinstance(effect, Emit) and isinstance(effect.event, Stopped) for effect in effects) == 1

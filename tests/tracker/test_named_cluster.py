@@ -157,6 +157,16 @@ def test_the_log_of_a_lone_tracker_is_refused_and_kept(lab1, node, monkeypatch):
     assert (lab1 / "tracker" / "log.sqlite3").read_bytes() == log
 
 
+def test_a_founder_with_an_address_is_looked_up_by_its_id(offline, tmp_path, monkeypatch):
+    offline.join("lab2")
+    monkeypatch.setattr("zlb.nodes.tracker.Tracker", Mock())
+    monkeypatch.setattr("zlb.tracker.run_tracker.Reactor", lambda node, bus, *_, **__: bus)
+    monkeypatch.setattr("zlb.tracker.run_tracker.run_reactor", lambda bus, stop: bus.close())
+    words = "--data", str(tmp_path / "log"), "--id", "owner", "--listen", "127.0.0.1:*"
+    result = start(offline.owner.state_dir, *words, "--cluster", "owner=192.0.2.1:7101,lab2=192.0.2.2:7101")
+    assert "lab2 has the wrong role" in result.stdout
+
+
 def test_a_list_can_be_corrected_until_the_cluster_forms_and_then_outlives_its_changes(tmp_path):
     def save(names, history=""):
         return Saved(
