@@ -95,7 +95,9 @@ class Tracker(LinkedNode):
         sessions = Sessions(self.registry)
         self.replica = Replica(me, saved, Configuration(()), sessions, config, rng, must_abstain(saved))
         self._listed = endpoints
+        """Where the members listen according to --cluster."""
         self._endpoints = {**endpoints, **read_endpoints(saved.entries)}
+        """The same, corrected by the log."""
         identity = ClusterIdentity(cluster, self.registry.history)
         self.neighbours = Links(
             me, incarnation, listen, "", (), NeighboursConfig(), rng, cluster=identity, has_quota=True
