@@ -355,9 +355,7 @@ def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
             start = suggest("tracker")
             state_dir = ctx.meta.get(STATE_DIR)
             if state_dir and os.path.exists(state_dir / GRID_FILE):  # the grid may have trackers elsewhere
-                return (
-                    f". Name your grid's tracker with --tracker KEY@HOST:7101; only if it has none: {start}"
-                )
+                return f". Name your grid's tracker with --tracker NAME:7101; only if it has none: {start}"
             return f". Searches are kept by trackers; to start one here: {start}"
         case NobodyAnswers(role="peer", endpoints=(types.DEFAULT_PEER,)):
             if _is_usual_port_open():
