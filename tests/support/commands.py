@@ -6,7 +6,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,6 +14,7 @@ from typing import Any, NamedTuple
 
 from click.testing import CliRunner
 
+from tests.support.reused_rates import RUN_MODULE
 from tests.support.skips import require_command
 from zlb.cli.commands.run import run
 from zlb.cli.options.command import log_lines
@@ -73,7 +73,7 @@ def start_machine(
     prefix = "unshare", "-mu", "sh", "-ec", f'hostname "{home.name}"; {hide}; exec "$@"', "sh"
     options = "--slots", "1", "--nice", "0", "--listen", "tcp://127.0.0.1:*"
     own = {"HOME": str(home), "TMPDIR": str(home), "ZLB_STATE_DIR": state_dir, "XDG_STATE_HOME": ""}
-    command = [*prefix, sys.executable, "-m", "zlb", "peer", *options]
+    command = [*prefix, *RUN_MODULE, "zlb", "peer", *options]
     environment = os.environ | own | variables
     with subprocess.Popen(command, cwd=home, env=environment, stdout=subprocess.PIPE, text=True) as peer:
         try:

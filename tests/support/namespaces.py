@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.processes import ENOUGH_S, Answer, Peer
 
-ZLB = "import sys; from zlb.cli.main import main; main()"
+ZLB = "from zlb.cli.start import main; main()"
 NETWORKS = itertools.cycle("abcdefgh")
 """What is taken down takes its time to go, and its name with it."""
 

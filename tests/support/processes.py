@@ -8,7 +8,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -25,6 +24,7 @@ import pytest
 
 from tests.support.module_process import ModuleProcess
 from tests.support.ports import free_ports
+from tests.support.reused_rates import RUN_MODULE
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.directories import default_state_dir
 from zlb.files.serving import SharingStarted, serve_directory
@@ -174,7 +174,7 @@ def spawning(environment: dict[str, str]) -> Iterator[Callable[..., Process]]:
         popen: subprocess.Popen[str] | ModuleProcess
         if prefix:
             popen = subprocess.Popen(
-                [*prefix, sys.executable, "-P", "-m", module, *arguments],
+                [*prefix, *RUN_MODULE, module, *arguments],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=errors,

@@ -1,15 +1,19 @@
-"""Lets the forked peers of a test run share their measured rate. A measurement costs more CPU time than most tests.
+"""Lets the peers of a test run share their measured rate. A measurement costs more CPU time than most tests.
 
-Peers that `subprocess` starts, as in the guides and the comparison of modes, each measure their own.
+As a script, this stands for `python -m`. The peers of the guides and of the comparison of modes each measure their own.
 """
 
 import hashlib
 import os
+import runpy
+import sys
 from pathlib import Path
 
 from zlb.core.work import Measured
 from zlb.drivers import kernel_threads
 from zlb.drivers.benchmark import RateMeasurement
+
+RUN_MODULE = sys.executable, "-P", __file__
 
 
 class FinishedMeasurement:
@@ -44,5 +48,10 @@ def measure_once(work, on_done, nice):
 
 def install():
     """Call this in the peer's process."""
-    if "ZLB_KERNEL_DIR" in os.environ:
+    if os.access(os.environ.get("ZLB_KERNEL_DIR", ""), os.W_OK):  # not under another account
         kernel_threads.RateMeasurement = measure_once
+
+
+if __name__ == "__main__":
+    install()
+    runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)

@@ -3,13 +3,13 @@
 import os
 import re
 import subprocess
-import sys
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
+from tests.support.reused_rates import RUN_MODULE
 from tests.support.skips import require_command
 
 UNSHARE = ["unshare", "--map-root-user", "--mount", "--uts"]
@@ -36,19 +36,9 @@ def start_separate_peers(root, count):
         name: value for name, value in os.environ.items() if name not in ("ZLB_PEERS", "ZLB_TRACKERS")
     }
     environment |= {"ZLB_STATE_DIR": peers.state_dir, "TMPDIR": root / "tmp", "PYTHONPATH": peers.site}
+    environment["PYTHONUNBUFFERED"] = "1"
     environment["XDG_CACHE_HOME"] = root / "cache"  # their TMPDIR is a tmpfs, so the store is here
-    peer = (
-        sys.executable,
-        "-um",
-        "zlb",
-        "peer",
-        "--listen",
-        "tcp://127.0.0.1:*",
-        "--slots",
-        "1",
-        "--nice",
-        "0",
-    )
+    peer = *RUN_MODULE, "zlb", "peer", "--listen", "tcp://127.0.0.1:*", "--slots", "1", "--nice", "0"
     with ExitStack() as stack:
         for number in range(count):
             log = stack.enter_context((root / f"peer-{number}.log").open("w"))

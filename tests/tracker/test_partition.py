@@ -142,7 +142,7 @@ def test_a_minority_refuses_and_the_rest_goes_on_until_it_heals(
     done = grid.until(job, lambda line: True).done  # another leads, or there would be no answer
     grid.until(job, lambda line: line.done > done)
 
-    zlb = "import sys; from zlb.cli.main import main; main()"
+    zlb = "from zlb.cli.start import main; main()"
     words = "-P", "-c", zlb, "pause", job, "--tracker", grid.endpoints[leader]
     inside = "ip", "netns", "exec", grid.network.namespace(leader)
     for alone in deadline(
