@@ -179,3 +179,8 @@ def test_a_free_slot_beside_a_long_call_takes_tasks():
     scenario.add_tasks(12, SECOND)
     scenario.world.run(10 * SECOND)
     assert not +scenario.unfinished
+
+
+@pytest.mark.slow
+def test_calls_return_to_a_peer_that_restarted_while_it_rested():
+    run_under_faults(3017)

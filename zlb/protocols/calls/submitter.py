@@ -227,7 +227,8 @@ class CallScheduler(Core):
     def _check_session(self, now: int, session: PeerSession) -> None:
         silent_ns = now - session.detached_at  # negative while it has a link
         is_unconfirmed = session.slots != session.status.slots  # it has not answered since it lost its link
-        is_probe_due = session.attempts and now >= self._probe_at
+        is_awaited = session.attempts or not session.slots  # a resting peer may have restarted
+        is_probe_due = is_awaited and now >= self._probe_at
         if silent_ns >= limits.RUN_GRACE_NS:
             self.on_gone(now, session.node)
         elif silent_ns >= SILENT_NS_MIN:
