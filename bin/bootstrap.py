@@ -161,7 +161,7 @@ def install_with_uv(options: list[str], settings: dict[str, str], lock: IO[str])
         command += ["--constraints", path, "--build-constraints", path]
     before = describe_packages()
     downloads = VENV / "zlb-downloads"  # on the same disk, so that uv links the files
-    command += ["--cache-dir", downloads, *options]
+    command += ["--cache-dir", downloads, *options, "--no-binary=zlb"]
     is_installed = run(command, lock, silent=True, variables=index.variables)
     shutil.rmtree(downloads, ignore_errors=True)
     if not is_installed:

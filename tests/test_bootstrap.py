@@ -24,8 +24,9 @@ def build_editable(folder, *_, **__):
     setup = configparser.ConfigParser()
     setup.read("setup.cfg")
     required = setup["options"]["install_requires"].split()
-    return make_wheel(pathlib.Path(folder), "tiny", "1", *required, extra="nowhere").name
+    return make_wheel(pathlib.Path(folder), "zlb", "1", *required, extra="nowhere").name
 """
+EXTRAS = "[options.extras_require]\nmore = nowhere"
 FALLBACK = "trying the ranges of setup.cfg"
 
 
@@ -40,11 +41,11 @@ class Clone:
         shutil.copy(root / "zlb/drivers/pip_settings.py", self.path / "zlb/drivers")
         self.write("pyproject.toml", (root / "pyproject.toml").read_text().replace('"setuptools>=64"', ""))
         self.write("bin/build_backend.py", BACKEND)
-        self.write("constraints.txt", "red-apple==2\npear==2\nplum==2\nuv==1\n")
+        self.write("constraints.txt", "red-apple==2\npear==2\nuv==1\n")
         self.require("red_apple")
         self.wheels = top / "wheels"
         self.wheels.mkdir()
-        for name in ("red_apple", "pear", "plum"):
+        for name in ("red_apple", "pear"):
             for version in "123":
                 make_wheel(self.wheels, name, version)
         make_wheel(self.wheels, "uv", "1", code=f"import os, sys; os.execv({find_uv_bin()!r}, sys.argv)")
@@ -58,9 +59,7 @@ class Clone:
 
     def require(self, *names):
         lines = "\n    ".join(names)
-        self.write(
-            "setup.cfg", f"[options]\ninstall_requires = {lines}\n[options.extras_require]\nmore = nowhere"
-        )
+        self.write("setup.cfg", f"[metadata]\nname = zlb\n[options]\ninstall_requires = {lines}\n" + EXTRAS)
 
     def bootstrap(self, *extra, code=0, **variables):
         """Return its messages."""
@@ -127,7 +126,7 @@ def test_a_constraint_of_pips_configuration_leads_to_the_ranges(clone, tmp_path)
 @pytest.mark.slow
 def test_a_setting_that_uv_would_miss_leaves_the_work_to_pip(clone):
     assert FALLBACK not in clone.bootstrap(PIP_NO_DEPS="1")
-    assert clone.find("tiny") == ("1", "pip")
+    assert clone.find("zlb") == ("1", "pip")
     assert not list(clone.path.glob(".venv/lib/*/site-packages/red_apple*"))
 
 
