@@ -51,6 +51,7 @@ class Desk:
         monkeypatch.setattr(member_names, "is_any_listening", lambda *_: offline.is_up)
         monkeypatch.setattr(member_names, "link_briefly", self._greet)
         monkeypatch.setattr(member_names, "call_peers", self._call)
+        monkeypatch.setattr(named_endpoints, "catch_up", lambda _grid: None)
         monkeypatch.setattr(named_endpoints, "RETRY_S_MIN", 0)
         for module in (named_endpoints, connections):
             monkeypatch.setattr(module, "threading", SimpleNamespace(Thread=run_at_once))

@@ -94,6 +94,22 @@ def test_files_and_gateways_are_reached_by_name_even_after_the_owner_has_left(ma
     )
 
 
+@pytest.mark.slow
+def test_a_client_without_a_peer_sends_nothing_to_a_name_that_was_revoked(machines):
+    server, client, _, laptop = machines.values()
+    _, invitation = create_grid(laptop, "submitter")
+    for machine in (server, client):
+        assert machine.zlb("grid", "join", invitation).code == 0
+    (data := server.home / "data").mkdir()
+    serving = server.start("files", "serve", str(data), "--writable", "--listen", "tcp://*:7201")
+    with_key = serving.wait_for(r"zlb://\S+@\S+")[0]
+    for url in (f"{with_key}a", "zlb://lab1/b"):
+        assert client.zlb("files", "put", __file__, url).code == 0
+    assert laptop.zlb("grid", "revoke", "lab1").code == 0
+    assert "no member called lab1" in client.zlb("files", "put", __file__, "zlb://lab1/c").err
+    assert sorted(path.name for path in data.iterdir()) == ["a", "b"]
+
+
 @pytest.fixture
 def offline(tmp_path, monkeypatch):
     monkeypatch.setattr("zlb.drivers.dns._look_up", lambda host: [])
@@ -189,8 +205,9 @@ def list_notices(room, name):
 def test_a_tracker_says_that_it_waits_to_be_added_or_for_a_majority():
     room = Room("abcd", joining="d")
     room.elect()
+    members = " ".join(f"--tracker {at(name)}" for name in "abc")
     assert list_notices(room, "d") == [
-        f"d is not in its --cluster list, and waits for 'zlb tracker add d={at('d')}'"
+        f"d is not in its --cluster list, and waits for 'zlb tracker add d={at('d')} {members}'"
     ]
     room.run(SECOND)
     room.away = {"b", "c"}

@@ -140,6 +140,9 @@ class Tracker(LinkedNode):
         self._absorb(now, self._founding.on_start())
         if not members(self.replica.configuration):
             add = f"zlb tracker add {self.me}={shown(self.listen)}"
+            for node, endpoint in self._listed.items():
+                if node != self.me:  # on this machine, the command would otherwise ask only us
+                    add += f" --tracker {endpoint}"
             self._emit(Notice(f"{self.me} is not in its --cluster list, and waits for '{add}'"))
         self._call_trackers(now)
         self._absorb(now, self.replica.on_start(now))

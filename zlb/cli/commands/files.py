@@ -21,6 +21,7 @@ from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.output.status_line import StatusLine
 from zlb.core import humanize
+from zlb.core.endpoints import with_key
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.file_names import decode_name, encode_name
 from zlb.drivers.system.errors import is_closed_pipe
@@ -282,6 +283,7 @@ def _show_serving(
 ) -> Iterator[tuple[Callable[[Event | SharingStarted], None], StopToken]]:
     """What a server tells its events, and what ends it. `started` is said when it serves, with the address in it."""
     from zlb.core.events import EndpointSilent, NeighbourRefused
+    from zlb.drivers.curve import own_curve_key
     from zlb.drivers.dns import show_own
     from zlb.drivers.process_setup import prepare_process
     from zlb.files.address import show_address
@@ -294,7 +296,9 @@ def _show_serving(
         if isinstance(event, SharingStarted) and not quiet:
             click.echo(started.format(show_address(show_own(event.endpoint))))
             if named := name_own_address(shared.chosen_state_dir(), event.endpoint):
-                click.echo(f"members of the grid reach it by name as {show_address(named)}", err=True)
+                keyed = with_key(show_own(event.endpoint), own_curve_key(shared.chosen_state_dir()).public)
+                urls = f"{show_address(named)}, or without DNS as {show_address(keyed)}"
+                click.echo(f"members of the grid reach it as {urls}", err=True)
         elif isinstance(event, NeighbourRefused):
             refused.append(f"{show_address(event.where)} {event.detail}")
         elif isinstance(event, EndpointSilent):
