@@ -46,6 +46,9 @@ SLICE_BYTES = 1 << 20
 LAYOUTS_MAX = 64
 """Layouts that are kept: more than there are lengths of numbers."""
 
+_importing = threading.Lock()
+"""A thread that waits for another's failing import would get a half-made module instead of the real error."""
+
 
 class Segment(NamedTuple):
     """Numbers [first, end) whose messages have one layout. Number k with prefix p of P is integer base + k P + p."""
@@ -254,7 +257,8 @@ class HashSearch:
             variant = None
             is_in_numba = self._has_moved_to_numba
             try:
-                from zlb.kernels.hashes.loop_proof import find_fault  # imports llvmlite
+                with _importing:
+                    from zlb.kernels.hashes.loop_proof import find_fault  # imports llvmlite
 
                 finders = self._get_finder(segment)
                 variant = finders.fast.variant

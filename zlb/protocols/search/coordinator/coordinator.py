@@ -85,7 +85,8 @@ SNAPSHOT_NS = SECOND
 """The interval between `JobSnapshot` events."""
 BANNED_NAMED_MAX = 4
 """Peers with a failed check in an earlier job that a message names."""
-REMEDY = "Start another peer, or search with --local"
+OR_LOCALLY = ", or search with --local"
+REMEDY = f"Start another peer{OR_LOCALLY}"
 BUSY = f"the peers are busy with other work (see zlb jobs): waiting for a free slot. {REMEDY}"
 SLOW = f"waiting for results: the peers have their parts, but may be compiling, throttled or slow. {REMEDY}"
 
@@ -535,6 +536,8 @@ class Coordinator(Core):
 
     def _advertise(self, now: int) -> None:
         waits = self._explain_wait(now)
+        if self.job.kernel.partition(":")[0] == TASK_FAMILY:
+            waits = waits.removesuffix(OR_LOCALLY)
         if waits != self._waits:
             self._waits = waits
             self._emit(JobWaits(self.job.id, waits))

@@ -173,10 +173,8 @@ class LeaseScheduler(Core):
         late: list[Lease] = []
         for node in sorted(self._underserved, key=lambda node: max(busy_ns.get(node, 0), 0)):
             idle = self.workers[node]
-            if (
-                idle.recalled_at and idle.leases
-            ):  # it only seems idle, because its leases should be done by now
-                continue
+            if idle.recalled_at and idle.leases:
+                continue  # it only seems idle, because its leases should be done by now
             if self._split(now, idle, busy_ns, busiest):
                 continue
             late += self._choose_backup(now, node)
