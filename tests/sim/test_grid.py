@@ -81,8 +81,12 @@ def test_half_of_all_grids_are_full_and_the_others_chains_stars_or_drawn() -> No
 
 
 @pytest.mark.parametrize("topology", Topology)
-def test_every_topology_passes_whatever_the_faults(topology: Topology) -> None:
-    outcomes = [grid.run(seed, topology=topology) for seed in range(100, 106)]
+@pytest.mark.parametrize(
+    "seeds", [(100, 101, 103, 104, 105), pytest.param((102,), marks=pytest.mark.nightly)]
+)
+def test_every_topology_passes_whatever_the_faults(topology: Topology, seeds: tuple[int, ...]) -> None:
+    """Seed 102 has thousands of subjobs, and takes as long as a hundred others."""
+    outcomes = [grid.run(seed, topology=topology) for seed in seeds]
     assert {outcome.topology for outcome in outcomes} == {topology}
     assert any(outcome.kept for outcome in outcomes)
 

@@ -36,6 +36,9 @@ def pocl(kernel_dir, environment, monkeypatch):
         pytest.skip(f"needs OpenCL: {device}")
     for variables in (os.environ, environment):
         monkeypatch.setitem(variables, "POCL_CACHE_DIR", str(kernel_dir / "pocl"))
+        monkeypatch.setitem(
+            variables, "POCL_WORK_GROUP_SPECIALIZATION", "0"
+        )  # or each launch size is compiled
     return device
 
 

@@ -7,6 +7,8 @@ import re
 
 SLOW_FOLDERS = "tests/bench", "tests/sim"
 """Their tests are slow without being marked."""
+EARLY_FOLDERS = "tests/modes", "tests/docs"
+"""Some of their tests take minutes. At the end of a run, the other workers would idle meanwhile."""
 SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.(slow|nightly)", re.MULTILINE)
 
 
@@ -38,7 +40,7 @@ def pytest_collection_modifyitems(config, items):
         else:
             kept.append(item)
     config.hook.pytest_deselected(items=omitted)
-    items[:] = kept
+    items[:] = sorted(kept, key=lambda item: not _lies_in(item.path, EARLY_FOLDERS, config))
 
 
 def _is_slow(item):
