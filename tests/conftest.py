@@ -125,6 +125,22 @@ def store_dir(account_state_dir: None) -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def hide_users_tracker() -> Iterator[None]:
+    """Commands look for a tracker at the default port, whatever their state directory."""
+    from zlb.core.endpoints import DEFAULT_TRACKER
+    from zlb.membership import open_ports
+
+    knock = open_ports.knock
+
+    def knock_elsewhere(candidates, patience_s, on_open):
+        return knock([one for one in candidates if one != DEFAULT_TRACKER], patience_s, on_open)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(open_ports, "knock", knock_elsewhere)
+        yield
+
+
 @pytest.fixture
 def memory_path() -> Iterator[Path]:
     """A directory that lies in memory, where the system has one: for tests that sync often."""

@@ -15,6 +15,7 @@ SOURCE = Path(zlb.__file__).parent
 OWN_SIGNATURES = {
     "store/versions.py",
     "membership/host_routes.py",  # this layer lies below the store, and reloads only zlb's own records
+    "membership/member_names.py",
     "membership/upkeep.py",
     "workspace/sharing.py",  # asks whether two machines see one directory, not whether it has changed
     "software/packages/fingerprints.py",  # compares a file with its RECORD, which has no status
