@@ -229,3 +229,18 @@ def test_installing_one_extra_keeps_the_others_that_are_up_to_date(root: Path, t
     subprocess.run([sys.executable, tmp_path / "bin/bootstrap.py", "docs"], check=True)
     stamps = {path.name for path in tmp_path.glob(".venv/zlb-setup-*")}
     assert stamps == {"zlb-setup-docs.cfg", "zlb-setup-test.cfg"}
+
+
+def test_a_half_made_environment_fails_the_check_of_windows(clone: Path) -> None:
+    furnish(clone)
+    check = [sys.executable, clone / "bin/bootstrap.py", "--check"]
+    assert subprocess.call(check) == 0
+    interrupt(clone)
+    assert subprocess.call(check) == 1
+
+
+def test_an_extra_that_cannot_be_installed_is_an_error(clone: Path) -> None:
+    furnish(clone)
+    script(clone / ".venv/bin/python", '#!/bin/sh\ncase "$*" in *--editable* | *aiohttp*) exit 1; esac\n')
+    assert subprocess.call([sys.executable, clone / "bin/bootstrap.py", "web"]) == 1
+    assert [path.name for path in clone.glob(".venv/zlb-setup*")] == ["zlb-setup.cfg"]

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 
+from tests.support.commands import zlb_run
 from tests.support.skips import require_command
 from zlb.commands.worker.missed_paths import list_missed
 from zlb.commands.worker.missing_programs import ProgramNeeds, ProgramWatch, pack_names
@@ -43,3 +44,14 @@ def test_complaints_are_understood(language, charset, locales):
     assert not watch.explain_ending(complain("cat mytool; ls mytool"))
     for tool in ("cat", "ls", "head", "sort", "find"):
         assert "/no where/a" in list_missed(complain(f"{tool} '/no where/a'")), tool
+
+
+def test_an_item_that_misses_a_program_on_a_peer_runs_at_home(far, locales, directory, monkeypatch):
+    tool = directory.parent / "bin/mytool"
+    tool.parent.mkdir()
+    tool.write_text('#!/bin/sh\nseq "$1"\n')
+    tool.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tool.parent), prepend=os.pathsep)
+    german = "--env", f"LOCPATH={locales}", "--env", "LC_ALL=de_DE.UTF-8"
+    ended = zlb_run(*far.option, *german, "--project", "echo {} | xargs mytool | wc -l", ":::", "20")
+    assert (ended.code, ended.out) == (0, "20\n"), ended.err
