@@ -113,7 +113,8 @@ def test_a_client_without_a_peer_sends_nothing_to_a_name_that_was_revoked(machin
 @pytest.fixture
 def offline(tmp_path, monkeypatch):
     monkeypatch.setattr("zlb.drivers.dns._look_up", lambda host: [])
-    monkeypatch.setattr("zlb.drivers.dns.list_own_addresses", lambda: ["192.0.2.1"])
+    for module in ("drivers.dns", "membership.grid_membership"):
+        monkeypatch.setattr(f"zlb.{module}.list_own_addresses", lambda: ["192.0.2.1"])
     monkeypatch.setattr("zlb.drivers.process_setup.prepare_process", lambda: None)
     monkeypatch.setattr("zlb.nodes.tracker.Tracker", Mock(side_effect=AssertionError("it would run")))
     return OfflineGrid(tmp_path, monkeypatch)
