@@ -120,7 +120,8 @@ def test_odd_numbers_end_all_the_same(odd: str) -> None:
     done = call(*SMALL, *odd.split())
     assert done.exit_code in (0, 6), done.exception
     assert done.stdout.startswith("job ")
-    assert done.stderr.count("\n") == (done.exit_code == 6)
+    repeats = sum(word in SMALL for word in odd.split()[::2])  # each gets a warning
+    assert done.stderr.count("\n") == repeats + (done.exit_code == 6)
 
 
 def test_on_a_terminal_it_says_how_far_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
