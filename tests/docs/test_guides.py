@@ -114,6 +114,7 @@ def make_clone(home: Path) -> dict[str, str]:
         "ZLB_STORE_DIR": str(home / ".cache/zlb"),
         "PATH": f"{home}/bin:{Path(sys.executable).parent}:{PATH}",
         "PYTHONUNBUFFERED": "1",
+        "ZLB_NICE": "0",  # or the peers would starve beside other tests
         "ZLB_KERNEL_DIR": os.environ["ZLB_KERNEL_DIR"],
     }
 

@@ -159,7 +159,8 @@ class DemoGrid:
             self._start(name, "tracker", *where, "--election-timeout", "1s")  # for busy machines
         os.environ["ZLB_TRACKERS"] = ",".join(at[name] for name in TRACKERS)
         for name in PEERS:
-            self._start(name, "peer", "--state-dir", f"{name}.state", "--listen", at[name], "--slots", "1")
+            lent = "--slots", "1", "--nice", "0"  # the size of the range assumes this process's priority
+            self._start(name, "peer", "--state-dir", f"{name}.state", "--listen", at[name], *lent)
         self._trackers = Trackers(self.tracker_endpoints, state_dir=default_state_dir())
         self._trackers.unwanted = lambda: not self._left.empty()
 
