@@ -28,12 +28,14 @@ ITEMS = [10, 20, 30]
 TABLES = [tuple(IDIOMS)[start : start + 16] for start in range(0, len(IDIOMS), 16)]
 """The idioms that share a grid. Each map compares the modules of all of them, so one large table would be slow."""
 ROWS = [
-    pytest.param((place, names), name, id=f"{place}-{name}")
+    pytest.param((place, names), (place, name), id=f"{place}-{name}")
     for place in ("local", "peer")
     for names in TABLES
     for name in names
 ]
-"""Use them with `scope="module"`. Otherwise pytest builds the table again for each row."""
+"""Use them with `scope="module"`. Otherwise pytest builds the table again for each row.
+
+It also runs equal parameters together, so a row names its place too, or two tables would alternate."""
 
 
 class Program:
@@ -108,7 +110,7 @@ def open_table(peers, place, names, is_before_zlb):
         if is_before_zlb:
             program.import_zlb()
     with open_grid(peers, place) as grid:
-        yield grid, programs, place
+        yield grid, programs
     for name in [name for name in sys.modules if name.startswith(f"lab_{prefix}")]:
         del sys.modules[name]
 
@@ -128,15 +130,15 @@ def forget_warnings(monkeypatch):
     monkeypatch.setattr("zlb.workspace.warned._warned", set())
 
 
-@pytest.mark.parametrize(("table", "name"), ROWS, indirect=["table"], scope="module")
-def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatch, tmp_path):
-    grid, programs, place = table
+@pytest.mark.parametrize(("table", "row"), ROWS, indirect=["table"], scope="module")
+def test_a_setting_reaches_calls_and_checkpoints(table, row, peers, caplog, monkeypatch, tmp_path):
+    grid, programs = table
+    place, name = row
     program, options = programs[name], {"checkpoint": tmp_path / "run.db"}
     warns = program.idiom.warns or (program.idiom.warns_on_peers if place == "peer" else "")
     monkeypatch.setitem(sys.modules, "__main__", program.script)
-    shutil.rmtree(
-        peers.state_dir / "jobs", ignore_errors=True
-    )  # each map would read those of all earlier rows
+    # Each map would read the records of all earlier rows.
+    shutil.rmtree(peers.state_dir / "jobs", ignore_errors=True)
     first = list(grid.map(program.script.draw, ITEMS, **options))
     if warns:  # rows have functions of the same name, so an earlier one may have brought the warning about
         assert program.rename(warns) in grid._calls.program.reports.differing
@@ -154,11 +156,12 @@ def test_a_setting_reaches_calls_and_checkpoints(table, name, caplog, monkeypatc
     assert len({tuple(grid.map(program.script.draw, ITEMS, **options)) for _ in range(2)}) == 1
 
 
-@pytest.mark.parametrize(("early_table", "idiom"), ROWS, indirect=["early_table"], scope="module")
+@pytest.mark.parametrize(("early_table", "early_row"), ROWS, indirect=["early_table"], scope="module")
 def test_the_programs_value_wins_in_a_module_that_was_imported_before_zlb(
-    early_table, idiom, caplog, monkeypatch
+    early_table, early_row, caplog, monkeypatch
 ):
-    grid, programs, place = early_table
+    grid, programs = early_table
+    place, idiom = early_row
     program = programs[idiom]
     monkeypatch.setitem(sys.modules, "__main__", program.script)
     answers = [repr(answer) for answer in grid.map(program.script.call, ITEMS)]
