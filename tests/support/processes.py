@@ -274,7 +274,7 @@ class Cluster:
         founders = ",".join(f"{one}={self.endpoints[one]}" for one in "abc")
         where = ("--data", str(self.directory / node), "--listen", self.endpoints[node], "--id", node)
         self.trackers[node] = tracker = self._spawn(
-            Tracker, "zlb.cli.commands.tracker", *where, "--cluster", founders, "--election-timeout", "300ms"
+            Tracker, "zlb.cli.commands.tracker", *where, "--cluster", founders, "--election-timeout", "1s"
         )
         tracker.wait_for(f"^{node} listening on ")
         return tracker
