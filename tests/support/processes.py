@@ -28,6 +28,7 @@ from tests.support.reused_rates import RUN_MODULE
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.directories import default_state_dir
 from zlb.files.serving import SharingStarted, serve_directory
+from zlb.protocols.search.coordinator.coordinator import SLOW
 
 ENOUGH_S = 60
 """Far longer than anything here takes: a test that waits so long has failed."""
@@ -250,7 +251,8 @@ def _run(module: str, arguments: tuple[str, ...], env: dict[str, str]) -> Answer
             process.kill()
         out.seek(0)
         err.seek(0)
-        return Answer(code, out.read(), err.read())
+        # On a loaded machine, any search may take long enough to say that.
+        return Answer(code, out.read(), err.read().replace(f"{SLOW}\n", ""))
 
 
 @dataclass

@@ -43,7 +43,7 @@ from zlb.mining.store import MiningStore
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.addresses import POOL, parse_address
 from zlb.protocols.mining.headers import Solution, difficulty_of, expected_hashes
-from zlb.protocols.search.coordinator.coordinator import REMEDY
+from zlb.protocols.search.coordinator.coordinator import REMEDY, SLOW
 
 CONNECT_S = 5.0
 STATUS_S = 1.0
@@ -226,7 +226,7 @@ class Rig:
                     self.report.warn_sparingly(self._refusal)
             case Notice(text):
                 self.report.warn_sparingly(text)
-            case JobWaits(why=text) if text:
+            case JobWaits(why=text) if text not in ("", SLOW):  # the status line shows a low rate
                 why = text.removesuffix(f". {REMEDY}")  # that advice is for searches
                 self.report.warn_sparingly(f"{why} (a peer that refuses to mine logs its reason)")
 
