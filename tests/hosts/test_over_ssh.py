@@ -39,7 +39,8 @@ def test_the_readmes_lab_story_works_behind_nat_on_hosts_that_share_a_home(root)
         (failed,) = laptop.change_grid("add", "lab1 -- --listen 'tcp://*:22'", code=6)
         assert "its former peer runs again" in failed["notes"]
         peers = keeper.list_peers()
-        assert laptop.change_grid("add", "lab1")[0]["outcome"] == "unchanged"
+        (again,) = laptop.change_grid("add", "lab1")
+        assert again["outcome"] == "unchanged", again
         assert keeper.list_peers() == peers and peers[0].endswith("--slots 1 --nice 0")
 
         with laptop.network.outage():
