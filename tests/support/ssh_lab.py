@@ -24,6 +24,7 @@ import psutil
 from packaging.requirements import Requirement
 
 from tests.support import internet
+from zlb.software.packages.installed import INSTALLERS_FILES
 
 UID = 61_000
 HOME, COMMON = "/srv/account", "/srv/common"
@@ -98,7 +99,7 @@ def _repack(name: str, wheels: Path) -> None:
         for file in files:
             if file.match("../bin/uv"):
                 wheel.write(file.locate(), f"uv-{installed.version}.data/scripts/uv")
-            elif not {"..", "__pycache__", "tests", "RECORD", "INSTALLER", "REQUESTED"} & set(file.parts):
+            elif not {"..", "__pycache__", "tests", *INSTALLERS_FILES} & set(file.parts):
                 wheel.write(file.locate(), file)
         record = next(str(file) for file in files if file.name == "RECORD")
         lines = [f"{entry.filename},,{entry.file_size}\n" for entry in wheel.infolist()]

@@ -22,7 +22,6 @@ from zlb.drivers.system.services import find_login_service
 from zlb.drivers.system.services.base import ServiceInstance
 from zlb.hosts.dialogue import PeerRestart
 from zlb.hosts.remote import login_shell, machine
-from zlb.membership.catch_up import CONNECT_S
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.open_ports import find_listening
 from zlb.membership.peer_status import survey
@@ -216,7 +215,7 @@ class LastingPeer(LastingNode):
         grid = find_grid(self._state_dir)
         if grid is None or not grid.record.local or not self.find_processes():
             return False
-        listening = find_listening([Endpoint(grid.record.local)], CONNECT_S)
+        listening = find_listening([Endpoint(grid.record.local)], POLL_S)
         return bool(survey(listening, self._state_dir, only_who=True))
 
     def check(self, options: Sequence[str]) -> None:
