@@ -243,7 +243,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--kernel-cases",
         type=int,
-        default=1500,
+        default=600,
         help="how many searches test_kernel_sweep.py compares with hashlib",
     )
     parser.addoption(

@@ -199,3 +199,15 @@ def test_fast_keeps_quick_and_end_to_end_tests(root, tmp_path, monkeypatch, opti
     lines = subprocess.check_output(command, text=True).splitlines()
     chosen = {line.partition("::test_")[2] for line in lines if "::" in line}
     assert chosen == {"quick", "simple", "story", *added.split()}
+
+
+@pytest.mark.slow
+def test_the_night_runs_the_cases_that_a_sample_omits(root, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    test = "@mark.sampled(3)\n@mark.parametrize('n', range(4))\ndef test_{}(n): ...\n"
+    write_files({"test_two.py": "from pytest import mark\n" + test.format("a") + test.format("b")})
+    shutil.copy(root / "tests/support/scopes.py", "conftest.py")
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "nightly"]
+    lines = subprocess.check_output(command, text=True).splitlines()
+    chosen = [line.partition("::test_")[2] for line in lines if "::" in line]
+    assert chosen == ["a[1]", "a[2]", "b[1]", "b[2]"]

@@ -84,6 +84,7 @@ def make_gate(path):
     return wait
 
 
+@pytest.mark.sampled(3)
 def test_results_and_exceptions(grid):
     assert [future.result() for future in [grid.submit(pow, n, 2) for n in range(500)]] == [
         n * n for n in range(500)
@@ -216,6 +217,7 @@ def test_calls_queued_behind_an_unexpectedly_long_one_move(grid, tmp_path):
     assert blocked.cancel()
 
 
+@pytest.mark.sampled(3)
 def test_nested_grids_do_not_wait_for_the_slots_of_their_callers(grid, where, request):
     def outer(arguments):
         with zlb.Grid(*arguments) as inner:
@@ -253,6 +255,7 @@ with zlb.Grid({where!r}, initializer=prepare, initargs=["model"], max_tasks_per_
 """
 
 
+@pytest.mark.sampled(3)
 def test_a_script_with_an_initializer_package_data_and_odd_settings(where, tmp_path):
     (package := tmp_path / "package").mkdir()
     (package / "data.txt").write_text("data")
@@ -277,6 +280,7 @@ with zlb.Grid({where!r}) as grid:
 """
 
 
+@pytest.mark.sampled(3)
 def test_a_call_can_pass_functions_of_the_script_to_multiprocessing(where):
     command = [sys.executable, "-P", "-c", POOL_SCRIPT.format(where=where)]
     assert subprocess.check_output(command, text=True, timeout=2 * DEADLINE_S) == "[4, 9] 16 [4, 9]\n"

@@ -11,6 +11,7 @@ from tests.support.processes import Peer
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_the_api_through_a_relay(spawn, tmp_path):
     if why := explain_unavailable():
         pytest.skip(why)

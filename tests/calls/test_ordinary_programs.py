@@ -157,6 +157,7 @@ def test_a_setting_reaches_calls_and_checkpoints(table, row, peers, caplog, monk
 
 
 @pytest.mark.parametrize(("early_table", "early_row"), ROWS, indirect=["early_table"], scope="module")
+@pytest.mark.sampled(3)
 def test_the_programs_value_wins_in_a_module_that_was_imported_before_zlb(
     early_table, early_row, caplog, monkeypatch
 ):

@@ -116,6 +116,7 @@ def test_a_local_search_on_a_device_has_a_valid_certificate(zlb, pocl, tmp_path)
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_local_search_survives_a_device_that_miscomputes(miscomputing_pocl, environment):
     command = [sys.executable, "-m", "zlb.cli.commands.submit", *SEARCH, "--quiet"]
     variables = environment | {"ZLB_HASH_ON": miscomputing_pocl.name}

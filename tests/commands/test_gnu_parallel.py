@@ -152,8 +152,10 @@ def test_a_line_gives_the_result_of_gnu_parallel(line, directory, far, near, mon
     )
     expected = theirs.returncode == 0, theirs.stdout.decode(), read_files(directory)
     places = {"far": far.option}
-    if line not in TEMPLATES:
-        places |= {"local": ("--local", "-j1"), "near": near.option}
+    if line in SAME[::2]:  # in both of these places, commands run in the user's own directory
+        places["local"] = "--local", "-j1"
+    elif line in SAME:
+        places["near"] = near.option
     for name, place in places.items():
         write_files(own := directory.with_name(name))
         monkeypatch.chdir(own)

@@ -29,6 +29,7 @@ INPUTS = {
 @needs_programs("parallel")
 @pytest.mark.parametrize("name", INPUTS)
 @pytest.mark.parametrize("options", ["-N0", "--block 100k", "-N 1500", "--block 0.1M -L 7", "-l 4 -N 600"])
+@pytest.mark.sampled(2)
 def test_blocks_end_where_those_of_gnu_parallel_do(name, options, directory, monkeypatch):
     monkeypatch.setenv("PARALLEL_HOME", str(directory.parent))
     words = "--pipe", "-k", *options.split(), "wc -c"

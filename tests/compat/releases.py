@@ -25,7 +25,10 @@ PREVIOUS = RELEASE_0_8
 """The latest release. A test of one release's peculiarity names that release instead."""
 CURRENT = "current"
 DEADLINE_S = 200
-ZLB = "-c", "import gc; gc.set_threshold(50_000); from zlb.cli.main import main; main()"
+ZLB = (
+    "-c",
+    "import atexit, gc; gc.set_threshold(50_000); atexit.register(gc.freeze); from zlb.cli.main import main; main()",
+)
 """Every release has this entry point. Like the installed command, it seldom collects garbage."""
 
 

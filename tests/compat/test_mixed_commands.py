@@ -62,6 +62,7 @@ def test_an_old_submitter_keeps_its_meaning_on_a_new_peer(old_and_new):
 
 
 @pytest.mark.parametrize("release", [RELEASE_0_3, RELEASE_0_6])
+@pytest.mark.sampled(2)
 def test_slot_numbers_go_only_to_new_peers(release, tmp_path_factory, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with open_releases(tmp_path_factory) as releases:
@@ -72,6 +73,7 @@ def test_slot_numbers_go_only_to_new_peers(release, tmp_path_factory, tmp_path, 
         assert new.run(*run, "--peer", new.serve("peer").endpoint, *words).out == "1\n1\n1\n"
 
 
+@pytest.mark.nightly
 def test_an_old_peer_gives_the_same_result_or_none(old_and_new):
     old, new = old_and_new
     run = "run", "--peer", old.serve("peer").endpoint, "-k"
@@ -146,6 +148,7 @@ def test_files_stay_in_the_store_under_the_name_that_both_releases_know(
         wait_until(lambda: expected <= {path.name for path in tmp_path.glob("store/*/space-*/*")})
 
 
+@pytest.mark.nightly
 def test_a_peer_before_includes_gets_only_projects_without_outside_parts(
     tmp_path_factory, tmp_path, monkeypatch
 ):
@@ -161,6 +164,7 @@ def test_a_peer_before_includes_gets_only_projects_without_outside_parts(
         assert "needs zlb 0.7.0" in submitter.run(*words, "../raw", "ls", ":::", ".", code=6).err
 
 
+@pytest.mark.nightly
 def test_a_peer_before_projects_gets_none(tmp_path_factory, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with open_releases(tmp_path_factory) as releases:
@@ -171,6 +175,7 @@ def test_a_peer_before_projects_gets_none(tmp_path_factory, tmp_path, monkeypatc
 
 
 @pytest.mark.parametrize("release", [RELEASE_0_3, RELEASE_0_6])
+@pytest.mark.sampled(2)
 def test_an_old_peer_takes_an_item_whose_outside_path_it_has(
     release, tmp_path_factory, tmp_path, monkeypatch
 ):

@@ -152,6 +152,7 @@ def test_any_peer_takes_alternative_labels_but_only_a_new_keeper(lab, release):
         assert "alternative labels need zlb 0.8.0" in submitter.run(*detach, code=6).err
 
 
+@pytest.mark.nightly
 def test_a_job_keeps_its_name_on_an_old_keeper(lab):
     lab.start_keeper(RELEASE_0_4)
     submitter = lab.install_submitter(CURRENT)
@@ -160,6 +161,7 @@ def test_a_job_keeps_its_name_on_an_old_keeper(lab):
     assert "nightly" in submitter.run("jobs").out
 
 
+@pytest.mark.nightly
 def test_a_forgotten_job_is_gone_although_its_peer_still_has_a_progress_report(lab):
     lab.start_keeper(RELEASE_0_6)
     submitter = lab.install_submitter(CURRENT)
@@ -169,6 +171,7 @@ def test_a_forgotten_job_is_gone_although_its_peer_still_has_a_progress_report(l
     assert "no such job on this machine or its peers" in submitter.run("wait", job, code=6).err
 
 
+@pytest.mark.nightly
 def test_only_a_new_keeper_takes_a_project(lab):
     submitter = lab.install_submitter(CURRENT)
     Path("small").write_text("small")

@@ -50,6 +50,7 @@ def run_map(installation, user, where="", options="", ending="", start=""):
         return installation.python("main.py")
 
 
+@pytest.mark.nightly
 def test_an_old_peer_or_keeper_gets_the_imported_packages_unless_the_program_starts_others(lab, user):
     lab.start_keeper(RELEASE_0_6)
     run = partial(run_map, lab.install_submitter(CURRENT), user)

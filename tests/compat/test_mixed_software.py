@@ -10,6 +10,7 @@ from zlb.protocols.calls.software_notices import BY_NAME
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("submitter", "host"), [(CURRENT, RELEASE_0_6), (RELEASE_0_6, CURRENT)])
+@pytest.mark.nightly
 def test_items_run_and_a_new_submitter_warns(submitter, host, tmp_path_factory, tmp_path, monkeypatch):
     make_environment(tmp_path / "study/.venv", make_wheel(tmp_path, "quince", "1"))
     monkeypatch.chdir(tmp_path / "study")

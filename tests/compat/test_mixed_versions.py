@@ -178,6 +178,7 @@ TOO_OLD = pytest.mark.parametrize(("release", "version"), [(SECOND, "0.1.0"), (T
 
 
 @TOO_OLD
+@pytest.mark.sampled(2)
 def test_a_peer_that_is_too_old_is_named_and_gets_no_calls(releases, release, version):
     client = releases.install(CURRENT)
     old = releases.install(release).serve("peer", "--functions-from", fingerprint_of(client))
@@ -191,6 +192,7 @@ def test_a_peer_that_is_too_old_is_named_and_gets_no_calls(releases, release, ve
 
 
 @TOO_OLD
+@pytest.mark.sampled(2)
 def test_a_program_that_is_too_old_shows_the_refusal(releases, release, version):
     peer = releases.install(CURRENT).serve("peer")
     answer = releases.install(release).python("-c", CALL, peer.endpoint)

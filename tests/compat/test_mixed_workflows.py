@@ -24,6 +24,7 @@ rule:
 
 
 @pytest.mark.parametrize(("submitting", "serving"), pair_releases((CURRENT, PREVIOUS), (PREVIOUS, CURRENT)))
+@pytest.mark.sampled(2)
 def test_a_job_runs_on_a_peer_of_another_release(
     submitting, serving, tmp_path_factory, tmp_path, monkeypatch
 ):

@@ -35,6 +35,8 @@ BLOCK = re.compile(r"^(?:<!-- ([^\n]*) -->\n)?```(\w*)\n(.*?)^```", re.MULTILINE
 DATA_LANGUAGES = {"text", "json", "ini", "toml", "yaml", "html", "nginx"}
 TERMINAL = re.compile(r" +# terminal (\d)$", re.MULTILINE)
 BACKGROUND = re.compile(r" &( +#.*)?$")
+SELF_CONTAINED = re.compile(r"examples/|zlb (demo|feed demo|sim)")
+"""Commands that leave nothing in the home directory, as their own tests check."""
 ISOLATED = ["unshare", "--net", "--map-root-user", "--pid", "--mount-proc", "--kill-child"]
 """All ports are free in there, and every process ends with the shell."""
 TIMEOUT_S = 240
@@ -107,6 +109,10 @@ def make_clone(home: Path) -> dict[str, str]:
     for launcher in ROOT.glob("bin/zlb*"):
         program = home / "bin" / launcher.name
         program.write_text(f'#!/bin/sh\n_ZLB_PROGRAM="$0" exec "{sys.executable}" -P -m zlb "$@"\n')
+        program.chmod(0o755)
+    for name in ("python", "python3"):  # or each detached project would store all packages of the tests
+        program = home / "bin" / name
+        program.write_text(f'#!/bin/sh\nexec "{sys.executable}" "$@"\n')
         program.chmod(0o755)
     shutil.copytree(ROOT / "examples", home / "examples")
     return {
@@ -183,7 +189,8 @@ def test_the_readme_works_twice_in_one_home(tmp_path: Path) -> None:
     (kill,) = re.findall("`(kill .*?)`", README.read_text())
     stop = Step(f"{kill}; set -- $servers; wait $1 $2 $3; shift 3; servers=$*", [])
     (tmp_path / ".venv").symlink_to(sys.prefix)
-    run_steps([*read_readme(peers=2), *again, stop], tmp_path, README_TIMEOUT_S)
+    first = [step for step in read_readme(peers=2) if not SELF_CONTAINED.search(step.command)]
+    run_steps([*first, *again, stop], tmp_path, README_TIMEOUT_S)
 
 
 @pytest.mark.slow

@@ -167,6 +167,7 @@ def test_search_agrees_with_the_checker(installed: dict[str, str], example: Modu
 
 
 @pytest.mark.parametrize("steps", ["100", "0xaa"])
+@pytest.mark.sampled(2)
 def test_zlb_submit_searches_with_it(
     installed: dict[str, str], example: ModuleType, tmp_path: Path, steps: str
 ) -> None:

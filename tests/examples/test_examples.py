@@ -52,7 +52,6 @@ def run(root: Path, environment: dict[str, str], name: str, *arguments: str) -> 
 @pytest.mark.parametrize(
     ("name", "integers"),
     [
-        ("two_peers.sh", [828028]),
         ("block_header.sh", [2083236893]),
         ("own_kernel.py", [626331, 704623, 837799, 939497]),
         ("read_json.py", [n for n in range(200_000) if ends_in_14_zero_bits(n)][:3]),

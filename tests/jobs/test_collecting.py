@@ -87,7 +87,7 @@ def test_collecting_a_project_keeps_only_what_the_user_has_changed_since(desk, c
     os.system("mkdir d out; echo out > .zlbignore; echo old | tee d/a edited out/old > out/edited")
     time.sleep(0.02)  # a tick of the file system's clock
     line = "mv d e; ln -s e d; echo item | tee edited out/old > out/edited"
-    with zlb.Grid(1, project=True) as grid:
+    with zlb.Grid(1, project=True, requirements=[]) as grid:
         job = grid.map(os.system, [line], detach=True)
     os.system("echo mine | tee edited > out/edited")
     assert job.result() == [0]

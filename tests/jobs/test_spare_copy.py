@@ -155,7 +155,7 @@ def test_only_a_keeper_that_was_left_is_dismissed_and_the_spare_copy_expires_aft
 
 def test_inputs_of_a_failed_job_expire_only_a_month_after_it_was_collected(desk):
     Path("data").write_bytes(bytes(LARGE))
-    with zlb.Grid(1, project=True) as grid:
+    with zlb.Grid(1, project=True, requirements=[]) as grid:
         job = grid.map(int, ["x"], detach=True)
     folder = JobFolder.locate(desk.state_dir, job.id)
     wait_until(lambda: not (folder.read_summary().is_open or folder.has_runner()))

@@ -99,7 +99,7 @@ DRAWN = {
     for first in range(0, 20, 4)
 }
 GROUPS |= DRAWN
-NIGHTLY = "more", *DRAWN
+NIGHTLY = "hashes", "more", *DRAWN
 
 
 def search_on_cpu(kernel, params, case, patterns, simd):

@@ -168,6 +168,7 @@ def test_a_known_block_header_is_found_in_each_rolled_version(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("verify", ["shares", "none"])
+@pytest.mark.sampled(2)
 def test_a_search_with_shortcuts_gets_a_valid_certificate(verify, tmp_path):
     zlb, digest = [sys.executable, "-m", "zlb"], hashlib.sha1(b"aabzlbx").hexdigest()
     search = f"submit -a sha1 --digest {digest} -e [a-z]:7 -r :2000000 --all --local 1 --verify {verify}"

@@ -26,7 +26,7 @@ def sweep(driver, group, prefix=(), variables=None):
 
 @pytest.mark.parametrize(
     "group",
-    ["layouts", "hashes", "puzzles", *(pytest.param(group, marks=pytest.mark.nightly) for group in NIGHTLY)],
+    ["layouts", "puzzles", *(pytest.param(group, marks=pytest.mark.nightly) for group in NIGHTLY)],
 )
 def test_pocl_finds_the_same_hits_and_samples(group):
     sweep(POCL, group)
@@ -34,7 +34,7 @@ def test_pocl_finds_the_same_hits_and_samples(group):
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not os.path.exists("/etc/OpenCL/vendors/rusticl.icd"), reason="needs Mesa's rusticl")
-@pytest.mark.parametrize("group", ["layouts", "hashes", "puzzles", *NIGHTLY])
+@pytest.mark.parametrize("group", ["layouts", "puzzles", *NIGHTLY])
 def test_rusticl_finds_the_same_hits_and_samples(group, tmp_path):
     sweep("rusticl", group, variables=RUSTICL | {"MESA_SHADER_CACHE_DIR": str(tmp_path)})
 

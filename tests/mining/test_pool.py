@@ -98,6 +98,7 @@ def test_the_grid_is_one_worker_and_records_credit(pools, peer, start_miner, sta
     assert (chain, credit.address, credit.owed, credit.paid) == ("pool", ALICE, 0, 0) and credit.hashes
 
 
+@pytest.mark.nightly
 def test_a_device_finds_shares_with_rolled_versions(pools, start_miner, pocl) -> None:
     pool = pools[0]
     miner = start_miner("--pool", pool.url, "--user", "u", "--hash-on", pocl.name)

@@ -26,8 +26,8 @@ SEEDS = {
     "library examples": ("examples", 1, 2),
 }
 """The seeds of a group share one grid, because starting it costs more than they do."""
-NIGHTLY = {"job commands", "OpenCL searches"}
-"""`tests/jobs` and `tests/cli/test_hash_on.py` try their subjects for every commit."""
+NIGHTLY = {"job commands", "OpenCL searches", "upgrades", "last release"}
+"""`tests/jobs`, `tests/compat` and `tests/cli/test_hash_on.py` try their subjects for every commit."""
 
 
 def run_compare(root, *arguments, code=0):

@@ -67,6 +67,7 @@ class Scenario:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.sampled(2)
 def test_browsers_outlast_message_faults_and_their_forwarding_peer(seed):
     faults = Faults(0.03, 0.03, MS, 50 * MS, 0, 0, 0, 0, 0, 0, end_ns=NEVER)
     scenario = Scenario(seed, faults, verify=Method.SPOT)

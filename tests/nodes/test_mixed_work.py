@@ -23,6 +23,7 @@ def make(count, duration_ns, peers=1, slots=1, **fields):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.sampled(2)
 def test_running_work_never_exceeds_the_capacity(seed):
     run(seed)
 

@@ -25,6 +25,7 @@ def is_accepted(stamp: str, resource: str = RESOURCE) -> bool:
 
 
 @pytest.mark.parametrize("encoding", ["dec", "hex"])
+@pytest.mark.sampled(2)
 def test_a_minted_stamp_is_accepted(submit: Callable, encoding: str) -> None:
     goal = ("--match", "leading", "--difficulty", "20")
     answer = submit("-q", "--algo", "sha1", *goal, "--encoding", encoding, "--prefix", PREFIX, "--lowest")

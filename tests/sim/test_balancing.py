@@ -100,6 +100,7 @@ def test_a_hundred_peers_by_rounds_do_as_whole_ones_do() -> None:
 @pytest.mark.parametrize(
     "policy", ["random", "two-choices", "least-loaded", "stealing", "two-choices+stealing"]
 )
+@pytest.mark.sampled(2)
 def test_the_model_by_rounds_loses_no_task(policy: str) -> None:
     setting = BalancingSettings(peers=100, topology="ring", load=0.7, duration_ns=3 * SECOND, sigma=0.5)
     first, again = (RoundsModel(setting, policy) for _ in range(2))

@@ -33,6 +33,7 @@ def test_joins_in_parallel_never_overfill_a_node() -> None:
     assert tree.is_minimal()
 
 
+@pytest.mark.nightly
 def test_after_a_thousand_joins_and_leaves_the_tree_is_minimal() -> None:
     tree, rng = (
         FeedTree(2, FeedConfig(children_max=3, period_ns=SECOND, polling=Polling.RANDOM)),

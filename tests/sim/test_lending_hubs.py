@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize(("layout", "hubs"), [("one hub", ["p0"]), ("nested hubs", ["p0", "p1"])])
 @pytest.mark.parametrize("method", [Method.SPOT, Method.QUORUM])
+@pytest.mark.sampled(3)
 def test_resting_hubs_pass_leases_on_and_search_nothing(layout, hubs, method):
     grid = HubGrid(layout, method, {})
     for hub in hubs:

@@ -449,5 +449,6 @@ def test_recovery_bugs_are_found_from_any_seed(tamper: Tamper, first: int) -> No
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_correct_nodes_survive_lease_faults() -> None:
     assert sum(grid.run(seed, faults=LEASE_FAULTS).recomputed for seed in range(20)) > 0

@@ -127,6 +127,7 @@ def finished(peer: Peer) -> IntervalSet:
 
 
 @pytest.mark.parametrize("length", [2, 3, 5])
+@pytest.mark.sampled(2)
 def test_in_a_chain_everybody_works_and_nothing_is_searched_twice(length: int) -> None:
     room = Room([[i - 1] if i else [] for i in range(length)], [0], length * 20_000)
     ended = room.finish()
@@ -157,6 +158,7 @@ def test_nobody_is_offered_what_it_gets_from_the_submitter() -> None:
 
 
 @pytest.mark.parametrize("dies_at", [7.0, 8.3, 9.75, 12.0])
+@pytest.mark.sampled(3)
 def test_a_peer_in_the_middle_dies_and_only_what_it_had_searched_itself_is_lost(dies_at: float) -> None:
     # p1 is known to the submitter and passes the job on to p2 and p3, who know p0, too, which offers it later.
     room = Room([[], [], [1, 0], [1, 0]], [0, 1], 100_000, {0: 5 * SECOND, 1: 0})

@@ -3,6 +3,8 @@
 As a script, this stands for `python -m`. The peers of the guides and of the comparison of modes each measure their own.
 """
 
+import atexit
+import gc
 import hashlib
 import os
 import runpy
@@ -53,5 +55,7 @@ def install():
 
 
 if __name__ == "__main__":
+    gc.set_threshold(50_000)  # as the installed command does
+    atexit.register(gc.freeze)
     install()
     runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)

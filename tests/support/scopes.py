@@ -1,9 +1,13 @@
 """Chooses the tests of `bin/check fast` and `bin/check changed`.
 
 `--fast` leaves out slow tests, unless they are marked `end_to_end` or lie in a file or folder that `--whole` names.
+Of a test marked `sampled(N)`, every Nth case runs for each commit, and the others are `nightly`.
 """
 
 import re
+from collections import Counter
+
+import pytest
 
 SLOW_FOLDERS = "tests/bench", "tests/sim"
 """Their tests are slow without being marked."""
@@ -26,6 +30,17 @@ def pytest_ignore_collect(collection_path, config):
     if is_slow and b"mark.end_to_end" not in source:
         return True
     return None  # False would overrule --ignore
+
+
+_cases_seen = Counter()
+
+
+def pytest_itemcollected(item):
+    if sampled := item.get_closest_marker("sampled"):
+        test = item.path, item.originalname
+        if _cases_seen[test] % sampled.args[0]:
+            item.add_marker(pytest.mark.nightly)
+        _cases_seen[test] += 1
 
 
 def pytest_collection_modifyitems(config, items):

@@ -51,6 +51,7 @@ def finish_without_repeats(scenario):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
+@pytest.mark.sampled(3)
 def test_every_call_ends_and_starts_no_more_often_than_allowed(seed):
     run(seed)
 

@@ -91,6 +91,7 @@ def count_finished(calls):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
+@pytest.mark.sampled(3)
 def test_software_arrives_despite_lost_links_pauses_and_restarts(seed):
     calls = draw_calls(random.Random(seed), 30)
     scenario = SoftwareScenario(seed, calls, draw_faults(seed), siblings=seed % 4)

@@ -136,6 +136,7 @@ def test_peers_carry_their_rate_to_the_next_job() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.sampled(3)
 def test_late_reports_count_once_on_a_lossy_network(seed: int) -> None:
     grid = MiningGrid(seed, LOSSY)
     grid.mine(8, 700 * MS)
@@ -202,6 +203,7 @@ def test_a_browser_that_leaves_is_reported_like_a_peer(says_goodbye: bool) -> No
 
 
 @pytest.mark.parametrize("address", ["new", ""])
+@pytest.mark.sampled(2)
 def test_a_peer_that_restarts_after_a_timeout_loses_its_old_address(address: str) -> None:
     grid = MiningGrid()
     grid.world.run(SECOND)
