@@ -240,6 +240,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default=20_000,
         help="how many damaged frames test_mutated_frames.py has decoded; a hundredth of them go over sockets",
     )
+    parser.addoption("--file-seeds", default="0:15", help="the sequences of test_generated_operations.py")
     parser.addoption(
         "--kernel-cases",
         type=int,

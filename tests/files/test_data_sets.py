@@ -75,7 +75,7 @@ def test_linked_partitions_are_read_or_refused(exported, url, readers, tmp_path)
             read(f"{url}/table/k=2")
 
 
-def test_each_partition_is_read_once_or_refused(exported, url, readers, forbid):
+def test_each_partition_is_read_once_or_refused(exported, url, readers, forbid, caplog):
     table = exported / "table"
     pd.DataFrame({"n": [0, 1], "k": [0, 1]}).to_parquet(table, partition_cols=["k"])
     (table / "latest").symlink_to("k=0")
@@ -83,7 +83,9 @@ def test_each_partition_is_read_once_or_refused(exported, url, readers, forbid):
     (table / ".trash").mkdir()
     forbid("/table/.trash")
     for read in readers:
+        caplog.clear()
         assert read(f"{url}/table") == [0, 1, 1]
+        assert "counts twice" in caplog.text
     forbid("/table/k=0")
     for read in readers:
         with pytest.raises(PermissionError):

@@ -111,8 +111,9 @@ def test_rsync_neither_copies_nor_deletes_links(rsync, url, table, tmp_path, cap
     assert sorted(os.listdir(table)) == ["b", "new", "out", "part"]
 
 
-def test_rsync_takes_its_server_from_the_configuration(rsync, table, tmp_path):
+def test_rsync_takes_its_server_from_the_configuration(rsync, table, tmp_path, caplog):
     rsync("zlb://127.0.0.1:1/old/deep", str(tmp_path / "synced"))
+    assert caplog.text.count("is ignored") == 1
     assert contents(tmp_path / "synced") == {"c": b"old/deep/c"}
 
 
@@ -144,18 +145,48 @@ def test_a_pattern_finds_what_matches_only_through_a_link(remote, table, pattern
     assert remote.glob(pattern) == ["/table/part/c"]
 
 
-def test_a_single_star_matches_a_link_and_its_target(remote, exported, table):
+def test_a_single_star_matches_a_link_and_its_target(remote, exported, table, caplog):
     (exported / "new").symlink_to("table")
     assert remote.glob("*/a") == ["/new/a", "/table/a"]
+    assert remote.glob("n*/a") == ["/new/a"]
+    assert caplog.messages == ["'/new/a' and '/table/a' are the same file, so it counts twice"]
 
 
-@pytest.mark.parametrize("method", ["put", "cp", "mv"])
-def test_a_file_replaces_a_link_to_a_directory(remote, exported, table, method, caplog):
-    source = str(table / "a") if method == "put" else "table/a"
-    getattr(remote, method)(source, "table/part")
-    assert (table / "part").read_text() == "table/a"
-    assert os.listdir(exported / "old/deep") == ["c"]
-    assert "a file replaces it" in caplog.text
+@pytest.mark.parametrize("link", ["table/part", "table/out"])
+@pytest.mark.parametrize("method", ["put", "put_file", "cp", "cp_file", "mv"])
+def test_no_file_replaces_a_link_that_may_lead_to_a_directory(remote, exported, table, method, link):
+    (table / "out").symlink_to("../../disk")
+    before = contents(exported)
+    assert error_of(getattr(remote, method), str(table / "a") if "put" in method else "table/a", link)
+    assert error_of(remote.pipe, link, b"") == error_of(remote.mv, ["table/b"], [link]) == "EISDIR"
+    assert contents(exported) == before
+
+
+def test_the_commands_keep_a_link_to_a_directory(zlb, remote, url, exported, table, tmp_path):
+    write_files(tmp_path, "table/part")
+    (tmp_path / "table/a").symlink_to(table)
+    assert error_of(remote.get_file, "table/a", tmp_path / "table/a") == "EISDIR"
+    for words in (
+        ("put", f"{tmp_path}/table/part", f"{url}/table/part"),
+        ("put", f"{tmp_path}/table", f"{url}/"),
+        ("get", f"{url}/table", str(tmp_path)),
+        ("mv", f"{url}/table/a", f"{url}/table/part"),
+        ("rm", f"{url}/table/part/../a"),
+    ):
+        assert zlb("files", *words).code == 6, words
+    assert (table / "part").is_symlink() and (tmp_path / "table/a").is_symlink()
+
+
+def test_a_link_to_a_directory_can_be_switched(remote, table):
+    (table / "new").symlink_to("../old")
+    remote.mv("table/new", "table/part")
+    assert os.readlink(table / "part") == "../old"
+
+
+def test_dots_after_a_link_work_only_where_they_are_unambiguous(remote, exported, table):
+    (exported / "latest").symlink_to("old")
+    assert remote.cat("latest/../table/a") == b"table/a"
+    assert error_of(remote.rm, "table/part/../a") == "ELOOP"
 
 
 def test_an_unreadable_directory_stops_a_copy_but_no_listing(

@@ -1,6 +1,6 @@
 """A file system never takes the URL of another server for one of its own paths."""
 
-import fsspec
+import fsspec.generic
 import pytest
 
 from tests.support.file_servers import contents, write_files
@@ -47,7 +47,25 @@ def test_a_server_that_is_down_is_not_taken_for_this_one(remote, exported, monke
 
 def test_other_spellings_of_the_same_server_work(remote, exported, url):
     write_files(exported, "a")
-    for address in (url.replace("127.0.0.1", "localhost"), "zlb://127.0.0.1", "zlb://"):
+    for address in (url.replace("127.0.0.1", "localhost"), "zlb://"):
         assert remote.cat(f"{address}/a") == b"a"
     with fsspec.open("zlb://127.0.0.1/a", port=int(url.rpartition(":")[2])) as file:
-        assert file.read() == b"a"
+        assert file.read() == file.fs.cat("zlb://127.0.0.1/a") == b"a"
+    assert len(fsspec.open_files([f"{url}/a", url.replace("127.0.0.1", "localhost") + "/a"])) == 2
+
+
+@pytest.mark.parametrize("chain", ["", "simplecache::"])
+def test_a_list_of_urls_is_on_one_server(url, other, chain):
+    with pytest.raises(ValueError, match="another server"):
+        fsspec.open_files([f"{chain}{url}/a", f"{chain}{other}/a"])
+
+
+def test_rsync_can_take_its_servers_from_the_urls(exported, url, other):
+    fsspec.generic.rsync(f"{other}/", f"{url}/", inst_kwargs={"default_method": "options"})
+    assert contents(exported) == {"a": b"a", "b": b"b"}
+
+
+def test_the_default_port_is_another_server(remote, other, monkeypatch):
+    monkeypatch.setattr("zlb.files.address.DEFAULT_PORT", int(other.rpartition(":")[2]))
+    with pytest.raises(ValueError, match="another server"):
+        remote.rm("zlb://127.0.0.1/a")

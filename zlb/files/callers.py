@@ -5,7 +5,7 @@ No rule about paths or arguments can replace this, because the same call needs o
 * `open(path, "wb").close()` must empty a file, but it is also what `touch` does on a mount.
 * `find(path, withdirs=True, detail=True)` must call a link a file for pyarrow, but `rsync` would then delete it.
 * `find(path)` must get past a venv's `bin/python`, but for Dask such a link may be a partition.
-* `info(url)` must refuse another server's URL, but those of `rsync` may have any host.
+* `info(url)` must refuse another server's URL, but with a configured server, those of `rsync` may have any host.
 
 Any other client, or one that has renamed its module, gets the ordinary behaviour. Tests run each of the real ones.
 """

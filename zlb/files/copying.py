@@ -77,6 +77,8 @@ def find_replaceable(target: Path) -> Path:
     """Return the file that `cp` would write to. A download ends with a rename, which would destroy a link or device."""
     if target.is_file():
         return target.resolve() if target.is_symlink() else target
+    if target.is_dir():
+        raise os_error(errno.EISDIR, str(target))
     if is_special(target):
         raise ZlbError(f"{target} is a device, pipe or socket: use zlb files cat", ExitCode.USAGE)
     return target
@@ -260,8 +262,18 @@ class _TreeCopy(ABC):
                 self._on_skip(self._local_path(relative), os_error(number))
             elif old and old.kind is FileKind.OTHER:  # a device, pipe or socket
                 self._on_skip(self._local_path(relative), os_error(errno.EEXIST))
+            elif old and old.kind is FileKind.SYMLINK and (refusal := self._check_link(relative)):
+                self._on_skip(self._local_path(relative), refusal)
             else:
                 yield relative, entry, old
+
+    def _check_link(self, relative: bytes) -> OSError | None:
+        """Return why a file must not replace this link in the target."""
+        try:
+            self._writer.refuse_linked_directory(self._target + relative)
+        except IsADirectoryError as error:
+            return error
+        return None
 
     def _is_current(self, relative: bytes, entry: TreeEntry, old: TreeEntry) -> bool:
         is_same_time = abs(old.modified_ns - entry.modified_ns) < FILE_TIME_STEP_NS

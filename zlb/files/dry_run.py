@@ -8,33 +8,32 @@ import os
 import posixpath
 from collections.abc import Iterable
 from itertools import filterfalse
+from pathlib import PurePath
 from typing import Any
+
+from fsspec import AbstractFileSystem
+from fsspec.implementations.local import trailing_sep
+from fsspec.utils import other_paths
 
 from zlb.drivers.system.errors import os_error
 from zlb.files.listings import Info, Listings
-from zlb.files.moves import Pair, list_parents, normalize, warn_of_linked_target
+from zlb.files.moves import Pair, list_parents, normalize
+from zlb.files.patterns import expand, find_pattern
 
 log = logging.getLogger(__name__)
 
 
 class DryRun(Listings):
-    """A file system for one operation, whose `copy`, `get` and `put` only note what they would do.
-
-    fsspec thus stays the owner of its many rules for the names of copies.
-    """
+    """A file system for one operation, whose `copy`, `get` and `put` only note what they would do."""
 
     cachable = False
 
-    def __init__(self, origin: Listings, follows_links: bool, target: Any = None, **_configured: Any) -> None:
-        """`target` is the remote path that is written to. A link there is replaced, and so is never a directory.
-
-        fsspec adds the configured options, such as `FSSPEC_ZLB_HOST`. `origin` has them already.
-        """
+    def __init__(self, origin: Listings, follows_links: bool, **_configured: Any) -> None:
+        """fsspec adds the configured options, such as `FSSPEC_ZLB_HOST`. `origin` has them already."""
         super().__init__()
         self.connect(origin.client, origin.addresses)
         self.follows_links = follows_links
         self.needs_whole_trees = follows_links  # only copies follow them
-        self._target = target
         self.pairs: list[Pair] = []
         """All that would be copied, in order."""
         self.files: list[Pair] = []
@@ -51,13 +50,6 @@ class DryRun(Listings):
 
     def info(self, path: str, **options: Any) -> Info:
         return self._listed.get(path) or super().info(path)
-
-    def isdir(self, path: str) -> bool:
-        is_directory = super().isdir(path)
-        if is_directory and path == self._target and self.info(path)["islink"]:
-            warn_of_linked_target(path)
-            return False
-        return is_directory
 
     def cp_file(self, path1: str, path2: str, **options: Any) -> None:
         self._note_remote(Pair(self._normalize(path1), self._normalize(path2)))
@@ -79,7 +71,7 @@ class DryRun(Listings):
 
     def warn_of_listed(self, sources: list[Any], reports_missing: bool) -> None:
         """Say where fsspec's recursive copy of a list differs from `cp -r`, which users would not notice."""
-        paths = [self._normalize(source) for source in sources if not self._is_pattern(source)]
+        paths = [self._normalize(source) for source in sources if not find_pattern(self, source)]
         if directory := next(filter(self.isdir, paths), None):
             text = "%r is a directory in a list, so its files are copied without their directories: copy it alone"
             log.warning(text, directory)
@@ -94,7 +86,7 @@ class DryRun(Listings):
             check_lengths(sources, target)
             return list(map(Pair, self._strip_protocol(sources), self._strip_protocol(target)))
         if maxdepth is not None:
-            self.copy(sources, target, recursive=recursive, maxdepth=maxdepth, on_error="raise")
+            self.copy(*pair_copies(self, sources, self, target, recursive, maxdepth))
             return self.files
         directory = self._normalize(target)
         if isinstance(sources, list):
@@ -109,14 +101,13 @@ class DryRun(Listings):
 
     def _match(self, source: Any, recursive: bool) -> list[str]:
         """Return the outermost matches of a pattern. Directories match only if `recursive`."""
-        pattern = self._normalize(source)
-        if not self._is_pattern(pattern):
-            return [pattern]
-        if os.fspath(source).endswith("/"):
-            pattern += "/"
-        matches = set(self.glob(pattern)) - set(list_parents(pattern))  # `d/**` matches `d` too
+        name = self._normalize(source)
+        pattern = find_pattern(self, f"{name}/" if os.fspath(source).endswith("/") else name)
+        if pattern is None:
+            return [name]
+        matches = set(self.glob(pattern)) - set(list_parents(name))  # `d/**` matches `d` too
         if not matches:
-            raise os_error(errno.ENOENT, pattern)
+            raise os_error(errno.ENOENT, name)
         if not recursive:
             matches = {path for path in matches if not self.isdir(path)}
         return sorted(path for path in matches if matches.isdisjoint(list_parents(path)))
@@ -131,6 +122,40 @@ class DryRun(Listings):
 
     def _normalize(self, path: Any) -> str:
         return normalize(self._strip_protocol(path))
+
+
+def pair_copies(
+    reader: AbstractFileSystem,
+    source: Any,
+    writer: AbstractFileSystem,
+    target: Any,
+    recursive: bool,
+    maxdepth: int | None,
+) -> tuple[list[Any], list[Any]]:
+    """Return the single sources and targets of a copy. These are fsspec's rules, except for what a pattern is."""
+    if isinstance(source, list) and isinstance(target, list):
+        check_lengths(source, target)
+        return source, target
+    paths = expand(reader, source, recursive, maxdepth)
+    is_single = isinstance(source, str)
+    if is_single and (not recursive or maxdepth is not None):
+        paths = list(filterfalse(reader.isdir, paths))
+    if not paths:
+        return [], []
+    if not isinstance(target, str):
+        return pair_copies(reader, paths, writer, list(target), recursive, maxdepth)
+    if not is_single:
+        keeps_name = True
+    elif find_pattern(reader, source):
+        keeps_name = len(paths) == 1
+    else:
+        keeps_name = (trailing_sep(target) or writer.isdir(target)) and not trailing_sep(source)
+    top = writer._strip_protocol(target)
+    targets = other_paths(paths, top, exists=keeps_name, flatten=not is_single)
+    for path in targets:
+        if ".." in PurePath(path.removeprefix(top)).parts:  # on Windows, also within a name with backslashes
+            raise ValueError(f"{path!r} would lie outside {target!r}")
+    return paths, targets
 
 
 def check_lengths(sources: Any, targets: Any) -> None:

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
 from fsspec.core import get_compression
+from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import isfilelike
 
 from zlb.core.files import Attributes, FileKind
@@ -28,11 +29,12 @@ from zlb.files.callers import MOUNT, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import PATIENCE_NS
 from zlb.files.copying import MODES_LOST, find_replaceable, is_special
-from zlb.files.dry_run import DryRun, check_lengths, unzip
+from zlb.files.dry_run import DryRun, pair_copies, unzip
 from zlb.files.fsspec_file import CompressedWriter, MountedWriter, ZlbFile
 from zlb.files.listings import Listings
 from zlb.files.moves import MovePlan, Pair, check_distinct_targets, check_sources_survive, choose_target
-from zlb.files.own_addresses import OwnAddresses
+from zlb.files.own_addresses import OwnAddresses, find_list_head, read_address
+from zlb.files.patterns import find_pattern
 from zlb.files.permissions import ALL_BITS, directory_mode
 from zlb.files.transfers import CopySource, OnProgress, download, open_local, retry_if_replaced, stage
 from zlb.files.trees import RemoteTree
@@ -41,6 +43,8 @@ log = logging.getLogger(__name__)
 
 BLOCK_BYTES = 4 << 20
 """How much a file reads ahead, in eight parallel requests, and how much it collects before it writes."""
+PORT_IN_URL = "port_in_url"
+"""Marks the options that were read from a URL with a port. Beside that URL, one without a port is another server's."""
 
 
 class ZlbFileSystem(Listings):
@@ -65,17 +69,15 @@ class ZlbFileSystem(Listings):
         self.auto_mkdir = auto_mkdir
         address = f"{SCHEME}{host}:{port}" if port else f"{SCHEME}{host}"
         client = FileClient(address, int(patience_s * 1e9), state_dir)
-        self.connect(client, OwnAddresses(client))
+        self.connect(client, OwnAddresses(client, is_port_an_option=PORT_IN_URL not in options))
 
     @staticmethod
     def _get_kwargs_from_urls(path: str) -> dict[str, Any]:
-        if not path.startswith(SCHEME):
-            return {}
-        address = urlsplit(path.partition("#")[0]).netloc
-        host, _, port = address.rpartition(":")
-        if not host or port.endswith("]"):
-            return {"host": address}
-        return {"host": host, "port": int(port)}
+        if path.startswith(SCHEME) and (head := find_list_head()):
+            first, options = head
+            if read_address(first) != read_address(path):
+                ZlbFileSystem(**options | _read_server(first)).addresses.check(path)
+        return _read_server(path)
 
     def unstrip_protocol(self, name: str) -> str:
         """Return the address of a path."""
@@ -139,9 +141,8 @@ class ZlbFileSystem(Listings):
         **options: Any,
     ) -> None:
         """Copy within the server. Nothing is copied if one source would overwrite another, or its copy."""
-        check_lengths(path1, path2)
-        plan = DryRun(self, follows_links=True, target=path2)
-        plan.copy(path1, path2, recursive=recursive, maxdepth=maxdepth, on_error=on_error)
+        plan = DryRun(self, follows_links=True)
+        plan.copy(*pair_copies(plan, path1, plan, path2, recursive, maxdepth), recursive, on_error=on_error)
         if recursive:
             plan.refuse_links()
         check_distinct_targets(plan.files)
@@ -162,9 +163,8 @@ class ZlbFileSystem(Listings):
         **options: Any,
     ) -> None:
         """Download files or trees. Nothing is copied if two files would get the same name."""
-        check_lengths(rpath, lpath)
         plan = DryRun(self, follows_links=True)
-        plan.get(rpath, lpath, recursive=recursive, maxdepth=maxdepth)
+        plan.get(*pair_copies(plan, rpath, LocalFileSystem(), lpath, recursive, maxdepth))
         if recursive:
             plan.refuse_links(allowed=rpath if isinstance(rpath, list) else [rpath])
         check_distinct_targets([pair for pair in plan.files if not _is_stream(pair.target)])
@@ -180,9 +180,8 @@ class ZlbFileSystem(Listings):
         **options: Any,
     ) -> None:
         """Upload files or trees. Nothing is copied if two files would get the same name."""
-        check_lengths(lpath, rpath)
-        plan = DryRun(self, follows_links=True, target=rpath)
-        plan.put(lpath, rpath, recursive=recursive, maxdepth=maxdepth)
+        plan = DryRun(self, follows_links=True)
+        plan.put(*pair_copies(LocalFileSystem(), lpath, plan, rpath, recursive, maxdepth))
         check_distinct_targets(plan.files)
         super().put(*unzip(plan.pairs), callback=callback, **options)
 
@@ -287,7 +286,7 @@ class ZlbFileSystem(Listings):
     ) -> None:
         """Move files or directories by renaming them. Nothing is moved if that would lose one of them."""
         has_list = isinstance(path1, list) or isinstance(path2, list)
-        if has_list or maxdepth is not None or self._is_pattern(path1):
+        if has_list or maxdepth is not None or find_pattern(self, path1):
             pairs = DryRun(self, follows_links=False).pair_moves(path1, path2, recursive, maxdepth)
             plan = MovePlan(self.client, pairs, merges=True)
             if not self._may_create(path2) and not any(self.isdir(pair.source) for pair in pairs):
@@ -403,6 +402,17 @@ class ZlbFileSystem(Listings):
                 raise
         self.makedirs(self._parent(path), exist_ok=True)
         return self.client.create(path, exclusive)
+
+
+def _read_server(url: str) -> dict[str, Any]:
+    """Return the options that name the server of a URL."""
+    if not url.startswith(SCHEME):
+        return {}
+    address = urlsplit(url.partition("#")[0]).netloc
+    host, _, port = address.rpartition(":")
+    if not host or port.endswith("]"):
+        return {"host": address}
+    return {"host": host, "port": int(port), PORT_IN_URL: True}
 
 
 def _report_to(callback: Any) -> OnProgress:

@@ -10,10 +10,9 @@ import errno
 import logging
 import os
 import posixpath
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from fnmatch import fnmatchcase
 from functools import partial
-from glob import has_magic
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -25,7 +24,9 @@ from zlb.files.address import SCHEME
 from zlb.files.callers import RSYNC, TABLE_READERS, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import NoFileServer
+from zlb.files.moves import check_dots
 from zlb.files.own_addresses import OwnAddresses
+from zlb.files.patterns import expand
 
 log = logging.getLogger(__name__)
 
@@ -51,7 +52,7 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         """Use this client. From now on, the instance's `_strip_protocol` refuses the URLs of other servers."""
         self.client = client
         self.addresses = addresses
-        self.__dict__["_strip_protocol"] = partial(_strip_own_address, addresses)
+        self.__dict__["_strip_protocol"] = partial(_strip_own_address, client, addresses)
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -153,14 +154,34 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         """Return all files of a tree, including the links that cannot be resolved."""
         if is_called_by(RSYNC):
             return super().find(path, maxdepth, withdirs, detail, follow_links=False, **options)
-        found = super().find(path, maxdepth, withdirs, detail, **options)
+        found = super().find(path, maxdepth, withdirs, True, **options)
+        if "pattern" not in options and is_called_by(TABLE_READERS):
+            root = self._strip_protocol(path)
+            _warn_of_repeated(info for name, info in found.items() if not _is_hidden(name, root))
         if not detail:
-            return found
+            return list(found)
         return {name: _link_as_file(info) for name, info in found.items()}
 
     def glob(self, path: str, maxdepth: int | None = None, **options: Any) -> Any:
         """Return the paths that match."""
-        return super().glob(path, maxdepth=maxdepth, pattern=self._strip_protocol(path), **options)
+        shape = dict if options.pop("detail", False) else list
+        found = super().glob(path, maxdepth, detail=True, pattern=self._strip_protocol(path), **options)
+        if self.follows_links and options.get("on_error") != "omit":
+            _warn_of_repeated(found.values())
+        return shape(found)
+
+    def expand_path(
+        self,
+        path: Any,
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        assume_literal: bool = False,
+        **options: Any,
+    ) -> Any:
+        """Return the paths that names and patterns stand for. See `patterns.py`."""
+        if assume_literal:
+            return super().expand_path(path, recursive, maxdepth, assume_literal=True, **options)
+        return expand(self, path, recursive, maxdepth, **options)
 
     def _report_unlisted(self, error: OSError, directory: str, root: str, pattern: str) -> None:
         """Warn about a directory that cannot be listed, or raise if the caller needs what is in it."""
@@ -206,10 +227,6 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
             return {posixpath.join(path, decode_name(entry.name)): entry.attributes for entry in entries}
         except NotADirectoryError:
             return {path: self.client.stat(path)}
-
-    def _is_pattern(self, path: str) -> bool:
-        """Return whether a path has wildcards, and is not simply the name of a file such as `a[1].csv`."""
-        return has_magic(self._strip_protocol(path)) and not self.exists(path)
 
     def _find_type(self, path: str) -> str | None:
         try:
@@ -276,13 +293,15 @@ def _is_spelled_out(path: str, pattern: str) -> bool:
     return path.count("/") <= pattern.partition("/**")[0].count("/")
 
 
-def _strip_own_address(addresses: OwnAddresses, path: Any) -> Any:
+def _strip_own_address(client: FileClient, addresses: OwnAddresses, path: Any) -> Any:
     if isinstance(path, list):
-        return [_strip_own_address(addresses, one) for one in path]
+        return [_strip_own_address(client, addresses, one) for one in path]
     path = os.fspath(path)
-    if path.startswith(SCHEME) and not is_called_by(RSYNC):
+    if path.startswith(SCHEME):
         addresses.check(path)
-    return Listings._strip_protocol(path)
+    path = Listings._strip_protocol(path)
+    check_dots(client, path)
+    return path
 
 
 def _link_as_file(info: Info) -> Info:
@@ -306,6 +325,17 @@ def _report_skipped(links: list[Info], root: str, pattern: str) -> None:
         if is_needed and not link.get("broken"):
             raise link_error(link["name"])
     log.warning("symbolic links were not followed: %r (%d in all)", links[0]["name"], len(links))
+
+
+def _warn_of_repeated(infos: Iterable[Info]) -> None:
+    """A table or a sum would count such a file twice. Dropping one name would change deliberate repetitions."""
+    names: dict[object, str] = {}
+    for info in filter(None, infos):
+        identity = info["ino"], info["created"], info["mtime"]  # inodes repeat among file systems
+        first = names.setdefault(identity, info["name"])
+        if first != info["name"]:
+            log.warning("%r and %r are the same %s, so it counts twice", first, info["name"], info["type"])
+            return
 
 
 def _may_match_below(pattern: str, directory: str) -> bool:

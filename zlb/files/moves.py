@@ -6,17 +6,15 @@ Paths here are absolute within the server.
 from __future__ import annotations
 
 import errno
-import logging
 import posixpath
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from zlb.core.files import Attributes, FileKind
-from zlb.drivers.file_names import decode_name
+from zlb.drivers.file_names import decode_name, encode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
-
-log = logging.getLogger(__name__)
+from zlb.files.replacement import refuse_linked_directory
 
 
 class Pair(NamedTuple):
@@ -60,22 +58,28 @@ def check_sources_survive(pairs: list[Pair]) -> None:
                 raise pair.refuse(errno.EEXIST, f"this would change {path!r}, which is a later source")
 
 
-def warn_of_linked_target(target: str) -> None:
-    """A shell would write into the directory, so a loop that expects that would overwrite its own files."""
-    log.warning("%r is a symbolic link: a file replaces it, and does not go into its directory", target)
+def check_dots(client: FileClient, path: str) -> None:
+    """Refuse a `..` that a local file system would resolve otherwise. The server only drops the name before it."""
+    names = path.split("/")
+    for depth, name in enumerate(names):
+        if name != "..":
+            continue
+        left = normalize("/".join(names[:depth]))
+        target = client.stat(left, follow_links=True)
+        if target.kind is not FileKind.DIRECTORY:
+            raise os_error(errno.ENOTDIR, path)
+        if posixpath.dirname(target.handle.path) != posixpath.dirname(client.stat(left).handle.path):
+            raise OSError(errno.ELOOP, "'..' after a symbolic link is ambiguous", path)
 
 
 def choose_target(client: FileClient, source: str, target: str) -> str:
     """Return the new name of `source` after `mv SOURCE TARGET`."""
+    check_dots(client, target)
     kind = client.stat(source).kind
     existing = _find(client, target)
     if existing is None:
         is_directory = target.endswith("/") and kind is not FileKind.DIRECTORY
     else:
-        if existing.kind is FileKind.SYMLINK and kind is not FileKind.SYMLINK:
-            linked = _find(client, target, follow_links=True)
-            if linked is not None and linked.kind is FileKind.DIRECTORY:
-                warn_of_linked_target(target)
         is_directory = target.endswith("/") or existing.kind is FileKind.DIRECTORY
     if is_directory:
         return posixpath.join(normalize(target), posixpath.basename(normalize(source)))
@@ -133,6 +137,10 @@ class MovePlan:
             linked = _find(self._client, pair.source, follow_links=True)
             if linked is not None and linked.handle == replaced.handle:
                 raise pair.refuse(errno.EINVAL, "a link cannot replace the file that it leads to")
+            if linked is None or linked.kind is FileKind.DIRECTORY:  # as when `latest` is switched
+                return
+        if replaced.kind is FileKind.SYMLINK:
+            refuse_linked_directory(self._client.connection, encode_name(pair.target), pair.target)
 
 
 def _drop_implied(pairs: list[Pair]) -> list[Pair]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import posixpath
 import sys
 
 from zlb.core import files
 from zlb.core.files import Attributes
-from zlb.drivers.file_names import partial_name
+from zlb.drivers.file_names import decode_name, partial_name
 from zlb.files.connection import FileConnection
 from zlb.files.permissions import DEFAULT_FILE_MODE, partial_mode
 
@@ -56,13 +57,32 @@ class Replacement:
 
 
 def narrow_remote_mode(connection: FileConnection, mode: int, path: bytes, shown: str | bytes) -> int:
-    """Return `mode` without the bits that a remote file at `path` lacks, for content that will replace that file."""
+    """Return `mode` without the bits that a remote file at `path` lacks, for content that will replace that file.
+
+    Raise `OSError` if it must not be replaced.
+    """
     try:
         existing = connection.ask(files.Lookup(path), shown)
     except FileNotFoundError:
         return mode
     assert isinstance(existing, Attributes)
+    if existing.kind is files.FileKind.SYMLINK:
+        refuse_linked_directory(connection, path, shown)
+        log.warning("the symbolic link %r is replaced, and its target stays unchanged", decode_name(path))
     return mode & existing.mode if existing.kind is files.FileKind.FILE else mode
+
+
+def refuse_linked_directory(connection: FileConnection, link: bytes, shown: str | bytes) -> None:
+    """Raise `OSError` before a file replaces a link that may lead to a directory.
+
+    A shell would write into that directory, so a loop that expects this would overwrite each file with the next.
+    """
+    (target,) = connection.try_all([files.Lookup(link, files.Follow.ALL)])
+    is_file = isinstance(target, Attributes) and target.kind is files.FileKind.FILE
+    is_broken = isinstance(target, OSError) and target.errno == errno.ENOLINK
+    if not (is_file or is_broken):
+        why = "a symbolic link that may lead to a directory: name that directory, or remove the link first"
+        raise OSError(errno.EISDIR, why, shown)
 
 
 def remove_leftover(connection: FileConnection, path: bytes, handle: files.Handle) -> None:

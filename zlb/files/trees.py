@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 from collections.abc import Iterable, Iterator
@@ -13,6 +14,7 @@ from zlb.core.files import Attributes, FileBatch, FileKind, Listing, SmallFile
 from zlb.core.limits import LISTING_ENTRIES_MAX
 from zlb.drivers.file_names import partial_name
 from zlb.drivers.system.birth_times import birth_time_ns
+from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.raw_files import (
     O_NOFOLLOW,
     file_type,
@@ -21,7 +23,7 @@ from zlb.files.client import FileClient
 from zlb.files.file_batches import read_small_file, write_partial
 from zlb.files.file_contents import KINDS
 from zlb.files.permissions import ALL_BITS, directory_mode, settle_mode
-from zlb.files.replacement import remove_leftover
+from zlb.files.replacement import refuse_linked_directory, remove_leftover
 
 Batch = list[tuple[bytes, int]]
 """Paths and sizes of small files that fit in one message."""
@@ -39,6 +41,11 @@ class TreeEntry(NamedTuple):
 
 class LocalTree:
     """This machine's files. Errors name paths as `str`; those of a server name them as `bytes`."""
+
+    def refuse_linked_directory(self, link: bytes) -> None:
+        """Raise `IsADirectoryError` if it may lead to a directory."""
+        if os.path.isdir(link):
+            raise os_error(errno.EISDIR)
 
     def identify(self, path: bytes) -> tuple[int, int] | None:
         """Return the inode and birth time of a directory, or None if `path` is not one."""
@@ -123,6 +130,10 @@ class RemoteTree:
         """Whether a listing has announced `ReadFiles`, `WriteFiles` and `SetModified`."""
         self.ignores_modes = False
         """Whether `probe` has found that the server does not store permissions."""
+
+    def refuse_linked_directory(self, link: bytes) -> None:
+        """Raise `IsADirectoryError` if it may lead to a directory."""
+        refuse_linked_directory(self._client.connection, link, link)
 
     def identify(self, path: bytes) -> tuple[int, int] | None:
         """Return the inode and birth time of a directory, or None if `path` is not one."""

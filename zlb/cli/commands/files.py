@@ -318,11 +318,13 @@ def _remote(address: str) -> Iterator[tuple[FileClient, bytes]]:
     from zlb.files import FileClient
     from zlb.files.address import parse_address, show_address
     from zlb.files.connection import NoFileServer
+    from zlb.files.moves import check_dots
 
     endpoint, path = parse_address(address)
     keep_freed_memory()
     with FileClient(address, state_dir=shared.chosen_state_dir()) as client:
         try:
+            check_dots(client, decode_name(path))
             yield client, path
         except NoFileServer as error:
             raise ZlbError(str(error.strerror), ExitCode.UNREACHABLE) from None

@@ -1,0 +1,57 @@
+"""Tells names from patterns, for all operations that take both: the part of a path that exists is literal.
+
+To fsspec, `run[1]` is always a pattern, which matches `run1`. Here it is one only if no file has that name. The rule
+also holds for the local sources of an upload, so these functions take any file system. `glob` always takes a pattern.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from glob import escape, has_magic
+from typing import Any
+
+from fsspec import AbstractFileSystem
+
+from zlb.drivers.system.errors import os_error
+
+
+def find_pattern(files: AbstractFileSystem, path: Any) -> str | None:
+    """Return `path` as a pattern for `glob`, or None if it is a name."""
+    names = files._strip_protocol(path).split("/")
+    for depth, name in enumerate(names):
+        if has_magic(name) and not files.lexists("/".join(names[: depth + 1])):
+            pattern = "/".join([*map(escape, names[:depth]), *names[depth:]])
+            if os.fspath(path).endswith("/"):  # it matches only directories
+                pattern += "/"
+            return pattern
+    return None
+
+
+def expand(
+    files: AbstractFileSystem, paths: Any, recursive: bool, maxdepth: int | None, **options: Any
+) -> list[str]:
+    """Return what fsspec's `expand_path` would, if it knew the rule."""
+    if maxdepth is not None and maxdepth < 1:
+        raise ValueError("maxdepth must be at least 1")
+    if isinstance(paths, str | os.PathLike):
+        paths = [paths]
+    found: set[str] = set()
+    for path in paths:
+        tops = [files._strip_protocol(path)]
+        depth = maxdepth
+        if pattern := find_pattern(files, path):
+            tops = files.glob(pattern, maxdepth=maxdepth, **options)
+            if recursive and not tops:
+                raise os_error(errno.ENOENT, path)
+            if depth is not None:
+                depth -= 1
+        elif recursive and not files.exists(path):
+            continue
+        found.update(tops)
+        if recursive and depth != 0:
+            for top in tops:
+                found.update(files.find(top, maxdepth=depth, withdirs=True, **options))
+    if not found:
+        raise FileNotFoundError(paths)
+    return sorted(found)
