@@ -73,6 +73,14 @@ def test_calls_read_a_feed_with_the_keys_of_their_peer(add, start):
     assert laptop.run("-c", PROGRAM) == "0 home\n1 home\n"
 
 
+def test_the_guides_first_example_runs_its_calls_on_another_machine(add, start, root):
+    home, laptop = add("home"), add("laptop")
+    start(home, "peer", "--slots", "1", "--functions-from", laptop.fingerprint).wait_for("integers a second")
+    example = (root / "docs/guides/feeds.md").read_text().partition("```python")[2].partition("```")[0]
+    example += "    call = grid.submit(beats_best, 11)\n    print(call.result(), call.where.split('.')[0])"
+    assert laptop.run("-c", example) == "[False, True]\nTrue home\n"
+
+
 def test_a_tracker_is_enough_when_every_peer_is_behind_nat(machines, start):
     hub, laptop = machines.add("hub", GridRole.TRACKER), machines.add("laptop", nat=True)
     log = "--data", str(hub.state_dir / "log")

@@ -15,6 +15,7 @@ from tests.support.processes import ENOUGH_S, Peer
 from tests.support.waiting import wait_until
 from zlb.core.errors import ZlbError
 from zlb.core.events import FeedUpdated
+from zlb.core.ids import PROGRAM_MARKS
 from zlb.drivers.feed_versions import FeedVersions, feed_versions, hash_name
 from zlb.feeds import follower_hub
 from zlb.feeds.publishing import FeedPublisher
@@ -144,9 +145,9 @@ def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch
     with FeedPublisher(feed.options) as publisher:
         publisher.publish("first")
         incarnation = publisher.node.tree.incarnation
-        monkeypatch.setattr(feed_versions, "expected", {hash_name("t"): (incarnation - 1, 2)})
+        monkeypatch.setattr(feed_versions, "expected", {hash_name("t"): (incarnation - PROGRAM_MARKS, 2)})
         assert feed.latest(ENOUGH_S) == feed.latest() == b"first"
-        assert caplog.text.count("from another publisher") == 1
+        assert not caplog.text, "the program has reopened its feed"
         feed_versions.expected[hash_name("t")] = incarnation, 2
         with pytest.raises(TimeoutError, match="has not arrived"):
             feed.latest(0)
@@ -154,18 +155,57 @@ def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch
         assert feed.latest(ENOUGH_S) == b"second"
 
 
-def test_a_call_never_reads_a_publisher_that_is_older_than_its_programs(feed, monkeypatch):
+@pytest.mark.parametrize("lead", [-1, 1])
+def test_a_call_never_reads_another_programs_publisher(feed, monkeypatch, lead):
     with FeedPublisher(feed.options) as publisher:
         publisher.publish("namesake")
         assert feed.latest(ENOUGH_S) == b"namesake"
-        expected = publisher.node.tree.incarnation + 1, 1
+        expected = publisher.node.tree.incarnation + lead, 1
         monkeypatch.setattr(feed_versions, "expected", {hash_name("t"): expected})
         with pytest.raises(TimeoutError, match="is the name used twice"):
             feed.latest(0)
         with pytest.raises(zlb.Unreachable, match="is the name used twice"):
             feed.latest()
         chosen = zlb.Grid(state_dir=feed.options.state_dir).feed("t", publisher.endpoint)
-        assert chosen.latest(ENOUGH_S) == b"namesake"
+        assert chosen.latest(ENOUGH_S) == next(iter(chosen)) == b"namesake"
+        assert chosen.is_alive() and not feed.is_alive()
+        with pytest.raises(zlb.Unreachable, match="is the name used twice"):
+            next(iter(feed))
+        with pytest.raises(TimeoutError, match="is the name used twice"):  # a grid is not a publisher
+            zlb.Grid(publisher.endpoint, state_dir=feed.options.state_dir).feed("t").latest(0)
+        feed_versions.take_trailer(b"submitted after the program has closed its feed.")
+        assert feed.latest() == b"namesake"
+
+
+def test_a_call_does_not_read_what_an_earlier_call_has_published(feed, monkeypatch, tmp_path):
+    monkeypatch.setattr(feed_versions, "expected", {hash_name("t"): (feed_versions.own_mark + 1, 1)})
+    with feed:
+        feed.publish(1)
+        assert feed.latest() == 1
+        with pytest.raises(zlb.Unreachable, match="is the name used twice"):
+            zlb.Grid(state_dir=tmp_path).feed("t").latest()
+
+
+def test_a_late_call_is_told_of_a_closed_feed_and_reads_a_reopened_one(run, tmp_path):
+    said = run(f"""
+import os, time, zlb
+def read(feed, gate, timeout):
+    while not os.path.exists(gate):
+        time.sleep(0.02)
+    return feed.latest(timeout)
+os.chdir({str(tmp_path)!r})
+with zlb.Grid(1) as grid:
+    with grid.feed("t", listen="tcp://*:*") as feed:
+        feed.publish(1)
+        first, second = grid.submit(read, feed, "a", None), grid.submit(read, feed, "b", 60)
+    os.mkdir("a")
+    print("was closed before" in str(first.exception()))
+    feed.publish(2)
+    grid.feed("t", listen="tcp://*:*").publish(2)
+    os.mkdir("b")
+    print(second.result())
+""")
+    assert said == ["True", "2"]
 
 
 def test_a_worker_keeps_the_highest_version_and_passes_it_on():

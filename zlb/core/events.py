@@ -306,6 +306,8 @@ class FeedMissing(NamedTuple):
 
     feed: str
     why: str
+    is_unknown: bool = False
+    """Whether all who could know the feed have answered that nobody offers it."""
 
 
 class FeedState(NamedTuple):

@@ -50,3 +50,12 @@ def may_be_on_machine(nodes: Iterable[str], machine: str) -> bool:
 def is_endpoint(address: str) -> bool:
     """Return whether it is an endpoint, not a node id: only endpoints begin with a transport."""
     return "://" in address
+
+
+PROGRAM_MARKS = 1 << 24
+"""The remainder of a feed's incarnation, at most 17 ms, is a random mark of the process that publishes it."""
+
+
+def mark_incarnation(least: int, marked: int) -> int:
+    """Return the first incarnation from `least` on that has the same mark as `marked`."""
+    return least + (marked - least) % PROGRAM_MARKS

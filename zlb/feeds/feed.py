@@ -12,20 +12,22 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import replace
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, Self
 
+from zlb.core import endpoints
 from zlb.core.config import FeedConfig
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import FeedUpdated
+from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint
 from zlb.core.limits import FEED_CHILDREN_MAX, SECOND
-from zlb.drivers.feed_versions import feed_versions, hash_name
+from zlb.drivers.feed_versions import feed_versions, hash_name, hash_offer
 from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.feeds.following import FeedFollower, log_warning
-from zlb.feeds.live_value import HeldValue, LiveValue
+from zlb.feeds.live_value import HeldValue, LiveValue, explain_namesake
 from zlb.feeds.lookup import use_peer_keys
 from zlb.feeds.options import FeedOptions, find_state_dir
 from zlb.feeds.publishing import FeedPublisher
@@ -43,6 +45,8 @@ class _SharedFeed:
     def __init__(self) -> None:
         self.lock = threading.RLock()
         self.publisher: FeedPublisher | None = None
+        self.listen: Endpoint | None = None
+        """Where `publisher` was asked to listen."""
         self.published: HeldValue | None = None
         """The last value, while this process is the publisher. It reads its own writes at once."""
         self.followed: LiveValue | None = None
@@ -55,6 +59,8 @@ class _SharedFeed:
             version += self.published.update.version
         update = FeedUpdated(source.feed, source.incarnation, version, published_ns, data, packed)
         feed_versions.published[hash_name(source.feed)] = update.incarnation, version
+        if self.listen is not None and not endpoints.is_local(self.listen):
+            feed_versions.published[hash_offer(source.feed)] = 0, 0
         self.published = HeldValue(update)
 
 
@@ -106,7 +112,7 @@ class Feed:
         with shared.lock:
             publisher = shared.publisher or self._open_publisher(shared)
             if publisher is not self._publishers.get(os.getpid()):
-                self._share_publisher(publisher)
+                self._share_publisher(publisher, shared.listen)
             published_ns = publisher.publish_packed(data, packed)
             publisher.start()
             shared.hold(publisher, data, packed, published_ns)
@@ -114,7 +120,8 @@ class Feed:
     def latest(self, timeout: float | None = None) -> Any:
         """Return the newest value; text arrives as bytes. The first use in a process waits for the network.
 
-        So does a call of a function, for a value that its program had published before `submit` or `map`.
+        So does a call of a function, for a value that its program had published before `submit` or `map`. It
+        reads that program's feed or fails, unless it names a publisher.
 
         With `timeout`, wait that long for a publisher and its first value, and then raise `TimeoutError`. Without,
         raise `zlb.Unreachable` if no publisher is found. If the publisher is lost later, a program gets its last value
@@ -130,7 +137,7 @@ class Feed:
     def is_alive(self) -> bool:
         """Return whether the feed has a value whose publisher still answers. A crash is noticed within seconds."""
         shared = self._find_shared()
-        return shared.published is not None or self._follow(shared).is_alive()
+        return shared.published is not None or self._follow(shared).is_alive(bool(self._peers))
 
     def close(self) -> None:
         """Deliver the last value to connected followers, and stop publishing."""
@@ -143,6 +150,7 @@ class Feed:
                     return
                 shared.publisher = shared.published = None
                 feed_versions.published.pop(hash_name(self.options.feed), None)
+                feed_versions.published.pop(hash_offer(self.options.feed), None)
                 publisher.close()
                 if publisher.options.listen is not None:
                     LINK_DESCRIPTORS.release(PUBLISHER_DESCRIPTORS)
@@ -161,12 +169,21 @@ class Feed:
     def __iter__(self) -> Iterator[Any]:
         with FeedFollower(self._choose_keys()) as follower:
             for update in follower:
-                yield read_value(update)
+                if self._check_update(update):
+                    yield read_value(update)
 
     async def __aiter__(self) -> AsyncIterator[Any]:
         with FeedFollower(self._choose_keys()) as follower:
             async for update in follower:
-                yield read_value(update)
+                if self._check_update(update):
+                    yield read_value(update)
+
+    def _check_update(self, update: FeedUpdated) -> bool:
+        """Return whether it is new enough for a call. Raise `Unreachable` if it is not from the call's program."""
+        name = hash_name(update.feed)
+        if not self._peers and not self._publishers and feed_versions.is_foreign(name, update.incarnation):
+            raise Unreachable(explain_namesake(update.feed))
+        return not feed_versions.is_outdated(name, (update.incarnation, update.version))
 
     def _choose_keys(self) -> FeedOptions:
         return use_peer_keys(self.options, self._is_grid_chosen)
@@ -179,9 +196,14 @@ class Feed:
             raise ValueError(f"timeout must be 0 or more seconds, not {timeout!r}")
         shared = self._find_shared()
         if published := shared.published:
+            if feed_versions.expected:  # an earlier call may have taken the name
+                self._check_update(published.update)
             return published
         followed = shared.followed or self._follow(shared)
-        return followed.find_current() or followed.wait(timeout, needs_publisher=self._call_depth() > 0)
+        is_named = bool(self._peers)
+        if current := followed.find_current(is_named):
+            return current
+        return followed.wait(timeout, needs_publisher=self._call_depth() > 0, is_named=is_named)
 
     def _follow(self, shared: _SharedFeed) -> LiveValue:
         with shared.lock:
@@ -189,9 +211,9 @@ class Feed:
                 shared.followed = LiveValue(self._choose_keys())
             return shared.followed
 
-    def _share_publisher(self, publisher: FeedPublisher) -> None:
+    def _share_publisher(self, publisher: FeedPublisher, listen: Endpoint | None) -> None:
         """Use another handle's, as a notebook cell does on its second run. A `with` block expects a feed of its own."""
-        if self._is_entered or self._listen not in (None, publisher.options.listen):
+        if self._is_entered or self._listen not in (None, listen):
             text = (
                 f"{self.options.feed} is already published by this process: close it, or choose another name"
             )
@@ -219,11 +241,12 @@ class Feed:
         if self._listen is None:
             publisher = FeedPublisher(self.options, log_warning)
         else:  # workers on other machines cannot forward to each other
+            options = self._choose_keys()
             options = replace(
-                self._choose_keys(),
+                options,
                 peers=self._peers,
                 grid_peers=self._grid_peers,
-                listen=self._listen,
+                listen=_fit_listen(self._listen, options),
                 config=FeedConfig(children_max=FEED_CHILDREN_MAX),
             )
             with LINK_DESCRIPTORS.acquire(PUBLISHER_DESCRIPTORS):
@@ -234,8 +257,23 @@ class Feed:
                 LINK_DESCRIPTORS.release(PUBLISHER_DESCRIPTORS)
                 raise
         shared.publisher = self._publishers[os.getpid()] = publisher
+        shared.listen = self._listen
         atexit.register(self.close)
         if self._listen is not None:
             publisher.start()  # so that `close` works after a Ctrl-C
             publisher.outwait_crashed()
         return publisher
+
+
+def _fit_listen(listen: Endpoint, options: FeedOptions) -> Endpoint:
+    """Outside a grid no other machine could connect, and the same program should work there."""
+    assert options.state_dir is not None
+    if not endpoints.is_wildcard(listen) or identify_grid(options.state_dir):
+        return listen
+    _announce_loopback()
+    return Endpoint(endpoints.with_host(listen, "127.0.0.1"))
+
+
+@cache
+def _announce_loopback() -> None:
+    log.warning("this machine is in no grid, so its feeds listen only on loopback")

@@ -22,6 +22,7 @@ from zlb.core.events import Event, FeedMissing, FeedUpdated, FeedWarning
 from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint
 from zlb.core.limits import FEED_UNREAD_MAX
+from zlb.drivers.feed_versions import feed_versions, hash_offer
 from zlb.drivers.runtime import OnEvent
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.directories import default_state_dir
@@ -38,6 +39,13 @@ log = logging.getLogger("zlb")
 def log_warning(event: Event) -> None:
     if isinstance(event, FeedWarning):
         log.warning("%s", event.text)
+
+
+def explain_missing(missing: FeedMissing) -> str:
+    """A call knows more than its follower: whether its program had offered the feed."""
+    if missing.is_unknown and hash_offer(missing.feed) in feed_versions.expected:
+        return f"feed {missing.feed} was closed before this call read it: keep it open until the calls have ended"
+    return missing.why
 
 
 def prepare_part(options: FeedOptions, listener: Listener) -> tuple[Hub, FollowerPart]:
@@ -171,6 +179,6 @@ class FeedFollower:
             case FeedUpdated():
                 self._unread.append(event)
                 self._wake()
-            case FeedMissing(_, why) if not self._waits:
-                self._fail(Unreachable(why))
+            case FeedMissing() if not self._waits:
+                self._fail(Unreachable(explain_missing(event)))
         self._on_event(event)

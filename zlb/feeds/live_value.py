@@ -21,7 +21,7 @@ from zlb.drivers.feed_versions import feed_versions, hash_name
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.signals import wait_interruptibly
 from zlb.feeds.follower_hub import Listener
-from zlb.feeds.following import prepare_part
+from zlb.feeds.following import explain_missing, prepare_part
 from zlb.feeds.options import FeedOptions
 from zlb.feeds.values import read_value
 
@@ -29,6 +29,11 @@ log = logging.getLogger("zlb")
 RECHECK_S = 0.1
 RETURN_S = 30.0
 """How long a call waits for a lost publisher, whose program may only be stalled."""
+
+
+def explain_namesake(feed: str) -> str:
+    found = f"a call on {read_host_name()} finds feed {feed} only at another publisher than its program"
+    return f"{found}: is the name used twice?"
 
 
 class HeldValue:
@@ -60,53 +65,32 @@ class LiveValue:
         self._has_warned = False
         """Whether the program has been told of the present loss of the publisher."""
         self._name = hash_name(options.feed)
-        self._is_chosen = bool(options.peers)
-        """Whether the user has said where to look, and so may mean a namesake."""
-        self._namesake = 0
-        """The incarnation of the last publisher that a call was warned of."""
         self._failure: BaseException | None = None
         self._changed = threading.Condition()
         hub, self._part = prepare_part(options, Listener(self._on_event, self._on_failure))
         hub.follow(self._part)
 
-    def find_current(self) -> HeldValue | None:
-        """Return `current`, unless a call in this process was submitted after a later update.
-
-        A publisher that has started before the program's is a namesake. A later one may be its successor.
-        """
+    def find_current(self, is_named: bool) -> HeldValue | None:
+        """Return `current`, unless a call must not read it. One that `is_named` by its reader may be any program's."""
         current = self.current
-        expected = feed_versions.expected.get(self._name)
-        if current is None or expected is None:
+        if current is None or not feed_versions.expected:
             return current
-        incarnation, version = expected
-        update = current.update
-        if update.incarnation == incarnation and update.version < version:
+        stamp = current.update.incarnation, current.update.version
+        if feed_versions.is_outdated(self._name, stamp) or self._is_namesake(current, is_named):
             return None
-        if self._is_from_earlier_publisher(current):
-            return None
-        if update.incarnation not in (incarnation, self._namesake):
-            self._namesake = update.incarnation
-            log.warning("%s", self._explain_namesake("reads"))
         return current
 
-    def _is_from_earlier_publisher(self, value: HeldValue | None) -> bool:
-        if value is None or self._is_chosen:
+    def _is_namesake(self, value: HeldValue | None, is_named: bool) -> bool:
+        if value is None or is_named:
             return False
-        expected_incarnation, _ = feed_versions.expected.get(self._name, (0, 0))
-        return value.update.incarnation < expected_incarnation
+        return feed_versions.is_foreign(self._name, value.update.incarnation)
 
-    def _explain_namesake(self, verb: str) -> str:
-        found = (
-            f"a call on {read_host_name()} {verb} feed {self.feed} from another publisher than its program's"
-        )
-        return f"{found}: is the name used twice?"
-
-    def wait(self, timeout_s: float | None, needs_publisher: bool) -> HeldValue:
+    def wait(self, timeout_s: float | None, needs_publisher: bool, is_named: bool) -> HeldValue:
         """Return the newest update, as described at `Feed.latest`."""
         began = time.monotonic()
         limit_s = math.inf if timeout_s is None else timeout_s
         with self._changed:
-            while (current := self.find_current()) is None:
+            while (current := self.find_current(is_named)) is None:
                 if self._failure is not None:
                     raise self._failure
                 takes_last = self.current is None and not needs_publisher
@@ -115,29 +99,29 @@ class LiveValue:
                     return self._last
                 waited_s = time.monotonic() - began
                 if waited_s >= limit_s:
-                    raise TimeoutError(self._absence or self._explain_timeout(limit_s))
+                    raise TimeoutError(self._absence or self._explain_timeout(limit_s, is_named))
                 if timeout_s is None and self._absence and waited_s >= self._find_patience_s():
                     raise Unreachable(self._absence)
                 is_overdue = timeout_s is None and waited_s >= self._part.patience_ns / SECOND
-                if is_overdue and self._is_from_earlier_publisher(self.current):
-                    raise Unreachable(self._explain_namesake("finds only"))
+                if is_overdue and self._is_namesake(self.current, is_named):
+                    raise Unreachable(explain_namesake(self.feed))
                 wait_interruptibly(self._changed.wait, min(RECHECK_S, limit_s - waited_s))
             return current
 
-    def is_alive(self) -> bool:
+    def is_alive(self, is_named: bool) -> bool:
         """Wait only for the end of the first search."""
         with self._changed:
             while not (self._is_attached or self._absence or self._failure):
                 wait_interruptibly(self._changed.wait)
             if self._failure is not None:
                 raise self._failure
-            return self.current is not None
+            return self.current is not None and not self._is_namesake(self.current, is_named)
 
-    def _explain_timeout(self, limit_s: float) -> str:
+    def _explain_timeout(self, limit_s: float, is_named: bool) -> str:
         if self.current is None:
             return f"feed {self.feed} has no value after {limit_s:g} s"
-        if self._is_from_earlier_publisher(self.current):
-            return self._explain_namesake("finds only")
+        if self._is_namesake(self.current, is_named):
+            return explain_namesake(self.feed)
         return f"the newest value of feed {self.feed} has not arrived after {limit_s:g} s"
 
     def _find_patience_s(self) -> float:
@@ -153,7 +137,7 @@ class LiveValue:
             return
         with self._changed:
             if isinstance(event, FeedMissing):
-                self._absence = event.why
+                self._absence = explain_missing(event)
             else:
                 self._on_state(event)
             self._changed.notify_all()
@@ -166,7 +150,7 @@ class LiveValue:
         if not state.is_alive:
             self.current = None
             if self._last is not None or not state.is_attached:
-                self._absence = f"feed {self.feed} has lost its publisher"
+                self._absence = f"feed {self.feed} is closed, or has lost its publisher"
             return
         if self._has_warned:
             self._has_warned = False

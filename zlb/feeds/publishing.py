@@ -23,9 +23,10 @@ from zlb.core.events import (
     FeedTableChanged,
     FeedTaken,
 )
-from zlb.core.ids import Endpoint, NodeId, next_incarnation
+from zlb.core.ids import Endpoint, NodeId, mark_incarnation, next_incarnation
 from zlb.core.limits import FEED_SERVERS_MAX
 from zlb.drivers.bus import Bus
+from zlb.drivers.feed_versions import feed_versions
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.runtime import OnEvent, run_reactor
@@ -135,6 +136,7 @@ class FeedPublisher(_FeedProcess):
         known = self._record.read()
         me = known[0] if known is not None else draw_node_id("f")
         incarnation = next_incarnation(time.time_ns(), known[2] if known is not None else 0)
+        incarnation = mark_incarnation(incarnation, feed_versions.own_mark)
         try:
             bus = self._listen_again(me, known[1] if known is not None else None)
         except ZlbError:

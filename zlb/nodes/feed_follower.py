@@ -104,7 +104,7 @@ class FollowerPart(FeedPart):
             if name == LOOK:
                 self._look(now)
             elif name == MISSING:
-                self._emit(FeedMissing(self.feed, self._explain_missing()))
+                self._emit(FeedMissing(self.feed, self._explain_missing(), self._is_unknown()))
             elif name == LOST:
                 self._is_reported_lost = True
                 self._emit(FeedWarning(self.feed, f"feed {self.feed} has lost its publisher; waiting for it"))
@@ -275,6 +275,11 @@ class FollowerPart(FeedPart):
         self._state = state
         self._emit(state)
 
+    def _is_unknown(self) -> bool:
+        if self.member.peers or self._list_sources():
+            return False
+        return bool(self._answers) or not self._known.grid_peers
+
     def _explain_missing(self) -> str:
         if self.member.peers:
             return self.member.explain_missing()
@@ -292,7 +297,8 @@ class FollowerPart(FeedPart):
             return f"{not_here}, and {denial}"
         if not self._answers:
             return f"{not_here}, and no peer of its grid with zlb 0.8.0 or newer answers: {advice}"
-        return f"the grid has no feed called {self.feed}: its publisher must listen on the network, as on tcp://*:7301"
+        cause = "it is closed, or its publisher does not listen on the network, as on tcp://*:7301"
+        return f"the grid has no feed called {self.feed}: {cause}"
 
 
 def _is_ambiguous(sources: list[Offered]) -> bool:

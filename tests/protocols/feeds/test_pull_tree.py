@@ -7,7 +7,7 @@ import pytest
 from zlb.core.config import FeedConfig, Polling
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import FeedUpdated
-from zlb.core.ids import Endpoint, NodeId
+from zlb.core.ids import PROGRAM_MARKS, Endpoint, NodeId
 from zlb.core.limits import FEED_VALUE_BYTES_MAX, MS, SECOND
 from zlb.core.message import Message
 from zlb.protocols.feeds.pull_sink import FeedSink
@@ -187,7 +187,7 @@ def test_a_locked_sink_polls_right_after_its_parent_has_news() -> None:
     assert sink.deadline() == 1005 * MS
 
 
-@pytest.mark.parametrize(("held", "next_incarnation"), [(9, 10), (2**64 - 1, 7)])
+@pytest.mark.parametrize(("held", "next_incarnation"), [(9, 7 + PROGRAM_MARKS), (2**64 - 1, 7)])
 def test_the_source_outnumbers_an_incarnation_that_is_held_below_a_relay(
     held: int, next_incarnation: int
 ) -> None:

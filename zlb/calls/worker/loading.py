@@ -37,7 +37,7 @@ from zlb.calls.program.common.snapshots import (
 from zlb.calls.worker.call_values import list_call_values
 from zlb.calls.worker.initializer import InitializedState
 from zlb.calls.worker.script_caches import report_empty_copies
-from zlb.drivers.feed_versions import TRAILER_MARK, feed_versions
+from zlb.drivers.feed_versions import feed_versions
 from zlb.private_interfaces import MAKE_CLASS, MAKE_ENUM, MAKE_FUNCTION, SET_CLASS_STATE, SET_FUNCTION_STATE
 from zlb.store.buffers import SHARED_MARK, MappedFile, Source, open_source
 from zlb.workspace.directory.running_call import running
@@ -350,8 +350,7 @@ class CallLoader:
 
     def _load_arguments(self, arguments: Arguments) -> tuple[Any, dict[str, Any], StateSnapshot | None]:
         head, tail, buffers = arguments
-        if tail.endswith(TRAILER_MARK):
-            tail = feed_versions.take_trailer(tail)
+        tail = feed_versions.take_trailer(tail)
         if not (head or buffers or b"cloudpickle" in tail):
             rows, keywords = pickle.loads(running.localize(tail) if running.project else tail)
             return rows, keywords, None

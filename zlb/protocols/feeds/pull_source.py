@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from zlb.core.config import FeedConfig
 from zlb.core.effects import Effect
 from zlb.core.events import Notice
-from zlb.core.ids import NodeId
+from zlb.core.ids import NodeId, mark_incarnation
 from zlb.core.limits import (
     FEED_DEPTH_MAX,
     FEED_PERIOD_NS_MIN,
@@ -300,7 +300,7 @@ class FeedSource(Core):
     def _on_higher_incarnation(self, now: int, incarnation: int) -> None:
         """Outnumber an earlier source whose clock was ahead of ours, or its followers would ignore us."""
         if incarnation < self._incarnation_max:
-            self.incarnation = incarnation + 1
+            self.incarnation = mark_incarnation(incarnation + 1, self.incarnation)
             if self.update.version:
                 self._take_update(now, self.update._replace(incarnation=self.incarnation))
 
