@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 
 import numpy as np
@@ -151,8 +152,8 @@ def test_only_a_later_version_of_the_same_publisher_is_awaited(feed, monkeypatch
         feed_versions.expected[hash_name("t")] = incarnation, 2
         with pytest.raises(TimeoutError, match="has not arrived"):
             feed.latest(0)
-        publisher.publish("second")
-        assert feed.latest(ENOUGH_S) == b"second"
+        threading.Timer(0.5, publisher.publish, ["second"]).start()
+        assert next(iter(feed)) == feed.latest(ENOUGH_S) == b"second"
 
 
 @pytest.mark.parametrize("lead", [-1, 1])
