@@ -6,10 +6,9 @@ e: an existing name · p: a pattern · t: a target, which may exist · d: a dire
 
 import posixpath
 import shlex
-from glob import has_magic
 from typing import NamedTuple
 
-NAMES = "r1", "r[1]", "r?", "r*", "r 1", "r%201", "r#1", "[r", "v"
+NAMES = "r1", "r[1]", "r[12]", "r?", "r*", "r 1", "r%201", "r#1", "[r", "v"
 WILDCARDS = "*", "?1", "r[1-3]", "*/", "*/r1"
 OWN, OTHER, HOME = "own", "other", "home"
 """The directories of the file system's server, of a second server, and of the client."""
@@ -115,7 +114,7 @@ def draw_operation(rng, top, tree):
     is_question = rng.random() < 0.25
     kinds, expression, line = rng.choice(QUESTIONS if is_question else CHANGES)
     places = [_draw_place(rng, kind, top, tree, needs_url="fs." not in expression) for kind in kinds]
-    if "rm([" in expression and places[1].path not in tree and has_magic(posixpath.basename(places[1].path)):
+    if "rm([" in expression and places[1].path not in tree and places[1].path.endswith(("*", "?", "2]")):
         directory, name = posixpath.split(places[1].path)  # a name that does not exist is a pattern
         places[1] = Place(directory, name, places[1].is_url)
     return Operation(expression, line, places, is_question)

@@ -67,7 +67,7 @@ def draw_tree(rng):
     tree = {}
     for side in (OWN, OTHER, HOME):
         tree[side] = DIRECTORY
-        for directory in ("r1", "r[1]", "v", f"v/{rng.choice(NAMES)}"):
+        for directory in ("r1", rng.choice(["r[1]", "r[12]"]), "v", f"v/{rng.choice(NAMES)}"):
             tree[f"{side}/{directory}"] = DIRECTORY
         paths = [path for path in tree if path.startswith(side)]
         for number, directory in enumerate(rng.choices(paths, k=13)):

@@ -196,15 +196,17 @@ def test_a_copy_of_a_list_says_what_it_leaves_out(remote, exported, sources, opt
 
 
 def test_the_existing_part_of_a_path_is_literal(remote, exported):
-    write_files(exported, "r[1]/a", "r[1]/s[1]/b", "r1/c", "r1/s1/d", "to/e")
-    remote.cp("r[1]", "to", recursive=True)
-    remote.put(f"{exported}/r[1]", "up", recursive=True)
-    remote.get("r[1]/", f"{exported}/down", recursive=True)
-    for copy in ("to/r[1]", "up", "down"):
-        assert contents(exported / copy) == contents(exported / "r[1]")
+    write_files(exported, "r[12]/a", "r[12]/s[1]/b", "r1/c", "r1/s1/d", "to/e")
+    remote.cp("r[12]", "to", recursive=True)
+    remote.put(f"{exported}/r[12]", "up", recursive=True)
+    remote.get("r[12]/", f"{exported}/down", recursive=True)
+    for copy in ("to/r[12]", "up", "down"):
+        assert contents(exported / copy) == contents(exported / "r[12]")
     with pytest.raises(FileNotFoundError):
-        remote.rm("r[1]/c")
-    remote.rm("r[1]/*/", recursive=True)
-    assert remote.cat("r[1]/*") == {"/r[1]/a": b"r[1]/a"}
-    remote.rm("r[1]", recursive=True)
-    assert remote.cat("r[1]/c") == {"/r1/c": b"r1/c"}
+        remote.rm("r[12]/c")
+    remote.rm("r[12]/*/", recursive=True)
+    assert remote.cat("r[12]/*") == {"/r[12]/a": b"r[12]/a"}
+    remote.rm("r[12]", recursive=True)
+    assert remote.cat("r[12]/c") == {"/r1/c": b"r1/c"}
+    remote.get_mapper("r[1]").clear()
+    assert (exported / "r1/c").exists()

@@ -16,6 +16,7 @@ from fsspec.implementations.local import trailing_sep
 from fsspec.utils import other_paths
 
 from zlb.drivers.system.errors import os_error
+from zlb.files.client import link_error
 from zlb.files.listings import Info, Listings
 from zlb.files.moves import Pair, list_parents, normalize
 from zlb.files.patterns import expand, find_pattern
@@ -151,6 +152,8 @@ def pair_copies(
     else:
         keeps_name = (trailing_sep(target) or writer.isdir(target)) and not trailing_sep(source)
     top = writer._strip_protocol(target)
+    if isinstance(writer, DryRun) and writer.isdir(top) and writer.info(top)["islink"]:
+        raise link_error(top)  # the server would only say that it is not a directory
     targets = other_paths(paths, top, exists=keeps_name, flatten=not is_single)
     for path in targets:
         if ".." in PurePath(path.removeprefix(top)).parts:  # on Windows, also within a name with backslashes

@@ -1,6 +1,6 @@
 """Tells names from patterns, for all operations that take both: the part of a path that exists is literal.
 
-To fsspec, `run[1]` is always a pattern, which matches `run1`. Here it is one only if no file has that name. The rule
+To fsspec, `run[12]` is always a pattern, which matches `run1`. Here it is one only if no file has that name. The rule
 also holds for the local sources of an upload, so these functions take any file system. `glob` always takes a pattern.
 """
 
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 from glob import escape, has_magic
 from typing import Any
 
@@ -15,12 +16,15 @@ from fsspec import AbstractFileSystem
 
 from zlb.drivers.system.errors import os_error
 
+INDEX = re.compile(r"\[\w\]")
+"""Brackets that offer no choice make no pattern. zarr and mappers remove such a name before they create it."""
+
 
 def find_pattern(files: AbstractFileSystem, path: Any) -> str | None:
     """Return `path` as a pattern for `glob`, or None if it is a name."""
     names = files._strip_protocol(path).split("/")
     for depth, name in enumerate(names):
-        if has_magic(name) and not files.lexists("/".join(names[: depth + 1])):
+        if has_magic(INDEX.sub("", name)) and not files.lexists("/".join(names[: depth + 1])):
             pattern = "/".join([*map(escape, names[:depth]), *names[depth:]])
             if os.fspath(path).endswith("/"):  # it matches only directories
                 pattern += "/"
