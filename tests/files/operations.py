@@ -12,6 +12,8 @@ NAMES = "r1", "r[1]", "r[12]", "r?", "r*", "r 1", "r%201", "r#1", "[r", "v"
 WILDCARDS = "*", "?1", "r[1-3]", "*/", "*/r1"
 OWN, OTHER, HOME = "own", "other", "home"
 """The directories of the file system's server, of a second server, and of the client."""
+COPY_TREE = "find -L {0} -type d -exec realpath {{}} + | grep -qxFf <(realpath -m {1} {1}/..) && exit 1; cp -rL {0} {1}"
+"""Through a link, `cp` would copy a directory into itself for ever."""
 RSYNC = """test -d {0} && mkdir -p {1} && find -H {1} -type f -delete && to=$(realpath {1}) && cd {0} &&
 find . -type d -exec mkdir -p "$to/{{}}" ';' -o -type f -exec cp -T {{}} "$to/{{}}" ';'"""
 
@@ -33,16 +35,16 @@ CHANGES = [
     ("eed", "fs.mv([{0}, {1}], {2}, recursive=True)", "mv {0} {1} {2}"),
     ("et", "fs.mv([{0}], [{1}])", "mv -T {0} {1}"),
     ("et", "fs.cp({0}, {1})", "cp {0} {1}"),
-    ("et", "fs.copy({0}, {1}, recursive=True)", "cp -rL {0} {1}"),
+    ("et", "fs.copy({0}, {1}, recursive=True)", COPY_TREE),
     ("pd", "fs.cp({0}, {1} + '/')", "cp {0} {1}/"),
     ("eed", "fs.cp([{0}, {1}], {2})", "cp {0} {1} {2}"),
     ("et", "fs.cp_file({0}, {1})", "cp -T {0} {1}"),
     ("eT", "fs.download({0}, {1})", "cp {0} {1}"),
-    ("eT", "fs.get({0}, {1}, recursive=True)", "cp -rL {0} {1}"),
+    ("eT", "fs.get({0}, {1}, recursive=True)", COPY_TREE),
     ("pD", "fs.get({0}, {1} + '/')", "cp {0} {1}/"),
     ("eT", "fs.get_file({0}, {1})", "cp -T {0} {1}"),
     ("Et", "fs.upload({0}, {1})", "cp {0} {1}"),
-    ("Et", "fs.put({0}, {1}, recursive=True)", "cp -rL {0} {1}"),
+    ("Et", "fs.put({0}, {1}, recursive=True)", COPY_TREE),
     ("Pd", "fs.put({0}, {1} + '/')", "cp {0} {1}/"),
     ("Et", "fs.put_file({0}, {1})", "cp -T {0} {1}"),
     ("t", "fs.pipe({{{0}: b'new'}})", "printf new >{0}"),
