@@ -92,6 +92,8 @@ def test_the_command_that_is_shown_does_the_same(command):
     [
         "echo $(( {} ))",
         "(( {} ))",
+        "echo $(( $(echo {}) ))",
+        "echo $(echo $(( ({}) )))",
         "[[ {} -eq 1 ]]",
         "x={}; echo $((x))",
         "let x={}",
@@ -105,6 +107,15 @@ def test_bash_does_not_run_an_item_as_arithmetic(command):
     with pytest.raises(CommandFailed, match=r"is not an integer|could run"):
         run_here(command, "a[$(touch bad)]")
     assert not os.listdir()
+
+
+@pytest.mark.parametrize(
+    "count", ["$(wc -l < {})", "`wc -l < {}`", "($(cat '{}' | wc -l))", '$(wc -l < "{}")']
+)
+def test_a_command_inside_arithmetic_may_read_the_item(count):
+    with open("a b.fq", "w") as file:
+        file.write("\n" * 8)
+    assert run_here(f"echo $(( {count} / 4 ))", "a b.fq") == "2\n"
 
 
 def test_arithmetic_built_in_commands_and_variables_of_the_shell_work():

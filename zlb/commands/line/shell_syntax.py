@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import NamedTuple
 
 ARITHMETIC = "$(("
@@ -57,7 +58,8 @@ def list_quotes(marked: str) -> list[str]:
     for text, _, levels in _scan(marked):
         if text == f"\\{MARK}" and DOCUMENT not in levels:
             raise ValueError("a backslash cannot quote a placeholder: choose another one with -I")
-        innermost = ARITHMETIC if ARITHMETIC in levels else levels[-1]
+        in_command = takewhile(lambda level: level not in ("$(", "`"), reversed(levels))
+        innermost = ARITHMETIC if ARITHMETIC in in_command else levels[-1]
         quotes += [innermost] * text.count(MARK)
     if levels[-1] in ("'", '"') and not re.search(r"#|<<", marked):
         raise ValueError(f"the command lacks a closing {levels[-1]}")
