@@ -4,6 +4,7 @@ import io
 import json
 import os
 import queue
+import random
 import subprocess
 import sysconfig
 import tarfile
@@ -28,6 +29,7 @@ from zlb.core.software import PACKAGE, PACKAGE_LIST, Platform, Wanted
 from zlb.software.packages.contents import unpack_archive
 from zlb.software.packages.description import PackageList
 from zlb.software.packages.installed import InstalledPackage, list_installed
+from zlb.software.packages.inventory import Inventory
 from zlb.software.packages.other_platforms import suits
 from zlb.software.supply import GoneReason, SoftwareSupplier, SubmitterLink, read_platform
 
@@ -425,3 +427,26 @@ def test_links_in_bin_are_named_except_pythons_own(user):
         link.symlink_to("python")
     [warning] = user.describe(read_platform()).warnings
     assert warning.count("bin/") == 2 and "bin/factor" in warning and "bin/python-lint" in warning
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_each_file_of_an_environment_is_sent_or_named(user, seed):
+    rng, prefix = random.Random(seed), Path(user.environment.prefix)
+    (prefix / "zlb-setup.cfg").touch()
+    (prefix / "include/empty").mkdir(parents=True)
+    assert not Inventory([str(user.site)]).staying
+    folders = [
+        user.site,
+        user.site.parent,
+        *(prefix / name for name in ("", "lib", "src", "include", "share", ".x")),
+    ]
+    added = [rng.choice(folders) / rng.choice(["", "d", "d/e"]) / f"f{number}" for number in range(8)]
+    for path in added:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    inventory = Inventory([str(user.site)])
+    sent = {path for group in inventory.groups for path in group.files.values()}
+    for path in added:
+        is_named = any(path.is_relative_to(prefix.parent / name) for name in inventory.staying)
+        assert is_named != (str(path) in sent), path
+    assert len(set(inventory.staying.values())) == 1

@@ -13,6 +13,7 @@ from collections.abc import Container, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from zlb.drivers.pip_settings import FOLLOWS_PIP
 from zlb.software.packages.contents import Files, walk_files
 from zlb.software.packages.installed import (
     INSTALLERS_FILES,
@@ -27,7 +28,12 @@ from zlb.software.packages.installed import (
 _SCRIPT_FOLDERS = "bin", "Scripts"
 _DATA_FOLDERS = "share", "etc", "nltk_data"
 """Where libraries look for data under `sys.prefix`."""
-_USUAL_FOLDER = re.compile(r"bin|scripts|lib(64)?|include|local|man|src|zlb-packages|[._].*", re.IGNORECASE)
+_TOOLS_FILE = re.compile(
+    r"pyvenv\.cfg|CACHEDIR\.TAG|\.(gitignore|lock|project|tox-info\.json|DS_Store)|pipx_metadata\.json|uv-receipt\.toml"
+    rf"|zlb-.*|origin|{FOLLOWS_PIP}"
+)
+"""What the tools that make environments, zlb included, keep at the top."""
+_UNSENT = "install such files as a package, or copy them into the project or the environment's share/"
 _PIP_LAUNCHER = re.compile(r"bin/pip[\d.]*(exe)?")
 """Installers add one for the version of Python, which is no entry point."""
 _MADE_WITH_ENVIRONMENT = re.compile(
@@ -73,6 +79,8 @@ class Inventory:
             self._hidden.remove("pip")  # for `python -m pip`
         for site, packages in installed.items():
             self._add_site(site, packages, names)
+        for prefix in {find_prefix(site) for site in installed if is_virtual(site)}:
+            self._note_unsent(prefix, sites)
 
     def _add_site(self, site: str, packages: list[InstalledPackage], names: Container[str] | None) -> None:
         is_whole = is_virtual(site)
@@ -93,20 +101,22 @@ class Inventory:
                 files = _find_unrecorded(package)
             if package.name not in self._hidden and not package.is_editable and (files or not is_whole):
                 self.groups.append(FileGroup(package.name, files, package))
+            elif package.is_editable:
+                data = [name.removeprefix("data/") for name in files if name.startswith("data/")]
+                self.staying |= dict.fromkeys(data, _UNSENT)
         self._hidden.update(package.name for package in packages)
         self._add_unowned(present)
-        if is_whole:
-            self._note_other_folders(find_prefix(site))
 
-    def _note_other_folders(self, prefix: Path) -> None:
-        """They are not sent, because they may hold anything."""
-        if Path.cwd().is_relative_to(prefix):  # after `python -m venv .`, they are the project's
+    def _note_unsent(self, prefix: Path, sites: Sequence[str]) -> None:
+        """Name the rest of a virtual environment. It is not sent, because it may hold anything."""
+        if Path.cwd().is_relative_to(prefix):  # after `python -m venv .`, it is the project's
             return
-        for name in os.listdir(prefix):
-            if name in _DATA_FOLDERS or _USUAL_FOLDER.fullmatch(name) or not (prefix / name).is_dir():
-                continue
-            if not any(file.startswith(f"data/{name}/") for group in self.groups for file in group.files):
-                self.staying[f"{prefix.name}/{name}"] = "move such data to the environment's share/"
+        covered = {*map(Path, sites), *(prefix / name for name in (*_SCRIPT_FOLDERS, *_DATA_FOLDERS))}
+        covered.update(prefix / name for name in os.listdir(prefix) if _TOOLS_FILE.fullmatch(name))
+        for group in self.groups:
+            covered.update(Path(path) for name, path in group.files.items() if name.startswith("data/"))
+        for path in _list_uncovered(prefix.resolve(), covered):
+            self.staying[f"{prefix.name}/{path.as_posix()}"] = _UNSENT
 
     def _is_generated(self, name: str) -> bool:
         if ".dist-info/" not in name:
@@ -122,9 +132,7 @@ class Inventory:
                 continue
             if not entry.is_file(follow_symlinks=False):
                 if entry.is_symlink():
-                    self.staying[name.removeprefix("site/")] = (
-                        "zlb does not follow links that no package has installed"
-                    )
+                    self.staying[name.removeprefix("site/")] = _UNSENT
             elif not (top.endswith(".pth") and _leads_outside(Path(entry.path))):
                 groups.setdefault(top, {})[name] = entry.path
         self.groups += [FileGroup(*group) for group in groups.items()]
@@ -138,6 +146,29 @@ def list_downloaded(prefix: Path) -> list[FileGroup]:
         for site in prefix.glob(f"{pattern}/*-packages")
     }
     return Inventory(sorted(sites)).groups
+
+
+def _list_uncovered(top: Path, covered: set[Path]) -> Iterator[Path]:
+    """Yield the topmost relative paths whose files lie in none of `covered`. `lib64` is often a link to `lib`."""
+    real = {folder: folder.resolve() for folder in {path.parent for path in covered}}
+    covered = {real[path.parent] / path.name for path in covered}
+    above = {parent for folder in real.values() for parent in (folder, *folder.parents)}
+    pending = list(top.iterdir())
+    while pending:
+        path = pending.pop()
+        if path in covered or path.name == "__pycache__":
+            continue
+        if path in above:
+            pending += path.iterdir()
+        elif Path(os.path.realpath(path)) not in above and _has_files(path):
+            yield path.relative_to(top)
+
+
+def _has_files(path: Path) -> bool:
+    try:
+        return not path.is_dir() or any(walk_files(str(path)))
+    except PermissionError:
+        return True
 
 
 def _leads_outside(path_file: Path) -> bool:
