@@ -24,14 +24,14 @@ from collections import Counter
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, lru_cache
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 import msgspec
 import zmq
 
-from zlb.core import endpoints, limits
+from zlb.core import endpoints, humanize, limits
 from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.events import DEMOTED, REMOVED
 from zlb.core.ids import Endpoint, NodeId, find_machine
@@ -59,6 +59,7 @@ from zlb.wire.membership_messages import (
     Credential,
     JoinReply,
     JoinRequest,
+    Membership,
     NameReply,
     NameRequest,
     ReachReply,
@@ -106,6 +107,8 @@ class Rules(Protocol):
     def is_owners_signer(self, signing: bytes, now_s: int) -> bool: ...
 
     def find_role(self, key: bytes, now_s: int) -> GridRole: ...
+
+    def find_member(self, key: bytes) -> Membership | None: ...
 
     def find_expiry_s(self, key: bytes) -> int: ...
 
@@ -590,8 +593,12 @@ class Guard:
     def _deny(self, visitor: Visitor, message: Message, why: str) -> None:
         kind = type(message).__name__
         sender = visitor.connection.host if visitor.connection else "a neighbour"
-        # `why` is addressed to the sender: in it, "this machine" is not ours.
-        self._count("denied", visitor.key.hex() + kind, f'{kind} denied; {sender} was told: "{why}"')
+        if self.keys is not None and self._is_revoked(visitor.key):
+            self.counts["denied"] += 1
+            member = self.keys.rules.find_member(visitor.key)
+            _report_removed(member.name if member else sender)
+        else:  # `why` is addressed to the sender: in it, "this machine" is not ours
+            self._count("denied", visitor.key.hex() + kind, f'{kind} denied; {sender} was told: "{why}"')
         raise RemoteProtocolError(ErrorCode.DENIED, why)
 
     def _count(self, what: str, who: str, line: str) -> None:
@@ -638,3 +645,9 @@ def _drop_foreign_endpoints(message: Hello | Welcome, visitor: Visitor) -> Hello
     except ValueError:
         listen = ""
     return msgspec.structs.replace(message, listen=listen, publish="")
+
+
+@lru_cache(limits.DENIALS_LOGGED_MAX)
+def _report_removed(machine: str) -> None:
+    """Once for the process, since a command may open several buses."""
+    log.warning("%s %s", humanize.text(machine), REMOVED)
