@@ -24,6 +24,7 @@ from zlb.jobs.views.local_run import FolderRunView
 from zlb.maps.journal import Journal
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.protocols.jobs.life import fail_job
+from zlb.protocols.jobs.standby import step_down
 
 pytestmark = pytest.mark.slow
 
@@ -153,6 +154,31 @@ def test_after_a_cut_link_both_have_each_success(keeper, standby):
         assert find_ended(folder) == {0: False, 1: False, 2: False}
         assert not list_logged(folder, "failed")
     assert keeper.read_summary().phase == Complete()
+
+
+def test_the_keeper_retries_what_has_failed_only_on_the_standby(keeper, standby):
+    run_item(keeper, 0, "failed")
+    mirror(keeper, standby)
+    run_item(standby, 1)
+    mirror(standby, keeper)
+    assert keeper.read_control().retries == standby.read_control().retries == 0
+    before = read_results(keeper)
+    keeper.change_control(step_down)
+    run_item(standby, 2, "failed")
+    mirror(standby, keeper)
+    exchange_heartbeats(keeper, standby)
+    assert keeper.read_control().leads and standby.read_control().retries == 1
+    assert find_ended(keeper, 1) == {1: False}
+    assert read_results(keeper) == before, "the failed attempt's files would reach the project"
+
+
+def test_a_copy_of_a_collected_job_lets_its_attempts_end(keeper):
+    copy = JobCopy(keeper, keeper.read_record().partner, MirrorProcess(keeper, str), lambda: None)
+    with closing(keeper.claim()):
+        copy.on_forgotten()
+        assert keeper.must_yield() and keeper.read_control().wanted == "paused"
+    copy.on_forgotten()
+    assert not keeper.exists()
 
 
 def test_a_result_that_the_keeper_has_too_does_not_wait_for_its_runner(keeper, standby):

@@ -9,12 +9,14 @@ import time
 from contextlib import ExitStack
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.internet import Internet, explain_unavailable
 from tests.support.keeper_lab import Lab
 from tests.support.processes import spawning
 from zlb.core.limits import SECOND, TAKEOVER_NS
 from zlb.jobs.folder import JobFolder
+from zlb.jobs.stored.commit_log import read_commit_log
 from zlb.jobs.views.local_run import FolderRunView
 
 pytestmark = pytest.mark.slow
@@ -104,6 +106,21 @@ def test_the_standby_finishes_the_job_of_a_keeper_whose_disk_is_lost(lab):
     assert {name: gzip.decompress((lab.home / f"{name}.gz").read_bytes()) for name in data} == data
     assert (lab.home / "table").read_text() == "a\nb\nc\n"
     assert len(lab.zlb("laptop", "logs", job, "--json").out.splitlines()) == 3
+
+
+def test_a_runner_that_loses_the_lead_ends_its_attempt_and_starts_no_other(lab):
+    job = submit(lab, f"echo {{}} >>{lab.gates}/ends", "abc")
+    copies = lab.kept(job), mirrored(lab, job)
+    lab.wait_until(lambda: copies[0].read_summary().running)
+    copies[0].change_control(lambda control: replace(control, pair=replace(control.pair, term=1)))
+    lab.wait_until(lambda: "copies merge" in copies[0].read_summary().detail)
+    open_gates(lab, "b")
+    lab.wait_until(lambda: not copies[0].has_runner())
+    with read_commit_log(copies[0].path) as commits:
+        assert commits.count_own_items("") == 2
+    open_gates(lab, "c")
+    assert "both machines may write" in lab.zlb("laptop", "wait", job).err
+    assert (lab.gates / "ends").read_text().count("c") == 1
 
 
 def test_orders_reach_a_keeper_that_was_off_and_so_does_the_collection(lab):

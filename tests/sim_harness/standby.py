@@ -78,6 +78,7 @@ class CopyNode:
         self.disk = world.disks[side]
         self._silence = standby.PartnerSilence(world.now)
         self._has_asked = False
+        self._is_merge_waiting = False
         self._asked_at = None
         self._due_at = world.now
         self.running = None
@@ -160,13 +161,20 @@ class CopyNode:
             disk.receipts.add(name)
             del disk.pages[name]
         for commit in partner.disk.own[len(disk.copied) :]:
+            is_news = replaces(commit.end, disk.ends.get(commit.number))
+            if is_news and commit.end.has_failed:
+                self.write_control(
+                    standby.retry_partners_failure(disk.control, self.read_summary(), commit.end.round)
+                )
+            self._is_merge_waiting = bool(self.running) and (is_news or not disk.control.leads)
+            if self._is_merge_waiting:
+                return
             self._world.may_die()
             disk.copied.append(commit.name)
             if commit.name not in partner.disk.receipts:
                 disk.pages[commit.name] = partner.disk.pages[commit.name]
-            if replaces(commit.end, disk.ends.get(commit.number)):
+            if is_news:
                 disk.ends[commit.number] = commit.end
-                self.running = None
 
     def _run(self, now):
         disk = self.disk
@@ -174,14 +182,17 @@ class CopyNode:
         if not current.is_open:
             self.write_control(life.end_unused_grant(current, disk.control))
         control = disk.control
-        if not (current.is_open and control.leads and self._has_asked and disk.has_room):
+        if not (current.is_open and (control.leads or self.running) and self._has_asked and disk.has_room):
             self.running = None
         elif control.wanted == "cancelled":
             self.running = None
             disk.summary = current.in_phase(life.find_ending(control))
         elif self.running is None or now >= self.running[2]:
             self._end_item()
-            self._start_item(now)
+            if self._is_merge_waiting:
+                self._mirror()
+            if disk.control.leads:
+                self._start_item(now)
 
     def _end_item(self):
         if self.running is None:
@@ -189,6 +200,8 @@ class CopyNode:
         disk = self.disk
         number, round_number, _ = self.running
         has_failed = self._world.faults is not None and self._rng.random() < 0.1
+        has_failed |= self._side == 1 and number in self._world.needs_keeper
+        self._world.half_written.discard((self._side, number))
         commit = ModelCommit(f"{self._side}-{len(disk.own)}", number, ItemEnd(round_number, has_failed))
         self._world.may_die()
         self._world.log(self._side, str(commit))
@@ -214,6 +227,7 @@ class CopyNode:
             assert control.holds_grant, "an item has run without the submitter's consent"
             number = min(set(range(TOTAL)) - set(ended))
             self._world.starts[number] += 1
+            self._world.half_written.add((self._side, number))
             self.running = number, control.retries, now + self._world.item_s * SECOND
             disk.summary = replace(summary, running=(RunningItem(number, "", 0),)).in_phase(Running())
 
@@ -231,6 +245,10 @@ class PairWorld(World):
         """The link between the machines, and the submitter's with each."""
         self.lost = None
         self.starts = Counter()
+        self.needs_keeper = set()
+        """The items that fail on the first standby, which lacks their data."""
+        self.half_written = set()
+        """The side and the item of each attempt that has begun to overwrite its shared output, and not ended."""
         self.collected = {}
         self.successes = Counter()
         self.is_released = False
@@ -257,6 +275,7 @@ class PairWorld(World):
         """Without `seconds`, the machine is lost for good."""
         machine = self.machines[NAMES[side]]
         self.crash(machine)
+        self.half_written = {one for one in self.half_written if one[0] != side}  # a documented limit
         disk = self.disks[side]
         if disk.summary.is_open and self.rng.random() < 0.5:
             disk.summary = FIRST
@@ -309,9 +328,11 @@ class PairWorld(World):
         return sorted(answers, key=lambda answer: standby.rank_answer(answer[2]), reverse=True)
 
     def order(self, action, clock_error_s=0):
-        self._round += action == "retry"
+        answers = self.ask_both()
+        if action == "retry":
+            self._round = max([self._round, *(summary.retries for *_, summary in answers[:1])]) + 1
         issued = max(0, self.now + clock_error_s * SECOND)
-        for side, node, summary in self.ask_both():
+        for side, node, summary in answers:
             control = node.disk.control
             if life.explain_refusal(summary, control, action, GRANTS[side].run):
                 return
@@ -321,7 +342,7 @@ class PairWorld(World):
             node.attempt(lambda node=node, changed=changed: node.write_control(changed))
 
     def collect(self):
-        for _, node, summary in self.ask_both()[:1]:
+        for side, node, summary in self.ask_both()[:1]:
             for commit in list(node.disk.pages.values()):
                 if replaces(commit.end, self.collected.get(commit.number)):
                     self.collected[commit.number] = commit.end
@@ -330,10 +351,20 @@ class PairWorld(World):
                     return
                 node.disk.receipts.add(commit.name)
                 del node.disk.pages[commit.name]
+            if summary.state == "complete" and not self._drain(1 - side):
+                return
             if not standby.await_successor(summary).is_open:
                 conclusion = conclude(summary, Holdings(len(self.collected), self.successes.total()), True)
                 assert conclusion is not Conclusion.INCOMPLETE, "the job has ended, but a result is lost"
                 self.is_released = conclusion is Conclusion.RELEASE
+
+    def _drain(self, side):
+        node = self.reach(side, side)
+        if node is None or not node.running:
+            return True
+        paused = standby.apply_order(node.disk.control, "pause", PairOrder(self.now))
+        node.attempt(lambda: node.write_control(paused))
+        return False
 
     def check(self):
         assert max(self.successes.values(), default=0) <= 1, "a result was delivered twice"
@@ -381,6 +412,7 @@ class PairWorld(World):
 
 
 def run(seed: int) -> ScenarioOutcome:
+    run_healthy(seed)
     rng = stream(seed, "standby")
     faults = change(draw_faults(seed), crash=rng.choice([0.0, 0.01, 0.05]))
     world = PairWorld(seed, faults, item_s=rng.choice([1, 10, 25]))
@@ -394,6 +426,33 @@ def run(seed: int) -> ScenarioOutcome:
         if not world.is_released:
             _finish(world, is_attended)
         assert world.successes == Counter(range(TOTAL)), "the results have not all arrived"
+    return ScenarioOutcome.from_world(world)
+
+
+def run_healthy(seed: int) -> ScenarioOutcome:
+    """A job that its keeper alone would complete, while either machine or their link is away for a while."""
+    rng = stream(seed, "healthy")
+    world = PairWorld(seed, item_s=rng.choice([1, 10, 25, 70]))
+    world.mirror_speed = rng.choice([0.3, 1.0])
+    world.needs_keeper = set(rng.sample(range(TOTAL), rng.choice([0, 1, TOTAL])))
+    with report_failure(world):
+        for _ in range(rng.randint(1, 3)):
+            world.wait(rng.randint(1, 60))
+            seconds = rng.choice([45, 90, 150, 400])
+            if rng.random() < 0.5:
+                world.cut("partner", seconds)
+            else:
+                rng.choice([world.switch_off, world.freeze])(rng.randrange(2), seconds)
+            world.wait(seconds)
+        while not world.is_released:
+            assert world.now < 5000 * SECOND, "the job has stalled"
+            world.wait(STEP_S)
+            assert standby.await_successor(world.ask_both()[0][2]).state != "failed", (
+                "a healthy job has failed"
+            )
+            world.collect()
+            world.check()
+        assert not world.half_written, "an attempt was stopped, or still writes after the collection"
     return ScenarioOutcome.from_world(world)
 
 

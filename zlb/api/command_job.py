@@ -182,6 +182,9 @@ class CommandJob:
             if project:  # its scripts are not read in place
                 scripts = [path for path in scripts if not project.has_file(path)]
             submission.submit(request, self._calls.program, rules, self._run.describe(prints_json), scripts)
+        if submission.keeper.holders and self._rows.outside_output:
+            risk = f"if the keeper and its standby lose each other, both machines may write {self._rows.outside_output}"
+            submission.warn(f"{risk} on the shared disk. Outputs are safe in the project, or with --include")
         if self._rows.problem_count:
             items = count(self._rows.problem_count, "item")
             remedy = "zlb retry does not help: correct that, and submit the job again"

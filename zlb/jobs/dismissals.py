@@ -21,13 +21,15 @@ from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.durable_files import replace_file
 from zlb.jobs.folder import JOB_ID, JobFolder
 from zlb.protocols.jobs.moving import is_dismissal_due
-from zlb.wire.job_messages import NO_SUCH_JOB, ControlRun
+from zlb.wire.job_messages import NO_SUCH_JOB, ControlRun, ListRuns
 
 if TYPE_CHECKING:
     from zlb.jobs.job_peers import JobPeers
 
 FOLDER = "dismissed-keepers"
 POLL_S = 0.2
+PAUSE_S = 2.0
+"""By then, a runner has noticed a pause and listed its last start."""
 DISMISS_S = 3.0
 """How long a command waits for a former keeper to stop. If that takes longer, the next one deletes its copy."""
 
@@ -82,6 +84,18 @@ def give_up(folder: JobFolder) -> None:
         for machine in record.machines:
             add_dismissal(folder, machine)
         folder.write_record(replace(record, keeper_state="dismissed"))
+
+
+def drain(peers: JobPeers, node: NodeId, job: str) -> bool:
+    """Pause the other copy of a complete job, and return whether its attempts have ended. Raise `ZlbError`."""
+    for summary in peers.ask(node, ListRuns(job)).jobs:
+        leads = summary.standby is not None and summary.standby.is_from_keeper
+        if not (leads and summary.state == "running"):
+            return not summary.running
+        _order(peers, node, ControlRun(job, "pause"))
+        time.sleep(PAUSE_S)
+        return not any(paused.running for paused in peers.ask(node, ListRuns(job)).jobs)
+    return True
 
 
 def dismiss(peers: JobPeers, node: NodeId, job: str, patience_s: float) -> None:

@@ -276,8 +276,9 @@ class JobFolder:
         if note != self.read_partner_note():
             self._write(PARTNER, msgspec.json.encode(note), is_durable=False)
 
-    def is_merge_waiting(self) -> bool:
-        return _is_held(self.path / MERGING)
+    def must_yield(self) -> bool:
+        """Return whether the job's other copy leads, or has results that this runner must not compute again."""
+        return not self.read_control().leads or _is_held(self.path / MERGING)
 
     def read_standing(self) -> StandingNote:
         try:

@@ -82,6 +82,7 @@ class JobRecorder:
         self._db: sqlite3.Connection | None = None
         self._claimed: IO[str] | None = None
         self._control = JobControl()
+        self._is_yielding = False
         self._has_warned = False
         self._has_lost_journal = False
         self._record: JobRecord | None = None
@@ -141,7 +142,9 @@ class JobRecorder:
         elif self._writes_journal and self._journal.has_news:
             self._has_lost_journal = not self._attempt(self._write_journal)
         summary = self._journal.summarize()
-        if isinstance(summary.phase, Running) and self._calls.is_paused:
+        if isinstance(summary.phase, Running) and self._is_yielding:
+            summary = summary.in_phase(Running("its started items end before its two copies merge"))
+        elif isinstance(summary.phase, Running) and self._calls.is_paused:
             summary = summary.in_phase(Waiting("room"))
         elif isinstance(summary.phase, Running) and (reason := self._calls.queue.explain_wait()):
             summary = summary.in_phase(Waiting("machine", clip(f"calls are waiting for {reason}")))
@@ -160,7 +163,8 @@ class JobRecorder:
         self._control = control
         if control.wanted != earlier.wanted:
             apply_wish(self._calls, self._journal, control)
-        must_pause = control.wanted == "paused" or self._lacks_room()
+        self._is_yielding = control.pair is not None and self._folder.must_yield()
+        must_pause = control.wanted == "paused" or self._is_yielding or self._lacks_room()
         if must_pause != self._calls.is_paused and not self._journal.has_ended:
             self._calls.set_paused(must_pause)
 

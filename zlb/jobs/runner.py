@@ -49,6 +49,8 @@ FULL_DISK_S = 30
 
 _has_committed = threading.Event()
 _is_outdated = threading.Event()
+_live_maps: list[MapCalls] = []
+"""The map of the present round, while it runs."""
 
 
 def run_job(folder: JobFolder) -> None:
@@ -96,6 +98,7 @@ def _run_round(folder: JobFolder, round_number: int, follower: StandingFollower)
     """Return False if the disk was full."""
 
     def watch(journal: Journal, calls: MapCalls, has_room: Callable[[], bool]) -> None:
+        _live_maps.append(calls)
         record_detached(folder, journal, calls, has_room)
         follower.start(journal, calls)
 
@@ -115,7 +118,9 @@ def _run_round(folder: JobFolder, round_number: int, follower: StandingFollower)
         on_replaced=_is_outdated.set,
         on_moved=partial(folder.change_control, partial(fail_job, why=JOB_MOVED)),
     )
-    return Replay(folder.path, record.store_format, record.first_summary, round_number, supervisor).run()
+    had_room = Replay(folder.path, record.store_format, record.first_summary, round_number, supervisor).run()
+    _live_maps.clear()
+    return had_room
 
 
 def _is_wanted(folder: JobFolder) -> bool:
@@ -150,11 +155,17 @@ def _exit_with_parent(pipe: int) -> None:
 
 
 def _exit_for_partner(folder: JobFolder) -> None:
-    """Exit when the job's other copy has taken the lead, or has results that this runner must not compute again."""
-    while folder.read_control().leads and not folder.is_merge_waiting():
+    """`JobRecorder` pauses the map meanwhile. An attempt that was stopped could leave half of a shared output."""
+
+    def may_exit() -> bool:
+        return folder.must_yield() and all(calls.is_drained for calls in list(_live_maps))
+
+    while True:
         time.sleep(PARTNER_POLL_S)
-    _await_commit()
-    os._exit(0)
+        if may_exit():
+            _await_commit()
+            if may_exit():
+                os._exit(0)
 
 
 def _exit_after_upgrade(folder: JobFolder) -> None:

@@ -167,6 +167,11 @@ class MapCalls:
                 break
         return None
 
+    @property
+    def is_drained(self) -> bool:
+        """Whether it is paused, and no call is with a worker or on its way to one."""
+        return self.is_paused and not any(call.batch for call in list(self._calls))
+
     def set_paused(self, is_paused: bool) -> None:
         """No calls start during a pause."""
         self.is_paused = self.buffer.tally.is_paused = is_paused

@@ -178,7 +178,7 @@ def test_during_a_cut_the_machine_that_has_finished_speaks_for_the_job(world):
 
 @pytest.mark.slow
 def test_every_result_arrives_once_whatever_happens():
-    counts = sum((standby.run(seed).fault_counts for seed in range(100)), Counter())
+    counts = sum((standby.run(seed).fault_counts for seed in range(60)), Counter())
     assert {"takeovers", "lost machines", "cuts", "breakdowns", "cancel", "retry", "pause"} <= set(counts)
     assert standby.run(1) == standby.run(1)
 

@@ -132,6 +132,8 @@ class CommandRows:
         self.problem_count = 0
         self.first_problem = ""
         """Of the items that cannot run at all, such as those whose input is missing."""
+        self.outside_output = ""
+        """The first outside path that an item is known to change."""
 
     def make_function(self) -> ShellCommand:
         plan = self._plan
@@ -236,6 +238,8 @@ class CommandRows:
             is_line = self._options.items_are_commands
             if needs := self._search.find(item, call, is_line, bool(directory)):
                 call = call._replace(needs=needs)
+                if not self.outside_output:
+                    self.outside_output = next((path.written for path in needs.paths if path.written), "")
         if self._live_display:
             call = call._replace(tag=self._live_display.make_tag(item, number))
         if code := self._plan.find_own_code(item):

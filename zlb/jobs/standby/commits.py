@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, nullcontext
+from functools import partial
 from itertools import groupby
 
 from msgspec.structs import replace
@@ -14,18 +16,42 @@ from zlb.drivers.system.locks import lock_file
 from zlb.jobs.folder import MERGING, JobFolder
 from zlb.jobs.standby.partner_disk import SentCommit
 from zlb.jobs.stored.commit_log import CommitLog
+from zlb.jobs.stored.formats import KeptResults, decode_page, encode_frame
 from zlb.jobs.stored.result_store import add_ends, add_page, find_end, group_failures, open_results
 from zlb.maps.checkpoint.journal_tables import JournalWriter, NewAttempt
 from zlb.protocols.jobs.collecting import ItemEnd, replaces
+from zlb.protocols.jobs.standby import retry_partners_failure
 
-RUNNER_EXIT_S = 30.0
+
+def retry_failures(folder: JobFolder, commits: Sequence[SentCommit]) -> None:
+    """Call this on the first keeper before `merge_commits`. Raise `OSError` or `sqlite3.Error`."""
+    with closing(open_results(folder.path, has_standby=True)) as db:
+        rounds = {
+            sent.commit.round for sent in commits for _, has_failed in _list_new_ends(db, sent) if has_failed
+        }
+    if rounds:
+        folder.change_control(
+            partial(retry_partners_failure, current=folder.read_summary(), round_number=max(rounds))
+        )
+    for sent in commits:
+        if sent.commit.round < folder.read_control().retries:
+            sent.pages = {name: _drop_failed(page) for name, page in sent.pages.items()}
+
+
+def _drop_failed(page: bytes) -> bytes:
+    """Without a standby, the files of these attempts would not have reached the project."""
+    kept = bytearray()
+    for delivery in decode_page(page):
+        if not isinstance(delivery, KeptResults) or len(delivery.failed) < len(delivery.numbers):
+            kept += encode_frame(delivery)
+    return bytes(kept)
 
 
 def merge_commits(folder: JobFolder, commits: Sequence[SentCommit]) -> None:
     """Their files must be durable in the folder. Raise `OSError` or `sqlite3.Error`.
 
     A runner counts the ended items only when it starts. So if these commits end further ones, as after a cut link, it
-    has to exit, and the peer starts another.
+    has to exit once its started attempts have ended, and the peer starts another.
     """
     with closing(open_results(folder.path, has_standby=True)) as db:
         has_news = any(_list_new_ends(db, sent) for sent in commits)
@@ -59,9 +85,8 @@ def _recount_failures(db: sqlite3.Connection, folder: JobFolder) -> None:
 @contextmanager
 def _stop_runner(folder: JobFolder) -> Iterator[None]:
     with lock_file(folder.path / MERGING):
-        claimed = folder.claim(RUNNER_EXIT_S)
-    if claimed is None:
-        raise OSError("the job's runner does not exit")
+        claimed = folder.claim(math.inf)
+    assert claimed is not None
     with claimed:
         yield
 

@@ -20,7 +20,7 @@ from zlb.drivers.system.process_trees import start_detached
 from zlb.jobs.folder import JobFolder, Partner
 from zlb.jobs.keeper_room import measure_room
 from zlb.jobs.stored.commit_log import read_commit_log
-from zlb.protocols.jobs.life import JobControl, apply_action
+from zlb.protocols.jobs.life import JobControl
 from zlb.protocols.jobs.standby import (
     PartnerNote,
     PartnerSilence,
@@ -29,6 +29,7 @@ from zlb.protocols.jobs.standby import (
     expects_results,
     merge_control,
     require_pair,
+    step_down,
 )
 from zlb.wire.job_grant import JobGrant
 from zlb.wire.job_pair import CopyState
@@ -171,11 +172,11 @@ class JobCopy:
             self._note_asked()
 
     def on_forgotten(self) -> None:
-        """The partner's copy was collected or forgotten. Stop this one, and delete it once its runner has exited."""
+        """The partner's copy was collected or forgotten. Delete this one once its started attempts have ended."""
         with self._lock:
             self._is_forgotten = True
             self._mirror.end()
-            self._change_control(lambda control: apply_action(control, "cancel", None))
+            self._change_control(step_down)
             if not self.folder.has_runner():
                 self.folder.remove()
                 self._on_changed()

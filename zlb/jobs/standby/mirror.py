@@ -24,7 +24,7 @@ from zlb.drivers.system.streams import take_stdin
 from zlb.jobs import keeper_disk
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.keeper_room import measure_room
-from zlb.jobs.standby.commits import merge_commits
+from zlb.jobs.standby.commits import merge_commits, retry_failures
 from zlb.jobs.standby.inputs import link_partner
 from zlb.jobs.standby.partner_disk import SentCommit, check_result_name, mark_collected, read_commits
 from zlb.jobs.stored.commit_log import read_commit_log
@@ -34,7 +34,7 @@ from zlb.jobs.stored.result_store import MEASURE_S, list_held_pages
 from zlb.jobs.submitter.download import fetch_files, remove_fetched_results
 from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink
 from zlb.membership.bans import save_ban
-from zlb.protocols.jobs.standby import expects_results
+from zlb.protocols.jobs.standby import FIRST_KEEPER, expects_results
 from zlb.store.blobs import Blob
 from zlb.workspace.outputs.output_files import sync_outputs
 
@@ -50,6 +50,8 @@ class ResultMirror:
     def __init__(self, folder: JobFolder, link: KeeperLink, submitter_key: bytes) -> None:
         self._folder = folder
         self._link = link
+        pair = folder.read_control().pair
+        self._is_first_keeper = pair is not None and pair.side == FIRST_KEEPER
         self._files = ResultFiles(folder.path, submitter_key)
         with read_commit_log(folder.path) as commits:
             self._last_copied = commits.find_last(is_own=False)
@@ -71,6 +73,8 @@ class ResultMirror:
             after = batch[-1].commit.name
             with read_commit_log(self._folder.path) as commits:  # a restored partner begins again
                 news = [sent for sent in batch if not commits.has(sent.commit.name)]
+            if self._is_first_keeper:
+                retry_failures(self._folder, news)
             self._store_files({name: page for sent in news for name, page in sent.pages.items()})
             staged += news
             if not self._folder.has_runner():  # otherwise each merge would end it

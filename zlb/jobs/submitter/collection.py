@@ -485,6 +485,9 @@ class Collection:
 
     def _conclude(self) -> bool:
         """The job has ended, and its keeper has no further page. Return whether to ask it again."""
+        if self._source and not self._source.confirm_end(self.summary):
+            self.summary = self.summary.in_phase(Running())
+            return False
         if self._source and self._collected.count_holdings().succeeded != self.summary.progress.total:
             self._drain_other(self._source)
         holdings = self._collected.count_holdings()

@@ -7,6 +7,7 @@ while `zlb wait` runs, so the choice is checked every few seconds.
 from __future__ import annotations
 
 import logging
+import math
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -16,8 +17,10 @@ from zlb.core.ids import Endpoint
 from zlb.core.job_summary import JobSummary
 from zlb.jobs.folder import JobFolder, Partner
 from zlb.jobs.job_peers import JobPeers
+from zlb.jobs.submitter.job_warnings import show_warnings
 from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink, open_calls
-from zlb.jobs.views.job_pair import JobPair
+from zlb.jobs.views.job_pair import JobPair, warn_of_untold
+from zlb.protocols.jobs.standby import is_provisional
 
 CHECK_S = 10.0
 
@@ -72,7 +75,26 @@ class PairSource:
     def release_other(self) -> None:
         assert self._holder is not None
         with self._open_pair() as pair:
-            pair.dismiss_all_but(self._holder.machine)
+            for untold in pair.dismiss_all_but(self._holder.machine):
+                warn_of_untold(self._folder.job, "forget", untold.host, self._holder.host)
+
+    def confirm_end(self, summary: JobSummary) -> bool:
+        """Return False if the other machine's attempts may still change the job's outcome or its shared outputs."""
+        assert self._holder is not None
+        job = self._folder.job
+        status = summary.standby
+        if summary.state == "complete":
+            with self._open_pair() as pair:
+                busy = pair.list_undrained(self._holder.machine)
+            show_warnings(job, [f"{job} waits for the repeats that {one.host} has started" for one in busy])
+            return not busy
+        if status and status.is_from_keeper and is_provisional(summary) and not status.is_linked:
+            if self.has_changed():
+                self._checked_at = -math.inf  # so `is_outdated` says so at once
+                return False
+            text = "%s does not answer. If it returns, it may run the failed items of %s again: then repeat zlb wait"
+            log.warning(text, humanize.text(status.host), job)
+        return True
 
     def _list_holders(self) -> list[Partner]:
         with self._open_pair() as pair:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import NodeId, find_machine
 from zlb.core.job_summary import JobAction, JobSummary
 from zlb.jobs.control import advise_move, describe_lost_keeper, sign_pair
-from zlb.jobs.dismissals import DISMISS_S, add_dismissal, dismiss, remove_dismissal
+from zlb.jobs.dismissals import DISMISS_S, add_dismissal, dismiss, drain, remove_dismissal
 from zlb.jobs.folder import JobFolder, Partner
 from zlb.protocols.jobs.standby import await_successor, rank_answer
 from zlb.wire.job_messages import ControlRun, ListRuns
@@ -146,6 +147,18 @@ class JobPair:
         self._peers.ask(first.node, ControlRun(self._job, "forget"))
         return self.dismiss_all_but(first.holder.machine)
 
+    def list_undrained(self, machine: str) -> list[Partner]:
+        """Return the other machines that still run attempts of a complete job. One that is silent is not awaited."""
+        assert self._peers is not None
+        busy = []
+        for holder in self._holders:
+            if holder.machine != machine:
+                with suppress(ZlbError):  # its dismissal fails too, and is reported
+                    nodes = self._peers.discover(holder.machine)
+                    if nodes and not drain(self._peers, nodes[0], self._job):
+                        busy.append(holder)
+        return busy
+
     def dismiss_all_but(self, machine: str) -> list[Partner]:
         """Make the other machines stop and delete the job. Return those that a later job command has to tell."""
         untold = []
@@ -180,6 +193,6 @@ def _is_from_keeper(answer: CopyAnswer) -> bool:
 
 def warn_of_untold(job: str, action: JobAction, untold: str, told: str) -> None:
     text = "%s has a copy of %s too, but does not answer. It learns of this when it reaches %s"
-    if action in ("cancel", "pause"):
+    if action in ("cancel", "pause", "forget"):
         text += ", and may run items until then"
     log.warning(text, humanize.text(untold), job, humanize.text(told))

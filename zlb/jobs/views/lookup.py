@@ -19,7 +19,7 @@ from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.job_phase import Failed, Waiting
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery
 from zlb.jobs.control import describe_lost_keeper, forget_copy, sign_grant
-from zlb.jobs.dismissals import DISMISS_S, add_dismissal, dismiss, list_dismissals, remove_dismissal
+from zlb.jobs.dismissals import DISMISS_S, add_dismissal, dismiss, drain, list_dismissals, remove_dismissal
 from zlb.jobs.folder import JOB_ID, JobFolder, JobRecord, list_folders
 from zlb.jobs.views.job_pair import JobPair
 from zlb.jobs.views.local_run import FolderRunView, RunView
@@ -183,6 +183,9 @@ class JobFinder:
     def _dismiss(self, folder: JobFolder, node: NodeId) -> None:
         assert self.peers is not None
         try:
+            is_collected = folder.exists() and folder.read_control().is_released
+            if is_collected and folder.read_record().holders and not drain(self.peers, node, folder.job):
+                raise ZlbError("it is finishing items that it has started", ExitCode.FAILED)
             dismiss(self.peers, node, folder.job, DISMISS_S)
         except ZlbError as error:
             log.warning(

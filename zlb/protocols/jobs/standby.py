@@ -1,7 +1,7 @@
 """A job that two machines keep, so that it survives the loss of either.
 
 Two machines cannot tell a crash from a cut link, so no rule can ensure that only one of them runs the job. None is
-needed: the submitter counts results by item (`collecting.py`), so running an item twice only costs time. Each machine
+needed: the submitter counts results by item (`collecting.py`), so an item may run twice. Each machine
 therefore decides alone, and all state is of a kind that two copies can merge in any order:
 
 | State    | Merged by                                                                                    |
@@ -18,6 +18,12 @@ Only the copy that *leads* has a runner. Users know it as the keeper, and the ot
            ◄───────────────────────────────────────────────────────────────────
              it hears of a higher term, unless it has more to lose (`_weigh`)
 ```
+
+Two rules keep a standby from making a job worse:
+
+* A runner that has to exit lets its started attempts end first. Each may be overwriting an output on a shared disk.
+* Only the first keeper decides that an item has failed, as it would without a standby. If the other copy reports a
+  failure, the first keeper begins a new round, as after `zlb retry`.
 
 Invariants, which `tests/sim_harness/standby.py` checks:
 
@@ -36,8 +42,18 @@ from msgspec.structs import astuple, replace
 from zlb.core.job_phase import Complete, Failed, Halted, Running, Waiting
 from zlb.core.job_summary import JobAction, JobSummary, StandbyStatus
 from zlb.core.limits import HEARTBEAT_GAP_NS_MAX, TAKEOVER_NS
-from zlb.protocols.jobs.life import JobControl, PairControl, end_grant, has_broken_down, leads_in
+from zlb.protocols.jobs.life import (
+    JobControl,
+    PairControl,
+    apply_action,
+    end_grant,
+    has_broken_down,
+    leads_in,
+)
 from zlb.wire.job_pair import CopyGrants, CopyState, OrderTimes, PairOrder
+
+FIRST_KEEPER = 0
+"""Its `PairControl.side`."""
 
 
 class PartnerNote(Struct, frozen=True):
@@ -153,7 +169,7 @@ def _claims_lead(mine: CopyState, theirs: CopyState, has_room: Callable[[], bool
         return False
     if leads_in(mine.term, mine.side):
         # A cut link has healed. If the higher term always won, a standby with a bad link would keep ending long items.
-        has_stake = mine.running > 0 or has_finished(mine.summary)
+        has_stake = mine.running > 0 or _is_final(mine.summary, mine.side)
         return has_stake and _weigh(mine) > _weigh(theirs)
     if theirs.round != mine.round or not mine.summary.is_open:
         return False
@@ -167,7 +183,7 @@ class _Stake(NamedTuple):
     """What a copy would lose with the lead, the most important first."""
 
     round: int
-    has_finished: bool
+    is_final: bool
     running: int
     done: int
     side: int
@@ -175,11 +191,30 @@ class _Stake(NamedTuple):
 
 def _weigh(state: CopyState) -> _Stake:
     summary = state.summary
-    return _Stake(state.round, has_finished(summary), state.running, summary.progress.done, state.side)
+    return _Stake(
+        state.round, _is_final(summary, state.side), state.running, summary.progress.done, state.side
+    )
 
 
 def _take_lead(control: JobControl) -> JobControl:
     if control.leads:
+        return control
+    pair = require_pair(control)
+    return replace(control, pair=replace(pair, term=pair.term + 1))
+
+
+def retry_partners_failure(control: JobControl, current: JobSummary, round_number: int) -> JobControl:
+    """Return a copy's control before it stores a failure that only its partner has seen, in that round."""
+    is_wanted = current.is_open and control.wanted != "cancelled"
+    if require_pair(control).side != FIRST_KEEPER or not is_wanted or round_number != control.retries:
+        return control
+    return _take_lead(replace(control, retries=control.retries + 1))
+
+
+def step_down(control: JobControl) -> JobControl:
+    """Return the control of a copy whose job is over. It starts nothing more, even if it leads again."""
+    control = apply_action(control, "pause", None)
+    if not control.leads:
         return control
     pair = require_pair(control)
     return replace(control, pair=replace(pair, term=pair.term + 1))
@@ -195,6 +230,23 @@ def expects_results(control: JobControl, keepers: JobSummary) -> bool:
 def has_finished(summary: JobSummary) -> bool:
     """Return whether no item of this round is left to run."""
     return isinstance(summary.phase, Complete | Halted) or summary.phase == Failed()
+
+
+def _is_final(summary: JobSummary, side: int) -> bool:
+    return has_finished(summary) and (side == FIRST_KEEPER or summary.state == "complete")
+
+
+def is_provisional(summary: JobSummary) -> bool:
+    """Return whether the first standby has ended the job with failures, which the first keeper may yet retry."""
+    status = summary.standby
+    return status is not None and has_finished(summary) and not _is_final(summary, _find_side(status))
+
+
+def _find_side(status: StandbyStatus) -> int:
+    """Return the side of the copy that has given this status."""
+    if status.is_from_keeper:
+        return status.term % 2
+    return 1 - status.term % 2
 
 
 def require_pair(control: JobControl) -> PairControl:
@@ -247,8 +299,11 @@ def add_standby(
 
 
 def await_successor(summary: JobSummary) -> JobSummary:
-    """A copy that has broken down has not ended the job if its partner is about to continue it."""
-    if summary.standby and summary.standby.has_successor and has_broken_down(summary):
+    """A copy that has failed has not ended the job if its partner is about to continue it."""
+    status = summary.standby
+    if status is None or not status.has_successor:
+        return summary
+    if has_broken_down(summary) or (is_provisional(summary) and not status.problem):
         return summary.in_phase(Waiting("runner"))
     return summary
 
@@ -258,5 +313,14 @@ def rank_answer(summary: JobSummary) -> tuple[int, ...]:
     status = summary.standby
     if status is None:
         return (summary.retries,)
-    is_intact = not has_broken_down(summary)
-    return summary.retries, has_finished(summary), is_intact, status.term, status.is_from_keeper
+    side = _find_side(status)
+    runs_items = status.is_from_keeper or not status.is_linked  # or will within a minute
+    is_preferred = side == FIRST_KEEPER and runs_items and summary.phase != Waiting("room")
+    return (
+        summary.retries,
+        _is_final(summary, side),
+        not has_broken_down(summary),
+        is_preferred,
+        status.term,
+        status.is_from_keeper,
+    )
