@@ -17,6 +17,7 @@ jobs:
           - { subject: scenarios, seeds: 800 }
           - { subject: scenarios --release, seeds: 300 }
           - { subject: projects, seeds: 500 }
+          - { subject: gateways, seeds: 300 }
           - { subject: searches, seeds: 200 }
           - { subject: jobs, seeds: 50 }
           - { subject: examples, seeds: 200 }

@@ -13,6 +13,7 @@ from random import Random
 from textwrap import indent
 
 from tests.compat.releases import PREVIOUS
+from tests.modes.gateways.setups import GatewaySetup, draw_setup, play_setup
 from tests.modes.generator import draw_scenario
 from tests.modes.installation import CHECKOUT, Unavailable
 from tests.modes.isolation import open_lab
@@ -38,7 +39,7 @@ def parse_arguments() -> argparse.Namespace:
         nargs="?",
         choices=SUBJECTS,
         default="scenarios",
-        help="commands and maps (default), those with projects, searches, the job commands, or libraries' examples",
+        help="commands and maps (default), projects, searches, gateways, the job commands, or libraries' examples",
     )
     add("--first", type=int, default=0, metavar="N", help="the first seed")
     add("--seeds", type=int, default=20, metavar="N", help="how many seeds to run")
@@ -49,7 +50,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--patience", type=float, default=120, metavar="SECONDS", help="when a step counts as hung")
     add("-v", "--verbose", action="count", default=0, help="print each seed; twice: each command too")
 
-    add = parser.add_argument_group("for scenarios, projects and searches").add_argument
+    add = parser.add_argument_group("for scenarios, projects, searches and gateways").add_argument
     add("--replay", action="append", metavar="JSON", help="run a scenario that was printed; repeatable")
     add(
         "--release",
@@ -66,8 +67,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--release is only for scenarios and projects")
     if options.subject == "projects" and not set(options.mode or ()) <= set(PROJECT_MODES):
         parser.error("release 0.4.0 has no projects")
-    if options.subject == "searches" and (options.mode or options.work):
-        parser.error("searches have no --mode or --work: use --having")
+    if options.subject in ("searches", "gateways") and (options.mode or options.work):
+        parser.error(f"{options.subject} have no --mode or --work: use --having")
     options.seed = options.seed or range(options.first, options.first + options.seeds)
     return options
 
@@ -129,6 +130,23 @@ def list_searches(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, 
     searcher.stop_servers()
 
 
+def list_gateways(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    def check(name: str, setup: GatewaySetup) -> Verdict:
+        faults, said = play_setup(setup, options.checkout.resolve())
+        if faults:
+            print(f"{name} DIFFERS: bin/compare gateways --replay {shlex.quote(setup.to_json())}")
+            print(indent("\n".join(faults[:4]), "  "))
+            print(indent(said[-900:].strip(), "  zlb said: "))
+        return Verdict([Difference("gateways", None, fault) for fault in faults])
+
+    if lab.has_namespaces:  # the buffers of a slow link, so that a megabyte congests a connection
+        Path("/proc/sys/net/ipv4/tcp_wmem").write_text("4096 16384 262144")
+    setups = choose_scenarios(options, partial(draw_setup, without=options.without), GatewaySetup.from_json)
+    for name, setup in setups.items():
+        if all(text in setup.to_json() for text in options.having):
+            yield f"{name}: {setup.to_json()}", partial(check, name, setup)
+
+
 def list_job_commands(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
     from tests.modes.job_model import play_job_commands  # hypothesis is slow to load
 
@@ -168,6 +186,7 @@ SUBJECTS = {
     "scenarios": list_scenarios,
     "projects": list_scenarios,
     "searches": list_searches,
+    "gateways": list_gateways,
     "jobs": list_job_commands,
     "examples": list_examples,
 }

@@ -1,0 +1,264 @@
+"""What clients and operators do to a site. Each step asserts what its clients must see."""
+
+import json
+import threading
+from contextlib import ExitStack, closing
+from zlib import crc32
+
+import psutil
+
+from tests.modes.gateways.backends import make_bytes, make_frame, read_slowly
+from tests.modes.gateways.site import BROKEN, HOST, GatewayProcess, make_prompt, receive, send
+from tests.support.processes import ENOUGH_S, LOOK_S
+from tests.support.waiting import wait_until
+
+SEGMENTS = (
+    *("v1", "v1", "other", "admin", "%761", "", ".", "..", "..", "%2e%2E", ".%2e", "..;", "..;a", ";"),
+    *("a#", "a?", "a%2Fb", "..%2f..", "..\\admin", "..%5Cadmin", "a%23", "a\\b"),
+)
+HARMLESS = "//v1/a", "/v1/a%2Fb", "/%761/a", "/v1/a/../b", "/v1/./a", "/v1/a..b;c", "/v1?a=/../..", "/v1/%23"
+MEMORY_GROWTH_MAX = 100 << 20
+
+
+def draw_size(rng):
+    return rng.choice([rng.randint(2, 2000), rng.randint(60_000, 70_000), rng.randint(800_000, 2_500_000)])
+
+
+def transfer(site, rng):
+    """Every byte arrives as over a direct connection, or the client can tell that it has not."""
+
+    def compare(gateway, request, pause_s, plan):
+        reply = site.ask(gateway, *request, pause_s=pause_s, **plan)
+        if plan["ending"] in ("cut", "reset"):
+            assert reply == BROKEN or reply.status == 502, f"bytes: {reply} looks whole: {plan}"
+        else:
+            direct = site.ask(site.main[0], *request, direct=True, **plan)
+            assert reply == direct != BROKEN, f"bytes: {reply}, but directly {direct}: {plan}"
+
+    clients = []
+    for _ in range(10):
+        framing = rng.choice(["length", "chunks", "eof"])
+        endings = ["close", "notify", "reset"] + ([] if framing == "eof" else ["keep", "keep", "cut"])
+        plan = {"size": draw_size(rng), "framing": framing, "ending": rng.choice(endings)}
+        prompt = make_prompt(draw_size(rng))
+        body = rng.choice([None, prompt, [prompt[:-7], prompt[-7:]]])
+        request = body, "/v1/chat", rng.choice([{}, {"Expect": "100-continue"}])
+        clients.append(site.later(compare, rng.choice(site.gateways), request, rng.choice([0, 0.01]), plan))
+    for client in clients:
+        client.result()
+
+
+def leave_midway(site, rng):
+    """Clients leave during uploads and downloads. `check_resources` finds what that leaks."""
+    for _ in range(12):
+        with closing(site.connect(rng.choice(site.gateways))) as link:
+            if rng.random() < 0.5:
+                send(link, make_prompt(draw_size(rng)), headers={"Content-Length": "9000000"})
+            else:
+                send(link, size=draw_size(rng))
+                link.getresponse().close()
+
+
+def use_websockets(site, rng):
+    """The last frame arrives whole, although its sender closes at once."""
+
+    def talk(gateway, name, size, is_upload):
+        with closing(site.connect(gateway)) as link:
+            upgrade = {"Connection": "Upgrade", "Upgrade": "websocket"}
+            send(link, headers=upgrade, name=name, size=size, is_upload=is_upload)
+            with link.sock.makefile("rb") as stream:
+                assert b" 101 " in stream.readline()
+                while stream.readline().strip():
+                    pass
+                if not is_upload:
+                    assert read_slowly(stream) == make_frame(size), "bytes: a WebSocket has lost its end"
+                    return
+            link.sock.sendall(make_frame(size))
+        whole = name, crc32(make_frame(size))
+        wait_until(lambda: any(whole in backend.names for backend in site.backends))
+
+    drawn = [(rng.choice(site.gateways), rng.random(), draw_size(rng), number % 2) for number in range(6)]
+    for client in [site.later(talk, *arguments) for arguments in drawn]:
+        client.result()
+
+
+def ask_odd_targets(site, rng):
+    """The backends complain of what is not theirs."""
+    allowed = {200, 400, 404} if "path" in site.setup.pools else {200, 404}
+    with closing(site.connect(rng.choice(site.gateways))) as link:
+        for _ in range(80):
+            segments = [rng.choice(SEGMENTS[:7]), *rng.choices(SEGMENTS, k=rng.randint(1, 3))]
+            target = "/" + "/".join(segments) + rng.choice(["", "/v1", "/../v1", "/../../v1"])
+            send(link, None, target, {"Host": rng.choice([HOST, HOST, "other.example", "unlisted.example"])})
+            assert receive(link).status in allowed, target
+        for target in HARMLESS:
+            send(link, None, target)
+            assert receive(link).status == 200, f"path: {target} is refused"
+
+
+def log_in(site, rng):
+    """Users and a stranger take turns. Each sees what a connection of their own with a backend shows."""
+    gateway = rng.choice(site.gateways)
+    scheme = rng.choice(["NTLM", "Negotiate", "ntlm"])
+    names = "first", "second", "stranger"
+    logged_in = set()
+    with ExitStack() as stack:
+        links = {
+            name: [stack.enter_context(closing(site.connect(server))) for server in (gateway, site.main[0])]
+            for name in names
+        }
+        for name in rng.choices(names, k=20):
+            headers = {}
+            if name != "stranger" and name not in logged_in:
+                headers[rng.choice(["Authorization", "authorization"])] = f"{scheme} {name}"
+            for link in links[name]:
+                send(link, make_prompt(), headers=headers, login=True)
+            reply, direct = map(receive, links[name])
+            assert reply == direct, f"login: {name} got {reply}, but directly {direct}"
+            if reply.status == 200:
+                logged_in.add(name)
+    assert site.ask(gateway, make_prompt(), login=True).status == 401, "login: it has outlived its client"
+
+
+def name_models(site, rng):
+    gateway = rng.choice(site.gateways)
+    for body, status in (
+        (make_prompt(draw_size(rng), "other"), 200),
+        (b'{"a": {"model": "main"}, "b": "\\"model\\": 1", "mod\\u0065l": "oth\\u0065r"}', 200),
+        (make_prompt(draw_size(rng), "unknown"), 404),
+        (b'{"model": "main", "%b": "other"}' % rng.choice([b"model", b"MODEL", b"\\u006dodel"]), 400),
+        (rng.choice([b"{}", b"[]", b'{"model": 1}', b'{"model": "main"', b'{"a":' + b"[" * 99_999]), 400),
+    ):
+        reply = site.ask(gateway, body)
+        assert reply.status == status, f"model: {reply} for {body[-60:]}"
+        assert status == 200 or json.loads(reply.body)["error"]["message"]
+    assert site.ask(gateway, None, "/v1/models", {"Authorization": "Bearer wrong"}).status == 401
+
+
+def overload(site, rng):
+    """Clients leave the queue and their slots, while the backends work on."""
+
+    def begin(size, **plan):
+        link = site.enter_context(closing(site.connect(rng.choice(site.gateways))))
+        send(link, make_prompt(size), held=True, **plan)
+        return link
+
+    for backend in site.main:
+        backend.gate.clear()
+    running = [begin(1) for _ in range(site.setup.slots * len(site.main))]
+    wait_until(lambda: sum(len(backend.working) for backend in site.main) == len(running))
+    impatient = [begin(rng.choice([1, 70_000, 100_000]), name="gone") for _ in range(5)]
+    patient = [begin(rng.choice([1, 100_000])) for _ in range(3)]
+    site.await_status(all_queued=8)
+    if "model" in site.setup.pools:
+        assert site.ask(site.gateways[0], make_prompt(model="other")).status == 200
+        listed = json.loads(site.ask(site.gateways[-1], None, "/v1/models").body)
+        assert [model["id"] for model in listed["data"]] == ["main", "other"]
+    for link in impatient + running:
+        link.close()
+        for gateway in site.gateways:  # gives it the time to notice
+            gateway.read_status()
+    for backend in site.main:
+        backend.gate.set()
+    assert [receive(link).status for link in patient] == [200] * 3
+    assert not any("gone" in backend.names for backend in site.main), "limit: a client that left was served"
+
+
+def restart_backends(site, rng):
+    """With slots, requests wait for a backend that restarts and loads. Without, failed uploads leave no memory."""
+    for backend in site.main:
+        backend.stop()
+    wait_until(lambda: not any(backend.connections for backend in site.main))
+    site.await_status(all_queued=0)
+    waiting = []
+    if site.setup.slots:
+        waiting = [
+            site.later(site.ask, rng.choice(site.gateways), make_prompt(draw_size(rng))) for _ in range(4)
+        ]
+        wait_until(lambda: waiting[0].done() or site.gateways[0].read_status()["all_queued"] == 4)
+    else:
+        for _ in range(20):
+            assert site.ask(rng.choice(site.gateways), make_prompt(300_000)).status == 502
+    loads = site.setup.slots and site.setup.checks
+    if loads:
+        refusals = [f"connect to 127.0.0.1:{backend.port}" for backend in site.main]
+        wait_until(lambda: all(text in one.log.read_text() for one in site.gateways for text in refusals))
+    for backend in site.main:
+        backend.is_loading, backend.checks = loads, 0
+        backend.start()
+    wait_until(lambda: not loads or all(backend.checks for backend in site.main))
+    for backend in site.main:
+        backend.is_loading = False
+    for client in waiting:
+        assert client.result().status == 200, f"restart: {client.result()}"
+
+
+def replace_gateway(site, rng):
+    """A successor takes the port over, while one client has a stream open and others keep connecting."""
+    old = rng.choice(site.gateways)
+    is_over = threading.Event()
+
+    def keep_asking():
+        while not is_over.wait(LOOK_S):
+            assert site.ask(old, make_prompt()).status == 200, "restart: a request has failed"
+
+    def is_listening():
+        links = old.process.net_connections()
+        return any(link.status == psutil.CONN_LISTEN and link.laddr.port == old.port for link in links)
+
+    for backend in site.main:
+        backend.gate.clear()
+    with closing(site.connect(old)) as link, ExitStack() as stack:
+        stack.callback(is_over.set)
+        send(link, make_prompt(), size=5000, framing="chunks", pauses=True)
+        stream = link.getresponse()
+        site.gateways.append(GatewayProcess(site, old.port))
+        site.gateways.remove(old)
+        clients = [site.later(keep_asking) for _ in range(3)]
+        old.process.terminate()
+        wait_until(lambda: not is_listening())
+        for backend in site.main:
+            backend.gate.set()
+        assert stream.read() == make_bytes(5000), "restart: a stream was cut"
+        assert old.process.wait(ENOUGH_S) == 0
+    for client in clients:
+        client.result()
+
+
+def await_free_slots(site):
+    def count_requests():
+        return sum(
+            server["all_requests"] + server["all_websockets"]
+            for gateway in site.gateways
+            for server in gateway.read_status()["servers"]
+        )
+
+    site.await_status(all_queued=0)
+    wait_until(lambda: not count_requests())
+
+
+def check_resources(site):
+    """Descriptors and memory return once the backends have closed their idle connections."""
+    for backend in site.backends:
+        backend.stop()
+    ports = {server.port for server in site.backends + site.gateways}
+
+    def has_leak(gateway):
+        links = [link for link in gateway.process.net_connections() if link.raddr]
+        is_open = any({link.laddr.port, link.raddr.port} & ports for link in links)
+        further = gateway.process.num_fds() - gateway.first_descriptors
+        return is_open or further > 8  # links with later gateways take some
+
+    wait_until(lambda: not any(map(has_leak, site.gateways)))
+    for gateway in site.gateways:
+        growth = gateway.process.memory_info().rss - gateway.first_memory
+        assert growth < MEMORY_GROWTH_MAX, f"memory: {growth >> 20} MiB more than at the start"
+
+
+STEPS = {
+    step.__name__: step
+    for step in (
+        *(transfer, leave_midway, use_websockets, ask_odd_targets, log_in),
+        *(name_models, overload, restart_backends, replace_gateway),
+    )
+}
