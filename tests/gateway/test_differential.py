@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.compat.releases import CURRENT, RELEASE_0_7, ZLB, open_releases
-from tests.support.gateways import WITHOUT_UVLOOP
 from tests.support.http_conversations import H2C, Question, ScriptedBackend, converse, draw_conversation
 
 pytestmark = pytest.mark.slow
 
 SEEDS = range(200)
+WITHOUT_UVLOOP = "-c", f"import sys; sys.modules['uvloop'] = None; {ZLB[1]}"
 HAPROXY = """
 defaults
   mode http

@@ -1,6 +1,7 @@
 """`bin/compare`: run generated work in every mode, and compare it with a shell and plain Python."""
 
 import argparse
+import multiprocessing
 import os
 import shlex
 import sys
@@ -11,6 +12,8 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from textwrap import indent
+
+import psutil
 
 from tests.compat.releases import PREVIOUS
 from tests.modes.gateways.setups import GatewaySetup, draw_setup, play_setup
@@ -139,12 +142,15 @@ def list_gateways(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, 
             print(indent(said[-900:].strip(), "  zlb said: "))
         return Verdict([Difference("gateways", None, fault) for fault in faults])
 
+    # Each fork imports this module.
+    multiprocessing.set_forkserver_preload([__spec__.name, "zlb.cli.commands.gateway", "zlb.gateway.serving"])
     if lab.has_namespaces:  # the buffers of a slow link, so that a megabyte congests a connection
         Path("/proc/sys/net/ipv4/tcp_wmem").write_text("4096 16384 262144")
     setups = choose_scenarios(options, partial(draw_setup, without=options.without), GatewaySetup.from_json)
     for name, setup in setups.items():
         if all(text in setup.to_json() for text in options.having):
             yield f"{name}: {setup.to_json()}", partial(check, name, setup)
+    lab.unreaped_cpu_s += sum(sum(child.cpu_times()[:4]) for child in psutil.Process().children())
 
 
 def list_job_commands(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:

@@ -7,11 +7,8 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.request import urlopen
 
-from tests.compat.releases import ZLB
 from tests.support.processes import ENOUGH_S, Process
 from zlb.gateway.proxy.requests import HttpRequest, RequestReader
-
-WITHOUT_UVLOOP = "-c", f"import sys; sys.modules['uvloop'] = None; {ZLB[1]}"
 
 
 class Server(ThreadingHTTPServer):

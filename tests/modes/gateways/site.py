@@ -12,9 +12,10 @@ from typing import NamedTuple
 
 import psutil
 
-from tests.compat.releases import ZLB
+from tests.compat.releases import ROOT, ZLB
 from tests.modes.gateways.backends import CountingBackend, Listing, make_bytes, read_slowly
-from tests.support.gateways import WITHOUT_UVLOOP, get
+from tests.support.gateways import get
+from tests.support.module_process import ModuleProcess
 from tests.support.ports import free_ports
 from tests.support.processes import ENOUGH_S
 from tests.support.waiting import wait_until
@@ -57,24 +58,27 @@ class GatewayProcess:
         if setup.checks:
             words += ["--check=/health"]
         if setup.client_tls:
-            words += ["--cert=cert.pem", "--key=key.pem"]
-        command = [sys.executable, "-P", *(ZLB if setup.uvloop else WITHOUT_UVLOOP), "gateway", *words]
+            words += [f"--cert={site.folder}/cert.pem", f"--key={site.folder}/key.pem"]
         with self.log.open("w") as log:
-            self.process = psutil.Popen(
-                command, cwd=site.folder, env=site.environment, stdout=log, stderr=log
-            )
+            if site.checkout == ROOT:  # saves a second of imports
+                self.process = ModuleProcess(
+                    "zlb.cli.main", ("gateway", *words), site.environment, log.fileno(), log.fileno()
+                )
+            else:
+                command = [sys.executable, "-P", *ZLB, "gateway", *words]
+                self.process = subprocess.Popen(command, env=site.environment, stdout=log, stderr=log)
         site.callback(self.kill)
         wait_until(lambda: "join with" in self.log.read_text() or self.process.poll() is not None)
         assert self.process.poll() is None, "the gateway did not start"
-        self.first_memory = self.process.memory_info().rss
-        self.first_descriptors = self.process.num_fds()
+        self.usage = psutil.Process(self.process.pid)
+        self.first_memory = self.usage.memory_info().rss
+        self.first_descriptors = self.usage.num_fds()
 
     def read_status(self):
         return json.loads(get(f"http://127.0.0.1:{self.status_port}"))
 
     def kill(self):
-        if self.process.poll() is None:
-            self.process.kill()
+        self.process.kill()
         self.process.wait()
 
 
@@ -83,18 +87,20 @@ class Site(ExitStack):
 
     def __init__(self, setup, folder, checkout):
         super().__init__()
-        self.setup, self.folder = setup, folder
+        self.setup, self.folder, self.checkout = setup, folder, checkout
         self.faults, self.gateways, self.backends = [], [], []
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
         self.environment |= {
-            "PYTHONPATH": str(checkout),
-            "SSL_CERT_FILE": "cert.pem",
+            "PYTHONPATH": f"{folder}:{checkout}",
+            "SSL_CERT_FILE": str(folder / "cert.pem"),
             "ZLB_STATE_DIR": str(folder / "state"),
         }
         self.later = self.enter_context(ThreadPoolExecutor(32)).submit
 
     def start(self):
         setup = self.setup
+        if not setup.uvloop:
+            (self.folder / "uvloop.py").write_text("raise ImportError")
         subprocess.run(MAKE_CERTIFICATE.split(), cwd=self.folder, capture_output=True, check=True)
         self._trust = ssl.create_default_context(cafile=self.folder / "cert.pem")
         tls = None

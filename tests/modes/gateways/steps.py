@@ -1,6 +1,7 @@
 """What clients and operators do to a site. Each step asserts what its clients must see."""
 
 import json
+import signal
 import threading
 from contextlib import ExitStack, closing
 from zlib import crc32
@@ -160,7 +161,9 @@ def overload(site, rng):
             gateway.read_status()
     for backend in site.main:
         backend.gate.set()
-    assert [receive(link).status for link in patient] == [200] * 3
+    for link in patient:
+        with closing(link):
+            assert receive(link).status == 200
     assert not any("gone" in backend.names for backend in site.main), "limit: a client that left was served"
 
 
@@ -203,7 +206,7 @@ def replace_gateway(site, rng):
             assert site.ask(old, make_prompt()).status == 200, "restart: a request has failed"
 
     def is_listening():
-        links = old.process.net_connections()
+        links = old.usage.net_connections("tcp4")
         return any(link.status == psutil.CONN_LISTEN and link.laddr.port == old.port for link in links)
 
     for backend in site.main:
@@ -215,7 +218,7 @@ def replace_gateway(site, rng):
         site.gateways.append(GatewayProcess(site, old.port))
         site.gateways.remove(old)
         clients = [site.later(keep_asking) for _ in range(3)]
-        old.process.terminate()
+        old.process.send_signal(signal.SIGTERM)
         wait_until(lambda: not is_listening())
         for backend in site.main:
             backend.gate.set()
@@ -244,14 +247,14 @@ def check_resources(site):
     ports = {server.port for server in site.backends + site.gateways}
 
     def has_leak(gateway):
-        links = [link for link in gateway.process.net_connections() if link.raddr]
+        links = [link for link in gateway.usage.net_connections("tcp4") if link.raddr]
         is_open = any({link.laddr.port, link.raddr.port} & ports for link in links)
-        further = gateway.process.num_fds() - gateway.first_descriptors
+        further = gateway.usage.num_fds() - gateway.first_descriptors
         return is_open or further > 8  # links with later gateways take some
 
     wait_until(lambda: not any(map(has_leak, site.gateways)))
     for gateway in site.gateways:
-        growth = gateway.process.memory_info().rss - gateway.first_memory
+        growth = gateway.usage.memory_info().rss - gateway.first_memory
         assert growth < MEMORY_GROWTH_MAX, f"memory: {growth >> 20} MiB more than at the start"
 
 
