@@ -111,7 +111,7 @@ class GatewayLink:
             case NeighbourLost(node, reason):
                 self._say(f"{node} is gone: {reason}{self._explain_limit()}")
             case NeighbourRefused(where, _, why):
-                self._complain(f"{where} refuses: {why}")
+                self._complain(f"{where} refuses: {why}{self._explain_limit()}")
             case EndpointSilent(endpoint):
                 self._complain(f"no gateway answers at {endpoint}; still trying{self._explain_limit()}")
             case NameTaken(why):

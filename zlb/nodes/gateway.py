@@ -7,12 +7,13 @@ from collections.abc import Iterable
 
 from zlb.core.config import QUIET_LINKS, NeighboursConfig
 from zlb.core.effects import Effect
-from zlb.core.events import Event, GatewayHeard, GatewayMet, NeighbourLost, NeighbourUp
+from zlb.core.events import Event, GatewayHeard, GatewayMet, NeighbourLost, NeighbourUp, Notice
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import PEERS_KNOWN_MAX, SECOND
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.links import Links
+from zlb.protocols.membership.permissions import Operation
 from zlb.wire.capabilities import Capability
 from zlb.wire.gateway_messages import GatewayLoad, ServerLoad, SlotGrants, SlotReport
 
@@ -33,13 +34,19 @@ class GatewayNode(LinkedNode):
         super().__init__()
         self.neighbours = Links(me, incarnation, listen, "", peers, GATEWAY_LINKS, rng, explore=True)
         self._gateways: dict[NodeId, None] = {}
-        """The neighbours that are no agents: they listen, or have sent what only gateways send.
+        """The neighbours that may report, and are no agents: they listen, or have sent what only gateways send.
 
         A gateway that listens on the loopback of another machine names no endpoint to us.
         """
 
     def on_load(self, load: GatewayLoad) -> list[Effect]:
-        """Send our loads to all gateways."""
+        """Send our loads to all gateways. This happens several times a second, so it also follows changed roles."""
+        for node in self.neighbours.linked:
+            if self.neighbours.permits(node, Operation.GOSSIP):
+                if self.neighbours.listen_of(node):
+                    self._meet(node)
+            elif node in self._gateways:
+                self._part(node)
         self._multicast(tuple(self._gateways), load)
         return self.flush()
 
@@ -51,10 +58,20 @@ class GatewayNode(LinkedNode):
 
     def _on_event(self, now: int, event: Event) -> None:
         if isinstance(event, NeighbourLost):
-            self._gateways.pop(event.node, None)
-            self._emit(GatewayHeard(event.node, None))
+            self._part(event.node)
         elif isinstance(event, NeighbourUp) and self.neighbours.listen_of(event.node):
-            self._meet(event.node)
+            if self.neighbours.permits(event.node, Operation.GOSSIP):
+                self._meet(event.node)
+            else:
+                self._emit(
+                    Notice(
+                        f"{event.node} shares neither loads nor slots: it needs an invitation as submitter"
+                    )
+                )
+
+    def _part(self, node: NodeId) -> None:
+        self._gateways.pop(node, None)
+        self._emit(GatewayHeard(node, None))
 
     def _meet(self, node: NodeId) -> None:
         if node not in self._gateways:
@@ -71,8 +88,9 @@ class AgentNode(LinkedNode):
         self.neighbours = Links(me, incarnation, "", "", peers, QUIET_LINKS, rng, explore=True)
 
     def on_load(self, load: ServerLoad) -> list[Effect]:
-        """Send a load to all gateways."""
-        self._multicast(tuple(self.neighbours.linked), load)
+        """Send a load to all gateways whose role may report."""
+        links = self.neighbours
+        self._multicast(tuple(node for node in links.linked if links.permits(node, Operation.GOSSIP)), load)
         return self.flush()
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:
