@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.gateways import Server, get, running_servers, start
 from tests.support.processes import ENOUGH_S, Process, free_endpoints, pause, spawning
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -263,4 +264,5 @@ def test_an_upload_skips_servers_that_refuse_connections_and_keeps_its_origin(
     assert servers[0].asked == 10
     assert answer.headers["X-Saw"] == 'for=192.0.2.1;host="shop";proto=https'
     assert answer.headers["X-Saw-Proto"] == "https" and answer.headers["Set-Cookie"].endswith("; Secure")
+    wait_until(log.read_text)
     assert log.read_text().startswith("192.0.2.1 ")

@@ -37,6 +37,7 @@ def test_clients_cannot_forge_the_access_log(tmp_path: Path) -> None:
     path = tmp_path / "log"
     with closing(AccessLog(path, print)) as log:
         log.write(served)
+        log.flush()
         path.rename(tmp_path / "log.1")
         log.write(served)
     assert path.read_text().count("\n") == (tmp_path / "log.1").read_text().count("\n") == 1
@@ -47,6 +48,7 @@ def test_a_full_disk_is_told_once_not_for_each_request() -> None:
     with closing(AccessLog(Path("/dev/full"), told.append)) as log:
         for _ in range(3):
             log.write(Served(parse_request(), 200, 12, "10.0.0.1:80", 3 * MS, ""))
+            log.flush()
     assert told == ["access log /dev/full: No space left on device"]
 
 

@@ -535,6 +535,13 @@ GATEWAY_TICKETS_MAX = 256
 """Waiting requests for the same backends that a gateway names to the arbiter. At most these start per round trip."""
 GATEWAY_BUFFER_BYTES_MAX = 64 * 1024
 """Input that cannot be forwarded yet. Beyond it, a gateway stops reading from that client."""
+GATEWAY_BODY_BYTES_MAX = 32 << 20
+"""A body that a gateway holds to read its model: enough for a prompt with images."""
+GATEWAY_BODIES_BYTES_MAX = 256 << 20
+GATEWAY_MODEL_BYTES_MAX = 192 << 20
+"""All such bodies, and those for one model, whose queue must leave room for the others."""
+GATEWAY_BODY_KEYS_MAX = 1_024
+"""Top-level keys of such a body. Each takes time in the event loop."""
 GATEWAY_HEADERS_MAX = 128
 """Headers of one request or response, and likewise its trailers."""
 GATEWAY_LINE_BYTES_MAX = 8_190

@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from logging.handlers import WatchedFileHandler
 from pathlib import Path
 from typing import NamedTuple
@@ -49,18 +50,30 @@ class AccessLog:
     """Appends lines to the file `path`, which may be moved away. Raises `ZlbError` if it cannot be opened."""
 
     def __init__(self, path: Path, say: Callable[[str], None]) -> None:
+        self._lines: list[str] = []
         try:
             self._handler = _Handler(path, say)
         except OSError as error:
             raise ZlbError(f"{path}: {error.strerror}", ExitCode.USAGE) from None
 
     def write(self, served: Served) -> None:
-        """Append a line."""
-        line = format_line(served)
-        self._handler.handle(logging.LogRecord("zlb.access", logging.INFO, "", 0, line, None, None))
+        """Keep a line until the next `flush`."""
+        self._lines.append(format_line(served))
+
+    def flush(self) -> None:
+        """Append the lines in one write, so that gateways can share a file."""
+        if not self._lines:
+            return
+        record = logging.LogRecord("zlb.access", logging.INFO, "", 0, "\n".join(self._lines), None, None)
+        self._lines.clear()
+        try:
+            self._handler.handle(record)
+        except OSError:  # it cannot be opened again after a rotation
+            self._handler.handleError(record)
 
     def close(self) -> None:
-        """Close the file."""
+        """Write the last lines, and close the file."""
+        self.flush()
         with suppress(OSError):  # which was told before
             self._handler.close()
 
@@ -68,7 +81,7 @@ class AccessLog:
 def format_line(served: Served) -> str:
     """Return a line in the combined format, followed by the server and the duration in ms."""
     request = served.request
-    at = time.strftime("%d/%b/%Y:%H:%M:%S %z")
+    at = _format_time(int(time.time()))
     target = request.target.decode(errors="surrogateescape")
     asked = _quote(f"{request.method} {target} HTTP/{request.version}")
     referer = _quote(", ".join(request.list_values(b"referer")) or "-")
@@ -78,6 +91,11 @@ def format_line(served: Served) -> str:
         f"{served.client or '-'} - - [{at}] {asked} {served.status} {served.size} {referer} {agent}"
         f" {served.server} {took_ms:.1f}"
     )
+
+
+@lru_cache(1)
+def _format_time(seconds: int) -> str:
+    return time.strftime("%d/%b/%Y:%H:%M:%S %z", time.localtime(seconds))
 
 
 def _quote(text: str) -> str:

@@ -10,13 +10,14 @@ from urllib.parse import unquote
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import GATEWAY_NAME_BYTES_MAX, GATEWAY_SLOTS_MAX, GATEWAY_WEIGHT_MAX
-from zlb.protocols.gateway.settings import BackendSettings, RequestMatch, normalise_host, split_path
+from zlb.protocols.gateway.settings import PORT, BackendSettings, RequestMatch, normalise_host, split_path
 
 URL = re.compile(r"(https?)://([^/]*?)(:\d+)?/?", re.IGNORECASE)
 DEFAULT_PORTS = {"http": ":80", "https": ":443"}
 HOST_NAME = re.compile(r"[\w-]+(\.[\w-]+)*\.?|\[[0-9A-Fa-f:.]+\]", re.ASCII)
+MODEL_NAME = re.compile(rf"""[^,*"'“”]{{1,{GATEWAY_NAME_BYTES_MAX}}}""")
 PATH_PREFIX = re.compile(r"/[^?*]*")
-OPTIONS = "slots", "weight", "host", "path"
+OPTIONS = "slots", "weight", "host", "path", "model", "host-header"
 
 
 class BackendList(NamedTuple):
@@ -36,10 +37,12 @@ def parse_line(text: str, place: str) -> BackendList:
         slots = _parse_number(options, "slots", GATEWAY_SLOTS_MAX)
         weight = _parse_number(options, "weight", GATEWAY_WEIGHT_MAX)
         match = _parse_match(options)
+        host_header = _parse_host_header(options)
     except ValueError as error:
         raise ZlbError(f"{place}: {error}", ExitCode.USAGE) from None
     draining = frozenset([address] if "drain" in words else [])
-    return BackendList((address,), draining, {address: BackendSettings(slots, weight, is_tls, (match,))})
+    settings = BackendSettings(slots, weight, is_tls, (match,), host_header)
+    return BackendList((address,), draining, {address: settings})
 
 
 def merge_lists(lists: Iterable[tuple[str, BackendList]]) -> BackendList:
@@ -58,8 +61,13 @@ def merge_lists(lists: Iterable[tuple[str, BackendList]]) -> BackendList:
             if new.is_tls != old.is_tls or new.slots not in (0, slots) or new.weight not in (0, weight):
                 why = f"{address} is already listed with another scheme, slots= or weight="
                 raise ZlbError(f"{place}: {why}", ExitCode.USAGE)
+            host_header = old.host_header or new.host_header
+            if new.host_header not in ("", host_header):
+                raise ZlbError(
+                    f"{place}: {address} is already listed with another host-header=", ExitCode.USAGE
+                )
             matches = tuple(dict.fromkeys(old.matches + new.matches))
-            merged[address] = BackendSettings(slots, weight, old.is_tls, matches)
+            merged[address] = BackendSettings(slots, weight, old.is_tls, matches, host_header)
     return BackendList(tuple(merged), frozenset(draining), merged)
 
 
@@ -84,11 +92,9 @@ def _parse_options(words: Iterable[str]) -> dict[str, str]:
     for word in words:
         name, equals, value = word.partition("=")
         if not equals or name not in OPTIONS:
-            raise ValueError(
-                f"unknown option {word[:100]!r}; choose from slots=, weight=, host=, path= and drain"
-            )
+            raise ValueError(f"unknown option {word[:100]!r}; choose from {'=, '.join(OPTIONS)}= and drain")
         if name in options:
-            raise ValueError(f"{name}= is given twice; for several hosts or paths, repeat the line")
+            raise ValueError(f"{name}= is given twice; for several hosts, paths or models, repeat the line")
         options[name] = value
     return options
 
@@ -111,4 +117,14 @@ def _parse_match(options: dict[str, str]) -> RequestMatch:
         raise ValueError(
             f"path= takes a prefix such as /api, without a query or wildcard, not {path[:100]!r}"
         )
-    return RequestMatch(normalise_host(host), split_path(unquote(path)))
+    model = options.get("model", "")
+    if "model" in options and not (MODEL_NAME.fullmatch(model) and model.isprintable()):
+        raise ValueError(f"model= takes one name without quotes or a wildcard, not {model[:100]!r}")
+    return RequestMatch(normalise_host(host), split_path(unquote(path)), model)
+
+
+def _parse_host_header(options: dict[str, str]) -> str:
+    value = options.get("host-header", "")
+    if "host-header" in options and not HOST_NAME.fullmatch(PORT.sub("", value)):
+        raise ValueError(f"host-header= takes an ASCII host name, perhaps with a port, not {value[:100]!r}")
+    return value

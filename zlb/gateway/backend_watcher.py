@@ -91,7 +91,7 @@ class BackendWatcher:
         if self._options.haproxy is not None:
             for address, settings in backends.settings.items():
                 if settings != BackendSettings(weight=settings.weight):
-                    why = "https://, slots=, host= and path= have no effect with --haproxy"
+                    why = "https://, slots=, model=, host-header=, host= and path= have no effect with --haproxy"
                     raise ZlbError(f"{address}: {why}: configure them in HAProxy", ExitCode.USAGE)
         self._router.set_backends(now, *backends)
         self._complain_of_options(self._explain_ineffective_option())

@@ -25,6 +25,8 @@ PATIENCE_NS = 3 * SECOND
 """How long to wait for an answer of a tracker, before asking again later."""
 LOOK_S = 2.0
 """The time between two looks at the table. Gateways that know each other need none."""
+LINKING_NS = 4 * SECOND
+"""Gateways that the table lists have linked by then, if they can."""
 
 
 class GatewayDirectory:
@@ -44,6 +46,13 @@ class GatewayDirectory:
     ) -> None:
         self._listen = None if listen is None else with_own_address(listen)
         self._on_found, self._say = on_found, say
+        self._listed = 0
+        """The number of gateways in the table. The thread writes it."""
+        self._is_hidden = (
+            listen is not None and endpoints.is_local(listen) and not all(map(endpoints.is_local, trackers))
+        )
+        self._together_at = time.monotonic_ns()
+        self._complain_of_limit = Complaint(say)
         self._is_closing = threading.Event()
         self._trackers = Trackers(trackers, PATIENCE_NS, state_dir=state_dir)
         self._trackers.unwanted = self._is_closing.is_set
@@ -65,6 +74,21 @@ class GatewayDirectory:
                 self._put(make_row(self._listen, is_there=False))
         self._trackers.close()
 
+    def warn_if_apart(self, now: int, sharing: int) -> None:
+        """Warn if the limit may not hold, because only `sharing` gateways, including this one, keep it together."""
+        if sharing < self._listed:
+            why = f"the trackers list {self._listed} gateways, but slots are shared among {sharing}"
+            remedy = "unless the others have crashed, give each"
+        elif sharing == 1 and self._is_hidden:  # equal loopback endpoints of several machines are one row
+            why = "gateways of other machines cannot dial this one to share its slots"
+            remedy = "give it"
+        else:
+            self._together_at = now
+            self._complain_of_limit("")
+            return
+        if now - self._together_at >= LINKING_NS:
+            self._complain_of_limit(f"{why}: {remedy} a reachable endpoint, such as --gossip 'tcp://*:7501'")
+
     def _work(self) -> None:
         complain = Complaint(self._say)
         while not self._is_closing.wait(LOOK_S):
@@ -79,6 +103,7 @@ class GatewayDirectory:
         """Report the other gateways, newest first. Enter ourselves, unless the log has us."""
         rows = self._trackers.ask(ListSinks(TABLE))
         found = [read_row(row) for row in reversed(rows) if row.server]
+        self._listed = len({*found, self._listen})
         if self._listen is not None and self._listen not in found:
             self._put(make_row(self._listen))
         for endpoint in found:

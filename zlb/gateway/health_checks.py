@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 import time
+from contextlib import closing
+from string import punctuation
+from urllib.parse import quote
 
-from aiohttp import ClientError, ClientSession, ClientTimeout, DummyCookieJar, TCPConnector
-from yarl import URL
-
-from zlb.core.limits import GATEWAY_HEADER_BYTES_MAX
 from zlb.drivers.async_waits import wait_until
-from zlb.gateway.proxy.server import Proxy
+from zlb.gateway.proxy.backend_connection import BackendConnection
+from zlb.gateway.proxy.responses import ResponseReader
+from zlb.gateway.proxy.server import OUT_OF_FILES, Proxy
 from zlb.protocols.gateway.backend import Backend
 
 CHECK_EVERY_S = 2.0
@@ -20,31 +20,61 @@ CHECKS_AT_ONCE = 100
 """With more servers than answer within `CHECK_EVERY_S`, each is asked less often."""
 
 
+class HealthCheck:
+    """A check on its own connection. `status` is None unless a response head has come."""
+
+    def __init__(self) -> None:
+        self.status: int | None = None
+        self._is_over = asyncio.Event()
+
+    async def run(self, proxy: Proxy, backend: Backend, path: str) -> None:
+        """Ask with the `Host` that the backend gets from clients. Raise `OSError` without a connection."""
+        listed_hosts = (match.host for match in backend.matches if match.host)
+        host = backend.host_header or next(listed_hosts, backend.address)
+        deadline = proxy.loop.time() + CHECK_TIMEOUT_S
+        async with asyncio.timeout_at(deadline):
+            connection = await proxy.backend_connections.connect(backend)
+        with closing(connection):
+            connection.exchange = self
+            head = f"GET {quote(path, punctuation)} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
+            connection.write(head.encode())
+            await wait_until(self._is_over, deadline - proxy.loop.time())
+
+    def on_response(self, reader: ResponseReader) -> None:
+        if reader.response is not None:
+            self.status = reader.response.status
+            reader.response.body.clear()
+            if reader.response.is_complete:
+                self._is_over.set()
+
+    def on_upload(self) -> None:
+        """A check has no body."""
+
+    def on_backend_failure(self, why: str) -> None:
+        self._is_over.set()
+
+    def on_backend_closed(self, connection: BackendConnection, is_reset: bool) -> None:
+        self._is_over.set()
+
+
 async def check_servers(proxy: Proxy, path: str, stopped: asyncio.Event) -> None:
     """Request `path` from every server every two seconds, until `stopped`. Status codes below 400 are good."""
     turns = asyncio.Semaphore(CHECKS_AT_ONCE)
-    session = ClientSession(
-        connector=TCPConnector(limit=0),
-        cookie_jar=DummyCookieJar(),
-        auto_decompress=False,
-        max_field_size=GATEWAY_HEADER_BYTES_MAX,
-        timeout=ClientTimeout(CHECK_TIMEOUT_S),
-        skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding"),
-    )
 
     async def check(backend: Backend) -> None:
-        scheme = "https" if backend.is_tls else "http"
-        url = URL(f"{scheme}://{backend.address}{path}", encoded=True)
+        attempt = HealthCheck()
         try:
-            async with turns, session.get(url, allow_redirects=False) as answer:
-                is_ok = answer.status < 400
-        except (ClientError, OSError, UnicodeError) as error:
-            is_ok = False
-            if isinstance(error.__cause__, ssl.SSLError):
-                proxy.report_tls_error(backend.address, error.__cause__)
-        backend.on_check(time.monotonic_ns(), is_ok)
+            async with turns:
+                await attempt.run(proxy, backend, path)
+        except OSError as error:
+            if error.errno in OUT_OF_FILES:
+                proxy.report_lack_of_files()
+                return
+            proxy.report_unreachable(backend, error)
+        else:
+            backend.on_check_status(time.monotonic_ns(), attempt.status)
+        backend.on_check(time.monotonic_ns(), attempt.status is not None and attempt.status < 400)
 
-    async with session:
-        while not stopped.is_set():
-            pause = wait_until(stopped, CHECK_EVERY_S)
-            await asyncio.gather(pause, *map(check, proxy.router.backends.values()))
+    while not stopped.is_set():
+        pause = wait_until(stopped, CHECK_EVERY_S)
+        await asyncio.gather(pause, *map(check, proxy.router.backends.values()))

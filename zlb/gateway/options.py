@@ -49,6 +49,7 @@ class GatewayOptions:
     agent_checks: tuple[str, int] | None
     """Where to answer the agent checks of HAProxy."""
     idle_timeout_ns: int
+    drain_timeout_ns: int
     trusted_proxies: tuple[Network, ...]
     """Addresses whose `X-Forwarded-*` headers are believed."""
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import gc
 import logging
 import random
@@ -34,9 +33,9 @@ from zlb.gateway.gateway_link import GatewayLink
 from zlb.gateway.haproxy import Haproxy, serve_agent_checks
 from zlb.gateway.health_checks import check_servers
 from zlb.gateway.options import GatewayOptions
-from zlb.gateway.port_sharing import join_port
+from zlb.gateway.port_sharing import empty_backlog, join_port
 from zlb.gateway.proxy.client_connection import ClientConnection
-from zlb.gateway.proxy.server import Proxy
+from zlb.gateway.proxy.server import OUT_OF_FILES, Proxy
 from zlb.gateway.status import describe_gateway, show_status
 from zlb.membership.grid_membership import name_own_address
 from zlb.protocols.gateway.policies import POLICIES
@@ -46,8 +45,6 @@ Say = Callable[[str], None]
 """Gets a line for people."""
 LOOK_S = 0.5
 """The time between two looks at the timeouts, the servers' states, and the files of servers and of the certificate."""
-DRAIN_S = 30.0
-"""How long requests may still take when the gateway ends."""
 BACKLOG = 4096
 """Connections that the system queues during a burst. Further clients try again only after a second."""
 
@@ -91,6 +88,7 @@ class Gateway:
         self._complain_of_list = Complaint(complain)
         self._complain_of_certificate = Complaint(complain)
         self._list_port_sharers: Callable[[], list[Endpoint]] = list
+        self._directory: GatewayDirectory | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._finished = asyncio.Event()
         """Ends the background tasks. They run on while the proxy drains, as its requests still need slots."""
@@ -99,14 +97,17 @@ class Gateway:
         if options.backends_feed is not None:
             feed = BackendsFeed(options.backends_feed, options.feed_peers, options.state_dir)
             stack.callback(feed.close)
+        loading_ns = 0 if options.check is None else options.queue_timeout_ns
         self._router = Router(
-            (), options.requests_max, random.Random(), POLICIES[options.policy], options.slots
+            (), options.requests_max, random.Random(), POLICIES[options.policy], options.slots, loading_ns
         )
         self._backends = BackendWatcher(options, feed, self._router, say, complain)
         self._certificate = None if options.certificate is None else CertificateFiles(*options.certificate)
         logs = [] if log is None else [log]
+        self._access_log = None
         if options.access_log is not None:
-            logs.append(stack.enter_context(closing(AccessLog(options.access_log, complain))).write)
+            self._access_log = stack.enter_context(closing(AccessLog(options.access_log, complain)))
+            logs.append(self._access_log.write)
 
         self._link = GatewayLink(
             options.gossip,
@@ -167,7 +168,7 @@ class Gateway:
         await asyncio.gather(*self._tasks)
 
     async def _join_directory(self) -> None:
-        directory = await asyncio.to_thread(
+        self._directory = await asyncio.to_thread(
             GatewayDirectory,
             self._options.trackers,
             self._options.state_dir,
@@ -175,7 +176,7 @@ class Gateway:
             self._link.try_dialling,
             self._complain,
         )
-        self._stack.push_async_callback(asyncio.to_thread, directory.close)
+        self._stack.push_async_callback(asyncio.to_thread, self._directory.close)
 
     async def _serve_proxy(self) -> None:
         options = self._options
@@ -206,10 +207,13 @@ class Gateway:
 
     async def _drain(self, server: asyncio.Server) -> None:
         """Accept no more connections, and wait for requests under way; say so if it takes time."""
+        if self._options.share_port:
+            await empty_backlog(server, self._complain)
         server.close()
-        text = f"waiting up to {DRAIN_S:.0f} s for open requests; press Ctrl-C again to abort them"
+        timeout_s = self._options.drain_timeout_ns / SECOND
+        text = f"waiting up to {timeout_s:g} s for open requests; press Ctrl-C again to abort them"
         notice = asyncio.get_running_loop().call_later(2 * LOOK_S, self._say, text)
-        await self._proxy.drain(DRAIN_S)
+        await self._proxy.drain(timeout_s)
         notice.cancel()
 
     async def _steer_haproxy(self, path: Path) -> None:
@@ -245,6 +249,10 @@ class Gateway:
 
     def _look(self, now: int) -> None:
         self._proxy.expire()
+        if self._access_log is not None:
+            self._access_log.flush()
+        if self._directory is not None and self._router.limits_digest:
+            self._directory.warn_if_apart(now, self._link.queue.core.count_totals().gateways)
         with _keep_previous(self._complain_of_list):
             self._backends.reload(now)
         self._backends.log_states(now)
@@ -256,7 +264,7 @@ class Gateway:
 
     def _on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Say once if too many connections are open. asyncio would write a thousand tracebacks a second."""
-        if getattr(context.get("exception"), "errno", None) in (errno.EMFILE, errno.ENFILE):
+        if getattr(context.get("exception"), "errno", None) in OUT_OF_FILES:
             self._proxy.report_lack_of_files()
         else:
             loop.default_exception_handler(context)

@@ -32,6 +32,7 @@ PROXY_OPTIONS = (
     "sticky",
     "max_requests",
     "idle_timeout",
+    "drain_timeout",
     "access_log",
     "verbose",
 )
@@ -67,7 +68,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     "--backends-file",
     type=types.EXISTING_FILE,
     metavar="PATH",
-    help="One backend per line, with slots=, weight=, host=, path= or drain. Reloaded on change.",
+    help="One backend per line, with slots=, weight=, host=, path=, model=, host-header= or drain. Reloaded on change.",
 )
 @option(
     "--backends-feed",
@@ -132,7 +133,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
 @option(
     "--share-port",
     is_flag=True,
-    help="Set SO_REUSEPORT, so that one gateway per core can listen on the same address.",
+    help="Set SO_REUSEPORT, so that a successor, or one gateway per core, can use the same address.",
 )
 @option(
     "--haproxy",
@@ -182,7 +183,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     "--queue-timeout",
     type=types.DurationType(),
     default="60s",
-    help="Answer 503 to a request that has waited this long for a slot.",
+    help="Answer 503 to a request that has waited this long for a slot, or 502 if no backend is reachable.",
 )
 @option(
     "--max-requests",
@@ -196,6 +197,12 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     type=types.DurationType(),
     default="60s",
     help="Fail a request that transfers nothing for this long. Raise it for long polling.",
+)
+@option(
+    "--drain-timeout",
+    type=types.DurationType(),
+    default="60s",
+    help="After SIGTERM or Ctrl-C, abort the requests that are still open after this time.",
 )
 @option(
     "--access-log",
@@ -250,6 +257,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
         haproxy_backend=given["haproxy_backend"],
         agent_checks=given["agent_checks"],
         idle_timeout_ns=given["idle_timeout"],
+        drain_timeout_ns=given["drain_timeout"],
         trusted_proxies=given["trusted_proxy"],
     )
 

@@ -7,6 +7,7 @@ import select
 import socket
 import struct
 import sys
+from array import array
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING
@@ -27,6 +28,7 @@ WINDOWS_CONNECTIONS_MAX = 500
 """FD_SETSIZE in python.org's builds, less a listener and the loop's own sockets."""
 LOOPBACK, DIALLING_LOOPBACK = "127.0.0.1", "127.0.0.251"
 SIOCGIFADDR, TCP_MAXRT = 0x8915, 5
+SO_ATTACH_FILTER = 26
 
 if sys.platform == "win32":
 
@@ -88,6 +90,24 @@ def allow_rebinding(listener: socket.socket) -> None:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
     else:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def has_hung_up(descriptor: int) -> bool:
+    """Return whether the other end has closed, although its last bytes are unread. Windows cannot tell."""
+    poller = Poller()
+    poller.register(descriptor, POLLIN | getattr(select, "POLLRDHUP", 0))
+    return any(events & ~POLLIN for _, events in poller.poll(0))
+
+
+def ignore_new_connections(listener: socket.socket) -> None:
+    """On Linux, have a listener drop each SYN, which its client repeats. Handshakes under way still complete."""
+    if sys.platform == "linux":
+        # Classic BPF: load the TCP flags; test SYN; drop; keep.
+        steps = (0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0x06, 0, 0, 0xFFFFFFFF)
+        code = array("B", b"".join(struct.pack("HBBI", *step) for step in steps))
+        listener.setsockopt(
+            socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", len(steps), code.buffer_info()[0])
+        )
 
 
 def share_multicast_port(receiver: socket.socket) -> None:

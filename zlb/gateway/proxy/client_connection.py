@@ -10,11 +10,13 @@ from enum import Enum, auto
 from time import monotonic_ns
 
 from zlb.core.limits import GATEWAY_BUFFER_BYTES_MAX, SECOND
+from zlb.drivers.system.sockets import has_hung_up
+from zlb.gateway.proxy.backend_connection import Logins
 from zlb.gateway.proxy.connection import ProxyConnection
 from zlb.gateway.proxy.exchange import HttpExchange
 from zlb.gateway.proxy.forwarding import Origin
 from zlb.gateway.proxy.requests import RequestReader
-from zlb.gateway.proxy.server import Proxy
+from zlb.gateway.proxy.server import GREETING_S, Proxy
 
 IDLE_NS = 75 * SECOND
 """How long a connection may take to send a whole request head, or to close."""
@@ -51,7 +53,9 @@ class ClientConnection(ProxyConnection):
         """Input of this pass of the event loop, or behind a request which is still being answered."""
         self._state = SERVING
         self._exchange: HttpExchange | None = None
-        self._idle_since = monotonic_ns()
+        self._idle_since = self._accepted_at = monotonic_ns()
+        self.logins: Logins = {}
+        proxy.arriving.add(self)
 
     # -- called by the transport
 
@@ -94,7 +98,7 @@ class ClientConnection(ProxyConnection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._abandon()
-        self._proxy.connections.discard(self)
+        self._release()
 
     def on_congestion_change(self) -> None:
         if self._exchange is not None:
@@ -110,6 +114,11 @@ class ClientConnection(ProxyConnection):
         if self._reader.requests:
             waiting += sum(map(len, self._reader.requests[0].body))
         self.set_reading(waiting <= GATEWAY_BUFFER_BYTES_MAX or self._state is CLOSING)
+
+    def has_left(self) -> bool:
+        """Return whether a close waits behind input that has not been read."""
+        accepted = None if self.transport.is_closing() else self.transport.get_extra_info("socket")
+        return accepted is None or accepted.fileno() < 0 or has_hung_up(accepted.fileno())
 
     def end_response(self, now: int, rest: bytes, keep_alive: bool) -> None:
         """Write the rest of a response, and go on with the next request."""
@@ -139,13 +148,13 @@ class ClientConnection(ProxyConnection):
                 self.transport.get_extra_info("socket").setsockopt(
                     socket.SOL_SOCKET, socket.SO_LINGER, no_linger
                 )
-        self.transport.abort()
+        self.abort_transport()
 
     def hand_over(self) -> bytes:
         """Leave the transport to a tunnel. Return the bytes that followed the handshake."""
         self._exchange = None
         self._state = CLOSING
-        self._proxy.connections.discard(self)
+        self._release()
         self.set_reading(True)
         return self._unparsed
 
@@ -158,13 +167,25 @@ class ClientConnection(ProxyConnection):
         elif self._state is CLOSING:
             if idle_ns >= IDLE_NS:
                 self.reset()
-        elif idle_ns >= (DRAINING_IDLE_NS if self._proxy.is_draining else IDLE_NS):
+        elif idle_ns >= self._find_patience_ns():
             self._idle_since = now
             self._close()
 
     def abort(self) -> None:
         self._abandon()
         self.reset()
+
+    def _find_patience_ns(self) -> float:
+        if not self._proxy.is_draining:
+            return IDLE_NS
+        return GREETING_S * SECOND if self._idle_since == self._accepted_at else DRAINING_IDLE_NS
+
+    def _release(self) -> None:
+        if self in self._proxy.connections:
+            self._proxy.connections.remove(self)
+            self._reader.close()
+            for connection in self.logins.values():
+                connection.close()
 
     def _continue_soon(self) -> None:
         """Take up the waiting input in a later callback, or each pipelined request would deepen the stack."""

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
+from contextlib import suppress
 from typing import cast
+
+READ_BYTES = 1 << 16
 
 
 class ProxyConnection(asyncio.Protocol):
@@ -18,6 +22,21 @@ class ProxyConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        self._tls: ssl.SSLObject | None = transport.get_extra_info("ssl_object")
+
+    def read_undelivered(self) -> bytes:
+        """Return the input that TLS still holds. uvloop drops it if TCP ends while reading is paused."""
+        pieces = []
+        with suppress(ssl.SSLError):  # nothing is left
+            while self._tls is not None and (piece := self._tls.read(READ_BYTES)):
+                pieces.append(piece)
+        return b"".join(pieces)
+
+    def abort_transport(self) -> None:
+        if self._tls is None:
+            self.transport.abort()
+        else:  # asyncio's TLS fails if it is aborted while it delivers its last input
+            asyncio.get_running_loop().call_soon(self.transport.abort)
 
     def write(self, data: bytes) -> None:
         if not self.transport.is_closing():

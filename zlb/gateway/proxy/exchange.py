@@ -1,9 +1,10 @@
 """Takes one request to a backend, and its response back to the client.
 
-    ROUTING ──► QUEUED ──► CONNECTING ──► AWAITING_HEAD ──► STREAMING ──► ENDED
-       ▲                        │               │
-       └──── another backend ───┴───────────────┘
+    READING ◄──► ROUTING ──► QUEUED ──► CONNECTING ──► AWAITING_HEAD ──► STREAMING ──► ENDED
+                    ▲                        │               │
+                    └──── another attempt ───┴───────────────┘
 
+Only a body that chooses among models passes through `READING`.
 `QUEUED` is skipped without slots, `CONNECTING` with an idle connection, and `STREAMING` if the response comes whole.
 Every state can lead to `ENDED`. Before `STREAMING`, a failure becomes an error response. From then on, the client's
 connection is ended instead, so that it does not take the response for complete.
@@ -12,22 +13,26 @@ connection is ended instead, so that it does not take the response for complete.
 from __future__ import annotations
 
 import asyncio
-import errno
-import ssl
+import re
 from enum import Enum, auto
 from time import monotonic_ns
 from typing import Protocol
 
 from zlb.gateway.access_log import Served
-from zlb.gateway.proxy.backend_connection import BackendConnection
+from zlb.gateway.proxy.abandoned import AbandonedRequest
+from zlb.gateway.proxy.backend_connection import BackendConnection, Logins
 from zlb.gateway.proxy.forwarding import Origin, encode_head, find_origin
 from zlb.gateway.proxy.messages import WEBSOCKET_UPGRADE, announce_chunks, encode_chunk
-from zlb.gateway.proxy.requests import ErrorResponse, HttpRequest
+from zlb.gateway.proxy.models import HeldBody, make_model_list, refuse_model
+from zlb.gateway.proxy.requests import EXPECT, ErrorResponse, HttpRequest
 from zlb.gateway.proxy.responses import HttpResponse, ResponseReader, make_error
-from zlb.gateway.proxy.server import Proxy
+from zlb.gateway.proxy.server import OUT_OF_FILES, Proxy
 from zlb.gateway.proxy.sessions import StickySession
 from zlb.gateway.proxy.websockets import WebSocketTunnel
 from zlb.gateway.queue_driver import SlotWaiter
+from zlb.protocols.gateway.backend import Readiness
+from zlb.protocols.gateway.path_readings import AmbiguousTarget
+from zlb.protocols.gateway.pools import BackendPool
 from zlb.protocols.gateway.router import Route
 from zlb.protocols.gateway.slot_queue import QueuedRequest
 from zlb.protocols.gateway.verdicts import Verdict, judge_status
@@ -39,6 +44,9 @@ UNSENT_TRIES = 10
 each can take `CONNECT_S`."""
 CLIENT_LEFT = 499
 """The status that nginx logs for a client that did not wait for its answer."""
+CONNECTION_LOGIN = re.compile(rb"\n(?i:(?:proxy-)?authorization:\s*(?:ntlm|negotiate|kerberos))")
+"""Finds credentials in a head that authenticate its connection, and not only this request."""
+UNREACHABLE = ErrorResponse(502, "the server cannot be reached")
 
 
 class ExchangeClient(Protocol):
@@ -48,6 +56,11 @@ class ExchangeClient(Protocol):
     transport: asyncio.Transport
     is_reading: bool
     is_congested: bool
+    logins: Logins
+
+    def has_left(self) -> bool: ...
+
+    def abort(self) -> None: ...
 
     def write(self, data: bytes) -> None: ...
 
@@ -65,6 +78,8 @@ class ExchangeState(Enum):
 
     ROUTING = auto()
     """Nothing. It is in this state only within a callback."""
+    READING = auto()
+    """The rest of the body. `_held` keeps it from now on, until it is sent or the exchange ends."""
     QUEUED = auto()
     """A slot. It holds `_queued`."""
     CONNECTING = auto()
@@ -76,13 +91,15 @@ class ExchangeState(Enum):
     ENDED = auto()
 
 
-ROUTING, QUEUED, CONNECTING, AWAITING_HEAD, STREAMING, ENDED = ExchangeState  # a lookup in the class is slow
+# A lookup in the class is slow.
+ROUTING, READING, QUEUED, CONNECTING, AWAITING_HEAD, STREAMING, ENDED = ExchangeState
 
 
 class HttpExchange:
     """A request and its response."""
 
     _queued: QueuedRequest[SlotWaiter]
+    _pool: BackendPool
     _route: Route
     _dialling: asyncio.Task[None]
     _connection: BackendConnection
@@ -97,11 +114,13 @@ class HttpExchange:
         if proxy.trusted_proxies:
             self._origin = find_origin(client.origin, request.controls, proxy.trusted_proxies)
         self._state = ROUTING
-        self._arrived = self._active_at = monotonic_ns()
+        self._arrived = self._waiting_since = self._active_at = monotonic_ns()
         self._tried: list[str] = []
         self._failure: ErrorResponse | None = None
         """How the last backend failed. The client gets this if no other is left."""
         self._session: StickySession | None = None
+        self._held: HeldBody | None = None
+        self._lists_models = False
         self._is_uploading = request.has_body
         """Whether the end of the request has yet to be written to a backend."""
         self._keep_alive = request.keep_alive
@@ -119,35 +138,99 @@ class HttpExchange:
         if request.error is not None:
             self._answer_error(request.error)
             return
-        pool = router.pools.find(request.host or b"", request.path)
+        try:
+            pool = router.pools.find(request.host or b"", request.path, request.target)
+        except AmbiguousTarget:
+            self._answer_error(ErrorResponse(400, "the target is ambiguous: send it without #, . and .."))
+            return
         if pool is None:
             self._answer_error(ErrorResponse(404, "no server is listed for this host and path"))
             return
-        preferred = None
-        if proxy.is_sticky:
-            self._session = StickySession(now, proxy.sticky, pool, request, self._origin)
-            preferred = self._session.address
-
-        if pool.has_slots and not request.is_websocket:
-            queued = proxy.queue.core.enter(
-                now, self, self._arrived, request.method, request.path, pool, self._tried, preferred
-            )
-            if queued is not None:
-                self._state = QUEUED
-                self._queued = queued
-                proxy.queue.schedule()
-                return
-        elif route := router.begin(now, request.method, request.path, self._tried, preferred, pool):
-            self._start(now, route)
+        if pool.models and (pool := self._choose_model(pool)) is None:
             return
-        why = "all servers are busy" if router.backends else "there is no server yet"
-        self._answer_error(self._failure or ErrorResponse(503, why))
+        self._pool = pool
+        preferred = None
+        if proxy.is_sticky or self._client.logins:
+            preferred = self._find_preferred(now)
+
+        route = None
+        if pool.has_slots and (request.is_websocket or self._lists_models):  # neither needs a slot
+            avoided = self._tried + pool.list_unready(now)
+            route = router.begin(now, request.method, request.path, avoided, preferred, pool)
+        if route is None and (not pool.has_slots or request.is_websocket):
+            route = router.begin(now, request.method, request.path, self._tried, preferred, pool)
+        if route is not None:
+            self._start(now, route)
+        elif not (self._may_queue() and self._enter_queue(now, preferred)):
+            why = "all servers are busy" if router.backends else "there is no server yet"
+            self._answer_error(self._failure or ErrorResponse(503, why))
+
+    def _choose_model(self, pool: BackendPool) -> BackendPool | None:
+        """Return the backends for the request's model. None if it is refused, or dispatched again once it is read."""
+        request = self._request
+        if not request.has_body:
+            self._lists_models = request.method == "GET" and request.path.endswith("/v1/models")
+            return pool
+        if self._held is None:
+            self._state = READING
+            self._held = HeldBody(self._proxy.body_budget)
+            request.offers = request.offers.removeprefix(EXPECT)
+            self._collect_body(self._held)
+            return None
+        part = pool.models.get(self._held.model) or pool.models.get("")
+        if part is None:
+            self._answer_error(refuse_model(self._held.model))
+        return part
+
+    def _collect_body(self, held: HeldBody) -> None:
+        self._active_at = monotonic_ns()
+        if error := held.collect(self._request):
+            self._answer_error(error)
+            return
+        self._invite_upload()
+        self._client.limit_input()
+        if self._request.is_complete:
+            self._state = ROUTING
+            self._waiting_since = self._active_at
+            self.dispatch()
+
+    def _find_preferred(self, now: int) -> str | None:
+        """Return the backend of the client's login, or else of its session."""
+        pool = self._pool
+        if self._proxy.is_sticky:
+            self._session = StickySession(now, self._proxy.sticky, pool, self._request, self._origin)
+        for backend, connection in self._client.logins.items():
+            if connection.is_open and backend in pool.backends and pool.has_room(now, backend):
+                return backend.address
+        return None if self._session is None else self._session.address
+
+    def _may_queue(self) -> bool:
+        return self._pool.has_slots and not self._request.is_websocket
+
+    def _enter_queue(self, now: int, preferred: str | None) -> bool:
+        request = self._request
+        queued = self._proxy.queue.core.enter(
+            now, self, self._waiting_since, request.method, request.path, self._pool, self._tried, preferred
+        )
+        if queued is None:
+            return False
+        self._state = QUEUED
+        self._queued = queued
+        self._proxy.queue.schedule()
+        return True
 
     def on_dequeued(self, route: Route | None) -> None:
         """Go on with a slot, or give up after the queue's timeout."""
         self._state = ROUTING
+        del self._queued  # it refers back to us
         if route is None:
-            self._answer_error(ErrorResponse(503, "no slot became free in time"))
+            is_outage = all(backend.readiness is Readiness.UNREACHABLE for backend in self._pool.backends)
+            self._answer_error(
+                UNREACHABLE if is_outage else ErrorResponse(503, "no slot became free in time")
+            )
+        elif not self._client.is_reading and self._client.has_left():
+            self._proxy.end_route(monotonic_ns(), route, Verdict.INCOMPLETE)
+            self._client.abort()
         else:
             self._start(monotonic_ns(), route)
 
@@ -159,7 +242,9 @@ class HttpExchange:
     def _start(self, now: int, route: Route) -> None:
         self._route = route
         self._tried.append(route.backend.address)
-        connection = self._proxy.backend_connections.take(now, route.backend, self._request.is_repeatable)
+        connection = self._proxy.backend_connections.take(
+            now, route.backend, self._request.is_repeatable, self._client.logins
+        )
         if connection is None:
             self._dial()
         else:
@@ -172,25 +257,23 @@ class HttpExchange:
     async def _connect(self) -> None:
         try:
             connection = await self._proxy.backend_connections.connect(self._route.backend)
-        except (OSError, UnicodeError) as error:  # the latter for a host name such as "a..b"
+        except OSError as error:
             self._on_unreachable(error)
-            return
-        if connection.is_open:
-            self._send_head(monotonic_ns(), connection)
         else:
-            self._on_unreachable(ConnectionResetError())
+            self._send_head(monotonic_ns(), connection)
 
-    def _on_unreachable(self, error: Exception) -> None:
-        if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
+    def _on_unreachable(self, error: OSError) -> None:
+        if error.errno in OUT_OF_FILES:
             self._proxy.report_lack_of_files()
             self._release(Verdict.INCOMPLETE)
             self._answer_error(ErrorResponse(503, "the gateway has too many connections"))
             return
-        if isinstance(error, ssl.SSLError):
-            self._proxy.report_tls_error(self._route.address, error)
+        self._proxy.report_unreachable(self._route.backend, error)
         self._release(Verdict.FAILED)
-        self._failure = ErrorResponse(502, "the server cannot be reached")
-        # Nothing was sent and the body is still whole, so any request can go elsewhere.
+        self._failure = UNREACHABLE
+        # Nothing was sent and the body is still whole, so any request can go elsewhere, or wait for this backend.
+        if self._may_queue() and monotonic_ns() - self._waiting_since < self._proxy.queue.core.timeout_ns:
+            self._tried.pop()
         if len(self._tried) < UNSENT_TRIES or self._proxy.router.may_retry():
             self.dispatch()
         else:
@@ -205,13 +288,17 @@ class HttpExchange:
         self._connection = connection
         connection.exchange = self
         connection.reader.expect(request.method)
-        head = encode_head(request, self._origin, self._client.origin.client, self._tried[-1])
+        head = encode_head(request, self._origin, self._client.origin.client, self._route.backend)
+        if request.fields and CONNECTION_LOGIN.search(head):
+            connection.has_login = True
         if not self._is_uploading:
             self._proxy.loop.call_soon(connection.write, head)
             return
         if request.awaits_continue:
             self._proxy.loop.call_later(CONTINUE_S, self._invite_upload)
         connection.write(head + self._take_upload())
+        if self._held is not None:
+            self._forward_held()
 
     def on_upload(self) -> None:
         """Forward what has arrived of the body, if the backend can take it."""
@@ -221,23 +308,38 @@ class HttpExchange:
             self._give_up(Verdict.INCOMPLETE, self._request.error)
             return
         is_connected = self._state is AWAITING_HEAD or self._state is STREAMING
-        if is_connected and self._is_uploading and not self._connection.is_congested:
+        if self._state is READING and self._held is not None:
+            self._collect_body(self._held)
+        elif is_connected and self._is_uploading and not self._connection.is_congested:
             self._active_at = monotonic_ns()
+            if self._held is not None:
+                self._forward_held()
+            elif self._request.is_complete and self._route.backend.slots and self._client.has_left():
+                self._client.abort()  # a large body has hidden that; without its end, the backend cannot start
+            else:
+                self._connection.write(self._take_upload())
+
+    def _forward_held(self) -> None:
+        while self._is_uploading and not self._connection.is_congested:
             self._connection.write(self._take_upload())
 
     def _take_upload(self) -> bytes:
         request = self._request
-        data = b"".join(request.body)
-        request.body.clear()
-        self._is_uploading = not request.is_complete
+        if self._held is None:
+            data = b"".join(request.body)
+            request.body.clear()
+            self._is_uploading = not request.is_complete
+        else:
+            data = self._held.take()
+            self._is_uploading = bool(self._held.data)
         if not self._client.is_reading:
             self._client.limit_input()
         if request.is_chunked:
-            return encode_chunk(data, request.is_complete, request.trailers)
+            return encode_chunk(data, not self._is_uploading, request.trailers)
         return data
 
     def _invite_upload(self) -> None:
-        if self._state is AWAITING_HEAD and self._request.awaits_continue:
+        if self._state in (READING, AWAITING_HEAD) and self._request.awaits_continue:
             self._request.awaits_continue = False
             self._client.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
@@ -256,6 +358,8 @@ class HttpExchange:
         now = self._active_at = monotonic_ns()
         head = b""
         if self._state is AWAITING_HEAD:
+            if self._lists_models and self._replace_model_list(now, response):
+                return
             if self._is_uploading and response.status < 300:
                 self._invite_upload()
             if self._session is not None:
@@ -275,12 +379,29 @@ class HttpExchange:
             return
 
         if reader.is_reusable and self._is_request_consumed():
-            self._proxy.backend_connections.keep(now, self._route.backend, self._connection)
+            self._proxy.backend_connections.keep(
+                now, self._route.backend, self._connection, self._client.logins
+            )
         else:
             self._connection.close()
-        self._end_route(now, judge_status(response.status))
+        self._proxy.end_route(now, self._route, judge_status(response.status))
         self._end(now, response.status)
         self._proxy.loop.call_soon(self._client.end_response, now, head + body, self._keep_alive)
+
+    def _replace_model_list(self, now: int, response: HttpResponse) -> bool:
+        """List all models if this backend accepts the client, or else ask another. Return False to pass its answer."""
+        pool = self._pool
+        if response.status == 200 and pool.models:
+            self._release(Verdict.OK)
+            self._answer(make_model_list(pool.models, response))
+        elif response.status >= 400 and self._proxy.router.list_suitable(
+            now, pool, self._route.request_class, self._tried, None
+        ):
+            self._release(judge_status(response.status))
+            self.dispatch()
+        else:
+            return False
+        return True
 
     def _is_request_consumed(self) -> bool:
         """Return whether the backend will take the next bytes for a new request."""
@@ -322,7 +443,7 @@ class HttpExchange:
             head += self._session.encode_cookie(self._route.address)
         now = monotonic_ns()
         self._connection.exchange = None
-        self._end_route(now, Verdict.OK)
+        self._proxy.end_route(now, self._route, Verdict.OK)
         self._end(now, response.status)
         from_client = self._client.hand_over()
         tunnel = WebSocketTunnel(
@@ -339,8 +460,9 @@ class HttpExchange:
 
     def on_backend_closed(self, connection: BackendConnection, is_reset: bool) -> None:
         response = connection.reader.response
-        is_orderly = not is_reset or self._request.has_body  # closing with an unread upload causes a reset
-        if response is not None and response.ends_at_eof and is_orderly:
+        # A backend that refuses an upload closes without reading it, which causes a reset.
+        is_refusal = self._request.has_body and response is not None and response.status >= 300
+        if response is not None and response.ends_at_eof and (is_refusal or not is_reset):
             response.is_complete = True
             self.on_response(connection.reader)
         elif response is None and connection.idle_since and self._request.is_repeatable:
@@ -361,7 +483,13 @@ class HttpExchange:
         if self._state is ENDED:
             return
         now = monotonic_ns()
-        self._release(self._judge_interruption(), self._measure_stall(now))
+        proxy = self._proxy
+        verdict = self._judge_interruption()
+        if self._state is AWAITING_HEAD and self._route.backend.slots and not self._request.is_websocket:
+            deadline = self._active_at + proxy.idle_timeout_ns
+            proxy.connections.add(AbandonedRequest(proxy, self._route, self._connection, deadline, verdict))
+        else:
+            self._release(verdict, self._measure_stall(now))
         self._end(now, CLIENT_LEFT)
 
     def expire(self, now: int) -> None:
@@ -372,14 +500,17 @@ class HttpExchange:
         if self._state is STREAMING:  # a quiet event stream is no failure of the backend
             self._release(self._judge_interruption(), self._measure_stall(now))
             self._break_off()
-        elif self._state is AWAITING_HEAD:
-            if self._is_uploading and not self._connection.is_congested:
+        elif self._state in (READING, AWAITING_HEAD):
+            if self._state is READING or (self._is_uploading and not self._connection.is_congested):
                 self._give_up(Verdict.INCOMPLETE, ErrorResponse(408, "the request is incomplete"))
             else:
                 self._give_up(Verdict.FAILED, ErrorResponse(504, "the server did not answer"), idle_ns)
 
     def _judge_interruption(self) -> Verdict | None:
-        return None if self._request.is_complete else Verdict.INCOMPLETE
+        is_withheld = (
+            self._state is AWAITING_HEAD and self._is_uploading and not self._connection.is_congested
+        )
+        return None if self._request.is_complete and not is_withheld else Verdict.INCOMPLETE
 
     def _measure_stall(self, now: int) -> int:
         """Return for how long the backend has kept us waiting for more of the body."""
@@ -406,11 +537,13 @@ class HttpExchange:
             self._client.reset()
 
     def _answer_error(self, error: ErrorResponse) -> None:
+        self._answer(make_error(error))
+
+    def _answer(self, response: HttpResponse) -> None:
         now = monotonic_ns()
-        response = make_error(error, self._request.method)
-        body = b"".join(response.body)
+        body = b"" if self._request.method == "HEAD" else b"".join(response.body)
         self._body_bytes = len(body)
-        self._end(now, error.status)
+        self._end(now, response.status)
         head = self._finish_head(response)
         self._client.end_response(now, head + body, self._keep_alive)
 
@@ -419,27 +552,24 @@ class HttpExchange:
     def _release(self, verdict: Verdict | None, stalled_ns: int = 0) -> None:
         """Give up the place in the queue, or the attempt at a backend."""
         state, self._state = self._state, ROUTING
-        if state is ROUTING:
+        if state is ROUTING or state is READING:
             return
         if state is QUEUED:
             self._proxy.queue.core.leave(self._queued)
+            del self._queued
             self._proxy.queue.schedule()
             return
         if state is CONNECTING:
             self._dialling.cancel()
+            del self._dialling  # its traceback refers back to us
         else:
             self._connection.close()
-        self._end_route(monotonic_ns(), verdict, stalled_ns)
-
-    def _end_route(self, now: int, verdict: Verdict | None, stalled_ns: int = 0) -> None:
-        proxy = self._proxy
-        proxy.router.end(now, self._route, verdict, stalled_ns)
-        if proxy.router.limits_digest:
-            proxy.queue.core.note_change()
-            proxy.queue.schedule()
+        self._proxy.end_route(monotonic_ns(), self._route, verdict, stalled_ns)
 
     def _end(self, now: int, status: int) -> None:
         self._state = ENDED
+        if self._held is not None:
+            self._held.discard()
         took_ns = now - self._arrived
         self._proxy.counts.add(status, took_ns)
         for log in self._proxy.logs:

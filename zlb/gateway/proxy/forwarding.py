@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from zlb.gateway.proxy.messages import Controls, encode_fields
 from zlb.gateway.proxy.requests import HOST, HttpRequest
+from zlb.protocols.gateway.backend import Backend
 
 Network = IPv4Network | IPv6Network
 WITH_PORT = re.compile(r"\[(.*)\](?::\d+)?|([\d.]+):\d+")
@@ -48,13 +49,13 @@ def find_origin(direct: Origin, controls: Controls, trusted: Sequence[Network]) 
     )
 
 
-def encode_head(request: HttpRequest, origin: Origin, remote: str, address: str) -> bytes:
-    """Return the head for the backend at `address`. `remote` is the other end of the client's connection."""
-    host = address.encode() if request.host is None else request.host
+def encode_head(request: HttpRequest, origin: Origin, remote: str, backend: Backend) -> bytes:
+    """Return the head for the backend. `remote` is the other end of the client's connection."""
+    host = backend.address.encode() if request.host is None else request.host
     return b"%b %b HTTP/1.1\r\nHost: %b\r\n%b%b%b%b\r\n" % (
         request.method.encode(),
         request.target,
-        host,
+        backend.host_header.encode() if backend.host_header else host,
         encode_fields(request.fields),
         _encode_origin(origin, remote, host, request.controls.get(b"x-forwarded-for")),
         request.framing,

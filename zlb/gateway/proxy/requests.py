@@ -31,6 +31,7 @@ ABSOLUTE_FORM = re.compile(rb"https?://(?=[^:/?])(%b)([/?].*|)" % HOST.pattern, 
 """A request target that is a whole URL (RFC 9112, 3.2.2), without user information."""
 REPEATABLE = frozenset(("GET", "HEAD", "OPTIONS", "PUT", "DELETE", "TRACE"))
 """Methods that may be sent twice (RFC 9110, 9.2.2). Here those with a body are sent once: it is not kept."""
+EXPECT = b"Expect: 100-continue\r\n"
 SLICE_BYTES = 32 * 1024
 """The parser cannot pause, so it gets this much at a time. That bounds the pipelined requests that wait as objects."""
 
@@ -40,6 +41,8 @@ class ErrorResponse(NamedTuple):
 
     status: int
     why: str
+    code: str = ""
+    """With one, the answer has the format of OpenAI's errors."""
 
 
 ONLY_HTTP_1 = ErrorResponse(505, "this gateway speaks HTTP/1.1")
@@ -63,6 +66,7 @@ class HttpRequest(Struct, gc=False):
     offers: bytes = b""
     """Further header lines about the connection with the backend."""
     has_body: bool = False
+    announced_bytes: int = 0
     is_chunked: bool = False
     awaits_continue: bool = False
     """Whether the client holds its body back until it gets 100 Continue."""
@@ -122,6 +126,11 @@ class RequestReader(HeaderCollector):
             except (HttpParserError, MalformedMessage) as error:
                 self._refuse(str(error))
         return b""
+
+    def close(self) -> None:
+        """Free the requests now. The parser refers back to us, and cycles are seldom collected."""
+        self.requests.clear()
+        del self._parser
 
     def on_url(self, piece: bytes) -> None:
         self._target += piece
@@ -222,11 +231,12 @@ def _read_framing(request: HttpRequest) -> None:
     else:
         digits = controls[b"content-length"].strip().lstrip(b"0")  # 010 is 8 for some servers
         request.has_body = bool(digits)
+        request.announced_bytes = int(digits or 0)
         request.framing = b"Content-Length: %b\r\n" % (digits or b"0")
     is_expecting = controls.get(b"expect", b"").lower() == b"100-continue"
     if is_expecting and request.has_body and request.version == "1.1":
         request.awaits_continue = True
-        request.offers = b"Expect: 100-continue\r\n"
+        request.offers = EXPECT
 
 
 def _read_upgrade(request: HttpRequest, is_named_in_connection: bool) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from email.utils import formatdate
 from functools import lru_cache
@@ -22,6 +23,7 @@ from zlb.gateway.proxy.messages import (
 from zlb.gateway.proxy.requests import ErrorResponse
 
 CONTROLLED = FRAMING | {b"date"}
+JSON = b"application/json"
 
 
 class HttpResponse(Struct, gc=False):
@@ -89,6 +91,10 @@ class ResponseReader(HeaderCollector):
         if self._head_bytes:
             self._check_unfinished_head()
 
+    def close(self) -> None:
+        """Break the cycle with the parser."""
+        del self._parser
+
     def on_message_begin(self) -> None:
         if self.response is not None:
             raise MalformedMessage("a second response follows")
@@ -136,15 +142,23 @@ class ResponseReader(HeaderCollector):
         response.is_complete = True
 
 
-def make_error(error: ErrorResponse, method: str) -> HttpResponse:
+def make_error(error: ErrorResponse) -> HttpResponse:
+    if not error.code:
+        return make_response(error.status, b"text/plain; charset=utf-8", error.why)
+    kind = "invalid_request_error" if error.status < 500 else "server_error"
+    fields = {"message": error.why, "type": kind, "param": None, "code": error.code}
+    return make_response(error.status, JSON, json.dumps({"error": fields}))
+
+
+def make_response(status: int, content_type: bytes, text: str) -> HttpResponse:
     """Return a response of the gateway itself."""
-    body = f"{error.why}\n".encode()
-    head = b"HTTP/1.1 %d %b\r\n" % (error.status, HTTPStatus(error.status).phrase.encode())
-    head += b"Content-Type: text/plain; charset=utf-8\r\nContent-Length: %d\r\n" % len(body)
+    body = f"{text}\n".encode()
+    head = b"HTTP/1.1 %d %b\r\n" % (status, HTTPStatus(status).phrase.encode())
+    head += b"Content-Type: %b\r\nContent-Length: %d\r\n" % (content_type, len(body))
     head += b"Date: %b\r\n" % _format_date(int(time.time()))
-    if error.status == 503:
+    if status == 503:
         head += b"Retry-After: 1\r\n"
-    return HttpResponse(error.status, head, {}, [] if method == "HEAD" else [body], is_complete=True)
+    return HttpResponse(status, head, {}, [body], is_complete=True)
 
 
 @lru_cache(1)

@@ -3,27 +3,36 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import ssl
 from collections.abc import Callable, Sequence
 from time import monotonic_ns
 from typing import Protocol
+from weakref import WeakSet
 
+from zlb.core import humanize
 from zlb.core.complaint import Complaint
 from zlb.core.limits import DESCRIPTORS_RESERVED
 from zlb.drivers.system.file_descriptors import read_limit
 from zlb.gateway.access_log import Log
 from zlb.gateway.proxy.backend_connection import BackendConnections
 from zlb.gateway.proxy.forwarding import Network
+from zlb.gateway.proxy.models import BodyBudget
 from zlb.gateway.proxy.sessions import Sticky
 from zlb.gateway.queue_driver import QueueDriver
 from zlb.gateway.status import AnswerCounts
-from zlb.protocols.gateway.router import Router
+from zlb.protocols.gateway.backend import Backend
+from zlb.protocols.gateway.router import Route, Router
+from zlb.protocols.gateway.verdicts import Verdict
 
 DRAIN_POLL_S = 0.05
+GREETING_S = 3.0
+"""While the gateway shuts down, how long a new client has for its TLS handshake, and for its first request."""
+OUT_OF_FILES = errno.EMFILE, errno.ENFILE
 
 
 class WatchedConnection(Protocol):
-    """A client's connection or a tunnel, which the proxy times out and drains."""
+    """A client's connection, a tunnel or an abandoned request, which the proxy times out and drains."""
 
     def expire(self, now: int) -> None: ...
 
@@ -56,17 +65,21 @@ class Proxy:
         self.trusted_proxies = trusted_proxies
         self.counts = AnswerCounts()
         self.connections: set[WatchedConnection] = set()
+        self.arriving: WeakSet[WatchedConnection] = WeakSet()
+        """Clients in their TLS handshake. Nobody is told if one fails."""
+        self.body_budget = BodyBudget()
         self.backend_connections = BackendConnections()
         self.is_draining = False
         self._complain = complain
         self._complain_of_files = Complaint(complain)
-        self._tls_complaints: dict[str, Complaint] = {}
+        self._backend_complaints: dict[str, Complaint] = {}
         limit = read_limit()
         self._descriptors_max = limit - min(DESCRIPTORS_RESERVED, limit // 4)
 
     def admit(self, connection: WatchedConnection, transport: asyncio.BaseTransport) -> None:
         """Watch a connection, and warn if descriptors run out: uvloop would then drop clients without an error."""
         self.connections.add(connection)
+        self.arriving.discard(connection)
         accepted = transport.get_extra_info("socket")
         if (
             accepted is not None and accepted.fileno() >= self._descriptors_max
@@ -76,10 +89,22 @@ class Proxy:
     def report_lack_of_files(self) -> None:
         self._complain_of_files("too many connections: this process may not open more files; raise ulimit -n")
 
-    def report_tls_error(self, address: str, error: ssl.SSLError) -> None:
-        why = getattr(error, "verify_message", None) or error.reason or str(error)
-        complain = self._tls_complaints.setdefault(address, Complaint(self._complain))
-        complain(f"no TLS connection with {address}: {why}")
+    def report_unreachable(self, backend: Backend, error: OSError) -> None:
+        """Keep queued requests from a backend, and log each new reason."""
+        backend.on_unreachable(monotonic_ns())
+        complain = self._backend_complaints.setdefault(backend.address, Complaint(self._complain))
+        if isinstance(error, ssl.SSLError):
+            why = getattr(error, "verify_message", None) or error.reason or str(error)
+            complain(f"no TLS connection with {backend.address}: {why}")
+        else:
+            complain(f"cannot connect to {backend.address}: {error.strerror or str(error) or 'no answer'}")
+
+    def end_route(self, now: int, route: Route, verdict: Verdict | None, stalled_ns: int = 0) -> None:
+        """End an attempt at a backend, and pass its slot on."""
+        self.router.end(now, route, verdict, stalled_ns)
+        if self.router.limits_digest:
+            self.queue.core.note_change()
+            self.queue.schedule()
 
     def expire(self) -> None:
         """Enforce all timeouts."""
@@ -91,10 +116,16 @@ class Proxy:
     async def drain(self, timeout_s: float) -> None:
         """Close each connection after its current request, and abort those that are left after `timeout_s`."""
         self.is_draining = True
-        deadline = self.loop.time() + timeout_s
-        while self.connections and self.loop.time() < deadline:
+        began = self.loop.time()
+        while (waited_s := self.loop.time() - began) < timeout_s:
+            if not self.connections and (not self.arriving or waited_s > GREETING_S):
+                break
             self.expire()
             await asyncio.sleep(DRAIN_POLL_S)
+        if self.connections:
+            self._complain(
+                f"--drain-timeout is over: aborting {humanize.count(len(self.connections), 'connection')}"
+            )
         for connection in list(self.connections):
             connection.abort()
         self.backend_connections.expire(monotonic_ns(), idle_ns=0)

@@ -76,7 +76,7 @@ class _TunnelEnd(ProxyConnection):
     def __init__(self, tunnel: WebSocketTunnel, transport: asyncio.Transport, close_frame: bytes) -> None:
         super().__init__()
         self._tunnel = tunnel
-        self.transport = transport
+        self.connection_made(transport)
         self.close_frame = close_frame
         """What this side gets when the gateway shuts down; empty once it was sent."""
         self._cursor = FrameCursor()
@@ -103,15 +103,20 @@ class _TunnelEnd(ProxyConnection):
             self.other.write(self.other.close_frame)
             self.other.close_frame = b""
 
+    def release(self) -> None:
+        del self.other, self._tunnel
+
     def on_congestion_change(self) -> None:
         self.other.set_reading(not self.is_congested)
 
     def eof_received(self) -> None:
+        if rest := self.read_undelivered():
+            self.data_received(rest)
         self._tunnel.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.is_lost = True
-        self._tunnel.close()
+        self.eof_received()
 
 
 class WebSocketTunnel:
@@ -147,6 +152,8 @@ class WebSocketTunnel:
         if all(end.is_lost for end in self._ends) and self in self.proxy.connections:
             self.proxy.connections.remove(self)
             self._backend.websockets -= 1
+            for end in self._ends:  # TLS has large buffers, and cycles such as ours are seldom collected
+                end.release()
 
     def expire(self, now: int) -> None:
         if now >= self._abort_at:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from heapq import heappop, heappush
 from math import exp
 
 from msgspec import Struct
 
 from zlb.core.limits import GATEWAY_SILENCES_MAX, MS, SECOND
+from zlb.core.timers import NEVER
 from zlb.protocols.gateway.settings import ANY_REQUEST, RequestMatch
 from zlb.protocols.gateway.silence import BackendSilence
 from zlb.protocols.gateway.verdicts import Verdict
@@ -50,6 +52,20 @@ NORMAL_MIN, NORMAL_MAX = 0.7, 1.3
 """Servers with a slowness in this range are equal, so that light traffic is spread over all of them."""
 MEMORY_MAX = 0.95
 """A machine that uses more memory gets no requests: it may soon swap, or kill the server."""
+REDIAL_NS = 500 * MS
+"""Without health checks, how long queued requests leave a server alone that has taken no connection."""
+
+
+class Readiness(Enum):
+    """Why queued requests do not go to a server until its `unready_until`."""
+
+    READY = auto()
+    UNCHECKED = auto()
+    """It is new or was draining, and awaits a health check."""
+    UNREACHABLE = auto()
+    """The last connection has failed. With health checks, only those try again: it may have to load first."""
+    LOADING = auto()
+    """Its health check answers 503."""
 
 
 @dataclass(slots=True)
@@ -116,7 +132,7 @@ class CpuLook:
     """Sums of the work that the server had from us and from all, each time that its agent reported."""
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class Backend:
     """A server at `address` (HOST:PORT). Times in ns."""
 
@@ -128,6 +144,11 @@ class Backend:
     weight: int = 1
     is_tls: bool = False
     matches: tuple[RequestMatch, ...] = (ANY_REQUEST,)
+    host_header: str = ""
+    loading_ns: int = 0
+    """How long a health check's 503 is believed to mean that it loads, as the check may be wrong; 0 without checks."""
+    readiness: Readiness = Readiness.READY
+    unready_until: int = 0
     in_flight: int = 0
     """The number of our requests whose response has not ended."""
     websockets: int = 0
@@ -368,6 +389,31 @@ class Backend:
         """Return `up`, or in one word why it gets fewer requests or none."""
         return self.find_fault(now) or ("draining" if self.is_draining else "up")
 
+    def await_check(self) -> None:
+        if self.loading_ns:
+            self.readiness = Readiness.UNCHECKED
+            self.unready_until = NEVER
+
+    def on_unreachable(self, now: int) -> None:
+        self.readiness = Readiness.UNREACHABLE
+        self.unready_until = NEVER if self.loading_ns else now + REDIAL_NS
+
+    def on_connected(self) -> None:
+        """Forgive a server that is back, or its slots would stay idle for as long again as it was away."""
+        if self.readiness is Readiness.UNREACHABLE and self.slots:
+            self.readiness = Readiness.READY
+            self.unready_until = self.ejected_until = self.ejections = self.failures = self.errors = 0
+            self.await_check()
+
+    def on_check_status(self, now: int, status: int | None) -> None:
+        """Note how a health check that has got a connection was answered, if at all."""
+        if status != 503:
+            self.readiness = Readiness.READY
+            self.unready_until = 0
+        elif self.readiness is not Readiness.LOADING:
+            self.readiness = Readiness.LOADING
+            self.unready_until = now + self.loading_ns
+
     def on_check(self, now: int, is_ok: bool) -> None:
         """Note the result of a health check."""
         self.checks = self.checks + 1 if is_ok == self.is_down else 0
@@ -377,6 +423,10 @@ class Backend:
             self.since = now
 
     def _on_failure(self, now: int) -> None:
+        if (
+            self.readiness is Readiness.LOADING and self.answered_at < self.unready_until
+        ):  # the check was right
+            self.unready_until = now + self.loading_ns
         self.failures += 1
         if self.failures >= FAILURES_MAX:
             self.ejected_until = now + min(EJECTED_NS << min(self.ejections, 8), EJECTED_NS_MAX)

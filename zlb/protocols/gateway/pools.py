@@ -1,4 +1,4 @@
-"""Groups backends into pools by host and path, and says which backends of a pool may get a request."""
+"""Groups backends into pools by host, path and model, and says which backends of a pool may get a request."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import random
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from hashlib import blake2b
-from itertools import accumulate, islice
+from itertools import accumulate, chain, islice
 from math import log
 
-from zlb.protocols.gateway.backend import Backend
+from zlb.protocols.gateway.backend import ALL_ROUTES, Backend
+from zlb.protocols.gateway.path_readings import DOT_SEGMENT, AmbiguousTarget, list_readings
 from zlb.protocols.gateway.settings import ANY_REQUEST, RequestMatch, normalise_host, split_path
 
 HEALTH_SAMPLE = 128
@@ -22,13 +23,15 @@ def name_session(address: str) -> str:
 
 
 class BackendPool:
-    """The backends that serve one host and path. A new list of backends brings new pools."""
+    """The backends that serve one host and path, or one model there. A new list of backends brings new pools."""
 
     def __init__(
         self, match: RequestMatch, backends: list[Backend], requests_max: int, rng: random.Random
     ) -> None:
         self.match = match
         self.backends = backends
+        self.models: dict[str, BackendPool] = {}
+        """Its parts, if any line names a model. The other lines are under ""."""
         self.has_slots = any(backend.slots for backend in backends)
         self._requests_max = requests_max
         self._rng = rng
@@ -61,14 +64,24 @@ class BackendPool:
             uniform = (int.from_bytes(digest[:8]) + 1) / 2**64
             return log(uniform) / backend.weight
 
-        able = [
-            backend for backend in self.backends if not backend.is_draining and self.has_room(now, backend)
-        ]
+        able = list(self.draw(now, ALL_ROUTES, (), len(self.backends)))
         return max(able, key=score).address if able else None
 
     def has_room(self, now: int, backend: Backend) -> bool:
-        """Return whether a backend can take another request of a sticky session."""
-        return backend.is_healthy(now) and backend.in_flight < self._requests_max
+        """Return whether a backend can take another request of a sticky session: as in `draw`, but also draining."""
+        if backend.in_flight >= self._requests_max:
+            return False
+        if backend.is_down:
+            return self._is_all_down()
+        return backend.is_healthy(now) or self._have_most_failed(now, ALL_ROUTES, ())
+
+    def list_unready(self, now: int) -> list[str]:
+        return [backend.address for backend in self.backends if now < backend.unready_until]
+
+    def expects_backend(self, now: int, avoided: Collection[str]) -> bool:
+        """Return whether a backend is at some stage of a restart, so that waiting for it makes sense."""
+        untried = (backend for backend in self.backends if backend.address not in avoided)
+        return any(backend.is_draining or now < backend.unready_until for backend in untried)
 
     def draw(self, now: int, name: str, avoided: Collection[str], count: int) -> Iterator[Backend]:
         """Yield up to `count` backends that may get a request of the class `name`, in random order.
@@ -129,23 +142,44 @@ class PoolTable:
     """The pools of a gateway. A match with a host beats any without one, and then the longest path wins."""
 
     def __init__(self, backends: Iterable[Backend], requests_max: int, rng: random.Random) -> None:
-        members: dict[RequestMatch, list[Backend]] = {}
+        members: dict[RequestMatch, dict[str, list[Backend]]] = {}
         for backend in backends:
             for match in backend.matches:
-                members.setdefault(match, []).append(backend)
-        self._pools = {match: BackendPool(match, pool, requests_max, rng) for match, pool in members.items()}
+                members.setdefault(match._replace(model=""), {}).setdefault(match.model, []).append(backend)
+        self._pools: dict[RequestMatch, BackendPool] = {}
+        for match, by_model in members.items():
+            everyone = list(dict.fromkeys(chain(*by_model.values())))
+            pool = self._pools[match] = BackendPool(match, everyone, requests_max, rng)
+            if any(by_model):
+                for model, part in by_model.items():
+                    pool.models[model] = BackendPool(match._replace(model=model), part, requests_max, rng)
         self._depth = max((len(match.segments) for match in members), default=0)
         self.default = self._pools.get(ANY_REQUEST) or BackendPool(ANY_REQUEST, [], requests_max, rng)
         """The backends that name neither a host nor a path."""
         self._has_matches = any(match != ANY_REQUEST for match in members)
 
-    def find(self, host: bytes, path: str) -> BackendPool | None:
-        """Return the pool for a `Host` header and a percent-decoded path; None if none matches."""
+    def find(self, host: bytes, path: str, target: bytes) -> BackendPool | None:
+        """Return the pool for a `Host` header and the percent-decoded path of `target`; None if none matches.
+
+        Raise `AmbiguousTarget` if that depends on how the target is read.
+        """
         if not self._has_matches:
             return self.default
-        segments = split_path(path)[: self._depth]
-        for name in (normalise_host(host.decode()), ""):
-            for depth in range(len(segments), -1, -1):
+        name = normalise_host(host.decode())
+        pool = self._match(name, split_path(path))
+        if pool is None or not self._depth:
+            return pool
+        if b"#" in target:
+            raise AmbiguousTarget
+        if DOT_SEGMENT.search(path):
+            readings = list_readings(target.partition(b"?")[0].decode(errors="replace"))
+            if any(self._match(name, reading) is not pool for reading in readings):
+                raise AmbiguousTarget
+        return pool
+
+    def _match(self, host: str, segments: tuple[str, ...]) -> BackendPool | None:
+        for name in (host, ""):
+            for depth in range(min(len(segments), self._depth), -1, -1):
                 if pool := self._pools.get(RequestMatch(name, segments[:depth])):
                     return pool
         return None

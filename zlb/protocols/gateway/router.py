@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import GATEWAY_BACKENDS_MAX, MS, SECOND
-from zlb.protocols.gateway.backend import ALL_ROUTES, SLOW_START_NS, Backend, CpuLook, Pending
+from zlb.protocols.gateway.backend import ALL_ROUTES, SLOW_START_NS, Backend, CpuLook, Pending, Readiness
 from zlb.protocols.gateway.policies import COOPERATIVE, GatewayPolicy, Request
 from zlb.protocols.gateway.pools import BackendPool, PoolTable
 from zlb.protocols.gateway.request_classes import RequestClasses, find_class
@@ -55,6 +55,7 @@ class Router:
     """A load balancer that chooses servers by `policy`. Each gets at most `requests_max` requests at a time from us.
 
     `slots` is the shared limit of servers that have none of their own. `SlotQueue` enforces those limits.
+    `loading_ns` is given if servers have health checks: see `Backend`.
     """
 
     def __init__(
@@ -64,11 +65,13 @@ class Router:
         rng: random.Random,
         policy: GatewayPolicy = COOPERATIVE,
         slots: int = 0,
+        loading_ns: int = 0,
     ) -> None:
         self.backends: dict[str, Backend] = {}
         self._removed: dict[str, Backend] = {}
         """Servers that had open requests when they left the list. Those still take slots, also if a server returns."""
         self._slots = slots
+        self._loading_ns = loading_ns
         self.classes = RequestClasses()
         self.requests_max = requests_max
         self._rng = rng
@@ -136,6 +139,10 @@ class Router:
             backend.weight = settings.weight or 1
             backend.is_tls = settings.is_tls
             backend.matches = settings.matches
+            backend.host_header = settings.host_header
+            backend.loading_ns = self._loading_ns
+            if backend.address not in known or backend.is_draining:
+                backend.await_check()
             backend.is_draining = backend.address in self._draining
         self.pools = PoolTable(self._all, self.requests_max, self._rng)
         limits = sorted(f"{backend.address} {backend.slots}\n" for backend in self._all if backend.slots)
@@ -183,7 +190,11 @@ class Router:
         if preferred is not None and preferred not in avoided:
             backend = self.backends[preferred]
             if pool.has_room(now, backend):
-                return [backend]
+                if now >= backend.unready_until:
+                    return [backend]
+                if backend.readiness is not Readiness.UNREACHABLE:
+                    return []
+        avoided = {*avoided, *pool.list_unready(now)}
         available = list(pool.draw(now, name, avoided, len(pool.backends)))
         # A server that fails at once always has a free slot, and would empty the queue.
         return [backend for backend in available if not backend.keeps_failing(now)] or available

@@ -13,9 +13,12 @@ class RequestMatch(NamedTuple):
 
     host: str = ""
     segments: tuple[str, ...] = ()
+    model: str = ""
+    """What their body names; empty for whatever no other line of that host and path lists."""
 
     def __str__(self) -> str:
-        return f"{self.host}/{'/'.join(self.segments)}"
+        place = f"{self.host}/{'/'.join(self.segments)}"
+        return f"{place} model={self.model}" if self.model else place
 
 
 ANY_REQUEST = RequestMatch()
@@ -30,6 +33,8 @@ class BackendSettings(NamedTuple):
     """0 if it is not given, which counts as 1."""
     is_tls: bool = False
     matches: tuple[RequestMatch, ...] = (ANY_REQUEST,)
+    host_header: str = ""
+    """The `Host` that it gets; empty for the client's."""
 
 
 def normalise_host(host: str) -> str:

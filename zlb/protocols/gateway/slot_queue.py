@@ -84,7 +84,7 @@ class SlotQueue(Core, Generic[Owner]):
         self._me = me
         self._rank = rank
         self._router = router
-        self._timeout_ns = timeout_ns
+        self.timeout_ns = timeout_ns
         self.choice = ArbiterChoice(now, me, rank)
         self._arbiter = SlotArbiter()
         """Every gateway counts the others' requests in one, but only the chosen one gets tickets."""
@@ -123,12 +123,14 @@ class SlotQueue(Core, Generic[Owner]):
         avoided: Iterable[str] = (),
         preferred: str | None = None,
     ) -> QueuedRequest[Owner] | None:
-        """Queue a request. Return None if the queue is full, or if no backend would take it even with a free slot."""
+        """Queue a request. Return None if the queue is full, or if no backend would take it or is restarting."""
         name = find_class(method, path, pool.match.host)
         if not any(name in backend.silences for backend in pool.backends):
             name = ALL_ROUTES
         need = BackendNeed(pool, name, tuple(avoided), preferred)
-        if self.waiting >= GATEWAY_QUEUE_MAX or not self._router.list_suitable(now, *need):
+        if self.waiting >= GATEWAY_QUEUE_MAX:
+            return None
+        if not self._router.list_suitable(now, *need) and not pool.expects_backend(now, need.avoided):
             return None
         request = QueuedRequest(owner, arrived, method, path, need)
         line = self._lines.setdefault(need, OrderedDict())
@@ -249,7 +251,7 @@ class SlotQueue(Core, Generic[Owner]):
 
         self._due_at = now if self._has_changed else self._heartbeat_at
         for line in self._lines.values():
-            self._due_at = min(self._due_at, next(iter(line)).arrived + self._timeout_ns)
+            self._due_at = min(self._due_at, next(iter(line)).arrived + self.timeout_ns)
         return self.flush()
 
     def _choose_arbiter(self, now: int) -> bool:
@@ -268,7 +270,7 @@ class SlotQueue(Core, Generic[Owner]):
 
     def _expire(self, now: int) -> None:
         for line in list(self._lines.values()):
-            while line and (oldest := next(iter(line))).arrived + self._timeout_ns <= now:
+            while line and (oldest := next(iter(line))).arrived + self.timeout_ns <= now:
                 self.leave(oldest)
                 self.decided.append(oldest)
 
