@@ -115,12 +115,15 @@ class HttpExchange:
             self._origin = find_origin(client.origin, request.controls, proxy.trusted_proxies)
         self._state = ROUTING
         self._arrived = self._waiting_since = self._active_at = monotonic_ns()
+        """The wait for a slot begins only when a held body is whole."""
         self._tried: list[str] = []
         self._failure: ErrorResponse | None = None
         """How the last backend failed. The client gets this if no other is left."""
         self._session: StickySession | None = None
         self._held: HeldBody | None = None
         self._lists_models = False
+        self._refusal: ErrorResponse | None = None
+        """Set when a backend has refused to list its models. The request then waits for no other."""
         self._is_uploading = request.has_body
         """Whether the end of the request has yet to be written to a backend."""
         self._keep_alive = request.keep_alive
@@ -163,7 +166,7 @@ class HttpExchange:
             self._start(now, route)
         elif not (self._may_queue() and self._enter_queue(now, preferred)):
             why = "all servers are busy" if router.backends else "there is no server yet"
-            self._answer_error(self._failure or ErrorResponse(503, why))
+            self._answer_error(self._refusal or self._failure or ErrorResponse(503, why))
 
     def _choose_model(self, pool: BackendPool) -> BackendPool | None:
         """Return the backends for the request's model. None if it is refused, or dispatched again once it is read."""
@@ -205,7 +208,7 @@ class HttpExchange:
         return None if self._session is None else self._session.address
 
     def _may_queue(self) -> bool:
-        return self._pool.has_slots and not self._request.is_websocket
+        return self._pool.has_slots and not self._request.is_websocket and self._refusal is None
 
     def _enter_queue(self, now: int, preferred: str | None) -> bool:
         request = self._request
@@ -394,13 +397,13 @@ class HttpExchange:
         if response.status == 200 and pool.models:
             self._release(Verdict.OK)
             self._answer(make_model_list(pool.models, response))
-        elif response.status >= 400 and self._proxy.router.list_suitable(
-            now, pool, self._route.request_class, self._tried, None
-        ):
-            self._release(judge_status(response.status))
-            self.dispatch()
-        else:
+            return True
+        others = self._proxy.router.list_suitable(now, pool, self._route.request_class, self._tried, None)
+        if response.status not in (401, 403, 404, 503) or not others:
             return False
+        self._refusal = ErrorResponse(response.status, "no server has accepted the request", "refused")
+        self._release(judge_status(response.status))
+        self.dispatch()
         return True
 
     def _is_request_consumed(self) -> bool:
