@@ -9,6 +9,7 @@ from tests.support.gateways import parse_request
 from zlb.core.errors import ZlbError
 from zlb.core.limits import MS, SECOND
 from zlb.gateway.backend_list import parse_backends
+from zlb.protocols.gateway.path_readings import AmbiguousTarget
 from zlb.protocols.gateway.policies import POLICIES
 from zlb.protocols.gateway.router import Router
 from zlb.protocols.gateway.verdicts import Verdict
@@ -34,6 +35,7 @@ def test_lines_have_urls_options_and_comments():
         *("a", "a:80 b:80", "a:0", "a:99999", "::1:80", "u@a:80", ":80", "http://b/v1", "ftp://b:1"),
         *("b:1 slots=0", "b:1 weight=1.5", "b:1 slot=1", "b:1 host=*.org", "b:1 host=x:80", "b:1 host="),
         *("b:1 path=api", "b:1 path=/a/*", "b:1 path=/a path=/b", "a:80 slots=2", "https://a:80"),
+        *("b:1 model=", "b:1 model=a,b", 'b:1 model="a"', "b:1 model=*", "b:1 host-header=a/b"),
     ],
 )
 def test_wrong_line_is_named(line):
@@ -87,3 +89,33 @@ def test_down_backends_get_requests_only_if_all_are_down():
     assert router.begin(0, "GET", "/", avoided=["a:1"]) is None
     router.backends["a:1"].is_down = True
     assert len({router.begin(0, "GET", "/").address for _ in range(90)}) == 3
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        "/a#/../v1",
+        "/v1/a#",
+        "/a/../v1",
+        "/v1/%2e%2E/a",
+        "/v1/..;x/a",
+        "/v1/..\\a",
+        "/v1/..%5ca",
+        "/v1/a%2Fb/../../c",
+        "/v1/;/../a",
+    ],
+)
+def test_target_is_refused_only_if_paths_choose_the_pool(target):
+    request = parse_request(target)
+    assert make_router("a:1 host=a").pools.find(b"a", request.path, request.target)
+    with pytest.raises(AmbiguousTarget):
+        make_router("a:1 path=/v1\nb:1").pools.find(b"a", request.path, request.target)
+
+
+def test_sessions_use_the_backends_that_other_requests_use():
+    router = make_router("a:1\nb:1")
+    pool, (first, second) = router.pools.default, router.backends.values()
+    first.is_down = True
+    assert not pool.has_room(0, first)
+    second.is_down = True
+    assert pool.has_room(0, first) and pool.find_hashed(0, "client")

@@ -1,6 +1,7 @@
 """The data path over real sockets. Each test plays both the client and the backend."""
 
 import json
+import select
 import signal
 import socket
 import time
@@ -237,3 +238,83 @@ def test_silent_upload_and_endless_header_are_refused(rig):
     rig.start("--idle-timeout=100ms")
     assert read(rig.send(POST + ENDLESS)).startswith(b"HTTP/1.1 408 ")
     assert read(rig.send(GET + b"X: " + 100_000 * b"x")).startswith(b"HTTP/1.1 400 ")
+
+
+def test_slot_of_a_client_that_has_left_is_kept_until_the_head(rig):
+    rig.start("--slots=1")
+    client = rig.send(GET + b"\r\n")
+    link = rig.accept()
+    client.close()
+    assert link.recv(1) == b""
+    leaving = rig.send(POST + b"Content-Length: 70000\r\n\r\n" + bytes(70_000))
+    rig.await_status(requests=1, queued=1)
+    leaving.close()
+    rig.send(GET + b"\r\n")
+    rig.await_status(requests=1, queued=2)
+    link.sendall(OK + ENDLESS)
+    rig.accept()
+    assert rig.head.startswith(GET)
+    rig.await_status(failed=0)
+
+
+def test_abandoned_request_times_out_and_so_does_an_outage(rig):
+    rig.start("--slots=1", "--idle-timeout=1s", "--queue-timeout=3s")
+    client = rig.send(GET + b"\r\n")
+    rig.accept()
+    client.close()
+    rig.await_status(requests=0)
+    rig.server.close()
+    assert read(rig.send(GET + b"\r\n")).startswith(b"HTTP/1.1 502 ")
+    rig.gateway.wait_for(f"cannot connect to {rig.backend}")
+
+
+def test_host_header_is_sent_and_the_drain_timeout_ends_a_request(rig):
+    rig.start(f"--backend={rig.backend} host-header=inner:81", "--check=/", "--drain-timeout=100ms")
+    rig.accept()
+    assert b"\nHost: inner:81\r" in rig.head
+    rig.send(POST + b"\r\n")
+    while not rig.head.startswith(b"POST"):
+        rig.accept()
+    assert b"\nHost: inner:81\r" in rig.head and b"X-Forwarded-Host: a\r" in rig.head
+    assert rig.gateway.end(signal.SIGTERM) == 0
+    rig.gateway.wait_for("aborting 1 connection")
+
+
+def test_body_is_invited_and_an_unknown_model_goes_to_the_other_lines(rig, spawn):
+    named = rig.enter_context(Rig(spawn))
+    rig.start(f"--backend={named.backend} model=a")
+    for server, body in (named, b'{"model":"a"}'), (rig, b'{"model":"b"}'):
+        client = rig.send(POST + b"Expect: 100-continue\r\nContent-Length: 13\r\n\r\n")
+        assert read(client).startswith(b"HTTP/1.1 100 ")
+        client.sendall(body)
+        assert read(server.accept(), b"}") == body and b"Expect" not in server.head
+    assert read(rig.send(POST + ENDLESS)).startswith(b"HTTP/1.1 413 ")
+
+
+def test_refused_bodies_return_their_memory(rig):
+    rig.backend += " model=a"
+    rig.start()
+    body = b'{"model":"b"}'.ljust(32 << 20)
+    for _ in range(7):
+        client = rig.send(POST + b"Content-Length: %d\r\n\r\n" % len(body))
+        client.sendall(body)
+        assert read(client).startswith(b"HTTP/1.1 404 ")
+
+
+@pytest.mark.parametrize("is_other_up", [False, True])
+def test_list_of_models_needs_one_backend_that_accepts_the_client(rig, spawn, is_other_up):
+    other = rig.enter_context(Rig(spawn))
+    rig.backend += " model=a"
+    rig.start(f"--backend={other.backend} model=b", "--slots=1", "--queue-timeout=1h")
+    client = rig.send(b"GET /v1/models HTTP/1.1\r\nHost: a\r\n\r\n")
+    asked, _, _ = select.select([rig.server, other.server], [], [], ENOUGH_S)
+    first, second = (rig, other) if rig.server in asked else (other, rig)
+    if not is_other_up:
+        second.server.close()
+    first.accept().sendall(b"HTTP/1.1 401 No\r\nContent-Length: 0\r\n\r\n")
+    if is_other_up:
+        second.accept().sendall(OK + b"Access-Control-Allow-Origin: *\r\n" + ENDLESS)
+        assert b"Allow-Origin: *" in read(client)
+        assert [model["id"] for model in json.loads(read(client, b"\n"))["data"]] == ["a", "b"]
+    else:
+        assert read(client).startswith(b"HTTP/1.1 401 ")

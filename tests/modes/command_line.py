@@ -142,8 +142,8 @@ def list_gateways(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, 
             print(indent(said[-900:].strip(), "  zlb said: "))
         return Verdict([Difference("gateways", None, fault) for fault in faults])
 
-    # Each fork imports this module.
-    multiprocessing.set_forkserver_preload([__spec__.name, "zlb.cli.commands.gateway", "zlb.gateway.serving"])
+    imported = [name for name in sys.modules if name.startswith("tests.")]  # each fork runs this file again
+    multiprocessing.set_forkserver_preload([*imported, "zlb.cli.commands.gateway", "zlb.gateway.serving"])
     if lab.has_namespaces:  # the buffers of a slow link, so that a megabyte congests a connection
         Path("/proc/sys/net/ipv4/tcp_wmem").write_text("4096 16384 262144")
     setups = choose_scenarios(options, partial(draw_setup, without=options.without), GatewaySetup.from_json)

@@ -223,6 +223,7 @@ def replace_gateway(site, rng):
         for backend in site.main:
             backend.gate.set()
         assert stream.read() == make_bytes(5000), "restart: a stream was cut"
+        link.close()
         assert old.process.wait(ENOUGH_S) == 0
     for client in clients:
         client.result()

@@ -12,6 +12,7 @@ from zlb.core.limits import GATEWAY_QUEUE_MAX, MS, SECOND
 from zlb.protocols.gateway.router import Router
 from zlb.protocols.gateway.slot_queue import SlotQueue
 from zlb.protocols.gateway.verdicts import Verdict
+from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.scenarios.gateway_slots import GatewayFleet
 from zlb.wire.gateway_messages import ArbiterRank, ArbiterTerm, SlotGrants, SlotReport
 
@@ -162,3 +163,39 @@ def test_request_keeps_its_slot_while_its_backend_is_off_the_list():
     for addresses in ["b:1"], ["a:1"]:
         router.set_backends(0, addresses)
         assert [(use.address, use.requests) for use in router.list_uses()] == [("a:1", 1)]
+
+
+def test_requests_wait_while_a_backend_restarts_but_not_for_a_wrong_check():
+    router = Router(["a:1"], 9, random.Random(1), slots=1, loading_ns=LONG)
+    backend, pool = router.backends["a:1"], router.pools.default
+
+    def waits(now):
+        return not router.list_suitable(now, pool, "", (), None) and pool.expects_backend(now, ())
+
+    assert waits(0)
+    backend.on_check_status(0, 404)
+    assert not waits(0)
+    router.set_backends(0, ["a:1"], draining=["a:1"])
+    assert waits(0)
+    router.set_backends(0, ["a:1"])
+    assert waits(0)
+    backend.on_unreachable(0)
+    backend.ejected_until = LONG
+    backend.on_connected()
+    assert waits(LONG) and backend.is_healthy(0)
+    for now in 0, LONG - 1:
+        backend.on_check_status(now, 503)
+        assert waits(now)
+    assert not waits(LONG)
+    router.end(LONG, router.begin(LONG, "GET", "/"), Verdict.FAILED)
+    assert waits(2 * LONG - 1), "the request has confirmed the check"
+
+
+def test_reports_follow_the_role_of_a_neighbour():
+    fleet = start(2, 1, 1)
+    ours = fleet.world.machines["g0"].node
+    for role, is_told in (GridRole.WORKER, False), (GridRole.SUBMITTER, True):
+        ours.neighbours.role_of = lambda _, role=role: role
+        effects = ours.on_load(ours.router.report(fleet.world.now))
+        assert any("g1" in effect.to for effect in effects) == is_told
+        fleet.world.run(fleet.world.now + SECOND)

@@ -1,0 +1,29 @@
+"""Fixed setups of `bin/compare gateways`, which together take each step and each option."""
+
+import pytest
+
+from tests.compat.releases import ROOT
+from tests.modes.gateways.setups import GatewaySetup, play_setup
+from tests.support.skips import needs_programs
+
+pytestmark = [pytest.mark.slow, needs_programs("openssl")]
+
+SETUPS = (
+    GatewaySetup(1, ["transfer", "use_websockets", "log_in", "ask_odd_targets"], ["path"], backend_tls=True),
+    GatewaySetup(2, ["name_models", "overload", "restart_backends"], ["host", "model"], slots=1, checks=True),
+    GatewaySetup(
+        3,
+        ["transfer", "overload", "leave_midway", "restart_backends", "replace_gateway"],
+        [],
+        uvloop=False,
+        client_tls=True,
+        backend_tls=True,
+        slots=1,
+    ),
+)
+
+
+@pytest.mark.parametrize("setup", SETUPS)
+def test_site_has_no_fault(setup):
+    faults, said = play_setup(setup, ROOT)
+    assert not faults, said
