@@ -20,7 +20,9 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import pairwise
 from pathlib import Path
+from statistics import median
 
 import click
 from support import common
@@ -164,9 +166,11 @@ def measure(port: int, processes: list[int], seconds: float) -> dict[str, float]
     }
 
 
-def start_proxies(stack: ExitStack, folder: Path, backends: list[int]) -> dict[str, tuple[int, list[int]]]:
+def start_proxies(
+    stack: ExitStack, folder: Path, backends: list[int], against: Path | None
+) -> dict[str, tuple[int, list[int]]]:
     """Return the port and the processes of each contender."""
-    ours, plain, arbiter, gossip, limited, haproxy, caddy = free_ports(7)
+    ours, logging, other, plain, arbiter, gossip, limited, haproxy, caddy = free_ports(9)
 
     def start(port: int, *command: str) -> int:
         return stack.enter_context(run(port, *pin(-1), *command))
@@ -174,12 +178,21 @@ def start_proxies(stack: ExitStack, folder: Path, backends: list[int]) -> dict[s
     def start_gateway(port: int, *command: str) -> int:
         return start(port, *command, f"--listen=127.0.0.1:{port}", *name_backends(backends))
 
+    proxies = {
+        "zlb": (ours, [start_gateway(ours, *GATEWAY)]),
+        "zlb --access-log": (
+            logging,
+            [start_gateway(logging, *GATEWAY, f"--access-log={folder}/access.log")],
+        ),
+    }
+    if against is not None:
+        command = "env", "PYTHONSAFEPATH=1", f"PYTHONPATH={against}", *GATEWAY
+        return {str(against): (other, [start_gateway(other, *command)])} | proxies
     pair = [
         start_gateway(arbiter, *GATEWAY, f"--slots={CONNECTIONS}", f"--gossip=127.0.0.1:{gossip}"),
         start_gateway(limited, *GATEWAY, f"--slots={CONNECTIONS}", f"--peer=127.0.0.1:{gossip}"),
     ]
-    proxies = {
-        "zlb": (ours, [start_gateway(ours, *GATEWAY)]),
+    proxies |= {
         "zlb without uvloop": (
             plain,
             [start_gateway(plain, sys.executable, "-c", WITHOUT_UVLOOP, "gateway")],
@@ -204,7 +217,12 @@ def start_proxies(stack: ExitStack, folder: Path, backends: list[int]) -> dict[s
 
 @click.command()
 @common.options(3, 3.0, "Length of each measurement.")
-def main(rounds: int, seconds: float, save: bool) -> None:
+@click.option(
+    "--against",
+    type=click.Path(exists=True, path_type=Path),
+    help="Compare with this checkout instead of the rivals.",
+)
+def main(rounds: int, seconds: float, save: bool, against: Path | None) -> None:
     """Measure gateways."""
     nginx = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
     if nginx is None or shutil.which("wrk") is None:
@@ -216,7 +234,7 @@ def main(rounds: int, seconds: float, save: bool) -> None:
         listen = " ".join(f"listen 127.0.0.1:{port};" for port in backends)
         (folder / "nginx.conf").write_text(NGINX.format(listen=listen))
         stack.enter_context(run(backends[-1], *pin(0), nginx, "-p", str(folder), "-c", "nginx.conf"))
-        proxies = start_proxies(stack, folder, backends)
+        proxies = start_proxies(stack, folder, backends, against)
         for _ in range(rounds):
             for name, (port, processes) in proxies.items():
                 results.setdefault(name, []).append(measure(port, processes, seconds))
@@ -224,6 +242,11 @@ def main(rounds: int, seconds: float, save: bool) -> None:
     cell = "{median:,.1f} ({min:,.0f} - {max:,.0f})"
     rows = [(name, *map(cell.format_map, row.values())) for name, row in figures.items()]
     common.print_table(("", "requests/s", "CPU per request, µs", "median latency, µs"), rows)
+    if against is not None:
+        for base, name in pairwise(results):
+            pairs = zip(results[name], results[base], strict=True)
+            ratio = median(ours["cpu_us"] / theirs["cpu_us"] for ours, theirs in pairs)
+            print(f"CPU per request, median of the rounds: {name} / {base} = {ratio:.2f}")
     if save:
         common.record("gateway", {"rounds": rounds, "seconds": seconds, "connections": CONNECTIONS}, figures)
 
