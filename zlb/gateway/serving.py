@@ -266,7 +266,7 @@ class Gateway:
         """Say once if too many connections are open. asyncio would write a thousand tracebacks a second."""
         if getattr(context.get("exception"), "errno", None) in OUT_OF_FILES:
             self._proxy.report_lack_of_files()
-        else:
+        elif not _is_late_tls_write(context):
             loop.default_exception_handler(context)
 
 
@@ -297,6 +297,14 @@ def _stop_on_signals() -> asyncio.Event:
     for number in list_stop_signals():
         loop.add_signal_handler(number, on_signal)
     return stopped
+
+
+def _is_late_tls_write(context: dict[str, Any]) -> bool:
+    """Return whether uvloop's TLS has written to its own closed socket, as when a client leaves after the handshake."""
+    is_closed = str(context.get("exception")).endswith("the handler is closed")
+    transport = context.get("transport")
+    is_tls = context["message"] == "Fatal error on SSL protocol"
+    return is_tls and is_closed and transport is not None and transport.is_closing()
 
 
 def _is_our_fault(record: logging.LogRecord) -> bool:
