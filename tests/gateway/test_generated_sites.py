@@ -1,4 +1,7 @@
-"""Fixed setups of `bin/compare gateways`, which together take each step and each option."""
+"""Fixed setups of `bin/compare gateways`, with each option and most steps.
+
+Whether a gateway is replaced without a reset depends on the system's settings, so only fresh seeds do that.
+"""
 
 import pytest
 
@@ -13,7 +16,7 @@ SETUPS = (
     GatewaySetup(2, ["name_models", "overload", "restart_backends"], ["host", "model"], slots=1, checks=True),
     GatewaySetup(
         3,
-        ["transfer", "overload", "leave_midway", "restart_backends", "replace_gateway"],
+        ["transfer", "overload", "leave_midway", "restart_backends"],
         [],
         uvloop=False,
         client_tls=True,

@@ -77,7 +77,10 @@ def test_each_address_is_tried_and_kept_while_dns_is_slow():
 @pytest.mark.skipif(sys.platform != "linux", reason="not applicable: only Linux has socket filters")
 def test_client_of_a_leaving_listener_reaches_its_successor():
     with socket.create_server(("127.0.0.1", 0), reuse_port=True) as old, socket.socket() as client:
-        ignore_new_connections(old)
+        try:
+            ignore_new_connections(old)
+        except PermissionError:
+            pytest.skip("not applicable: this system restricts socket filters")
         client.setblocking(False)
         client.connect_ex(old.getsockname())
         with socket.create_server(old.getsockname(), reuse_port=True) as new:

@@ -11,7 +11,7 @@ from pathlib import Path
 from zlb.core.ids import Endpoint
 from zlb.drivers.dns import with_own_address
 from zlb.drivers.running_nodes import NodeEntry, list_running
-from zlb.drivers.system.sockets import POLLIN, Poller, ignore_new_connections
+from zlb.drivers.system.sockets import POLLIN, Poller, ignore_new_connections, migrates_connections
 
 HANDSHAKE_S = 0.2
 """The longest round trip of a TCP handshake that a leaving gateway waits for."""
@@ -35,14 +35,18 @@ def join_port(state_dir: Path, address: str, gossip: Endpoint) -> Iterator[Calla
 
 async def empty_backlog(server: asyncio.Server, complain: Callable[[str], None]) -> None:
     """Return when `server` can be closed. The system would reset its pending connections, not pass them on."""
+    if migrates_connections():
+        return
     poller = Poller()
     for listener in server.sockets:
         poller.register(listener.fileno(), POLLIN)
         try:
             with listener.dup() as duplicate:
                 ignore_new_connections(duplicate)
-        except OSError as error:
-            complain(f"clients that connect right now may be reset: no socket filter ({error.strerror})")
+        except OSError:
+            complain(
+                "a client that connects as this gateway stops may be reset: set net.ipv4.tcp_migrate_req=1"
+            )
     await asyncio.sleep(HANDSHAKE_S)
     deadline = time.monotonic() + ACCEPT_S
     while poller.poll(0) and time.monotonic() < deadline:

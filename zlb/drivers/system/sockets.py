@@ -99,8 +99,18 @@ def has_hung_up(descriptor: int) -> bool:
     return any(events & ~POLLIN for _, events in poller.poll(0))
 
 
+def migrates_connections() -> bool:
+    """Return whether the pending connections of a closed listener move to another one of its port."""
+    with suppress(OSError), open("/proc/sys/net/ipv4/tcp_migrate_req", "rb") as setting:
+        return setting.read(1) == b"1"
+    return False
+
+
 def ignore_new_connections(listener: socket.socket) -> None:
-    """On Linux, have a listener drop each SYN, which its client repeats. Handshakes under way still complete."""
+    """On Linux, have a listener drop each SYN, which its client repeats. Handshakes under way still complete.
+
+    Recent kernels raise `PermissionError` without CAP_NET_ADMIN.
+    """
     if sys.platform == "linux":
         # Classic BPF: load the TCP flags; test SYN; drop; keep.
         steps = (0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0x06, 0, 0, 0xFFFFFFFF)
