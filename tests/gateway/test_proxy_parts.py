@@ -3,17 +3,23 @@
 import asyncio
 import select
 import socket
+import ssl
+import subprocess
 import sys
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
+from tests.modes.gateways.site import MAKE_CERTIFICATE
 from tests.support.gateways import parse_request
 from tests.support.processes import ENOUGH_S
+from tests.support.skips import needs_programs
 from zlb.core.limits import GATEWAY_BODIES_BYTES_MAX, GATEWAY_MODEL_BYTES_MAX
 from zlb.drivers.system.sockets import ignore_new_connections
 from zlb.gateway.proxy.backend_connection import BackendConnections
 from zlb.gateway.proxy.models import NO_MEMORY, BodyBudget, HeldBody, find_model
+from zlb.gateway.proxy.websockets import WebSocketTunnel
 from zlb.protocols.gateway.backend import Backend
 
 
@@ -86,3 +92,39 @@ def test_client_of_a_leaving_listener_reaches_its_successor():
         with socket.create_server(old.getsockname(), reuse_port=True) as new:
             old.close()
             assert select.select([new], [], [], ENOUGH_S)[0]
+
+
+@needs_programs("openssl")
+@pytest.mark.parametrize("is_tunnel", [False, True])
+def test_tls_input_arrives_if_tcp_ends_while_reading_is_paused(tmp_path, is_tunnel):
+    uvloop = pytest.importorskip("uvloop")
+    subprocess.run(MAKE_CERTIFICATE.split(), cwd=tmp_path, capture_output=True, check=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+    sent = b"HTTP/1.1 200 OK\r\n\r\nthe end"
+
+    def answer(server):
+        with tls.wrap_socket(server.accept()[0], server_side=True) as link:
+            link.recv(1)
+            link.sendall(sent)
+
+    async def play(server):
+        serving = asyncio.create_task(asyncio.to_thread(answer, server))
+        connections, ended = BackendConnections(), asyncio.Event()
+        connections.tls = ssl.create_default_context(cafile=tmp_path / "cert.pem")
+        backend = Backend(f"127.0.0.1:{server.getsockname()[1]}", 0, is_tls=True)
+        connection = await connections.connect(backend)
+        connection.exchange = Mock(on_backend_closed=lambda *_, **__: ended.set())
+        client = Mock(is_closing=lambda: False, close=ended.set)
+        if is_tunnel:
+            WebSocketTunnel(Mock(is_draining=False, idle_timeout_ns=0), backend, client, connection.transport)
+        connection.set_reading(False)
+        connection.write(b"?")
+        await asyncio.wait_for(asyncio.gather(serving, ended.wait()), ENOUGH_S)
+        if is_tunnel:
+            client.write.assert_called_once_with(sent)
+        else:
+            assert connection.reader.response.body == [b"the end"]
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        uvloop.run(play(server))

@@ -72,5 +72,5 @@ def play_setup(setup, checkout):
             site.faults.append(f"{error!r} in {', '.join(places)}")
         said = "".join(log.read_text() for log in sorted(site.folder.glob("*.log")))
         if "Traceback" in said:
-            site.faults.append("a gateway has printed a traceback")
+            site.faults.append(said[said.index("Traceback") :][:2000])
         return list(dict.fromkeys(site.faults)), said
