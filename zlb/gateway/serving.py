@@ -300,11 +300,9 @@ def _stop_on_signals() -> asyncio.Event:
 
 
 def _is_late_tls_write(context: dict[str, Any]) -> bool:
-    """Return whether uvloop's TLS has written to its own closed socket, as when a client leaves after the handshake."""
-    is_closed = str(context.get("exception")).endswith("the handler is closed")
-    transport = context.get("transport")
-    is_tls = context["message"] == "Fatal error on SSL protocol"
-    return is_tls and is_closed and transport is not None and transport.is_closing()
+    """Return whether uvloop's TLS has written to its own closed socket, as it may when a client leaves early."""
+    ending = f"{context.get('transport')!r}; the handler is closed"  # its `is_closing` is still false
+    return context["message"] == "Fatal error on SSL protocol" and str(context["exception"]).endswith(ending)
 
 
 def _is_our_fault(record: logging.LogRecord) -> bool:

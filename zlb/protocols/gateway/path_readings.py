@@ -32,7 +32,7 @@ def list_readings(path: str) -> set[tuple[str, ...]]:
         spellings |= {pattern.sub(replacement, spelling) for spelling in spellings}
         if len(spellings) > SPELLINGS_MAX:
             raise AmbiguousTarget
-    readings = {path, *map(_resolve_dots, spellings)}
+    readings = [path, *map(_resolve_dots, sorted(spellings))]
     return {tuple(filter(None, unquote(reading).split("/"))) for reading in readings}
 
 
