@@ -19,6 +19,7 @@ from zlb.core.limits import GATEWAY_BODIES_BYTES_MAX, GATEWAY_MODEL_BYTES_MAX
 from zlb.drivers.system.sockets import ignore_new_connections
 from zlb.gateway.proxy.backend_connection import BackendConnections
 from zlb.gateway.proxy.models import NO_MEMORY, BodyBudget, HeldBody, find_model
+from zlb.gateway.proxy.responses import ResponseReader
 from zlb.gateway.proxy.websockets import WebSocketTunnel
 from zlb.protocols.gateway.backend import Backend
 
@@ -128,3 +129,10 @@ def test_tls_input_arrives_if_tcp_ends_while_reading_is_paused(tmp_path, is_tunn
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         uvloop.run(play(server))
+
+
+@pytest.mark.parametrize(("kind", "is_reusable"), [(b"text/event-stream", False), (b"text/html", True)])
+def test_connection_is_not_reused_after_an_event_stream(kind, is_reusable):
+    reader = ResponseReader()
+    reader.feed(b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n" % kind)
+    assert reader.is_reusable == is_reusable

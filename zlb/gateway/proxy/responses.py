@@ -126,6 +126,8 @@ class ResponseReader(HeaderCollector):
             response.head += b"Content-Length: %b\r\n" % controls[b"content-length"]
         self.response = response
         self.is_reusable = self._parser.should_keep_alive()
+        if not response.is_sized and b"text/event-stream" in head:
+            self.is_reusable = False  # llama-server announces keep-alive, but closes right after a stream
 
     def on_body(self, piece: bytes) -> None:
         if self.response is None or self.response.is_complete:
