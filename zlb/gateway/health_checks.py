@@ -36,7 +36,8 @@ class HealthCheck:
             connection = await proxy.backend_connections.connect(backend)
         with closing(connection):
             connection.exchange = self
-            head = f"GET {quote(path, punctuation)} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
+            fields = f"Host: {host}\r\nUser-Agent: zlb\r\nAccept: */*\r\nConnection: close\r\n"
+            head = f"GET {quote(path, punctuation)} HTTP/1.1\r\n{fields}\r\n"
             connection.write(head.encode())
             await wait_until(self._is_over, deadline - proxy.loop.time())
 
