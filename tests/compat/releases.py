@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.old_sources import adapt_to_this_python
-from tests.support.processes import Answer, Peer
+from tests.support.processes import Answer, Peer, run_zlb
 from tests.support.run_folder import find_run_folder
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -91,7 +91,10 @@ class Installation:
 
     def run(self, *arguments: str, code: int = 0) -> Answer:
         """Run `zlb ARGUMENTS`, which must exit with `code`."""
-        answer = self.python(*ZLB, *arguments)
+        if self.environment["PYTHONPATH"] == str(ROOT):
+            answer = run_zlb(arguments, self.environment, self.prefix)
+        else:
+            answer = self.python(*ZLB, *arguments)
         assert answer.code == code, answer.err
         return answer
 

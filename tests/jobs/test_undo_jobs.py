@@ -1,5 +1,6 @@
 """`zlb undo` after real runs: what their summary says, and what their checkpoint does afterwards."""
 
+import os
 import re
 import subprocess
 import sys
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.deliveries import enter_project, read_tree, shell
+from tests.support.processes import run_zlb
 from tests.support.skips import require_command
 from tests.support.waiting import wait_until
 
@@ -21,9 +23,9 @@ def root(tmp_path, monkeypatch):
 
 
 def call(*words, code=0):
-    done = subprocess.run([sys.executable, "-m", "zlb", *words], capture_output=True, text=True, check=False)
-    assert done.returncode == code, done.stderr
-    return done.stderr
+    done = run_zlb(words, os.environ)
+    assert done.code == code, done.err
+    return done.err
 
 
 def run(*words, is_detached):

@@ -6,7 +6,7 @@ import sys
 import time
 
 from tests.support.grid_machines import GridMachines
-from tests.support.processes import ENOUGH_S, Answer, Peer
+from tests.support.processes import ENOUGH_S, Answer, Peer, run_zlb
 from zlb.jobs.folder import JobFolder
 from zlb.protocols.membership.admission import GridRole
 
@@ -60,13 +60,14 @@ class Lab:
         self.peers[name] = self._spawn(Peer, "zlb.cli.main", "peer", *options, prefix=prefix, more=more)
         self.peers[name].wait_for(word)
 
-    def python(self, name, *words, code=0):
+    def _enter(self, name):
         machine = self.machines[name]
-        command = machine.host.command("env", "-C", str(self.home), sys.executable, "-P", *words)
-        environment = machine.environment | {
-            "PYTHONPATH": str(self.home),
-            "XDG_CACHE_HOME": str(self.root / "cache"),
-        }
+        places = {"PYTHONPATH": str(self.home), "XDG_CACHE_HOME": str(self.root / "cache")}
+        return machine.environment | places, machine.host.command("env", "-C", str(self.home))
+
+    def python(self, name, *words, code=0):
+        environment, prefix = self._enter(name)
+        command = *prefix, sys.executable, "-P", *words
         ended = subprocess.run(
             command, env=environment, capture_output=True, text=True, timeout=4 * ENOUGH_S, check=False
         )
@@ -74,7 +75,9 @@ class Lab:
         return Answer(ended.returncode, ended.stdout, ended.stderr)
 
     def zlb(self, name, *words, code=0):
-        return self.python(name, "-m", "zlb", *words, code=code)
+        answer = run_zlb(words, *self._enter(name))
+        assert answer.code == code, answer.err
+        return answer
 
     def kept(self, job):
         return JobFolder.locate(self.machines["keeper"].state_dir, job)

@@ -7,6 +7,7 @@ or of what it imports, use `subprocess`.
 from __future__ import annotations
 
 import atexit
+import ctypes
 import gc
 import os
 import runpy
@@ -21,29 +22,11 @@ from typing import IO
 
 from tests.support import reused_rates
 
-IMPORTED = (
-    "zlb.search.result_checker",
-    "zlb.peer.run_peer",
-    "zlb.search.direct_search",
-    "zlb.api.catalog.catalog",
-    "zlb.api.command_job",
-    "zlb.cli.commands.collect",
-    "zlb.cli.commands.jobs",
-    "zlb.cli.commands.peer",
-    "zlb.cli.commands.run",
-    "zlb.cli.commands.submit",
-    "zlb.cli.commands.tracker",
-    "zlb.cli.commands.tracker_members",
-    "zlb.cli.main",
-    "zlb.gateway.serving",
-    "zlb.kernels.hashes.candidates_compiled",
-)
-"""Modules that most commands need. Others are imported by those that use them."""
 _PATH = tuple(sys.path)
 """Where modules are found, unless PYTHONPATH adds something."""
 
 _context = get_context("forkserver")
-_context.set_forkserver_preload([*IMPORTED])
+_context.set_forkserver_preload(["tests.support.preloaded", __name__])
 
 
 class ModuleProcess:
@@ -56,19 +39,24 @@ class ModuleProcess:
         env: Mapping[str, str],
         stdout: int = subprocess.PIPE,
         stderr: int = 2,
+        prefix: tuple[str, ...] = (),
     ) -> None:
-        """Start it. `stdout` and `stderr` are file descriptors, or PIPE and STDOUT as for `Popen`."""
+        """Start it. `stdout` and `stderr` are file descriptors, or PIPE and STDOUT as for `Popen`.
+
+        It gets the namespaces and the directory of a command behind `prefix`, for which `only_enters` must hold.
+        """
         self.args = [module, *arguments]
         self.stdout: IO[str] | None = None
         written = os.dup(stdout) if stdout != subprocess.PIPE else self._open_pipe()
         errors = os.dup(written if stderr == subprocess.STDOUT else stderr)
         outputs = Connection(written), Connection(errors)  # which multiprocessing can pass on
         added = [place for place in env.get("PYTHONPATH", "").split(os.pathsep) if place]
-        given = self.args, dict(env), [*added, *_PATH], os.getcwd(), outputs
+        cwd, namespaces = _open_namespaces(prefix) if prefix else (os.getcwd(), [])
+        given = self.args, dict(env), [*added, *_PATH], cwd, outputs, namespaces
         self._process = _context.Process(target=_run, args=given)
         self._process.start()
-        for output in outputs:
-            output.close()
+        for descriptor in (*outputs, *namespaces):
+            descriptor.close()
 
     def _open_pipe(self) -> int:
         read, write = os.pipe()
@@ -103,14 +91,37 @@ class ModuleProcess:
         self.send_signal(signal.SIGKILL)
 
 
+def only_enters(prefix: tuple[str, ...]) -> bool:
+    """Return whether a prefix is that of a pretended machine, or empty. Others set what a fork would not get."""
+    return not prefix or prefix[0] in ("nsenter", "ip")
+
+
+def _open_namespaces(prefix: tuple[str, ...]) -> tuple[str, list[Connection]]:
+    command = *prefix, "sh", "-c", "pwd -P; read end"
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as shell:
+        cwd = shell.stdout.readline().removesuffix("\n")
+        assert cwd, f"{prefix} has failed"
+        paths = {kind: f"/proc/{shell.pid}/ns/{kind}" for kind in ("user", "net", "uts", "mnt")}
+        others = [path for kind, path in paths.items() if not os.path.samefile(path, f"/proc/self/ns/{kind}")]
+        return cwd, [Connection(os.open(path, os.O_RDONLY)) for path in others]
+
+
 def _run(
-    args: list[str], env: dict[str, str], path: list[str], cwd: str, outputs: tuple[Connection, ...]
+    args: list[str],
+    env: dict[str, str],
+    path: list[str],
+    cwd: str,
+    outputs: tuple[Connection, ...],
+    namespaces: list[Connection],
 ) -> None:
     """Be that process."""
     gc.freeze()  # what all forks share is never looked at, and so never copied
     for number, output in enumerate(outputs, 1):
         os.dup2(output.fileno(), number)
         output.close()
+    for namespace in namespaces:
+        with namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
     os.chdir(cwd)
     os.environ.clear()
     os.environ.update(env)

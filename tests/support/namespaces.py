@@ -4,7 +4,6 @@ import itertools
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -13,9 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.processes import ENOUGH_S, Answer, Peer
+from tests.support.processes import ENOUGH_S, Answer, Peer, run_zlb
 
-ZLB = "from zlb.cli.start import main; main()"
 NETWORKS = itertools.cycle("abcdefgh")
 """What is taken down takes its time to go, and its name with it."""
 
@@ -101,13 +99,5 @@ class Machine:
     def zlb(self, *arguments: str) -> Answer:
         """Run `zlb ARGUMENTS` to its end."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith("ZLB_")}
-        command = [*self.where, sys.executable, "-P", "-c", ZLB, *arguments]
-        ended = subprocess.run(
-            command,
-            capture_output=True,
-            text=True,
-            env=kept | self.environment,
-            timeout=ENOUGH_S,
-            check=False,
-        )
-        return Answer(ended.returncode, ended.stdout, ended.stderr)
+        kept["ZLB_KERNEL_DIR"] = os.environ["ZLB_KERNEL_DIR"]
+        return run_zlb(arguments, kept | self.environment, self.where)

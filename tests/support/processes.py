@@ -22,7 +22,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.module_process import ModuleProcess
+from tests.support.module_process import ModuleProcess, only_enters
 from tests.support.ports import free_ports
 from tests.support.reused_rates import RUN_MODULE
 from zlb.drivers.stop_token import StopToken
@@ -173,7 +173,7 @@ def spawning(environment: dict[str, str]) -> Iterator[Callable[..., Process]]:
     ) -> Process:
         env, errors = {**environment, **more}, subprocess.STDOUT if kind in (Peer, Tracker) else 2
         popen: subprocess.Popen[str] | ModuleProcess
-        if prefix:
+        if not only_enters(prefix) or module in ("", "zlb"):
             popen = subprocess.Popen(
                 [*prefix, *RUN_MODULE, module, *arguments],
                 stdin=subprocess.DEVNULL,
@@ -183,7 +183,7 @@ def spawning(environment: dict[str, str]) -> Iterator[Callable[..., Process]]:
                 env=env,
             )
         else:
-            popen = ModuleProcess(module, arguments, env, stderr=errors)
+            popen = ModuleProcess(module, arguments, env, stderr=errors, prefix=prefix)
         started.append(kind(popen))
         return started[-1]
 
@@ -242,11 +242,22 @@ def zlb(environment: dict[str, str]) -> Callable[..., Answer]:
     return lambda *arguments: _run("zlb.cli.main", arguments, environment)
 
 
-def _run(module: str, arguments: tuple[str, ...], env: dict[str, str]) -> Answer:
+def run_zlb(arguments: tuple[str, ...], env: Mapping[str, str], prefix: tuple[str, ...] = ()) -> Answer:
+    """Run `PREFIX python -m zlb ARGUMENTS` to its end, as a `ModuleProcess`."""
+    return _run("zlb.__main__", tuple(map(str, arguments)), env, prefix, 4 * ENOUGH_S)
+
+
+def _run(
+    module: str,
+    arguments: tuple[str, ...],
+    env: Mapping[str, str],
+    prefix: tuple[str, ...] = (),
+    timeout_s: float = ENOUGH_S,
+) -> Answer:
     with TemporaryFile("w+") as out, TemporaryFile("w+") as err:
-        process = ModuleProcess(module, arguments, env, out.fileno(), err.fileno())
+        process = ModuleProcess(module, arguments, env, out.fileno(), err.fileno(), prefix)
         try:
-            code = process.wait(ENOUGH_S)
+            code = process.wait(timeout_s)
         finally:
             process.kill()
         out.seek(0)
