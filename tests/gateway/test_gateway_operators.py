@@ -234,7 +234,8 @@ def test_https_backend_is_verified(environment, servers, tmp_path, host, is_trus
     write_certificate(path, 1)
     with spawning(environment | ({"SSL_CERT_FILE": str(path)} if is_trusted else {})) as spawn:
         _, secure, _, _ = start(spawn, "--backend", servers[0].address, "--cert", str(path))
-        gateway, place, _, _ = start(spawn, "--backend", f"{secure.replace('127.0.0.1', host)} path=/app")
+        line = f"{secure.replace('127.0.0.1', host)} path=/app slots=1"
+        gateway, place, _, _ = start(spawn, "--backend", line, "--queue-timeout", "1h")
         if is_trusted and host == "127.0.0.1":
             assert get(f"{place}/app") == servers[0].address
             with pytest.raises(HTTPError, match="404") as caught:

@@ -318,3 +318,13 @@ def test_list_of_models_needs_one_backend_that_accepts_the_client(rig, spawn, is
         assert [model["id"] for model in json.loads(read(client, b"\n"))["data"]] == ["a", "b"]
     else:
         assert read(client).startswith(b"HTTP/1.1 401 ")
+
+
+def test_list_of_models_gets_past_a_hung_backend(rig, spawn):
+    other = rig.enter_context(Rig(spawn))
+    rig.backend += " model=a"
+    rig.start(f"--backend={other.backend} model=b", "--slots=1", "--idle-timeout=3s")
+    client = rig.send(b"GET /v1/models HTTP/1.1\r\nHost: a\r\n\r\n")
+    asked, _, _ = select.select([rig.server, other.server], [], [], ENOUGH_S)
+    (other if rig.server in asked else rig).accept().sendall(EMPTY)
+    assert read(client).startswith(OK)

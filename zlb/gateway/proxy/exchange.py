@@ -275,7 +275,8 @@ class HttpExchange:
         self._release(Verdict.FAILED)
         self._failure = UNREACHABLE
         # Nothing was sent and the body is still whole, so any request can go elsewhere, or wait for this backend.
-        if self._may_queue() and monotonic_ns() - self._waiting_since < self._proxy.queue.core.timeout_ns:
+        may_wait = self._may_queue() and self._route.backend.readiness is Readiness.UNREACHABLE
+        if may_wait and monotonic_ns() - self._waiting_since < self._proxy.queue.core.timeout_ns:
             self._tried.pop()
         if len(self._tried) < UNSENT_TRIES or self._proxy.router.may_retry():
             self.dispatch()
@@ -506,6 +507,8 @@ class HttpExchange:
         elif self._state in (READING, AWAITING_HEAD):
             if self._state is READING or (self._is_uploading and not self._connection.is_congested):
                 self._give_up(Verdict.INCOMPLETE, ErrorResponse(408, "the request is incomplete"))
+            elif self._lists_models:  # any other backend can answer
+                self.on_backend_failure("the server did not answer")
             else:
                 self._give_up(Verdict.FAILED, ErrorResponse(504, "the server did not answer"), idle_ns)
 

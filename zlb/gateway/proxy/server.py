@@ -90,8 +90,11 @@ class Proxy:
         self._complain_of_files("too many connections: this process may not open more files; raise ulimit -n")
 
     def report_unreachable(self, backend: Backend, error: OSError) -> None:
-        """Keep queued requests from a backend, and log each new reason."""
-        backend.on_unreachable(monotonic_ns())
+        """Log each new reason. Queued requests wait for the backend, unless it runs and its TLS is wrong."""
+        if isinstance(error, ssl.SSLError):
+            backend.on_check_status(monotonic_ns(), None)
+        else:
+            backend.on_unreachable(monotonic_ns())
         complain = self._backend_complaints.setdefault(backend.address, Complaint(self._complain))
         if isinstance(error, ssl.SSLError):
             why = getattr(error, "verify_message", None) or error.reason or str(error)

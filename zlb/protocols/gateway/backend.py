@@ -423,9 +423,8 @@ class Backend:
             self.since = now
 
     def _on_failure(self, now: int) -> None:
-        if (
-            self.readiness is Readiness.LOADING and self.answered_at < self.unready_until
-        ):  # the check was right
+        was_check_right = self.readiness is Readiness.LOADING and self.answered_at < self.unready_until
+        if was_check_right:
             self.unready_until = now + self.loading_ns
         self.failures += 1
         if self.failures >= FAILURES_MAX:
