@@ -51,7 +51,7 @@ class ModuleProcess:
         errors = os.dup(written if stderr == subprocess.STDOUT else stderr)
         outputs = Connection(written), Connection(errors)  # which multiprocessing can pass on
         added = [place for place in env.get("PYTHONPATH", "").split(os.pathsep) if place]
-        cwd, namespaces = _open_namespaces(prefix) if prefix else (os.getcwd(), [])
+        cwd, namespaces = _open_namespaces(prefix, env) if prefix else (os.getcwd(), [])
         given = self.args, dict(env), [*added, *_PATH], cwd, outputs, namespaces
         self._process = _context.Process(target=_run, args=given)
         self._process.start()
@@ -96,9 +96,11 @@ def only_enters(prefix: tuple[str, ...]) -> bool:
     return not prefix or prefix[0] in ("nsenter", "ip")
 
 
-def _open_namespaces(prefix: tuple[str, ...]) -> tuple[str, list[Connection]]:
+def _open_namespaces(prefix: tuple[str, ...], env: Mapping[str, str]) -> tuple[str, list[Connection]]:
     command = *prefix, "sh", "-c", "pwd -P; read end"
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as shell:
+    with subprocess.Popen(
+        command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as shell:
         cwd = shell.stdout.readline().removesuffix("\n")
         assert cwd, f"{prefix} has failed"
         paths = {kind: f"/proc/{shell.pid}/ns/{kind}" for kind in ("user", "net", "uts", "mnt")}

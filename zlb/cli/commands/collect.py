@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 def collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadline: float | None) -> ExitCode:
     from zlb.jobs.submitter.collection import Collection
     from zlb.progress.map_bar import ProgressBar
+    from zlb.protocols.jobs.standby import is_provisional
 
     with closing(Collection(folder)) as collection:
         shows_bar = (
@@ -31,6 +32,7 @@ def collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadlin
             and not ctx.params["quiet"]
             and ctx.params["progress"] != "none"
             and (collection.summary.is_open or collection.summary.kind == "commands")
+            and not is_provisional(collection.summary)  # its keeper may have gone on since
         )
         bar = ProgressBar(lambda: find_shown_progress(collection.summary)) if shows_bar else None
         try:
