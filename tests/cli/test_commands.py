@@ -139,6 +139,13 @@ def test_loads_nothing_heavy(root: Path) -> None:
     ]
 
 
+@pytest.mark.slow
+def test_a_local_search_loads_only_the_compiler(root: Path) -> None:
+    words = "zlb-submit -d 20 -r 800000:900000"
+    done = python(root, "-c", WATCHED, json.dumps([words]), *HEAVY)
+    assert json.loads(done.stdout.splitlines()[-1]) == [words, 0, ["llvmlite"]]
+
+
 def test_a_usage_error_of_a_process(root: Path) -> None:
     done = python(root, "-m", "zlb", "submit", "-d", "20", "--range", "0:2**")
     assert (done.returncode, done.stdout) == (2, "")

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import numpy as np
 import pytest
 
 from zlb.core.errors import ZlbError
@@ -83,6 +84,21 @@ class Wild:
 
     def search(self, *span: Any) -> Any:
         return self._act()
+
+
+def test_a_plug_in_gets_a_numpy_flag_that_follows_stop(hall: Hall, monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = []
+
+    def search(_self, start, _stop, flag, _hits_max):
+        seen.extend([type(flag), flag.dtype, flag.flags.writeable, flag.tolist()])
+        hall.workers.stop(RunId(1))
+        seen.append(flag.tolist())
+        return Found(start, ())
+
+    monkeypatch.setattr(Wild, "search", search)
+    monkeypatch.setattr(kernel_threads, "load_kernel", Wild)
+    hall.answer(hall.ask("wild", {}))
+    assert seen == [np.ndarray, np.uint8, True, [0], [1]]
 
 
 class Mute(Exception):

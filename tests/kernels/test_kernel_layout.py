@@ -1,7 +1,7 @@
 """Rows and columns, put together again, are the padded messages, whatever their prefix, digits and suffix."""
 
 import hashlib
-from itertools import product
+from itertools import chain, product
 from typing import NamedTuple
 
 import numpy as np
@@ -68,10 +68,18 @@ def cases(draw: st.DrawFn) -> Case:
     return Case(function, prefixes, encoding, digits, draw(st.binary(max_size=200)), start, stop)
 
 
+def lines(rows: Rows):
+    return np.reshape(rows.table, (rows.height, -1))
+
+
+def columns(layout: Layout):
+    return np.reshape(layout.columns, (len(layout.columns_at), -1))
+
+
 def rebuilt(layout: Layout, rows: Rows, beginning: int, n: int) -> tuple[list[int], list[int]]:
     """The hash values a number's message is hashed on from, and the words that are then hashed."""
     row, index = divmod(n - rows.base, layout.span)
-    words = rows.table[row].tolist()
+    words = lines(rows)[row].tolist()
     hashes = len(layout.function.initial)
     state = words[beginning * hashes : (beginning + 1) * hashes]
     blocks = words[layout.prefix_count * hashes : -2]
@@ -79,12 +87,12 @@ def rebuilt(layout: Layout, rows: Rows, beginning: int, n: int) -> tuple[list[in
     for block, varying in enumerate(layout.varying):
         for word in varying:
             assert (
-                blocks[block * layout.function.block_words + word] & int(layout.columns[column, index]) == 0
+                blocks[block * layout.function.block_words + word] & int(columns(layout)[column, index]) == 0
             )
-            blocks[block * layout.function.block_words + word] += int(layout.columns[column, index])
+            blocks[block * layout.function.block_words + word] += int(columns(layout)[column, index])
             column += 1
-    assert column == len(layout.columns)
-    return state, [*blocks, *layout.tail.ravel().tolist()]
+    assert column == len(columns(layout))
+    return state, [*blocks, *chain(*layout.tail)]
 
 
 @pytest.mark.slow
@@ -93,7 +101,7 @@ def rebuilt(layout: Layout, rows: Rows, beginning: int, n: int) -> tuple[list[in
 def test_rows_and_columns_are_the_padded_messages(case: Case, data: st.DataObject) -> None:
     layout, start, stop = case.layout(), case.start, case.stop
     rows = layout.rows(start, stop)
-    edges = [n for row in range(1, len(rows.table)) for n in (row * layout.span - 1, row * layout.span)]
+    edges = [n for row in range(1, rows.height) for n in (row * layout.span - 1, row * layout.span)]
     inside = data.draw(st.lists(st.integers(start, stop - 1), max_size=5))
     for n in (start, stop - 1, *(rows.base + at for at in edges[:4]), *inside):
         for beginning in range(layout.prefix_count):
@@ -130,7 +138,7 @@ def test_rows_cover_the_range_and_nothing_else(case: Case) -> None:
     layout = case.layout()
     rows = layout.rows(case.start, case.stop)
     assert rows.base % layout.span == 0
-    firsts, counts = rows.table[:, -2].tolist(), rows.table[:, -1].tolist()
+    firsts, counts = lines(rows)[:, -2].tolist(), lines(rows)[:, -1].tolist()
     at = case.start
     for row, (first, count) in enumerate(zip(firsts, counts, strict=True)):
         assert count > 0
@@ -144,9 +152,8 @@ def test_rows_cover_the_range_and_nothing_else(case: Case) -> None:
 @given(case=cases())
 def test_columns_have_room_for_the_last_group_of_a_row(case: Case) -> None:
     layout = case.layout()
-    assert layout.columns.shape[1] == layout.span + COLUMN_SLACK
-    assert not layout.columns[:, layout.span :].any()
-    assert not layout.columns.flags.writeable
+    assert columns(layout).shape[1] == layout.span + COLUMN_SLACK
+    assert not columns(layout)[:, layout.span :].any()
     assert layout.varying[0]
 
 
@@ -155,11 +162,11 @@ def test_columns_have_room_for_the_last_group_of_a_row(case: Case) -> None:
 def test_a_prepared_tail_is_the_schedule_with_its_constants(case: Case) -> None:
     layout, function = case.layout(), case.function
     if function.schedule is None:
-        assert layout.prepared_tail is layout.tail
+        assert layout.prepared_tail.tolist() == list(chain(*layout.tail))
         return
     ones, size = function.plain.all_ones, function.block_words
-    assert layout.prepared_tail.shape == (len(layout.tail), len(function.constants))
-    for block, prepared in zip(layout.tail.tolist(), layout.prepared_tail.tolist(), strict=True):
+    table = np.reshape(layout.prepared_tail, (len(layout.tail), len(function.constants)))
+    for block, prepared in zip(layout.tail, table.tolist(), strict=True):
         assert prepared[:size] == [
             (word + k) & ones for word, k in zip(block, function.constants[:size], strict=True)
         ]

@@ -20,6 +20,7 @@ from zlb.core.limits import SECOND
 from zlb.core.work import Measure, Measured, Outcome, WorkFailed
 from zlb.drivers.system.priorities import lower_process_priority
 from zlb.drivers.system.process_trees import start_foreground
+from zlb.kernels.stop_flags import adapt_flag
 from zlb.wire import values
 
 log = logging.getLogger("zlb.kernels")
@@ -109,15 +110,13 @@ def _read_answer(answer: str) -> Outcome:
 
 def measure(kernel: str, params: bytes, slots: int, aim_ns: int) -> float:
     """Return integers a second of one slot while `slots` threads search for about `aim_ns`."""
-    import numpy as np
-
     from zlb.kernels import load_kernel
 
     prepared = load_kernel(kernel).prepare(values.unpack(params))
     if hasattr(prepared, "expect_long_run"):  # otherwise it may compile again within a round that counts
         prepared.expect_long_run()
     search = prepared.search
-    flag = np.zeros(1, dtype=np.uint8)
+    flag = adapt_flag(bytearray(1), prepared)
 
     def time_search(count: int) -> int:
         started_ns = time.perf_counter_ns()

@@ -40,6 +40,7 @@ from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import UnknownKernel, load_kernel
 from zlb.kernels.hashes import cpu_variants
 from zlb.kernels.interface import Found, KernelError
+from zlb.kernels.stop_flags import adapt_flag
 from zlb.wire import values
 
 if TYPE_CHECKING:
@@ -92,7 +93,7 @@ class Workers(RunExecutor):
         """Threads that have to pause wait for this."""
         self._lock = threading.Lock()
         """Guards the three below: what runs, what waits and where it would begin, what is prepared."""
-        self._flags: dict[RunId, Any] = {}
+        self._flags: dict[RunId, bytearray] = {}
         self._waiting: dict[RunId, int] = {}
         self._prepared: OrderedDict[tuple[str, bytes], Prepared] = OrderedDict()
         self._preparing = threading.Lock()
@@ -209,17 +210,13 @@ class Workers(RunExecutor):
 
     def _work(self) -> None:
         lower_thread_priority(self._nice)
-        flag = None
+        flag = bytearray(1)
         owed_ns = 0.0
         while (item := self._queue.get()) is not None:
             run_id, search = item
             if owed_ns:
                 self._closing.wait(owed_ns / SECOND)
                 owed_ns = 0
-            if flag is None:
-                import numpy as np  # here, so that a process without work never pays for it
-
-                flag = np.zeros(1, dtype=np.uint8)
             with self._lock:
                 if self._waiting.pop(run_id, None) is None:
                     continue  # stopped, and answered
@@ -249,13 +246,14 @@ class Workers(RunExecutor):
             outcome = Measured(outcome.per_s * self._share)
         self._end(run_id, outcome)
 
-    def _search(self, search: SearchRange, flag: Any) -> Outcome:
+    def _search(self, search: SearchRange, flag: bytearray) -> Outcome:
         try:
             prepared = self._prepare(search.kernel, search.params)
             if self._uses_numba:
                 self._numba.offer(prepared)
+            stop_flag = adapt_flag(flag, prepared)
             started_ns = time.perf_counter_ns()
-            found = _search_with_samples(prepared, search, flag)
+            found = _search_with_samples(prepared, search, stop_flag)
             busy_ns = time.perf_counter_ns() - started_ns
             hits = tuple(Hit(n, digest) for n, digest in found.hits)
             return Searched(found.stopped_at, hits, busy_ns, found.samples)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import re
+from array import array
 from collections.abc import Sequence
 from functools import reduce
 from operator import and_
 from typing import NamedTuple
 
-import numpy as np
-import numpy.typing as npt
 from msgspec.structs import replace
 
 from zlb.kernels.hashes import compile_cache, search_loop
@@ -19,8 +19,9 @@ from zlb.kernels.hashes.early_reject import can_gain
 from zlb.kernels.hashes.hash_function import HashFunction
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Layout, Rows
-from zlb.kernels.hashes.words import Words
+from zlb.kernels.hashes.words import Words, get_address
 from zlb.kernels.interface import Pattern
+from zlb.kernels.stop_flags import StopFlag
 from zlb.kernels.validation import PATTERNS_MAX
 
 RECORDS_MAX = 512
@@ -54,25 +55,25 @@ class CompiledFinder:
         """The format of tested and recorded words: the first function's size, and the last one's byte order."""
         self.variant = variant
         self._arguments = {
-            "columns": layout.columns.ctypes.data,
-            "column_words": layout.columns.shape[1],
-            "tail": layout.prepared_tail.ctypes.data,
+            "columns": get_address(layout.columns),
+            "column_words": len(layout.columns) // sum(map(len, layout.varying)),
+            "tail": get_address(layout.prepared_tail),
             "tail_blocks": len(layout.tail),
             "more_hashes": chain.repeats,
         }
         if variant == SHANI_SHA1:
-            self._arguments["quads"] = layout.schedule_quads.ctypes.data
+            self._arguments["quads"] = get_address(layout.schedule_quads)
         self._digest: Words | None = None
         if digest is not None and can_gain(last, variant):
             self._digest = last.read_words(digest)
-            self._arguments["digest"] = self._digest.ctypes.data
+            self._arguments["digest"] = get_address(self._digest)
 
     def find(
         self,
         rows: Rows,
         test: WordTest,
         patterns: Sequence[Pattern],
-        stop_flag: npt.NDArray[np.uint8],
+        stop_flag: StopFlag,
         enough: int,
     ) -> Candidates:
         """Test `rows`. Return early if the stop flag is set, after `enough` candidates, or if records run out."""
@@ -80,32 +81,27 @@ class CompiledFinder:
         spec = self.choose_spec(test, patterns)
         loop = compile_cache.load(spec)
         tests = pack_tests(self.tested_as, test, patterns)
-        records = np.empty((RECORDS_MAX + spec.batch_groups, spec.record_words), layout.function.dtype)
+        records_max = RECORDS_MAX + spec.batch_groups
+        records = array(layout.function.typecode, [0]) * (records_max * spec.record_words)
         frame = self._make_frame(
             rows,
-            tests=tests.ctypes.data,
-            records=records.ctypes.data,
-            records_max=len(records),
+            tests=get_address(tests),
+            records=get_address(records),
+            records_max=records_max,
             enough=enough,
-            stop_flag=stop_flag.ctypes.data,
+            stop_flag=get_address(stop_flag) if isinstance(stop_flag, bytearray) else stop_flag.ctypes.data,
         )
         if test.listed:
             table = get_filter(test, self.tested_as.byteorder).table
-            frame[search_loop.FRAME.index("filter")] = table.ctypes.data
-        count = loop.call(frame.ctypes.data)
-        row, index = (int(frame[search_loop.FRAME.index(name)]) for name in ("stopped_row", "stopped_index"))
+            frame[search_loop.FRAME.index("filter")] = get_address(table)
+        count = loop.call(get_address(frame))
+        row, index = (frame[search_loop.FRAME.index(name)] for name in ("stopped_row", "stopped_index"))
         stopped_at = min(rows.stop, rows.base + layout.span * row + index)
         if not count:
             return Candidates(stopped_at, [[] for _ in (test, *patterns)])
-        records = records[:count]
-        words = records[:, 3 : 3 + spec.streams * spec.lanes]
-        matches = _match_words(words, self.tested_as, test, patterns)
-        record, place = np.nonzero(np.any(matches, axis=0))
-        numbers = self._read_numbers(spec, records[record, :3], place)
-        # The last group of a row also hashes numbers beyond its end.
-        row_ends = np.minimum((records[record, 0].astype(np.int64) + 1) * layout.span, rows.stop - rows.base)
-        passed = matches[:, record, place] & (numbers < row_ends * spec.versions)
-        return Candidates(stopped_at, [sorted(numbers[chosen].tolist()) for chosen in passed])
+        del records[count * spec.record_words :]
+        matches = _match_words(records, self.tested_as, test, patterns)
+        return Candidates(stopped_at, [self._read_numbers(spec, rows, records, some) for some in matches])
 
     def choose_spec(self, test: WordTest, patterns: Sequence[Pattern] = ()) -> search_loop.LoopSpec:
         """Return the loop for a search with these tests."""
@@ -122,33 +118,58 @@ class CompiledFinder:
             filtered_bit=find_shift(self.tested_as, test) if test.listed else None,
         )
 
-    def _make_frame(self, rows: Rows, **arguments: int) -> npt.NDArray[np.uint64]:
-        return compile_cache.make_frame(rows.table, len(rows.table), **self._arguments, **arguments)
+    def _make_frame(self, rows: Rows, **arguments: int) -> Words:
+        """Return the arguments of a loop, see `search_loop.FRAME`. Those that are not given are 0."""
+        values = {"rows": get_address(rows.table), "row_count": rows.height, **self._arguments, **arguments}
+        return array("Q", [values.get(name, 0) for name in search_loop.FRAME])
 
     def _read_numbers(
-        self, spec: search_loop.LoopSpec, groups: Words, place: npt.NDArray[np.int64]
-    ) -> npt.NDArray[np.int64]:
-        """Return the numbers whose words are at `place` in the records `groups`, as in `Candidates.passed`."""
-        row, index, version_set = groups.astype(np.int64).T
-        stream, lane = np.divmod(place, spec.lanes)
-        if spec.versions == 1:
-            index, prefix = index + place, 0
-        else:
-            index, prefix = index + lane, version_set * spec.streams + stream
-        return (row * self.layout.span + index) * spec.versions + prefix
+        self, spec: search_loop.LoopSpec, rows: Rows, records: Words, matches: list[int]
+    ) -> list[int]:
+        """Return the numbers whose words are at these indices of `records`, as in `Candidates.passed`."""
+        if not matches:
+            return []
+        size, step, streams, versions = spec.record_words, spec.step, spec.streams, spec.versions
+        places = streams * spec.lanes
+        span = self.layout.span
+        end = rows.stop - rows.base
+        numbers = []
+        for at in matches:
+            place = at % size - 3
+            if not 0 <= place < places:  # not a word of a digest
+                continue
+            row, index, version_set = records[at - place - 3 : at - place]
+            index += place % step
+            number = row * span + index
+            if index < span and number < end:  # the last group of a row also hashes numbers beyond its end
+                numbers.append(number * versions + version_set * streams + place // step)
+        return sorted(numbers)
 
 
 def _match_words(
     words: Words, function: HashFunction, test: WordTest, patterns: Sequence[Pattern]
-) -> npt.NDArray[np.bool_]:
-    """Return which of the recorded words pass the rule's test, and which match each pattern."""
-    tested = (words >> words.dtype.type(find_shift(function, test))).astype(np.uint32)
-    if test.byteorder != function.byteorder:
-        tested = tested.byteswap()
-    masks, values = np.array([test.pattern, *patterns], np.uint32).T[..., None, None]
-    matches = tested & masks == values
+) -> list[list[int]]:
+    """Return the indices of the words that pass the rule's test, and of those that match each pattern.
+
+    A loop over the words would slow a search with many hits. So each of the four tested bytes is compared in all words
+    at once, as one long integer.
+    """
+    data = function.write_words(words)
+    size = function.word_bytes
+    first = 4 * test.word % size
+    planes = [int.from_bytes(data[at::size]) for at in range(first, first + 4)]
+    ones = int.from_bytes(b"\1" * len(words))
+    matches = []
+    for pattern in (test.pattern, *patterns):
+        masks = pattern.mask.to_bytes(4, test.byteorder)
+        values = pattern.value.to_bytes(4, test.byteorder)
+        differences = 0
+        for plane, mask, value in zip(planes, masks, values, strict=True):
+            differences |= (plane & mask * ones) ^ value * ones
+        matches.append([zero.start() for zero in re.finditer(b"\0", differences.to_bytes(len(words)))])
     if test.listed:
-        matches[0] = [[word in test.listed for word in record] for record in tested.tolist()]
+        tested = (int.from_bytes(data[at : at + 4], test.byteorder) for at in range(first, len(data), size))
+        matches[0] = [at for at, word in enumerate(tested) if word in test.listed]
     return matches
 
 
@@ -162,11 +183,11 @@ def pack_tests(function: HashFunction, test: WordTest, patterns: Sequence[Patter
     # A pattern whose value has bits outside its mask matches nothing: these bits are kept.
     values = [pattern.value & ~(pattern.mask ^ shared) for pattern in samples]
     values += values[:1] * (PATTERNS_MAX - len(values))
-    words = np.array([*test.pattern, shared, *values], np.uint32)
+    words = array("I", [*test.pattern, shared, *values])
     if test.byteorder != function.byteorder:
-        words = words.byteswap()
-    tests: Words = words.astype(function.dtype)
-    return tests << tests.dtype.type(find_shift(function, test))
+        words.byteswap()
+    shift = find_shift(function, test)
+    return array(function.typecode, [word << shift for word in words])
 
 
 def find_shift(function: HashFunction, test: WordTest) -> int:

@@ -47,7 +47,7 @@ class Stage(Struct, frozen=True):
 
     @property
     def function(self) -> HashFunction:
-        """zlb's own implementation. The first use imports numpy."""
+        """zlb's own implementation. The first use imports its module."""
         return _load_function(self.name)
 
     def digests(self, prefix: bytes, rests: Iterable[bytes]) -> list[bytes]:

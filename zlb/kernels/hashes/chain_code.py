@@ -41,7 +41,7 @@ def begin_stage(
         message += [_Byte(part, shift) for shift in _list_shifts(e, previous) for part in parts]
     length = previous.digest_bytes * (2 if stage.reads_hex else 1)
     del message[length:]
-    words: list[Word] = function.read_words(bytes(length) + function.padding(length)).tolist()
+    words: list[Word] = list(function.read_words(bytes(length) + function.padding(length)))
     for at in range(0, length, size):
         collected = _collect(e, message[at : at + size], _list_shifts(e, function))
         words[at // size] = e.parity(collected, words[at // size], 0)

@@ -19,7 +19,6 @@ from functools import cache
 from pathlib import Path
 
 import llvmlite
-import numpy as np
 from llvmlite import binding
 
 from zlb.kernels.hashes import (
@@ -27,7 +26,6 @@ from zlb.kernels.hashes import (
 )
 from zlb.kernels.hashes.cpu_variants import CpuVariant, detect_features
 from zlb.kernels.hashes.registry import name_chain
-from zlb.kernels.hashes.words import Words
 
 log = logging.getLogger(__name__)
 
@@ -73,12 +71,6 @@ def directory() -> Path:
     if chosen := os.environ.get(DIRECTORY_VARIABLE):
         return Path(chosen)
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "kernels"
-
-
-def make_frame(table: Words, row_count: int, **arguments: int) -> np.ndarray[tuple[int], np.dtype[np.uint64]]:
-    """Return the arguments of a loop as an array, see `search_loop.FRAME`. Those that are not given are 0."""
-    values = {"rows": table.ctypes.data, "row_count": row_count, **arguments}
-    return np.array([values.get(name, 0) for name in search_loop.FRAME], np.uint64)
 
 
 def _make_name(spec: search_loop.LoopSpec) -> str:

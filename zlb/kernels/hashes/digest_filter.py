@@ -11,11 +11,10 @@ which leaves about one in a million for the host.
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Iterator
 from functools import lru_cache
 
-import numpy as np
-import numpy.typing as npt
 from llvmlite import ir
 
 from zlb.kernels.hashes.llvm import I32, I64, load_element, locate
@@ -40,7 +39,7 @@ class DigestFilter:
         self._byteorder = byteorder
         self.words = sorted(map(self._reorder, test.listed))
         """The listed words as the loop reads them."""
-        self.table: npt.NDArray[np.uint32] = np.full(2 * ENTRIES, PLAIN.all_ones, np.uint32)
+        self.table = array("I", [PLAIN.all_ones]) * (2 * ENTRIES)
         for word in self.words:
             for index, bits in _list_lookups(word):
                 self.table[index] &= bits ^ PLAIN.all_ones

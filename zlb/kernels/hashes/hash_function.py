@@ -3,14 +3,14 @@
 Section numbers and letters are those of FIPS 180-4.
 """
 
-from collections.abc import Callable, Sequence
+import sys
+from array import array
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-import numpy as np
-import numpy.typing as npt
 from msgspec import Struct
 
-from zlb.kernels.hashes.words import PLAIN, PLAIN64, ByteOrder, Plain, Words
+from zlb.kernels.hashes.words import PLAIN, PLAIN64, ByteOrder, Plain
 
 BLOCK_WORDS = 16
 
@@ -86,15 +86,25 @@ class HashFunction(Struct, frozen=True):
         return PLAIN if self.word_bits == 32 else PLAIN64
 
     @property
-    def dtype(self) -> npt.DTypeLike:
-        """The numpy type of a word."""
-        return np.uint32 if self.word_bits == 32 else np.uint64
+    def typecode(self) -> str:
+        """The type of a word, for `array` and for numpy."""
+        return "I" if self.word_bits == 32 else "Q"
 
-    def read_words(self, data: bytes | npt.NDArray[np.uint8]) -> Words:
+    def read_words(self, data: bytes | bytearray) -> "array[int]":
         """Convert bytes to words (§3.1)."""
-        order = ">" if self.byteorder == "big" else "<"
-        words: Words = np.frombuffer(data, f"{order}u{self.word_bytes}").astype(self.dtype)
+        words = array(self.typecode, data)
+        if self.byteorder != sys.byteorder:
+            words.byteswap()
         return words
+
+    def write_words(self, words: Iterable[int]) -> bytes:
+        """Convert words to bytes."""
+        return self.read_words(array(self.typecode, words).tobytes()).tobytes()
+
+    def read_blocks(self, data: bytes) -> list[list[int]]:
+        """Convert bytes to blocks of words (§5.2)."""
+        words = self.read_words(data).tolist()
+        return [words[at : at + self.block_words] for at in range(0, len(words), self.block_words)]
 
     def padding(self, message_bytes: int) -> bytes:
         """Return what §5.1 appends to a message: a one bit, zeros, and the length in bits, in two words."""
@@ -110,10 +120,9 @@ class HashFunction(Struct, frozen=True):
     def digest(self, message: bytes) -> bytes:
         """Return the digest of a message. This is slow, and for functions that hashlib lacks."""
         state = self.note_length(self.initial, len(message))
-        words = self.read_words(message + self.padding(len(message))).tolist()
-        for at in range(0, len(words), self.block_words):
-            state = compress(self.plain, self, state, words[at : at + self.block_words])
-        return b"".join(word.to_bytes(self.word_bytes, self.byteorder) for word in state)[: self.digest_bytes]
+        for block in self.read_blocks(message + self.padding(len(message))):
+            state = compress(self.plain, self, state, block)
+        return self.write_words(state)[: self.digest_bytes]
 
 
 def rotl(ops: Any, x: Any, n: int) -> Any:

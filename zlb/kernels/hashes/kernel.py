@@ -34,7 +34,7 @@ class HashKernel(Struct, frozen=True):
     def prepare(self, params: Mapping[str, object]) -> SamplingSearch:
         """Nothing is compiled before a search is long enough to gain from it."""
         puzzle = self.puzzle(params)
-        # This imports llvmlite and numpy.
+        # A client that only verifies hits needs none of the search.
         from zlb.kernels.hashes.search import HashSearch
 
         return HashSearch(puzzle)

@@ -17,7 +17,6 @@ import threading
 from collections.abc import Iterator, Sequence
 from weakref import WeakKeyDictionary
 
-import numpy as np
 from msgspec.structs import replace
 
 from zlb.kernels.hashes import compile_cache
@@ -34,7 +33,7 @@ MASK = 0x7FFF_FFFE
 """The bits of the tested word that a planted digest must match. Without a gap, a loop could ignore the mask."""
 NOWHERE = Pattern(MASK, 1)
 """Matches no word, because its value lies outside the mask."""
-GO_ON = np.zeros(1, np.uint8)
+GO_ON = bytearray(1)
 """A stop flag that is never set."""
 
 _proving = threading.Lock()

@@ -15,12 +15,12 @@ about 60 columns, so rows are kept short enough for them to stay in the second-l
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from array import array
+from collections.abc import Iterator, Sequence
 from functools import cached_property, lru_cache
-from typing import Any, NamedTuple
+from itertools import pairwise
+from typing import NamedTuple
 
-import numpy as np
-import numpy.typing as npt
 from msgspec.structs import replace
 
 from zlb.kernels.hashes.encoding import Encoding
@@ -41,13 +41,14 @@ SHORT_ROWS = range(200, 1297)
 longest, two digits of [a-z0-9], take 330 KiB."""
 SCHEDULE_COLUMN_WORDS = SHORT_ROWS[-1] + COLUMN_SLACK
 """The length of all columns if they include the schedule. As a constant, it saves the loop 60 pointers."""
-CACHE_LINE_BYTES = 64
 
 
 class Rows(NamedTuple):
     """The rows for the numbers [start, stop), in the format of `rows` in `search_loop.FRAME`."""
 
     table: Words
+    height: int
+    """The number of rows."""
     base: int
     """The number at index 0 of the first row."""
     start: int
@@ -101,17 +102,17 @@ class Layout:
             function.note_length(compute_midstate(function, prefix[:absorbed_bytes]), message_bytes)
             for prefix in prefixes
         ]
-        self.midstates = np.array(states, function.dtype).ravel()
+        self.midstates = b"".join(map(function.write_words, states))
         self._leading = first - absorbed
         message = prefixes[0][absorbed_bytes:] + bytes(digits) + suffix + function.padding(message_bytes)
         row_bytes = beyond * block_bytes - absorbed_bytes
-        self.row_bytes = np.frombuffer(message[:row_bytes], np.uint8)
+        self.row_bytes = message[:row_bytes]
         """The bytes of a row's blocks, with zeros for the digits."""
         self.digits_at = prefix_bytes - absorbed_bytes
         self.padding_at = message_bytes - absorbed_bytes
         """The offsets of the digits and of the padding, from the start of `row_bytes`."""
         self.has_midstate = absorbed > 0
-        self.tail = function.read_words(message[row_bytes:]).reshape(-1, function.block_words)
+        self.tail = function.read_blocks(message[row_bytes:])
         self.columns_at = column_words(low_at - first * block_bytes, self._low, function.word_bytes)
         self.varying = tuple(
             tuple(at % function.block_words for at in self.columns_at if at // function.block_words == block)
@@ -119,7 +120,11 @@ class Layout:
         )
         self.columns = columns(encoding, range(self._low), low_at % function.word_bytes, function)
         if self.looks_up_schedule:
-            words, self.columns = make_schedule_columns(function, self.columns_at, self.columns)
+            from zlb.kernels.hashes.numpy_tables import make_schedule_columns
+
+            words, self.columns = make_schedule_columns(
+                function, self.columns_at, self.columns, SCHEDULE_COLUMN_WORDS
+            )
             self.varying = (words,)
 
     @property
@@ -149,76 +154,60 @@ class Layout:
     def prepared_tail(self) -> Words:
         """K_t + W_t of each block in `tail`; the blocks themselves if the function has no schedule."""
         function = self.function
-        if function.schedule is None:
-            return self.tail
-        prepared = np.empty((len(self.tail), len(function.constants)), function.dtype)
-        for block, row in zip(self.tail.tolist(), prepared, strict=True):
-            row[:] = list(
-                map(function.plain.add, expand_block(function.plain, function, block), function.constants)
-            )
+        prepared = array(function.typecode)
+        for block in self.tail:
+            if function.schedule is None:
+                prepared.extend(block)
+            else:
+                schedule = expand_block(function.plain, function, block)
+                prepared.extend(map(function.plain.add, schedule, function.constants))
         return prepared
 
     @cached_property
     def schedule_quads(self) -> Words:
         """The columns of a schedule as `sha1_instructions` reads them: all words of each index, reversed in fours."""
-        (words,) = self.varying
-        table = _make_aligned_table(SCHEDULE_COLUMN_WORDS, len(self.function.constants), self.function)
-        table[:, [t ^ 3 for t in words]] = self.columns.T
-        return table
+        from zlb.kernels.hashes.numpy_tables import make_schedule_quads
+
+        return make_schedule_quads(self.function, self.varying[0], self.columns)
 
     def rows(self, start: int, stop: int) -> Rows:
         """Return the rows for [start, stop), which is not empty. All numbers must have `digits` digits."""
         highs = range(start // self.span, (stop - 1) // self.span + 1)
-        words = self.function.read_words(self._write_rows(highs)).reshape(len(highs), -1)
-        blocks_at = self.midstates.size
-        leading = self.function.block_words * self._leading
-        table = np.empty((len(highs), blocks_at + words.shape[1] - leading + 2), self.function.dtype)
-        table[:, :blocks_at] = self._hash_leading(words[:, :leading])
-        table[:, blocks_at:-2] = words[:, leading:]
-        table[:, -2:] = 0, self.span
-        table[0, -2:] = start % self.span, self.span - start % self.span
-        table[-1, -1] -= self.span * highs.stop - stop
-        return Rows(table, highs.start * self.span, start, stop)
+        table: Words = self.function.read_words(self._write_rows(highs))
+        row_words = len(table) // len(highs)
+        table[row_words - 2] = start % self.span
+        table[row_words - 1] -= start % self.span
+        table[-1] -= self.span * highs.stop - stop
+        if self._leading:  # blocks that contain high digits but no low ones
+            from zlb.kernels.hashes.numpy_tables import hash_leading
 
-    def _write_rows(self, highs: range) -> npt.NDArray[np.uint8]:
-        """Return the bytes of rows, with their high digits, and zeros for the low ones."""
-        encoding = self.encoding
-        first_row = self.row_bytes.copy()
-        differing = {}
-        numbers = np.arange(highs.start, highs.stop, dtype=np.uint64)
-        lowest, highest = highs[0], highs[-1]
-        for place in range(self._low, self.digits):
-            digits = encoding.get_digits(place)
-            base = len(digits)
-            at = self.digits_at + (place if encoding.little else self.digits - 1 - place)
-            first_row[at] = digits[lowest % base]
-            if lowest < highest:  # most places are the same in all rows
-                higher = numbers // np.uint64(base)
-                indices = (numbers - higher * np.uint64(base)).view(np.int64)
-                differing[at] = np.frombuffer(digits, np.uint8).take(indices)
-                numbers = higher
-            lowest //= base
-            highest //= base
-        text = np.tile(first_row, (len(highs), 1))
-        for at, column in differing.items():
-            text[:, at] = column
+            table = hash_leading(self.function, table, len(highs), self.prefix_count, self._leading)
+        return Rows(table, len(highs), highs.start * self.span, start, stop)
+
+    def _write_rows(self, highs: range) -> bytearray:
+        """Return the bytes of whole rows, with their high digits, and zeros for the low ones."""
+        row = self.midstates + self.row_bytes + self.function.write_words([0, self.span])
+        text = bytearray(row) * len(highs)
+        places = range(self._low, self.digits)
+        for place, digits in zip(places, _spell_places(self.encoding, places, highs), strict=True):
+            at = self.digits_at + (place if self.encoding.little else self.digits - 1 - place)
+            text[len(self.midstates) + at :: len(row)] = digits
         return text
 
-    def _hash_leading(self, leading: Words) -> Words:
-        """Return the hash values after the leading blocks of each row, which contain high digits but no low ones."""
-        if not leading.size:
-            return self.midstates
-        after: list[Words] = []
-        size = self.function.block_words
-        for midstate in self.midstates.reshape(self.prefix_count, -1).tolist():
-            state: State = tuple(midstate)
-            for at in range(0, leading.shape[1], size):
-                state = compress(
-                    self.function.plain, self.function, state, list(leading[:, at : at + size].T)
-                )
-            after += [np.broadcast_to(np.asarray(word, self.function.dtype), len(leading)) for word in state]
-        states: Any = np.stack(after, axis=1)
-        return states
+
+def _spell_places(encoding: Encoding, places: range, numbers: range) -> Iterator[bytes]:
+    """Yield for each place its digit in all `numbers`, which count in units of the first place."""
+    weight = 1
+    for digits in map(encoding.get_digits, places):
+        # Each digit stays for `weight` numbers. One cycle through the digits is written, and then repeated.
+        cycle = numbers[: weight * len(digits)]
+        edges = [cycle.start, *cycle[weight - cycle.start % weight :: weight], cycle.stop]
+        text = b"".join(
+            digits[n // weight % len(digits)].to_bytes() * (end - n) for n, end in pairwise(edges)
+        )
+        repeats, rest = divmod(len(numbers), len(text))
+        yield text * repeats + text[:rest]
+        weight *= len(digits)
 
 
 def count_low_digits(
@@ -245,43 +234,19 @@ def columns(encoding: Encoding, places: range, at: int, function: HashFunction) 
     """Return what the values 0, 1, 2 … of some places add to each word with any. They begin at byte `at` of a word."""
     size = function.word_bytes
     span = encoding.count_values(places.stop) // encoding.count_values(places.start)
-    numbers = np.arange(span)
-    table = np.zeros((len(column_words(at, len(places), size)), span + COLUMN_SLACK), function.dtype)
-    for offset, place in enumerate(places):
-        values = np.frombuffer(encoding.get_digits(place), np.uint8).astype(function.dtype)
-        numbers, digits = np.divmod(numbers, len(values))
+    column_bytes = (span + COLUMN_SLACK) * size
+    text = bytearray(len(column_words(at, len(places), size)) * column_bytes)
+    for offset, digits in enumerate(_spell_places(encoding, places, range(span))):
         word, byte = divmod(at + (offset if encoding.little else len(places) - 1 - offset), size)
-        shift = 8 * (size - 1 - byte if function.byteorder == "big" else byte)
-        table[word, :span] |= values[digits] << shift
-    table.flags.writeable = False
-    return table
-
-
-def make_schedule_columns(
-    function: HashFunction, words: Sequence[int], digit_columns: Words
-) -> tuple[tuple[int, ...], Words]:
-    """Return the numbers of the schedule words that the low digits in `words` change, and a column for each."""
-    block = np.zeros((function.block_words, digit_columns.shape[1]), function.dtype)
-    block[list(words)] = digit_columns
-    schedule = np.array(expand_block(function.plain, function, list(block)))
-    changed = np.flatnonzero(schedule.any(axis=1))
-    table = _make_aligned_table(len(changed), SCHEDULE_COLUMN_WORDS, function)
-    table[:, : schedule.shape[1]] = schedule[changed]
-    return tuple(changed.tolist()), table
-
-
-def _make_aligned_table(rows: int, words: int, function: HashFunction) -> Words:
-    """Return zeros that begin on a cache line: a vector that straddles two takes two loads."""
-    size = rows * words * function.word_bytes
-    memory = np.zeros(size + CACHE_LINE_BYTES, np.uint8)
-    table: Any = memory[-memory.ctypes.data % CACHE_LINE_BYTES :][:size].view(function.dtype)
-    return table.reshape(rows, words)
+        first = word * column_bytes + byte
+        text[first : first + span * size : size] = digits
+    return function.read_words(text)
 
 
 @lru_cache(maxsize=64)
 def compute_midstate(function: HashFunction, data: bytes) -> State:
     """Return the hash values after `data`, which is whole blocks."""
     state: State = function.initial
-    for block in function.read_words(data).reshape(-1, function.block_words).tolist():
+    for block in function.read_blocks(data):
         state = compress(function.plain, function, state, block)
     return state

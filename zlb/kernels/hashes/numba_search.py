@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 from llvmlite import ir
 from msgspec.structs import replace
 from numba import njit, types
@@ -23,7 +22,9 @@ from zlb.kernels.hashes.llvm import I64, POINTER, declare
 from zlb.kernels.hashes.matching import WordTest
 from zlb.kernels.hashes.message_rows import Rows
 from zlb.kernels.hashes.search_loop import LoopSpec
+from zlb.kernels.hashes.words import get_address
 from zlb.kernels.interface import Pattern
+from zlb.kernels.stop_flags import StopFlag
 
 BATCH_BLOCKS = 4096
 """About so many blocks are hashed in a batch: enough to hide the call, while its words fit the first-level cache."""
@@ -106,12 +107,12 @@ class NumbaFinder(CompiledFinder):
         rows: Rows,
         test: WordTest,
         patterns: Sequence[Pattern],
-        stop_flag: npt.NDArray[np.uint8],
+        stop_flag: StopFlag,
         enough: int,
     ) -> Candidates:
         layout, spec = self.layout, self.choose_spec(test, patterns)
         frame = self._make_frame(rows)
-        code = compile_cache.load(spec).address, frame.ctypes.data
+        code = compile_cache.load(spec).address, get_address(frame)
         groups = max(1, BATCH_BLOCKS // (spec.step * (self.chain.hash_count + len(layout.tail))))
         # Words come by group, then by version, then by number; messages count by number, then by version.
         order = (
@@ -124,7 +125,8 @@ class NumbaFinder(CompiledFinder):
         if test.byteorder == "little":
             tests = tests.byteswap()
         batch = groups * spec.step
-        tested, matches = search(code, rows.table, layout.span, batch, order, tests, stop_flag, enough)
+        table = np.asarray(rows.table).reshape(rows.height, -1)
+        tested, matches = search(code, table, layout.span, batch, order, tests, np.asarray(stop_flag), enough)
         passed: list[list[int]] = [[] for _ in tests]
         for number, message in sorted(matches):
             passed[number].append(message)

@@ -14,8 +14,6 @@ from collections.abc import Iterator, Sequence
 from functools import cache, cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
-import numpy as np
-import numpy.typing as npt
 from msgspec import Struct, field
 from msgspec.structs import replace
 
@@ -27,6 +25,7 @@ from zlb.kernels.hashes.message_rows import Layout, compute_midstate
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Found, Hit, KernelError, Pattern
+from zlb.kernels.stop_flags import PlainFlagSearch, StopFlag
 from zlb.kernels.validation import PATTERNS_MAX, check_request
 
 if TYPE_CHECKING:
@@ -90,7 +89,7 @@ def warn_of_fault(variant: str, function: str, fault: str, successor: str) -> No
     log.warning("the %s loop for %s %s; using %s", variant, function, fault, successor)
 
 
-class HashSearch:
+class HashSearch(PlainFlagSearch):
     """The search for one hash puzzle; implements `SamplingSearch`."""
 
     patterns_max = PATTERNS_MAX
@@ -153,7 +152,7 @@ class HashSearch:
         self,
         start: int,
         stop: int,
-        stop_flag: npt.NDArray[np.uint8],
+        stop_flag: StopFlag,
         hits_max: int,
         patterns: Sequence[Pattern] = (),
     ) -> Found:
@@ -183,7 +182,7 @@ class HashSearch:
     def _search_by_hashlib(
         self,
         integers: range,
-        stop_flag: npt.NDArray[np.uint8],
+        stop_flag: StopFlag,
         patterns: Sequence[Pattern],
         found: Findings,
     ) -> int:
@@ -210,7 +209,7 @@ class HashSearch:
         self,
         segment: Segment,
         integers: range,
-        stop_flag: npt.NDArray[np.uint8],
+        stop_flag: StopFlag,
         patterns: Sequence[Pattern],
         found: Findings,
     ) -> int:

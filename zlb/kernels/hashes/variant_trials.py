@@ -10,8 +10,6 @@ import json
 import logging
 from collections.abc import Callable, Sequence
 
-import numpy as np
-
 from zlb.kernels.hashes import compile_cache, cpu_variants
 from zlb.kernels.hashes.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.chain import read_chain
@@ -77,7 +75,7 @@ def _make_trial(function: HashFunction, variant: CpuVariant) -> Callable[[], flo
     finder = CompiledFinder(layout, read_chain(function.name), variant)
     rows = layout.rows(FIRST, FIRST + COUNT)
     no_hits = WordTest(function.digest_words - 1, "little", Pattern(0, 1))
-    go_on = np.zeros(1, np.uint8)
+    go_on = bytearray(1)
 
     def trial() -> float:
         started = cpu_clock()

@@ -122,7 +122,7 @@ class WasmSearch(HashSearch):
         assert isinstance(program, WasmProgram)
         layout = program.layout
         rows = layout.rows(segment.first, min(segment.end, segment.first + ROWS_MAX * layout.span))
-        table = np.ascontiguousarray(rows.table[:, :-2]).view(np.uint32)
+        table = np.asarray(rows.table).reshape(rows.height, -1)[:, :-2].copy().view(np.uint32)
         varying = np.flatnonzero((table != table[0]).any(axis=0))
         wanted = np.array([self._test.pattern, *patterns], np.uint32)
         if self._test.byteorder != program.tested_as.byteorder:

@@ -4,12 +4,12 @@ Hash functions such as those in `fips180` use only these `Operations`. `Plain` c
 arrays; those in `partial_evaluation` emit machine code.
 """
 
-from typing import Any, Literal, Protocol, TypeVar
+import ctypes
+from array import array
+from typing import Any, Literal, Protocol, TypeAlias, TypeVar
 
-import numpy as np
-import numpy.typing as npt
-
-Words = npt.NDArray[np.uint32] | npt.NDArray[np.uint64]
+Words: TypeAlias = "array[int] | memoryview"
+"""Words in this machine's byte order. A table has its lines one after the other."""
 ByteOrder = Literal["big", "little"]
 W = TypeVar("W")
 
@@ -75,3 +75,8 @@ class Plain:
 
 
 PLAIN, PLAIN64 = Plain(32), Plain(64)
+
+
+def get_address(memory: Any) -> int:
+    """Return where a writable buffer begins, for compiled code. The caller has to keep the buffer alive."""
+    return ctypes.addressof((ctypes.c_char * 0).from_buffer(memory))

@@ -16,7 +16,8 @@ from zlb.kernels.hashes.candidates_compiled import find_shift
 from zlb.kernels.hashes.chain import Chain
 from zlb.kernels.hashes.digest_filter import DigestFilter, get_filter
 from zlb.kernels.hashes.matching import NOWHERE, WordTest
-from zlb.kernels.hashes.message_rows import SHORT_ROWS, Layout, columns, make_schedule_columns
+from zlb.kernels.hashes.message_rows import SHORT_ROWS, Layout, columns
+from zlb.kernels.hashes.numpy_tables import make_schedule_columns
 from zlb.kernels.interface import Pattern
 from zlb.kernels.opencl.source import GROUP, TESTS, Shape, Source, write_source
 
@@ -59,10 +60,11 @@ class DeviceLoop:
     def scalar_types(self) -> list[npt.DTypeLike]:
         function = self.chain.stages[-1].function
         common: list[npt.DTypeLike] = [np.uint64, *[np.int32, np.uint32] * 2, np.int32, np.uint32, np.uint32]
+        word_type = np.dtype(f"u{function.word_bytes}")
         words = len(self.source.constants)
         if self.shape.rejects_early:
-            return [*common, *[function.dtype] * (function.digest_words + words)]
-        return [*common, *[np.uint32] * 2 * TESTS, *[function.dtype] * words]
+            return [*common, *[word_type] * (function.digest_words + words)]
+        return [*common, *[np.uint32] * 2 * TESTS, *[word_type] * words]
 
     @cached_property
     def source(self) -> Source:
@@ -77,9 +79,8 @@ class DeviceLoop:
     def tables(self) -> list[npt.NDArray[Any]]:
         """The arguments `words`, `alphabet`, `columns`, `tail` and `filter`."""
         layout = self.layout
-        words: npt.NDArray[Any] = layout.function.read_words(layout.row_bytes)
-        if layout.has_midstate:
-            words = np.concatenate([layout.midstates, words])
+        midstates = layout.midstates if layout.has_midstate else b""
+        words = np.asarray(layout.function.read_words(midstates + layout.row_bytes))
         tail = layout.prepared_tail if self.shape.has_tail else words  # a buffer cannot be empty
         alphabet = np.frombuffer(b"".join(map(layout.encoding.get_digits, range(layout.digits))), np.uint8)
         return [
@@ -87,7 +88,7 @@ class DeviceLoop:
             alphabet,
             _make_columns(layout, self.shape)[1],
             np.ascontiguousarray(tail),
-            self.digest_filter.table,
+            np.asarray(self.digest_filter.table),
         ]
 
     def make_arguments(
@@ -112,7 +113,7 @@ class DeviceLoop:
     def _pack_tests(self, tests: Sequence[Pattern] | bytes) -> list[int]:
         function = self.chain.stages[-1].function
         if isinstance(tests, bytes):
-            return list(function.read_words(tests).tolist())
+            return function.read_words(tests).tolist()
         words = np.array([*tests, *[NOWHERE] * (TESTS - len(tests))], np.uint32)
         if self.test.byteorder != function.byteorder:
             words = words.byteswap()
@@ -190,10 +191,12 @@ def _make_columns(layout: Layout, shape: Shape) -> tuple[tuple[int, ...], npt.ND
     word, byte = divmod(first_byte, function.word_bytes)
     added = columns(layout.encoding, shape.column_digits, byte, function)
     if not function.has_linear_schedule:
-        return (), added[0]
-    looked_up, schedule = make_schedule_columns(function, [word % function.block_words], added)
-    table = np.zeros((shape.span + GROUP, _round_up(len(looked_up), 4)), function.dtype)
-    table[: shape.span, : len(looked_up)] = schedule[:, : shape.span].T
+        return (), np.asarray(added)
+    looked_up, schedule = make_schedule_columns(function, [word % function.block_words], added, len(added))
+    table = np.zeros((shape.span + GROUP, _round_up(len(looked_up), 4)), function.typecode)
+    table[: shape.span, : len(looked_up)] = (
+        np.asarray(schedule).reshape(len(looked_up), -1)[:, : shape.span].T
+    )
     return looked_up, table
 
 
