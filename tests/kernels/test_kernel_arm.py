@@ -127,6 +127,7 @@ class EmulatedLoop:
             "records": given["records_max"] * spec.record_words,
             "stop_flag": 1,
             "digest": spec.function.digest_words if spec.rejects_early else 0,
+            "undone": given["column_words"] if spec.meeting_step else 0,
         }
         return {name: count * spec.function.word_bytes for name, count in words.items()}
 
@@ -142,6 +143,7 @@ HEADER = {"prefix": bytes(range(76)), "encoding": "u32le", "match": "bitcoin", "
         ("generic", SHA256D, HEADER | {"versions": 4}),
         ("generic", MD5, {"difficulty": 8}),
         ("generic", MD5, {"digest": md5(b"21000").digest()}),
+        ("generic", MD5, {"digest": md5(b"00021000").digest(), "encoding": "dec:8"}),
         ("generic", SHA1, {"difficulty": 8}),
         ("generic", SHA512, {"difficulty": 8}),
         ("generic", SHA3_256, {"difficulty": 8}),

@@ -262,6 +262,54 @@ def test_a_grid_of_own_threads_searches_a_digest_without_samples(engine, verify,
     )
 
 
+@pytest.mark.parametrize(
+    ("encoding", "prefix", "step", "span"),
+    [
+        ("[a-z]:7", 0, 48, 26**3),
+        ("[a-z]:7", 64 + 4, 55, 26**3),
+        ("[a-z]:7", 60, None, 26**3),
+        ("[a-z]:8", 0, None, 26**3),
+        ("[a-z]:3", 0, None, 26**3),
+        ("u32le", 10, 53, 2**16),
+        ("mask:?u?l?l?l?l?l-?d?d", 0, 48, 67_600),
+        ("mask:?u?l?l?l?l?l?d?d?d?d", 0, 55, 10**4),
+    ],
+)
+def test_md5_is_undone_up_to_its_high_digits(encoding, prefix, step, span):
+    encoding = read_encoding(encoding)
+    layout = Layout(MD5, [bytes(prefix)], encoding, encoding.width, b"", may_look_up=True)
+    spec = CompiledFinder(layout, read_chain("md5"), EMULATED, bytes(16)).choose_spec(
+        WordTest(3, "little", Pattern(0, 0))
+    )
+    assert (spec.meeting_step, layout.span) == (step, span)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variant", [variant.name for variant in list_supported() if not variant.sha])
+def test_undone_steps_of_md5_hold_in_every_row(variant, monkeypatch, request):
+    monkeypatch.setenv(VARIABLE, variant)
+    seed = request.config.getoption("--kernel-seed")
+    rng = Random(f"{seed} {variant}")
+    cases = [("?u?l?l?l?l?l-?d?d", 128, 3, 1)]
+    if variant == "generic":  # a second block or hash rules the shortcut out
+        cases += [("?l" * 7, 0, 60, 1), ("?l" * 7, 0, 0, 2)]
+    for _ in range(0 if seed is None else 8):
+        sets = ["?l"] * 5 + rng.choices(["?d", "?s", "?b", "-"], k=rng.randrange(6))
+        rng.shuffle(sets)
+        cases.append(("".join(sets), rng.randrange(100), rng.randrange(9), 1))
+    for mask, prefix_bytes, suffix_bytes, times in cases:
+        prefix, suffix = rng.randbytes(prefix_bytes), rng.randbytes(suffix_bytes)
+        encoding = read_encoding(f"mask:{mask}")
+        params = {"prefix": prefix, "suffix": suffix, "encoding": encoding.name, "times": times}
+        start = encoding.capacity - 300_001
+        for n in (start, encoding.capacity - 1, *rng.sample(range(start, encoding.capacity), 4)):
+            digest = prefix + encoding.encode(n) + suffix
+            for _ in range(times):
+                digest = hashlib.md5(digest).digest()
+            search = load_kernel("md5").prepare(params | {"digest": digest})
+            assert search.search(start, encoding.capacity, bytearray(1), 2).hits == (Hit(n, digest),), params
+
+
 def test_searches_take_the_shortcuts(monkeypatch):
     def load(spec):
         raise LookupError(spec)

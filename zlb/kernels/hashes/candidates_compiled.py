@@ -94,6 +94,9 @@ class CompiledFinder:
         if test.listed:
             table = get_filter(test, self.tested_as.byteorder).table
             frame[search_loop.FRAME.index("filter")] = get_address(table)
+        if spec.meeting_step is not None:
+            undone = bytearray(self._arguments["column_words"] * layout.function.word_bytes)
+            frame[search_loop.FRAME.index("undone")] = get_address(undone)
         count = loop.call(get_address(frame))
         row, index = (frame[search_loop.FRAME.index(name)] for name in ("stopped_row", "stopped_index"))
         stopped_at = min(rows.stop, rows.base + layout.span * row + index)
@@ -106,6 +109,8 @@ class CompiledFinder:
     def choose_spec(self, test: WordTest, patterns: Sequence[Pattern] = ()) -> search_loop.LoopSpec:
         """Return the loop for a search with these tests."""
         layout = self.layout
+        rejects_early = self._digest is not None and not patterns
+        is_one_block = not layout.tail and self.chain.hash_count == 1 and layout.prefix_count == 1
         return search_loop.LoopSpec(
             layout.function,
             self.chain.stages[1:],
@@ -114,7 +119,8 @@ class CompiledFinder:
             test.word * 32 // layout.function.word_bits,
             layout.prefix_count,
             self.variant,
-            rejects_early=self._digest is not None and not patterns,
+            rejects_early=rejects_early,
+            meeting_step=layout.meeting_step if rejects_early and is_one_block else None,
             filtered_bit=find_shift(self.tested_as, test) if test.listed else None,
         )
 
@@ -157,15 +163,15 @@ def _match_words(
     data = function.write_words(words)
     size = function.word_bytes
     first = 4 * test.word % size
-    planes = [int.from_bytes(data[at::size]) for at in range(first, first + 4)]
     ones = int.from_bytes(b"\1" * len(words))
     matches = []
     for pattern in (test.pattern, *patterns):
         masks = pattern.mask.to_bytes(4, test.byteorder)
         values = pattern.value.to_bytes(4, test.byteorder)
         differences = 0
-        for plane, mask, value in zip(planes, masks, values, strict=True):
-            differences |= (plane & mask * ones) ^ value * ones
+        for at, (mask, value) in enumerate(zip(masks, values, strict=True), first):
+            if mask or value:
+                differences |= (int.from_bytes(data[at::size]) & mask * ones) ^ value * ones
         matches.append([zero.start() for zero in re.finditer(b"\0", differences.to_bytes(len(words)))])
     if test.listed:
         tested = (int.from_bytes(data[at : at + 4], test.byteorder) for at in range(first, len(data), size))

@@ -25,10 +25,13 @@ from msgspec.structs import replace
 
 from zlb.kernels.hashes.encoding import Encoding
 from zlb.kernels.hashes.hash_function import HashFunction, State, compress, expand_block
+from zlb.kernels.hashes.md5 import MD5, find_last_step
 from zlb.kernels.hashes.words import Words
 
 ROW_MAX = 1 << 16
 """The most integers in a row. With so many the start of a row costs little, and columns fit the second-level cache."""
+MD5_ROW_MAX = 1 << 17
+"""The same if a longer row takes in all digits of a word, which may lower `Layout.meeting_step`."""
 LOW_DIGITS_MAX = 8
 """The most low digits. It limits rows of encodings with a small base: more digits would mean more words to look up."""
 ROW_MIN = 1000
@@ -59,7 +62,7 @@ class Layout:
     """Where the digits of a number are in its message. All numbers have `digits` digits.
 
     Several `prefixes` may differ in their whole blocks only, as those of a block header's versions do. Each number is
-    then hashed with every prefix. `may_look_up` allows columns for a linear schedule.
+    then hashed with every prefix. `may_look_up` allows columns for a linear schedule, and a `meeting_step`.
     """
 
     def __init__(
@@ -76,6 +79,7 @@ class Layout:
         self.encoding = encoding
         self.digits = digits
         self._prefixes, self._suffix = prefixes, suffix
+        self._may_look_up = may_look_up
         suffix = encoding.ending + suffix
         prefix_bytes = len(prefixes[0])
         message_bytes, block_bytes = prefix_bytes + digits + len(suffix), function.block_bytes
@@ -91,6 +95,10 @@ class Layout:
         )
         if self.looks_up_schedule:
             self._low = short
+        self.meeting_step: int | None = None
+        """The last step of MD5 that reads high digits, if low ones are read later. See `_MeetingEmitter`."""
+        if may_look_up and function is MD5 and is_in_one_block:
+            self._choose_meeting(prefix_bytes % block_bytes)
         self.span = encoding.count_values(self._low)
         """The number of integers in a whole row."""
         low_at = prefix_bytes if encoding.little else prefix_bytes + digits - self._low
@@ -127,6 +135,20 @@ class Layout:
             )
             self.varying = (words,)
 
+    def _choose_meeting(self, digits_at: int) -> None:
+        """Set `meeting_step`, and the number of low digits for it, if that saves steps."""
+        words = [(digits_at + at) // MD5.word_bytes for at in range(self.digits)]
+        if not self.encoding.little:
+            words.reverse()
+        best = find_last_step(words[: self._low])
+        whole_words = self._low + words[self._low :].count(words[self._low - 1])
+        for low in (self._low, whole_words):
+            if low < self.digits and self.encoding.count_values(low) <= MD5_ROW_MAX:
+                step = find_last_step(words[low:])
+                if step < best:
+                    self.meeting_step = best = step
+                    self._low = low
+
     @property
     def capacity(self) -> int:
         """One more than the largest number that has a message."""
@@ -148,7 +170,7 @@ class Layout:
         suffix = self._suffix[: 2 * size + len(self._suffix) % size]
         if (prefixes, suffix) == (self._prefixes, self._suffix):
             return self
-        return Layout(self.function, prefixes, self.encoding, self.digits, suffix, self.looks_up_schedule)
+        return Layout(self.function, prefixes, self.encoding, self.digits, suffix, self._may_look_up)
 
     @cached_property
     def prepared_tail(self) -> Words:

@@ -19,7 +19,7 @@ from llvmlite import ir
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zlb.kernels.hashes import sha1_instructions
+from zlb.kernels.hashes import md5, sha1_instructions
 from zlb.kernels.hashes.bit_slices import SLICES, SlicedCompressor
 from zlb.kernels.hashes.blocks import LaneCompressor, SpongeCompressor, UnrolledCompressor
 from zlb.kernels.hashes.chain import Stage
@@ -41,7 +41,7 @@ from zlb.kernels.hashes.llvm import (
     loop,
     resize,
 )
-from zlb.kernels.hashes.message_rows import SCHEDULE_COLUMN_WORDS, SHORT_ROWS
+from zlb.kernels.hashes.message_rows import COLUMN_SLACK, SCHEDULE_COLUMN_WORDS, SHORT_ROWS
 from zlb.kernels.hashes.partial_evaluation import Emitter, Lanes, Uniform, Word
 from zlb.kernels.hashes.sha_instructions import COMPRESSORS, ShaCompressor
 from zlb.kernels.validation import PATTERNS_MAX
@@ -78,6 +78,7 @@ FRAME = (
     "digest",
     "quads",
     "filter",
+    "undone",
 )
 """The arguments of the compiled function `search`, which gets a pointer to them. Each has 64 bits.
 
@@ -93,6 +94,7 @@ FRAME = (
     digest                 if `LoopSpec.rejects_early`: the words of the only digest that is a hit
     quads                  with `SHANI_SHA1`: `Layout.schedule_quads`
     filter                 with `LoopSpec.filtered_bit`: `DigestFilter.table`
+    undone                 with `LoopSpec.meeting_step`: memory for one column
     found                  output: words that passed the rule's test, also of integers beyond the end of a row
 
 A word has as many bits as those of the first hash function, and in `digest` as those of the last. `search` returns the
@@ -124,6 +126,8 @@ class LoopSpec(Struct, frozen=True):
     """Whether groups are tested only if they may contain `digest`; see `early_reject`. Samples are then incomplete."""
     filtered_bit: int | None = None
     """If `digest_filter` replaces the rule's test: the bit of the tested word at which its 32 bits begin."""
+    meeting_step: int | None = None
+    """`Layout.meeting_step`, if the loop rejects early and hashes a single block."""
 
     @property
     def functions(self) -> tuple[HashFunction, ...]:
@@ -206,7 +210,8 @@ def build(spec: LoopSpec) -> ir.Module:
     search = ir.Function(module, ir.FunctionType(I64, parameters), "search")
     # So vectors that are spilled to the stack do not cross cache lines.
     search.attributes.alignstack = 64
-    (_HashEmitter if spec.only_hashes else _LoopEmitter)(spec, search).emit()
+    emitter = _LoopEmitter if spec.meeting_step is None else _MeetingEmitter
+    (_HashEmitter if spec.only_hashes else emitter)(spec, search).emit()
     return module
 
 
@@ -488,20 +493,19 @@ class _LoopEmitter:
         if not self.spec.rejects_early:
             self._test(digest, index, set_)
             return
-        b = self.b
-        e = self.e
-        early = self.early
-        pointer = self._get_pointer("digest", early)
-        wanted = {
-            word: Uniform((load_element(early, self.e.word, pointer, at),))
-            for at, word in enumerate(digest[: self.spec.functions[-1].digest_words])
-        }
-        word, value = find_earliest_test(e, wanted, self.given)
-        differ = [
-            b.icmp_unsigned("!=", *pair) for pair in zip(e.flatten([word]), e.flatten([value]), strict=True)
-        ]
-        with self._unless_all(differ):
+        wanted = dict(zip(digest, self._load_wanted(), strict=False))
+        with self._if_any_equal(*find_earliest_test(self.e, wanted, self.given)):
             self._test(digest, index, set_)
+
+    def _load_wanted(self) -> list[Uniform]:
+        """Return the words of the only digest that is a hit."""
+        pointer = self._get_pointer("digest", self.early)
+        words = range(self.spec.functions[-1].digest_words)
+        return [Uniform((load_element(self.early, self.e.word, pointer, at),)) for at in words]
+
+    def _if_any_equal(self, word: Word, value: Word) -> AbstractContextManager[object]:
+        pairs = zip(self.e.flatten([word]), self.e.flatten([value]), strict=True)
+        return self._unless_all([self.b.icmp_unsigned("!=", *pair) for pair in pairs])
 
     def _unless_all(self, fails: list[ir.Value]) -> AbstractContextManager[object]:
         """Open a branch for the rare case that a lane of these comparisons is false."""
@@ -591,6 +595,55 @@ class _LoopEmitter:
 
     def _get_pointer(self, name: str, builder: ir.IRBuilder | None = None) -> ir.Value:
         return (builder or self.b).inttoptr(self.arguments[name], POINTER)
+
+
+class _MeetingEmitter(_LoopEmitter):
+    """The emitter of `search` for `LoopSpec.meeting_step`, which skips more of MD5 than `early_reject` can.
+
+    The steps after that one read no high digits, so undoing them gives the same values in every row. The first row
+    undoes them for each index. It stores the variable a before the meeting step, plus the row's word for that step: the
+    step only uses their sum. All rows compare with that column, and a is known four steps before it is used.
+    """
+
+    def __init__(self, spec: LoopSpec, search: ir.Function) -> None:
+        super().__init__(spec, search)
+        assert spec.meeting_step is not None
+        self.meeting = spec.meeting_step
+
+    def _emit_batches(self, first: ir.Value) -> None:
+        b = self.b
+        e = self.e
+        span = b.sub(self.arguments["column_words"], I64(COLUMN_SLACK))
+        with (
+            b.if_then(b.icmp_unsigned("==", self.row, I64(0))),
+            loop(b, I64(0), span, self.spec.step) as group,
+        ):
+            w = expand_block(e, md5.MD5, self._make_block(0, group.index))
+            variables: State = tuple(map(partial(e.apply, "subtract"), self._load_wanted(), self.states[0]))
+            for t in reversed(range(self.meeting, len(w))):
+                variables = md5.undo_step(e, variables, e.add(w[t], md5.MD5_T[t]), t)
+            total = e.add(variables[0], self._row_schedule[self.meeting])
+            for part, place in zip(e.flatten([total]), self._locate_undone(group.index), strict=True):
+                b.store(part, place, e.word_bytes)
+        super()._emit_batches(first)
+
+    def _hash_first_block(self, index: ir.Value) -> list[State]:
+        e = self.e
+        variables: State = self.states[0]
+        for t, word in enumerate(expand_block(e, md5.MD5, self._make_block(0, index))):
+            if t == self.meeting:
+                self.total = e.add(variables[0], self._row_schedule[t])
+            variables = md5.md5_step(e, variables, e.add(word, md5.MD5_T[t]), t)
+        return [tuple(map(e.add, self.states[0], variables))]
+
+    def _check(self, digest: State, index: ir.Value, set_: ir.Value) -> None:
+        undone = [load(self.b, self.e.type, place, self.e.word_bytes) for place in self._locate_undone(index)]
+        with self._if_any_equal(self.total, Lanes(tuple(undone))):
+            self._test(digest, index, set_)
+
+    def _locate_undone(self, index: ir.Value) -> list[ir.Value]:
+        start = locate(self.b, self.e.word, self._get_pointer("undone"), index)
+        return [locate(self.b, self.e.word, start, at) for at in range(0, self.spec.step, self.e.lanes)]
 
 
 class _HashEmitter(_LoopEmitter):
