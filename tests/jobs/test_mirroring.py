@@ -1,6 +1,7 @@
 """Two copies of a job on real disks: what the mirror copies, merges and deletes, and what heartbeats make of it."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import pytest
@@ -8,6 +9,7 @@ from msgspec.structs import replace
 
 from tests.sim_harness.job_disks import store_attempt
 from tests.sim_harness.standby import FIRST, JOB, make_control
+from tests.support.waiting import wait_until
 from zlb.api.catalog.handles import RunHandle
 from zlb.core.errors import ZlbError
 from zlb.core.job_phase import Complete, Failed
@@ -179,6 +181,15 @@ def test_a_copy_of_a_collected_job_lets_its_attempts_end(keeper):
         assert keeper.must_yield() and keeper.read_control().wanted == "paused"
     copy.on_forgotten()
     assert not keeper.exists()
+
+
+def test_a_new_result_waits_until_the_runner_has_yielded(keeper, standby):
+    run_item(standby, 0)
+    with ThreadPoolExecutor() as threads, closing(keeper.claim()):
+        merged = threads.submit(mirror, standby, keeper)
+        wait_until(keeper.must_yield)
+        assert not merged.done()
+    assert list_logged(keeper) == [0] and not keeper.must_yield()
 
 
 def test_a_result_that_the_keeper_has_too_does_not_wait_for_its_runner(keeper, standby):

@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from tests.sim_harness import standby
 from tests.sim_harness.standby import FIRST, TOTAL, PairWorld, make_control
-from zlb.core.job_phase import Cancelled, Complete, Failed, Paused, Running, Waiting
+from zlb.core.job_phase import Cancelled, Complete, Failed, Halted, Paused, Running, Waiting
+from zlb.core.job_summary import StandbyStatus
 from zlb.protocols.jobs.choice import explain_refusals, explain_unfit_standby
 from zlb.protocols.jobs.life import fail_job
-from zlb.protocols.jobs.standby import adopt_summary, await_successor, describe_copy
+from zlb.protocols.jobs.standby import adopt_summary, await_successor, describe_copy, retry_partners_failure
 from zlb.wire.job_messages import KeeperOffer
 
 
@@ -174,6 +175,27 @@ def test_during_a_cut_the_machine_that_has_finished_speaks_for_the_job(world):
     world.wait(120)
     assert list_leaders(world) == [0, 1]
     assert list_phases(world) == [Complete(), Running()]
+
+
+def test_during_a_cut_the_standbys_failures_do_not_speak_for_the_job(world):
+    world.needs_keeper = set(range(TOTAL))
+    world.item_s = 500
+    world.wait(20)
+    world.item_s = 1
+    world.cut("partner", 1000)
+    world.wait(150)
+    assert list_phases(world) == [Running(), Failed()]
+
+
+@pytest.mark.parametrize(("problem", "is_open"), [("", True), ("it has no room for more results", False)])
+def test_a_standbys_failure_awaits_only_a_keeper_that_can_copy_it(problem, is_open):
+    status = StandbyStatus("keeper", problem=problem, term=1, has_successor=True)
+    assert await_successor(replace(FIRST.in_phase(Failed()), standby=status)).is_open == is_open
+
+
+def test_a_standbys_failure_does_not_reopen_a_job_that_has_halted():
+    control = make_control(0)
+    assert retry_partners_failure(control, FIRST.in_phase(Halted(False)), 0) == control
 
 
 @pytest.mark.slow
