@@ -199,3 +199,9 @@ def test_low_digits_stay_in_one_block_if_rows_stay_long(name: str) -> None:
         if low < most:
             assert encoding.base**low >= 1000
             assert first // BLOCK == (first + low - 1) // BLOCK
+
+
+def test_high_digits_carry_from_row_to_row() -> None:
+    layout = Layout(MD5, [b""], ENCODINGS["dec"], 8, b"")
+    rows = layout.rows(1987 * layout.span, 2123 * layout.span)
+    assert [MD5.write_words([word]) for word in lines(rows)[:, 4]] == [b"%d" % n for n in range(1987, 2123)]
