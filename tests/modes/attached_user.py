@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import signal
+import time
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -14,9 +15,10 @@ from tests.modes.commands import Commands
 from tests.modes.grids import Server
 from tests.modes.maps import Map
 from tests.modes.messages import split_stderr
-from tests.modes.outcomes import Outcome
+from tests.modes.outcomes import TOKEN, Outcome
 from tests.modes.player import RIVAL_ITEMS, Player
 from tests.modes.processes import Process, Stuck, Terminal, wait_until
+from tests.modes.surroundings import TAKING_USES
 from tests.modes.trees import compare_trees, describe_tree
 
 KILLED = -signal.SIGKILL
@@ -39,6 +41,9 @@ class AttachedUser(Player):
         """While this file exists, the tripwire counts writes."""
         self.bystanders: list[Process] = []
         """Processes that belong to no job."""
+        self.bookkeeping: list[str] = []
+        """See `Outcome.bookkeeping`."""
+        self._has_open_job = False
         self._said = ""
         self._rival: Process | None = None
         self._switched_off: Server | None = None
@@ -65,6 +70,8 @@ class AttachedUser(Player):
     def _undo_all(self) -> tuple[str, ...]:
         """Undo one job after the other. The first try is killed, unless it needs fewer writes."""
         words = ["zlb", "undo", "--json"]
+        if self.work.shared_use in TAKING_USES:  # undo leaves last copies, until the user has moved them away
+            self.lab.shell(f"rm -f {self.lab.project}/*.taken")
         # After a run that has delivered nothing, the user has to name the job before it.
         planned = self.lab.run([*words, "--dry-run"], self.terminal)
         first = [
@@ -180,6 +187,7 @@ class AttachedUser(Player):
         leftovers = self._leftovers or self.lab.find_leftovers(
             self.bystanders
         )  # first, as they may still write
+        self._note_bookkeeping(process)
         remarks, _ = split_stderr(process.stderr)
         logs = "".join(peer.log for peer in self.lab.peers)
         outcome = self.observe(
@@ -189,6 +197,7 @@ class AttachedUser(Player):
             said=self._said,
             servers_said=logs,
             processes=leftovers,
+            bookkeeping=tuple(self.bookkeeping),
         )
         self._said = ""
         if self._switched_off and not self.is_second_round:
@@ -200,6 +209,24 @@ class AttachedUser(Player):
         if self._has_plain_journal() and (self.lab.project / "c.db").exists():
             return replace(outcome, logged=self._read_logged())
         return outcome
+
+    def _note_bookkeeping(self, process: Process) -> None:
+        """Only a detached job that can still be retried may keep its tokens and stamps."""
+        lab = self.lab
+        if self.scenario.mode.is_detached and (process.code or self.fault.kind == "kill submitter"):
+            self._has_open_job = True
+        elif self.morning.again == "retry" and self.fault.kind != "kill submitter":
+            self._has_open_job = False
+        if self._has_open_job:
+            return
+        for top in (lab.disk, lab.shared, self.raw):
+            self.bookkeeping += map(str, top.rglob(f"{TOKEN}*"))
+        if lab.release or self.scenario.mode.first_release or self.fault.kind == "kill submitter":
+            return  # these leave their stamps
+        stamped = [path for path in lab.shared.rglob("*") if path.stat().st_atime > time.time() + 3600]
+        self.bookkeeping += (f"the access time of {path}" for path in stamped)
+        if self.work.shared_use in TAKING_USES and lab.has_namespaces:
+            self.bookkeeping += map(str, Path("/var/tmp").glob("**/zlb-store-*/.zlb-kept-*"))
 
     def _has_plain_journal(self) -> bool:
         """Whether one run of this release has written it, with the same text as on stdout."""

@@ -117,6 +117,9 @@ class DetachedUser(AttachedUser):
 
     def _sleep(self) -> None:
         self._submit(self.terminal)
+        if self.work.shared_use and not self.scenario.mode.first_release:
+            self.lab.await_end(self._job)
+            self.bookkeeping += map(str, self.lab.shared.rglob("*.zlb-*"))  # as another job would find it
 
     def _collect_early(self) -> None:
         with self._holding_last_item():

@@ -371,7 +371,7 @@ class ScriptThatMissesAPathRunsAgain(Documented):
         machines = self.scenario.shape.peers
         if self.scenario.mode.peer != "own":
             machines += 1
-        return _allow_repeats(outcome, machines)
+        return require(_allow_repeats(outcome, machines), "--include ")
 
 
 def _allow_repeats(outcome: Outcome, times: int) -> Outcome:

@@ -5,6 +5,7 @@ Everything lies below one directory, in a mount namespace and a network namespac
     laptop/disk/project, laptop/disk/elsewhere    the user's files, which each scenario starts anew
     laptop/disk/raw, laptop/home-GRID/raw         more of them, for work that reaches outside its project
     laptop/home-GRID, homeN                       the home directories of the laptop and the desks, each with a `bin`
+    shared                                        a disk that all machines mount
     bin, control                                  the programs that work calls, and the files that steer `visit`
 
 A grid is reused until a scenario needs another, because starting one costs more than a scenario. Whatever is done is
@@ -53,7 +54,10 @@ fi
 """Files named after an item's key steer it. It waits while `hold` exists, and for ever if `hang` exists at its start.
 `after` names an item that is to end first; that wait is limited, because zlb may have put both in one batch. An attempt
 that lacks a needed program does not count, because zlb must discard it."""
+SURVEY = "cd {control}/../shared && find . -ignore_readdir_race -type d | sort"
+"""Tokens and spares are directories. Files come and go with other items, so they are compared between jobs."""
 PROGRAMS = {
+    "bin/survey": SURVEY,
     "bin/visit": VISIT,
     "bin/occupy": '[ "$1" -ge 1 -a "$1" -le "$2" ] && flock -n "{control}/slot-$1" sleep 0.05 || echo "bad slot $1"',
     "bin/stage": "printenv STAGE || echo unset",
@@ -70,6 +74,7 @@ class Lab:
         self.root = root
         self.disk = root / "laptop/disk"
         self.project = self.disk / "project"
+        self.shared = root / "shared"
         self.control = root / "control"
         self.has_namespaces = has_namespaces
         self.patience_s = patience_s
@@ -132,6 +137,7 @@ class Lab:
         self.kill_strays()
         for folder in (self.project, self.disk / "elsewhere", self.control, self.root / "laptop/home-"):
             shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(self.shared, ignore_errors=True)
         for parent in (self.disk, self.home):
             shutil.rmtree(parent / "raw", ignore_errors=True)
         (self.disk / ".zlbignore").unlink(missing_ok=True)

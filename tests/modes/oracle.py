@@ -97,6 +97,8 @@ class Oracle(Player):
             reasons += (r"several calls have written '\S*\ba[._]",)  # a.txt is the repeated item
         if self.scenario.may_miss_path:
             reasons += ("--include |include=",)
+        if self.work.shared_use and self.scenario.mode.has_standby:
+            reasons += ("both machines may write",)
         if self.work.own_path == "hidden":
             reasons += (r"\.settings differs from yours",)
         if self.scenario.may_miss_program:

@@ -9,8 +9,10 @@ from pathlib import Path
 from tests.modes.messages import find_traceback, list_warnings
 
 JOB_LOG = "job.tsv"
-NOT_RESULTS = re.compile(r"c\.db|__pycache__|/program\.py$|/\.zlb-(undo|run)-")
-"""The checkpoint, former versions, a failed job's tokens, and what differs between the oracle's program and zlb's."""
+NOT_RESULTS = re.compile(r"c\.db|__pycache__|/program\.py$|/\.zlb-undo-")
+"""The checkpoint, former versions, and what differs between the oracle's program and zlb's."""
+TOKEN = ".zlb-run-"
+"""Begins the name of a token. See `Outcome.bookkeeping`."""
 SHOWN_MAX = 200
 
 
@@ -71,6 +73,8 @@ class Outcome:
     """Where items have started."""
     processes: tuple[str, ...] = ()
     """Those that the job has left behind."""
+    bookkeeping: tuple[str, ...] = ()
+    """What zlb has left among the user's data, before the collection or after it."""
     not_undone: tuple[str, ...] = ()
     """After the last round: how `zlb undo` has failed to restore the original tree."""
 
@@ -131,7 +135,7 @@ def read_other_entries(disk: Path) -> dict[str, str]:
     for path in disk.rglob("*"):
         if path.is_symlink():
             entries[str(path.relative_to(disk))] = f"(link to {path.readlink()})"
-        elif path.is_dir() and not NOT_RESULTS.search(str(path)):
+        elif path.is_dir() and not (NOT_RESULTS.search(str(path)) or path.name.startswith(TOKEN)):
             entries[str(path.relative_to(disk))] = "(directory)"
     return entries
 
@@ -154,6 +158,7 @@ def _list_results(wanted: Outcome, got: Outcome) -> Iterator[tuple]:
     for name in sorted({*wanted.files, *got.files}):
         yield "file", name, wanted.files.get(name), got.files.get(name)
     yield "undo", "", (), got.not_undone
+    yield "bookkeeping", "", (), got.bookkeeping
     yield "processes", "", (), got.processes
     yield "starts", "", wanted.starts, got.starts
     if wanted.rows is not None and got.rows is not None:

@@ -72,6 +72,10 @@ class Player:
             self.lab.write(self.raw / name, text)
         if self.work.outside == "link":
             self.lab.shell(f"ln -s ../raw {self.lab.project}/linked")
+        if self.work.shared_use:
+            self.lab.make_folders(self.lab.shared / "study/out")
+            for number in range(1, self.work.count + 2):  # a morning may add an item
+                self.lab.write(self.lab.shared / f"study/in/{number}.dat", f"{number}\n")
         if self.work.own_path:
             self._create_own_paths()
         if not self.work.lacking:
@@ -160,6 +164,7 @@ class Player:
         if self.work.outside in IN_HOME:
             entries = read_files(self.raw) | read_other_entries(self.raw)
             files |= {f"~/raw/{name}": text for name, text in entries.items()}
+        files |= {f"shared/{name}": text for name, text in read_files(self.lab.shared).items()}
         return Outcome(code, stdout, files, keys, hosts=hosts, **more)
 
     def _write_data(self, files: dict[str, str]) -> None:

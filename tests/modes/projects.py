@@ -13,7 +13,7 @@ from tests.modes.choices import choice, flag
 from tests.modes.commands import Commands
 from tests.modes.maps import Map
 from tests.modes.private_packages import PACKAGES
-from tests.modes.surroundings import OWN_PATH_IN_PYTHON, OWN_PATHS, RAW_FILES, SPELLINGS, USES
+from tests.modes.surroundings import OWN_PATH_IN_PYTHON, OWN_PATHS, RAW_FILES, SHARED_USES, SPELLINGS, USES
 from tests.modes.work import Body
 
 ENTRIES = (
@@ -192,6 +192,7 @@ class ProjectCommands(InProject, Commands):
 
     body_name: str = choice("print", *COMMAND_BODIES, rate=1)
     script: str = choice("", *commands.SCRIPTS, rate=0.3)
+    shared_use: str = choice("", *SHARED_USES, rate=0.6)
     # These are not drawn.
     files: str = ""
     own_cat: bool = False
@@ -201,7 +202,17 @@ class ProjectCommands(InProject, Commands):
     def body(self) -> Body:
         return COMMAND_BODIES[self.body_name]
 
+    def is_valid(self) -> bool:
+        if self.shared_use and (self.outside or self.own_path or self.forgets_include):
+            return False
+        return super().is_valid()
+
+    def make_template(self, disk: Path) -> str:
+        return super().make_template(disk).replace("SHARED", str(disk.parents[1] / "shared/study"))
+
     def make_outside_step(self) -> str:
+        if self.shared_use and self.edition != "draft":
+            return f"{SHARED_USES[self.shared_use]}; survey"
         if self.own_path and self.edition != "draft":
             return OWN_PATHS[self.own_path]
         if not self.outside or self.edition == "draft":

@@ -11,6 +11,7 @@ from tests.modes.grids import Shape
 from tests.modes.maps import Map
 from tests.modes.modes import MODES, Mode
 from tests.modes.projects import ProjectCommands, ProjectMap
+from tests.modes.surroundings import TAKING_USES
 
 KINDS = {"commands": Commands, "map": Map}
 PROJECT_KINDS = {"project commands": ProjectCommands, "project map": ProjectMap}
@@ -136,6 +137,10 @@ class Scenario:
             self.fault.kind not in ("", "kill collector", "full disk") or self.morning.meanwhile == "cancel"
         )
 
+    @property
+    def is_sent_again(self) -> bool:
+        return self.morning.again in ("repeat", "retry") or self.fault.kind in ("kill submitter", "ctrl-c")
+
     def list_simplifications(self) -> Iterator[Callable[["Scenario"], "Scenario"]]:
         """Whole parts go first, as that saves most."""
         resets = {part: list_resets(getattr(self, part)) for part in ("fault", "morning", "shape", "work")}
@@ -208,10 +213,9 @@ class Scenario:
             "kill collector" if self.mode.is_detached else "kill submitter"
         ):
             return False
-        is_sent_again = morning.again in ("repeat", "retry") or kind in ("kill submitter", "ctrl-c")
-        shares_outputs = work.copy == "portable" and is_sent_again and 2 * work.size * work.count > 127 << 20
-        if shares_outputs and work.body_name == "mode":
-            return False  # `cp` cannot overwrite a shared file: see "Large projects" in the manual
+        is_sent_again = self.is_sent_again
+        if work.shared_use in TAKING_USES and (is_sent_again or self.interrupts_items or work.failure):
+            return False  # a second attempt would miss its input, also in a shell
         if work.checks_copy and is_sent_again:
             return False  # with the first run's changes; the attached twin of a retry is a repetition
         if morning.change == "add item" and not replace(work, count=work.count + 1).is_valid():

@@ -43,6 +43,18 @@ USES = {
 RAW_FILES = {"table": "one\ntwo\n", "tool.sh": "echo tool\n"}
 """There is also a `KEY.old` for each item."""
 
+SHARED_USES = {
+    "read": "cat SHARED/in/{#}.dat",
+    "write": "echo {#} > SHARED/out/{#}.dat",
+    "write beside": "sort SHARED/in/{#}.dat > SHARED/in/{#}.sorted.dat",
+    "copy": "cp SHARED/in/{#}.dat SHARED/out",
+    "convert": "sed s/$/0/ SHARED/in/{#}.dat > {#}.taken && rm SHARED/in/{#}.dat",
+    "move": "mv SHARED/in/{#}.dat {#}.taken",
+}
+"""Uses of a disk that all machines mount. After each, the item lists that disk with the program `survey`."""
+TAKING_USES = "convert", "move"
+"""These cannot be repeated."""
+
 OWN_PATHS = {
     "declared": "cat ~/own-data/table | wc -l; echo {#} > ~/own-data/left",
     "hidden": "bash settings.sh",

@@ -7,10 +7,11 @@ import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.modes.outcomes import JOB_LOG, NOT_RESULTS
+from tests.modes.outcomes import JOB_LOG, NOT_RESULTS, TOKEN
 
 NOT_DELIVERED = re.compile(
-    rf"{NOT_RESULTS.pattern}|/({re.escape(JOB_LOG)}|outcome\.rival|effect\.lst|flushed|helper\.py|run\.log)$"
+    rf"{NOT_RESULTS.pattern}|/{re.escape(TOKEN)}"
+    rf"|/({re.escape(JOB_LOG)}|outcome\.rival|effect\.lst|flushed|helper\.py|run\.log)$"
 )
 """What zlb's commands, the user's program and this harness write in place."""
 

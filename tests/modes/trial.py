@@ -10,6 +10,7 @@ from tests.modes.attached_user import AttachedUser
 from tests.modes.detached_user import DetachedUser
 from tests.modes.documented import DOCUMENTED, Documented
 from tests.modes.installation import Unavailable
+from tests.modes.known_failures import name_known_failure
 from tests.modes.machines import Lab
 from tests.modes.messages import PORTABLE_COPY, USERS_WORDS, list_warnings
 from tests.modes.oracle import Oracle
@@ -36,11 +37,15 @@ class Verdict:
     """For the summary."""
     is_remedied: bool = False
     """Whether this is the second try, after the remedy that zlb has named."""
+    known_failure: str = ""
+    """The limit that explains all its differences, which are then left out."""
 
     @property
     def word(self) -> str:
         if self.differences:
             return "different"
+        if self.known_failure:
+            return "failed as expected"
         if self.is_remedied:
             return "remedied"
         return "excused" if self.rules else "equal"
@@ -52,6 +57,8 @@ class Verdict:
     def list_notes(self) -> list[str]:
         if self.differences:
             return []
+        if self.known_failure:
+            return [f"failed as expected: {self.known_failure}"]
         notes = [f"excused by {rule.__name__} (docs/{rule.link})" for rule in self.rules]
         return [*notes, self.remark] if self.remark else notes
 
@@ -65,7 +72,7 @@ def try_scenario(lab: Lab, scenario: Scenario) -> Verdict:
     verdict = play_and_judge(lab, scenario)
     if verdict.differences:
         return _try_remedy(lab, scenario, verdict)
-    if not _needs_twin(scenario, verdict):
+    if verdict.known_failure or not _needs_twin(scenario, verdict):
         return verdict
     name = scenario.mode.twin
     twin = play_and_judge(lab, scenario.make_twin())
@@ -82,7 +89,9 @@ def try_against_release(lab: Lab, scenario: Scenario, release: str) -> Verdict:
     verdict = play_and_judge(lab, scenario)
     name = f"release {release}"
     earlier = play_and_judge(lab, scenario, release)
-    if any(one.aspect in RESULT_ASPECTS for one in earlier.differences):
+    if verdict.known_failure:
+        return verdict
+    if earlier.known_failure or any(one.aspect in RESULT_ASPECTS for one in earlier.differences):
         return replace(_try_remedy(lab, scenario, verdict), remark=f"wrong in {name}")
     if verdict.differs_only_in_starts and earlier.differs_only_in_starts:
         return _try_remedy(lab, scenario, verdict)
@@ -134,7 +143,10 @@ def play_and_judge(lab: Lab, scenario: Scenario, release: str = "") -> Verdict:
         script = lab.make_script()
         lab.end(is_tidy=False)
         return Verdict([Difference("progress", "an end", str(error), said=str(error))], script=script)
-    return replace(judge(lab, scenario, actual), script=script, remark=_name_copy(scenario, actual))
+    verdict = judge(lab, scenario, actual)
+    if limit := name_known_failure(scenario, actual, verdict.differences):
+        verdict = replace(verdict, differences=[], known_failure=limit)
+    return replace(verdict, script=script, remark=_name_copy(scenario, actual))
 
 
 def _name_copy(scenario: Scenario, actual: list[Outcome]) -> str:

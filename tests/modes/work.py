@@ -67,6 +67,7 @@ class Work:
     has_project = False
     outside = ""
     own_path = ""
+    shared_use = ""
     package = ""
     forgets_include = False
 
