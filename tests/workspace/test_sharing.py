@@ -1,5 +1,6 @@
 """One function decides whether a directory is shared, and its tokens stay out of what commands list."""
 
+import errno
 import os
 import shutil
 import subprocess
@@ -8,9 +9,10 @@ import time
 
 import pytest
 
+from tests.support.deliveries import refuse
 from tests.support.skips import require_command
 from zlb.core.limits import SHARING_TOKENS_MAX
-from zlb.workspace import sharing, sharing_tokens
+from zlb.workspace import sharing, sharing_stamps, sharing_tokens
 from zlb.workspace.notices import Notices
 from zlb.workspace.sharing import Evidence, Sharing, judge_sharing
 from zlb.workspace.sharing_tokens import SharingTokens, remove_token
@@ -25,6 +27,12 @@ def tokens(tmp_path):
 
 
 @pytest.fixture
+def no_stamps(monkeypatch):
+    """As on macOS, or in another account's directories."""
+    monkeypatch.setattr(sharing_stamps, "set_access_time", refuse(errno.EPERM))
+
+
+@pytest.fixture
 def data(tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "data/a").touch()
@@ -32,19 +40,22 @@ def data(tmp_path):
 
 
 @pytest.mark.parametrize("is_named", [False, True])
+@pytest.mark.usefixtures("no_stamps")
 def test_the_token_decides_whatever_the_inode_number(is_named, tokens, data):
     evidence = tokens.describe(data, is_named)
     assert os.listdir(data) == ["a"]
     assert judge_sharing(data, evidence._replace(inode=1)) is Sharing.SHARED
-    assert judge_sharing(data, evidence._replace(token=".zlb-run-other")) is Sharing.SEPARATE
+    assert judge_sharing(data, evidence._replace(token=".zlb-run-other", disk=b"clone")) is Sharing.SEPARATE
 
 
+@pytest.mark.usefixtures("no_stamps")
 def test_a_token_beside_a_directory_proves_nothing_about_its_siblings_or_parent(tokens, data, tmp_path):
     evidence = tokens.describe(data, is_named=True)
     for other in (shutil.copytree(data, f"{data}2"), str(tmp_path)):
         assert judge_sharing(other, evidence) is Sharing.SEPARATE
 
 
+@pytest.mark.usefixtures("no_stamps")
 def test_a_copied_token_is_no_proof(tokens, data, monkeypatch):
     monkeypatch.setattr(sharing_tokens, "is_mount_point", data.__eq__)
     evidence = tokens.describe(data)
@@ -55,6 +66,7 @@ def test_a_copied_token_is_no_proof(tokens, data, monkeypatch):
     shutil.rmtree(copy)
 
 
+@pytest.mark.usefixtures("no_stamps")
 def test_a_token_leaves_a_directory_that_a_later_item_names(tokens, data):
     os.mkdir(inner := f"{data}/inner")
     earlier = tokens.describe(inner)
@@ -63,6 +75,7 @@ def test_a_token_leaves_a_directory_that_a_later_item_names(tokens, data):
     assert judge_sharing(inner, earlier) is Sharing.SHARED
 
 
+@pytest.mark.usefixtures("no_stamps")
 def test_many_directories_share_the_token_of_their_parent(tokens, data):
     for number in range(SHARING_TOKENS_MAX + 5):
         os.makedirs(folder := f"{data}/{number}/inner")
@@ -138,10 +151,9 @@ def test_an_input_is_known_by_its_stamp_alone(is_named, tokens, data, tmp_path):
 
 
 @pytest.mark.parametrize("is_input", [False, True])
-def test_a_copied_stamp_proves_nothing_about_outputs_or_a_later_run(is_input, tokens, data):
+def test_a_copied_stamp_proves_nothing_about_a_later_run(is_input, tokens, data):
     other = SharingTokens(outlive_us=True)
-    if is_input:
-        other.describe(data, is_input=True)
+    other.describe(data, is_input=is_input)
     evidence = tokens.describe(data, is_input=is_input)._replace(token="", is_renumbered=True)
     copy = shutil.copytree(data, f"{data}2")
     assert os.stat(copy).st_atime == evidence.stamp
@@ -152,7 +164,7 @@ def test_a_copied_stamp_proves_nothing_about_outputs_or_a_later_run(is_input, to
 def test_an_empty_argument_is_taken_for_a_directory_of_outputs(tokens, tmp_path):
     (tmp_path / "out").mkdir()
     evidence = tokens.describe(str(tmp_path / "out"), is_named=True, is_input=True)
-    assert evidence.token in os.listdir(tmp_path) and not evidence.is_new_input
+    assert evidence.parent and not tokens.paths
 
 
 def test_a_collected_job_no_longer_claims_its_stamp(tokens, data):
@@ -186,3 +198,36 @@ def test_nothing_changes_inside_a_directory_that_an_earlier_item_names(tokens, d
     os.mkdir(inner := f"{data}/inner")
     assert tokens.describe(data, is_named=True).stamp
     assert not tokens.describe(inner).stamp
+
+
+def test_outputs_get_no_token_and_their_directory_may_be_made_anew(tokens, data, tmp_path):
+    evidence = tokens.describe(data)
+    assert not tokens.paths
+    os.rename(data, f"{data}.old")
+    for name, verdict in {"data": "SHARED", "sibling": "SEPARATE", "other/data": "SEPARATE"}.items():
+        (tmp_path / name).mkdir(parents=True)
+        assert judge_sharing(str(tmp_path / name), evidence).name == verdict
+
+
+def test_directories_beyond_the_limit_share_a_stamped_parent(tokens, data, monkeypatch):
+    monkeypatch.setattr(sharing_stamps, "SHARING_STAMPS_MAX", 1)
+    for number in range(SHARING_TOKENS_MAX + 5):
+        os.makedirs(folder := f"{data}/{number}/inner")
+        evidence = tokens.describe(folder)
+    assert judge_sharing(folder, evidence._replace(inode=1)) is Sharing.SHARED
+    assert (tokens.paths, evidence.token_depth) == ([], 2)
+
+
+def test_a_disk_that_drops_stamps_gets_a_token(tokens, data, monkeypatch):
+    monkeypatch.setattr(sharing_stamps, "set_access_time", lambda *_: None)
+    assert tokens.describe(data).token
+
+
+@pytest.mark.parametrize(("disk", "verdict"), [(b"mine", "SHARED"), (b"", "SHARED"), (b"clone", "SEPARATE")])
+def test_a_concurrent_run_survives_the_loss_of_its_token(disk, verdict, tokens, data, monkeypatch):
+    monkeypatch.setattr(sharing, "identify_local_disk", lambda device: disk)
+    tokens.describe(data)
+    later = SharingTokens(outlive_us=True)
+    evidence = later.describe(data)._replace(disk=b"mine")
+    later.remove()
+    assert evidence.token and judge_sharing(data, evidence).name == verdict

@@ -365,7 +365,7 @@ FORMER_FILES_BYTES_MAX = 4 << 20
 FORMER_FILES_OPEN_MAX = 8
 """Of the files beyond that, it holds this many open in case a command replaces or deletes them."""
 SHARING_TOKENS_MAX = 32
-"""The outside directories of a run that get a token of their own. Further ones share that of a common parent."""
+"""The outside directories of a run that get a token or a stamped parent. Further ones share a common parent."""
 SHARING_STAMPS_MAX = 1_000
 """Those that get a stamp, for which all earlier claims are listed. Further ones are known by inode and change time."""
 FILE_CLOCK_SKEW_NS = 60 * SECOND

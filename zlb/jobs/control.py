@@ -130,12 +130,10 @@ def forget_copy(folder: JobFolder) -> None:
     """Delete this machine's folder of a job that has ended, and what the job has left in the user's directory."""
     if folder.is_collected_here():
         from zlb.jobs.submitter.collected import Collected
-        from zlb.workspace.sharing_tokens import remove_token
 
         # A damaged job can be forgotten too.
         with suppress(OSError, sqlite3.Error, ZlbError), closing(Collected(folder)) as collected:
-            for token in collected.read_note().list_tokens():
-                remove_token(token)
+            collected.remove_tokens()
     leave_tombstone(folder)
     folder.remove()
 

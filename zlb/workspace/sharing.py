@@ -1,8 +1,8 @@
 """Decides whether a directory of this machine is the very one that another machine has described.
 
 An equal path says nothing, and an inode number little: the roots of two fresh disks have the same one, while sshfs
-gives each client its own. So the submitter leaves a token, an empty directory with a random name, and workers look for
-it (`sharing_tokens.py`), or for a stamp, which no program lists (`sharing_stamps.py`). Where neither can be left, the
+gives each client its own. So the submitter leaves a stamp, which no program lists (`sharing_stamps.py`), or else a
+token, an empty directory with a random name (`sharing_tokens.py`). Where neither can be left, the
 inode number and the exact change time are the proof, because copying preserves neither.
 """
 
@@ -43,7 +43,7 @@ class Evidence(NamedTuple):
     token_ns: int = 0
     """Its change time, if that is known."""
     token_depth: int = 0
-    """How many levels above the directory the token was left, on the same mount. It may have moved further up."""
+    """How many levels above the directory the token or `parent` is, on the same mount. A token may have moved up."""
     names: tuple[str, ...] = ()
     """Of the directory and its parents, the innermost first."""
     witness: tuple[str, int, int] | None = None
@@ -53,10 +53,12 @@ class Evidence(NamedTuple):
     stamp: int = 0
     disk: bytes = b""
     """See `identify_local_disk`."""
-    is_new_input: bool = False
-    """Whether it only holds inputs, and this run has drawn its stamp."""
+    has_new_stamp: bool = False
+    """Whether this run has drawn its stamp."""
     is_renumbered: bool = False
     """See `renumbers_inodes`."""
+    parent: tuple[Any, ...] = ()
+    """The evidence for a stamped parent. It holds even if the directory has lost its stamp, or was made anew."""
 
     @classmethod
     def from_fields(cls, fields: tuple[Any, ...]) -> Evidence:
@@ -67,9 +69,14 @@ def judge_sharing(directory: str, evidence: Evidence) -> Sharing:
     try:
         if evidence.token:
             verdict = _look_for_token(directory, evidence)
+            if verdict is Sharing.SEPARATE and _has_lost_token(directory, evidence):
+                return Sharing.SHARED
             if verdict is not Sharing.UNPROVED:
                 return verdict
-        return _compare_status(directory, evidence)
+        verdict = _compare_status(directory, evidence)
+        if verdict is not Sharing.SHARED and evidence.parent and _shares_parent(directory, evidence):
+            return Sharing.SHARED
+        return verdict
     except OSError:  # this machine lacks it
         return Sharing.SEPARATE
 
@@ -103,16 +110,11 @@ def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
     elif not has_same_inode:  # then neither a moved token nor a spare would count, but a stamp may
         return Sharing.UNPROVED
     directory = os.path.realpath(directory)
-    folder = directory
-    depth = 0
-    for name in evidence.names:
-        if os.path.basename(folder) != name or is_mount_point(folder):
-            break
-        folder = os.path.dirname(folder)
-        depth += 1
+    parents = _list_parents(directory, evidence.names)
+    for folder in parents:
         if _has_token(folder, directory, evidence):
             return Sharing.SHARED
-    if depth < evidence.token_depth:  # this machine may mount the directory without the token's
+    if len(parents) < evidence.token_depth:  # this machine may mount the directory without the token's
         return Sharing.UNPROVED
     # A spare shows only that the repository is shared. Another directory may be mounted in it.
     if not has_same_inode:
@@ -120,6 +122,34 @@ def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
     if any(map(os.path.isdir, list_places(os.path.join(directory, evidence.token)))):
         return Sharing.SHARED
     return Sharing.SEPARATE
+
+
+def _list_parents(directory: str, names: tuple[str, ...]) -> list[str]:
+    """Return those of a real path that lead to it by the submitter's `names`, and on the same mount."""
+    parents = []
+    for name in names:
+        if os.path.basename(directory) != name or is_mount_point(directory):
+            break
+        directory = os.path.dirname(directory)
+        parents.append(directory)
+    return parents
+
+
+def _shares_parent(directory: str, evidence: Evidence) -> bool:
+    parents = _list_parents(os.path.realpath(directory), evidence.names[: evidence.token_depth])
+    if len(parents) < evidence.token_depth:
+        return False
+    return _compare_status(parents[-1], Evidence.from_fields(evidence.parent)) is Sharing.SHARED
+
+
+def _has_lost_token(directory: str, evidence: Evidence) -> bool:
+    """Return whether it is the same directory without its token, as after `find -empty -delete`."""
+    status = os.stat(directory)
+    if status.st_ino != evidence.inode:
+        return False
+    if evidence.disk and (disk := identify_local_disk(status.st_dev)):
+        return disk == evidence.disk
+    return 0 < evidence.stamp == status.st_atime
 
 
 def _has_token(folder: str, directory: str, evidence: Evidence) -> bool:
@@ -157,7 +187,7 @@ def _is_stamped(directory: str, status: os.stat_result, evidence: Evidence) -> b
         return False
     directory = os.path.abspath(directory)
     is_renumbered = evidence.is_renumbered or renumbers_inodes(status.st_dev)
-    if (evidence.is_new_input and is_renumbered) or _is_network_mount(directory, status.st_dev):
+    if (evidence.has_new_stamp and is_renumbered) or _is_network_mount(directory, status.st_dev):
         return _shows_stamp(directory, status.st_dev, evidence.stamp)
     return False
 

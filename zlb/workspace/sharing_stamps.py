@@ -1,6 +1,5 @@
 """A stamp is a token that no listing shows: a directory's access time, set to a random second in the future.
 
-It serves the directories that items only read, and a peer that cannot see the token beside one that they write to.
 sshfs passes it on, writing does not change it, and with Linux's default of `relatime` neither does reading. Other
 settings erase it, so a missing stamp proves nothing.
 
@@ -45,9 +44,14 @@ class SharingStamps:
     def list_claims(self) -> list[str]:
         return [stamp.claim for stamp in self._stamps.values() if stamp.claim]
 
-    def leave(self, directory: str) -> Stamp:
+    def list_stamps(self) -> tuple[tuple[bytes, int], ...]:
+        """Return the arguments of `erase_stamp` for each."""
+        return tuple((os.fsencode(directory), stamp.seconds) for directory, stamp in self._stamps.items())
+
+    def leave(self, directory: str, is_limited: bool) -> Stamp:
         """An abandoned stamp may have been copied, so it is replaced."""
-        if directory not in self._stamps and len(self._stamps) < SHARING_STAMPS_MAX:
+        is_full = is_limited and len(self._stamps) >= SHARING_STAMPS_MAX
+        if directory not in self._stamps and not is_full:
             with suppress(OSError):  # it is another account's, or this is not Linux
                 seconds = int(os.stat(directory).st_atime)
                 is_new = seconds < time.time() + LEAD_S / 2 or not _is_claimed(directory)
@@ -55,6 +59,10 @@ class SharingStamps:
                     seconds = int(time.time()) + LEAD_S + int.from_bytes(os.urandom(8)) % LEAD_S
                     set_access_time(directory, seconds * 10**9)
                 self._stamps[directory] = Stamp(seconds, is_new, self._claim(directory))
+                with os.scandir(
+                    directory
+                ) as entries:  # a mount that erases it does so now, when that is noticed
+                    next(entries, None)
         return self._stamps.get(directory, Stamp())
 
     def _claim(self, directory: str) -> str:
@@ -73,16 +81,21 @@ class SharingStamps:
                 os.rmdir(claim)
         while self._stamps:
             directory, stamp = self._stamps.popitem()
-            with suppress(OSError):  # an item has removed the directory
-                if os.stat(directory).st_atime == stamp.seconds and not _is_claimed(directory):
-                    set_access_time(directory, time.time_ns())
+            erase_stamp(directory, stamp.seconds)
 
 
-def _name_claims(directory: str) -> str:
+def erase_stamp(directory: str | bytes, seconds: int) -> None:
+    """Call this after removing the run's claims. The stamp stays while another run has one."""
+    with suppress(OSError):  # an item has removed the directory
+        if os.stat(directory).st_atime == seconds and not _is_claimed(directory):
+            set_access_time(directory, time.time_ns())
+
+
+def _name_claims(directory: str | bytes) -> str:
     """Return how the paths of all claims to this directory begin."""
     digest = hashlib.sha256(os.fsencode(directory)).hexdigest()
     return str(cache_directory() / "stamp-claims" / f"{digest[:16]}-")
 
 
-def _is_claimed(directory: str) -> bool:
+def _is_claimed(directory: str | bytes) -> bool:
     return any(glob.iglob(glob.escape(_name_claims(directory)) + "*"))

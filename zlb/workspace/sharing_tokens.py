@@ -1,9 +1,9 @@
 """In the submitter: leaves the tokens of `sharing.py` in the user's directories, and removes them again.
 
 git and `find -type f` do not report an empty directory, but `ls -A`, `tar` and `rmdir` notice it, and a program may
-list any directory above a file that it gets. So inputs get only a stamp, and can still count as replicas if that fails.
-A directory for outputs has no such fallback, and gets a token too. That lies beside it. Where that is impossible it
-lies in it, unless a command names that directory as a whole.
+list any directory above a file that it gets. So directories get a stamp. If that fails, inputs can still count as
+replicas. A directory for outputs has no such fallback, so a parent gets a stamp too. Only if neither stamp is new does
+it get a token: beside it, or else in it, unless a command names that directory as a whole.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ class SharingTokens:
 
     def __init__(self, outlive_us: bool = False) -> None:
         self.paths: list[str] = []
-        self._stamps = SharingStamps(self._tell_cleaner)
+        self.stamps = SharingStamps(self._tell_cleaner)
+        self._stamped_parents: set[str] = set()
         self._needs_cleaner = sys.platform != "win32" and not outlive_us
         self._cleaner: subprocess.Popen[bytes] | None = None
         self._clear: set[str] = set()
@@ -71,7 +72,7 @@ class SharingTokens:
 
     def list_removable(self) -> list[str]:
         """Return what a detached job must pass to `remove_token` when it has ended."""
-        return [*self.paths, *self._stamps.list_claims()]
+        return [*self.paths, *self.stamps.list_claims()]
 
     def _keep_clear(self, directory: str) -> None:
         if directory not in self._clear:
@@ -82,34 +83,52 @@ class SharingTokens:
         if _has_room_beside(directory):
             self._keep_clear(directory)
         is_empty = is_empty_directory(directory)  # it is for outputs, and can have no witness
-        is_input = not (is_written or is_empty)
-        token = ""
-        if not is_input and (holder := self._choose_holder(directory)):
-            token = self._leave(holder)
+        evidence = self._stamp(directory)
+        if not (is_written or is_empty):
+            return evidence
+        names = PurePath(directory).parts[::-1]
+        holder = self._choose_holder(directory)
+        has_new_stamp = evidence.has_new_stamp
+        if holder not in ("", directory) and is_users_path(holder):
+            parent = self._stamp(holder, is_limited=False)
+            if parent.has_new_stamp:
+                has_new_stamp = True
+                self._stamped_parents.add(holder)
+                depth = len(names) - len(PurePath(holder).parts)
+                evidence = evidence._replace(parent=tuple(parent), token_depth=depth, names=names[:depth])
+        if has_new_stamp:
+            return evidence
+        token = holder and self._leave(holder)
         if is_empty and not token:
             token = self._leave(directory)
+        if not token:
+            return evidence
+        return evidence._replace(
+            changed_ns=os.stat(directory).st_ctime_ns,
+            token=os.path.basename(token),
+            token_ns=os.stat(token).st_ctime_ns,
+            token_depth=len(names) - len(PurePath(token).parent.parts),
+            names=names,
+            witness=None,
+        )
+
+    def _stamp(self, directory: str, is_limited: bool = True) -> Evidence:
+        """Return the evidence without a token. It has no stamp either if none is possible."""
         is_read_only = not os.access(directory, os.W_OK)
         stamp = Stamp()
-        if os.path.dirname(token) != directory and not is_read_only and self._may_stamp(directory):
-            stamp = self._stamps.leave(directory)
+        if not is_read_only and self._may_stamp(directory):
+            stamp = self.stamps.leave(directory, is_limited)
         status = os.stat(directory)
-        evidence = Evidence(status.st_ino, status.st_ctime_ns, time.time_ns())
-        evidence = evidence._replace(
+        evidence = Evidence(
+            status.st_ino,
+            status.st_ctime_ns,
+            time.time_ns(),
             is_read_only=is_read_only,
             stamp=stamp.seconds,
             disk=identify_local_disk(status.st_dev),
-            is_new_input=is_input and stamp.is_new,
+            has_new_stamp=stamp.is_new and status.st_atime == stamp.seconds,
             is_renumbered=renumbers_inodes(status.st_dev),
         )
-        if token:
-            names = PurePath(directory).parts
-            depth = len(names) - len(PurePath(token).parent.parts)
-            return evidence._replace(
-                token=os.path.basename(token),
-                token_ns=os.stat(token).st_ctime_ns,
-                token_depth=depth,
-                names=names[::-1],
-            )
         if status.st_ino in ROOT_INODES:
             return evidence._replace(witness=_choose_witness(directory))
         return evidence
@@ -118,14 +137,15 @@ class SharingTokens:
         return not self._is_closed and self._named.isdisjoint(map(str, PurePath(directory).parents))
 
     def _choose_holder(self, directory: str) -> str:
-        """Return the directory or parent that gets the token; nothing if none can."""
+        """Return the directory or parent that gets the second stamp or the token; nothing if none can."""
         way = [directory, *map(str, PurePath(directory).parents)]
         depth = 0
         for height, folder in enumerate(way):
             if folder in self._clear:
                 depth = height + 1
-        if len(self.paths) >= SHARING_TOKENS_MAX:  # a common parent serves the rest
-            while depth < len(way) and not any(is_within(token, way[depth]) for token in self.paths):
+        marked = [*self.paths, *self._stamped_parents]
+        if len(marked) >= SHARING_TOKENS_MAX:  # a common parent serves the rest
+            while depth < len(way) and not any(is_within(path, way[depth]) for path in marked):
                 depth += 1
         is_top = depth >= len(way) - 1
         if is_top or is_system_path(way[depth]) or any(map(is_mount_point, way[:depth])):
@@ -185,7 +205,7 @@ class SharingTokens:
     def remove(self) -> None:
         with self._lock:
             self._is_closed = True
-            self._stamps.remove()
+            self.stamps.remove()
             while self.paths:
                 remove_token(self.paths.pop())
             if self._cleaner is not None:

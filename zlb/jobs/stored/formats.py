@@ -298,6 +298,8 @@ class SubmissionNote(Record):
     """Of the project's root, by which `renamed_project.py` knows it. It is 0 without a project, and before 0.7.0."""
     path_tokens: tuple[bytes, ...] = ()
     """Like `token`, for the outside directories that its commands name."""
+    stamps: tuple[tuple[bytes, int], ...] = ()
+    """Those directories with their stamps. Release 0.8.0 has not noted them."""
 
     def list_tokens(self) -> list[str]:
         return [token for token in (self.token, *map(os.fsdecode, self.path_tokens)) if token]

@@ -30,6 +30,8 @@ from zlb.jobs.stored.formats import (
 )
 from zlb.maps.checkpoint.journal_tables import make_durable
 from zlb.protocols.jobs.collecting import Holdings, ItemEnd
+from zlb.workspace.sharing_stamps import erase_stamp
+from zlb.workspace.sharing_tokens import remove_token
 
 BUSY_S = 60.0
 PAGE_ITEMS = 500
@@ -156,6 +158,14 @@ class Collected:
             # If it cannot be made, the job's items say what is wrong.
             with suppress(FileExistsError, FileNotFoundError, PermissionError):
                 os.mkdir(token)
+
+    def remove_tokens(self) -> None:
+        """The job has ended for good, so its directories also lose their stamps."""
+        note = self.read_note()
+        for token in note.list_tokens():
+            remove_token(token)
+        for directory, seconds in note.stamps:
+            erase_stamp(directory, seconds)
 
     # -- items and deliveries
 

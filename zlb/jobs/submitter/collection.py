@@ -48,7 +48,6 @@ from zlb.membership.grid_target import find_grid_peers
 from zlb.protocols.jobs.collecting import Conclusion, ItemEnd, conclude, count_missing, replaces
 from zlb.protocols.jobs.standby import await_successor
 from zlb.store.digests import BLAKE3, hash_file
-from zlb.workspace.sharing_tokens import remove_token
 from zlb.workspace.undo.arrivals import ArrivalRoom
 
 if TYPE_CHECKING:
@@ -545,8 +544,7 @@ class Collection:
 
     def _release(self) -> None:
         job = self._folder.job
-        for token in self.note.list_tokens():
-            remove_token(token)
+        self._collected.remove_tokens()
         if self._record.keeper:
             try:
                 self._connect().release()

@@ -265,6 +265,7 @@ class Submission:
         if project_root:
             note.project_inode = os.stat(project_root).st_ino
         note.path_tokens = tuple(map(os.fsencode, self.path_tokens.list_removable()))
+        note.stamps = self.path_tokens.stamps.list_stamps()
         collected.write_note(note)
         collected.commit()
         progress = replace(
