@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.commands import zlb_run
 from zlb import Project, pickled_names
-from zlb.calls.exchange.command_errors import CommandNotFound
+from zlb.calls.exchange.command_errors import LAST_ROUND, CommandNotFound
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.submitter.plan import CommandLine, CommandPlan
 from zlb.commands.submitter.requirement_search import RequirementSearch
@@ -234,6 +234,33 @@ def test_a_shared_file_is_never_moved_into_a_peers_empty_directory(program, is_t
     (top / "other").mkdir()
     required = find(f"{program} $RAW/{{}} $OUT", "a.txt")
     assert (check(required, RAW=f"{top}/raw", OUT=f"{top}/other") == "") == is_tried
+
+
+@pytest.mark.parametrize(("word", "is_tried"), [("$RAW", False), ("$RAW/a.txt", True), ("> $RAW/new", True)])
+def test_an_empty_directory_is_the_last_resort_beside_a_shared_one(word, is_tried, top, monkeypatch):
+    monkeypatch.setenv("OUT", f"{top}/out")
+    (top / "other").mkdir()
+    required = find(f"tool $OUT {word}")
+    variables = {"RAW": f"{top}/raw", "OUT": f"{top}/other"}
+    assert (check(required, **variables) == "") == is_tried
+    assert check(required._replace(round_mark=LAST_ROUND), **variables) == ""
+
+
+@pytest.mark.parametrize("word", ["$RAW", "$RAW/a.txt", "$RAW/*.txt"])
+@pytest.mark.parametrize("is_empty", [True, False])
+@pytest.mark.parametrize("take", [shutil.move, shutil.copy])
+def test_an_attempt_that_strands_shared_files_names_them(word, is_empty, take, top, monkeypatch):
+    monkeypatch.setenv("OUT", f"{top}/out")
+    monkeypatch.setattr("zlb.commands.worker.requirement_checks.notices", Notices())
+    if not is_empty:
+        (top / "out/old").touch()
+    own = copy_tree(top / "out", top / "peer/out")
+    required = find(f"tool {word} $OUT")._replace(round_mark=LAST_ROUND)
+    variables = {"RAW": f"{top}/raw", "OUT": str(own)}
+    with pytest.raises(CommandNotFound) as raised, provide_paths(required, variables) as attempt:
+        take(top / "raw/a.txt", own)
+    fails = take is shutil.move or (is_empty and word == "$RAW")
+    assert attempt.has_stranded_files == (f"{own}/a.txt" in str(raised.value)) == fails
 
 
 @pytest.mark.parametrize(

@@ -25,6 +25,8 @@ class CommandAttempt:
         """To an outside file that the submitter shares."""
         self.has_changed_inputs = False
         """Whether it has changed or moved such a file that it names. Only known in a project."""
+        self.has_stranded_files = False
+        """See `PathAttempt`."""
         self.discarded: list[str] = []
         """The names that it has left in `Workplace.EMPTY`."""
 
@@ -72,6 +74,7 @@ def _run_in(directory: str, command: PreparedCommand) -> CommandAttempt:
             watches.close()
         except CommandNotFound as error:
             attempt.unmet_need = attempt.unmet_need or str(error)
+            attempt.has_stranded_files = bool(paths and paths.has_stranded_files)
     attempt.duration_s = time.perf_counter() - began
     return attempt
 

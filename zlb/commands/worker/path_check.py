@@ -187,6 +187,12 @@ class PathCheck:
         self._watched = pattern
         self._before = list_entries(pattern)
 
+    def list_named(self) -> list[str]:
+        """Return the first of the existing entries that the command names, or that lie below those."""
+        if not self.required.pattern:
+            return []
+        return [entry.path for entry in list_entries(self._locate_pattern(self.required.pattern))]
+
     def list_overwritten(self) -> list[str]:
         """Return the files that exist here, and that the command's text writes to or deletes."""
         if not self.required.written or self._is_in_overlay():
@@ -243,11 +249,15 @@ class PathCheck:
         siblings = list_entries(glob.escape(os.path.splitext(path)[0]) + "*")
         return any(entry.path != path and entry.changed_ns > self._folder_ns for entry in siblings)
 
+    def list_left(self) -> list[str]:
+        """Return the new and changed entries."""
+        return sorted(entry.path for entry in set(list_entries(self._watched)) - set(self._before))
+
     def has_leftovers(self) -> bool:
         """For `EMPTY`. A new entry may belong to the command in another slot, so wait until it goes or those end."""
         if not os.path.isdir(self.path):
             return True
-        new = [entry.path for entry in set(list_entries(self._watched)) - set(self._before)]
+        new = self.list_left()
         while any(map(os.path.lexists, new)):
             if not is_directory_marked(self.path):
                 return any(map(os.path.lexists, new))

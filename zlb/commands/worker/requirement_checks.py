@@ -11,7 +11,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 
-from zlb.calls.exchange.command_errors import LAST_ROUND, decline
+from zlb.calls.exchange.command_errors import LAST_ROUND, CommandNotFound, decline
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.path_evidence import ListedEntry
 from zlb.commands.requirements import BEFORE_REMEDY, EQUAL, SHARED, ItemNeeds
@@ -21,6 +21,7 @@ from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 from zlb.workspace.outside_paths import PathKind
 
+NAMED_LEFTOVERS_MAX = 3
 _CHANGED = "is not shared, and the command has changed that machine's own"
 
 
@@ -34,6 +35,10 @@ class PathAttempt:
         self._checks = [PathCheck(path, variables, values) for path in needs.paths]
         self._inputs: dict[str, int | None] = {}
         """The change time of each shared file that the command names."""
+        self._shared_entries: list[str] = []
+        """What the shared directories and patterns hold, if the command could move that to this machine's disk."""
+        self.has_stranded_files = False
+        """Whether it has changed both shared inputs and this machine's own paths. Another attempt would hide that."""
         self.stderr = b""
         """The caller sets it when the command has ended."""
 
@@ -78,12 +83,16 @@ class PathAttempt:
                 return False
         if self._needs.round_mark == LAST_ROUND:
             return True
-        return not (is_live or self.may_append)
+        return not (is_live or self.may_append or self._names_shared_directory())
+
+    def _names_shared_directory(self) -> bool:
+        shared = (check.required for check in self._select(PathStanding.SHARED))
+        return any(path.is_directory and not path.new_entry for path in shared)
 
     def _require_named(self) -> None:
         for check in self._select(PathStanding.UNMET):
             if not check.required.script:
-                raise decline(check.problem + self._needs.advice)
+                raise self._decline(check)
 
     def _protect_own_files(self) -> None:
         """Discarding an attempt would not bring them back."""
@@ -97,7 +106,7 @@ class PathAttempt:
                 self.tolerated += check.list_overwritten()
             elif check.list_overwritten():
                 check.reject("is not shared, and the command would overwrite or delete that machine's own")
-                raise decline(check.problem + self._needs.advice)
+                raise self._decline(check)
 
     def _may_tolerate_write(self, check: PathCheck) -> bool:
         """It may never happen, as in `[ -f db ] || cp a db`, and the item would otherwise fail."""
@@ -116,20 +125,43 @@ class PathAttempt:
         for check in self._select(PathStanding.UNMET):
             if check.required.kind != PathKind.HIDDEN:
                 running.call.may_lose_output = True
-        if running.project:  # see `report_missed`
-            for check in self._select(PathStanding.SHARED):
+        own = self._select(PathStanding.UNMET, PathStanding.REPLICA, PathStanding.EMPTY)
+        has_own_directory = any(check.required.is_directory for check in own)
+        for check in self._select(PathStanding.SHARED):
+            if running.project:  # see `report_missed`
                 running.call.shared_paths.append(os.path.abspath(check.path))
-                if check.required.level == EQUAL and os.path.isfile(check.path):
-                    self._inputs[check.path] = _read_change_time(check.path)
+            if check.required.level == EQUAL and os.path.isfile(check.path):
+                self._inputs[check.path] = _read_change_time(check.path)
+            if has_own_directory:
+                self._shared_entries += check.list_named()
+
+    def _refuse_change(self, check: PathCheck) -> CommandNotFound:
+        """Return the error for an attempt that has changed one of this machine's own paths."""
+        is_last_resort = check.required.kind == PathKind.EMPTY and self._names_shared_directory()
+        has_removed_inputs = not all(map(os.path.lexists, self._shared_entries))
+        if not (is_last_resort or has_removed_inputs or self.has_changed_inputs()):
+            return self._decline(check)
+        self.has_stranded_files = True
+        left = ", ".join(check.list_left()[:NAMED_LEFTOVERS_MAX]) or check.path
+        check.problem += (
+            f". It may have taken or changed your shared files, so it fails: look there at {left}"
+        )
+        notices.add(
+            check.problem, f"{DISCARDED_TOPIC}: stranded"
+        )  # with --retries, the error may not be shown
+        return self._decline(check)
+
+    def _decline(self, check: PathCheck) -> CommandNotFound:
+        return decline(check.problem + self._needs.advice)
 
     def require_unused(self) -> None:
         """Decline the item if it has used a path that only a script names, and that is unmet."""
         for check in self._select(PathStanding.UNMET):
             if check.has_changed():
-                raise decline(check.problem + self._needs.advice)
+                raise self._refuse_change(check)
             may_miss = check.required.kind == PathKind.HIDDEN and self._needs.round_mark == LAST_ROUND
             if not may_miss and any(map(check.covers, list_missed(self.stderr))):
-                raise decline(check.problem + self._needs.advice)
+                raise self._decline(check)
 
     def list_at_risk(self) -> list[tuple[ListedEntry, ...]]:
         """Return, for each path, this machine's own entries whose change would make the attempt void."""
@@ -144,7 +176,7 @@ class PathAttempt:
         changed += [check for check in self._select(PathStanding.EMPTY) if check.has_leftovers()]
         if changed:
             changed[0].reject(_CHANGED)
-            raise decline(changed[0].problem + advice)
+            raise self._refuse_change(changed[0])
         for check in self._select(PathStanding.UNMET):
             text = f"{check.required.script} names an outside path: {check.problem}{advice}"
             notices.add(text, f"{DISCARDED_TOPIC}: script, {check.required.kind}")

@@ -54,7 +54,7 @@ def _can_repeat(command: PreparedCommand, attempt: CommandAttempt) -> bool:
     """Return False if the user would see some effect twice."""
     if command.workplace is Workplace.SUBMITTERS:
         return False
-    if attempt.may_have_appended:
+    if attempt.may_have_appended or attempt.has_stranded_files:
         return False
     return not (command.settings.is_live and attempt.ending.has_printed)
 
