@@ -159,10 +159,17 @@ def test_what_is_sent_is_not_required(top):
 
 def test_the_advice_names_all_options_at_once(top):
     required = find("eval {}", "tidy < ../raw/a.txt > ../out/b", is_line=True)
-    assert required.advice.endswith(", add --include ../raw --include ../out")
+    assert ", add --include ../raw --include ../out (or" in required.advice
     assert required.programs == ("tidy",)
     assert not required.appends and find("tidy >> ../out/log").appends
-    assert find("cat $RAW/a.txt", project=None).advice.endswith(f", add --project --include {top}/raw")
+    assert f", add --project --include {top}/raw (or" in find("cat $RAW/a.txt", project=None).advice
+
+
+def test_the_advice_for_one_missing_path_leaves_out_shared_ones(top):
+    assert check(find(f"cat $RAW/a.txt > {top}/out/b"), RAW=f"{top}/none") == (
+        f"{top}/raw/a.txt is missing. To use any machine, add --include {top}/raw"
+        f" (or, if each machine has its own, pass --peer-path {top}/raw)"
+    )
 
 
 def copy_tree(source, target):
@@ -328,7 +335,7 @@ def test_only_the_items_that_no_peer_can_run_come_here(overlay, far, monkeypatch
     items = ["../raw/a.txt", "own.txt"] * 2
     ended = zlb_run(*far.option, "--project", "--json", "-kj1", "cat {} | wc -l", ":::", *items)
     assert list_results(ended) == [("2\n", None), ("1\n", far.node)] * 2
-    assert ended.err.count(HERE) == 1 and "add --include ../raw\n" in ended.err
+    assert ended.err.count(HERE) == 1 and "add --include ../raw (or" in ended.err
 
 
 @pytest.mark.slow
@@ -503,7 +510,7 @@ def test_one_hint_names_the_program_and_the_data(far, top):
 def test_the_advice_names_few_and_narrow_directories(line, advice, top):
     for name in "123":
         (top / "raw" / name).mkdir()
-    assert find(line).advice.endswith(f". To use any machine, {advice}")
+    assert find(line).advice.partition(" (or")[0] == f". To use any machine, {advice}"
 
 
 @pytest.mark.slow

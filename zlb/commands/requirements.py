@@ -16,8 +16,10 @@ from zlb.pickled_names import keep_name
 
 BEFORE_REMEDY = ". To use any machine, "
 """Divides the text of an unmet requirement, so that the machine's name can be inserted."""
-BEFORE_DECLARING = ". To use each machine's own, "
-"""Begins a further remedy, which precedes that one."""
+OR_DECLARING = " (or, if each machine has its own, {})"
+"""A further remedy, which follows that one."""
+_OLD_DECLARING = ". To use each machine's own, "
+"""In the jobs of release 0.8.0, it comes first."""
 PRESENT, EQUAL, SHARED = "present", "equal", "shared"
 """A machine needs any entry of that name, at least an equal replica, or the submitter's own entry."""
 _VARIABLE = re.compile(r"\0(?:(\w+)|\?)\0")
@@ -85,6 +87,8 @@ class ItemNeeds(NamedTuple):
     """Those that its scripts read, unless all items get them."""
     round_mark: bytes = b""
     """`FIRST_ROUND` if it had better use a peer's own of some path than fail. In the `LAST_ROUND` it then does."""
+    single_advice: tuple[str, ...] = ()
+    """For each path: the advice for a machine that shares all the others. Empty if that is always `advice`."""
 
     def __reduce__(self) -> tuple[object, ...]:
         module = _Called(import_module, "zlb.calls.commands.execution")
@@ -128,7 +132,7 @@ def expand(spelling: str, variables: Mapping[str, str], quote: Callable[[str], s
 
 def name_machine(error: str, where: str) -> str:
     """Add a text such as `, on lab` to an item's error, so that it still ends with its remedy."""
-    cause, divider, remedy = error.partition(BEFORE_DECLARING)
+    cause, divider, remedy = error.partition(_OLD_DECLARING)
     if not divider:
         cause, divider, remedy = error.partition(BEFORE_REMEDY)
     return cause + where + divider + remedy

@@ -10,7 +10,7 @@ import struct
 
 from zlb.calls.exchange.results import REPORT_MARK
 from zlb.calls.packing.pickled_calls import relay_notices, report_receivers
-from zlb.commands.requirements import BEFORE_DECLARING, BEFORE_REMEDY
+from zlb.commands.requirements import BEFORE_REMEDY, OR_DECLARING
 from zlb.store.blobs import Blob
 from zlb.store.buffers import locate_parts
 from zlb.workspace.outputs.written_files import has_outputs
@@ -43,7 +43,7 @@ def explain_missed_input(results: bytes | Blob, where: str) -> str:
         return f"{missed} is missing{BEFORE_REMEDY}use a relative path"
     declaring = advise_declaring([choose_include(missed) or missed], for_commands=True)
     including = advise_including(missed, for_commands=True)
-    return f"{missed} is missing{BEFORE_DECLARING}{declaring}{BEFORE_REMEDY}{including}"
+    return f"{missed} is missing{BEFORE_REMEDY}{including}{OR_DECLARING.format(declaring)}"
 
 
 def _read_pickle(results: bytes | Blob) -> bytes:

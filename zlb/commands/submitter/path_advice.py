@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from zlb.calls.exchange.virtual_environment import VirtualEnvironment
-from zlb.commands.requirements import BEFORE_DECLARING, BEFORE_REMEDY, RequiredPath
+from zlb.commands.requirements import BEFORE_REMEDY, OR_DECLARING, RequiredPath
 from zlb.commands.submitter.plan import CommandPlan
 from zlb.core import limits
 from zlb.workspace.outside_paths import (
@@ -21,7 +21,7 @@ from zlb.workspace.outside_paths import (
 )
 
 DECLARED_MAX = 3
-"""A long error is cut, and must keep the remedy that follows these paths."""
+"""A long error is cut."""
 
 
 class PathAdvice:
@@ -34,11 +34,15 @@ class PathAdvice:
         self._word_cached = lru_cache(self._word)
         self._serves_entries = lru_cache(_serves_entries)
 
-    def advise(self, paths: Sequence[RequiredPath]) -> str:
-        """Return `ItemNeeds.advice`. It names the options for all paths at once, so that the next run works."""
+    def advise(self, paths: Sequence[RequiredPath]) -> tuple[str, tuple[str, ...]]:
+        """Return `ItemNeeds.advice` and `single_advice`. The first names all options, so that the next run works."""
         if not paths:
-            return ""
-        return self._word_cached(tuple((self._name(path), path.script) for path in paths))
+            return "", ()
+        names = tuple((self._name(path), path.script) for path in paths)
+        advice = self._word_cached(names)
+        if len(set(names)) == 1:
+            return advice, ()
+        return advice, tuple(self._word_cached((name,)) for name in names)
 
     def _name(self, path: RequiredPath) -> str:
         """Return the directory of a file instead of the file, if both would get the same advice."""
@@ -70,7 +74,7 @@ class PathAdvice:
             steps = ["name the files in --send and --return"]
         elif named:
             steps.append(advise(plan, named))
-        return self._advise_declaring(named) + BEFORE_REMEDY + ", and ".join(dict.fromkeys(steps))
+        return BEFORE_REMEDY + ", and ".join(dict.fromkeys(steps)) + self._advise_declaring(named)
 
     def _advise_declaring(self, paths: Sequence[str]) -> str:
         declared = []
@@ -80,9 +84,8 @@ class PathAdvice:
                 declared.append(os.path.dirname(chosen) if "*" in chosen else chosen)
         if not declared:
             return ""
-        return BEFORE_DECLARING + advise_declaring(
-            list(dict.fromkeys(declared))[:DECLARED_MAX], for_commands=True
-        )
+        first = list(dict.fromkeys(declared))[:DECLARED_MAX]
+        return OR_DECLARING.format(advise_declaring(first, for_commands=True))
 
     def _widen(self, path: str) -> str:
         include = choose_include(path)

@@ -100,7 +100,8 @@ class RequirementSearch:
         if not (paths or of_scripts.variables or (is_line and self._is_remote)):
             return None
         appends = of_scripts.appends or APPENDING.search(line or self._plan.line.text)
-        needs = ItemNeeds(paths, self._advice.advise(paths), bool(appends), variables=of_scripts.variables)
+        advice, single = self._advice.advise(paths)
+        needs = ItemNeeds(paths, advice, bool(appends), variables=of_scripts.variables, single_advice=single)
         if is_line:
             certain = list_certain_programs(line, self._plan.function_names)
             optional = sorted(list_optional_programs(line))

@@ -152,7 +152,12 @@ class PathAttempt:
         return self._decline(check)
 
     def _decline(self, check: PathCheck) -> CommandNotFound:
-        return decline(check.problem + self._needs.advice)
+        return decline(check.problem + self._advise())
+
+    def _advise(self) -> str:
+        pairs = zip(self._checks, self._needs.single_advice, strict=False)
+        needed = {advice for check, advice in pairs if check.standing is not PathStanding.SHARED}
+        return needed.pop() if len(needed) == 1 else self._needs.advice
 
     def require_unused(self) -> None:
         """Decline the item if it has used a path that only a script names, and that is unmet."""
@@ -171,7 +176,7 @@ class PathAttempt:
     def conclude(self) -> None:
         if self.is_settled():
             return
-        advice = self._needs.advice
+        advice = self._advise()
         changed = [check for check in self._select(PathStanding.REPLICA) if check.has_changed()]
         changed += [check for check in self._select(PathStanding.EMPTY) if check.has_leftovers()]
         if changed:
