@@ -105,7 +105,7 @@ class ShellCommand:
             from zlb.commands.worker.requirement_checks import add_path_advice
 
             variables = os.environ | choose_additions(settings)
-            raise decline(add_path_advice(str(error), call.needs, variables)) from None
+            raise decline(add_path_advice(str(error), call.needs, variables), error.is_unmet_need) from None
         return encode_result(result)
 
     def _find_launch(self, call: CommandCall) -> CommandLaunch:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -105,6 +106,17 @@ class RunSetup(CallItem, frozen=True, tag=1):
         return *((self.settings,) if self.settings else ()), *self.modules, *self.initializer, *self.files
 
 
+class DeclineReason(IntEnum):
+    """Why a batch has to leave a peer."""
+
+    UNLOADABLE = 1
+    """Any other reason, such as an unshared working directory."""
+    UNMET_NEED = 2
+    """The peer lacks a path or program that the submitter has."""
+    MISSED_INPUT = 3
+    """The command has run without one of the submitter's files. Only the submitter can tell, so this is never sent."""
+
+
 class Finished(CallItem, frozen=True, tag=8):
     """The worker has answered. `results` are a pickle, or the id of a blob."""
 
@@ -123,6 +135,8 @@ class Finished(CallItem, frozen=True, tag=8):
     """The results, or the files of its only call, did not fit the disk."""
     peak_bytes: Count = 0
     """The peak resident memory during the batch, if that has `measures_memory` and the system can tell."""
+    decline_reason: Count = 0
+    """With `load_failed`: a `DeclineReason`. It is 0 before release 0.9.0."""
 
     @property
     def is_declined(self) -> bool:

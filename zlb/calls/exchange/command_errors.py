@@ -23,7 +23,12 @@ class CommandFailed(Exception):
 class CommandNotFound(CommandFailed, ImportError):
     """This machine lacks a program or a path. The worker discards the attempt, and the submitter tries another peer."""
 
+    is_unmet_need = False
+    """Whether the submitter is known to have it."""
 
-def decline(reason: str) -> CommandNotFound:
+
+def decline(reason: str, is_unmet_need: bool = True) -> CommandNotFound:
     """Return the error with which a machine passes an item on."""
-    return CommandNotFound(reason, NOT_FOUND, b"", b"")
+    error = CommandNotFound(reason, NOT_FOUND, b"", b"")
+    error.is_unmet_need = is_unmet_need
+    return error

@@ -11,6 +11,7 @@ batch. What the two values and the data mean depends on the `ReplyKind`:
 | PEAK     | the next END took this memory     | KiB of a command | KiB of the worker  |                           |
 | TAIL     | a running command has printed     | the stream       |                    | the end of that output    |
 | COMMANDS | an interrupt takes `CLEAN_UP_S`   |                  |                    |                           |
+| UNMET    | the next END is an `UNMET_NEED`   |                  |                    |                           |
 """
 
 import marshal
@@ -30,8 +31,8 @@ REPLY = struct.Struct("<BBQQIIH")
 class ReplyKind:
     """What a reply says: see the table above. It is no `Enum`, because defining one would delay each worker's start."""
 
-    ALL = range(6)
-    END, READY, LIMITED, PEAK, TAIL, COMMANDS = ALL
+    ALL = range(7)
+    END, READY, LIMITED, PEAK, TAIL, COMMANDS, UNMET = ALL
 
 
 END = ReplyKind.END

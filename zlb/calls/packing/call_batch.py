@@ -47,6 +47,7 @@ class Returned(NamedTuple):
     last_error: str = ""
     store_failed: bool = False
     peak_bytes: int = 0
+    decline_reason: int = 0
 
     @classmethod
     def from_message(cls, finished: Finished, results: bytes | Blob) -> Returned:

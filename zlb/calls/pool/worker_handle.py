@@ -39,7 +39,7 @@ from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import WorkerProcess
 from zlb.store.blobs import Blob
 from zlb.store.buffers import SEPARATE_BYTES, remove_container
-from zlb.wire.call_batches import FILES_CLEANED, Died, RunSetup
+from zlb.wire.call_batches import FILES_CLEANED, DeclineReason, Died, RunSetup
 from zlb.workspace.directory.leftovers import remove_leftovers
 from zlb.workspace.inputs.file_blobs import FileBlob
 
@@ -113,6 +113,8 @@ class WorkerHandle(WorkerProcess):
         """Kills the processes that its call had when it was first told to stop."""
         self._memory_watch: MemoryWatch | None = None
         """Set while a batch with a memory limit is running."""
+        self._decline_reason = DeclineReason.UNLOADABLE
+        """Counts if the running batch fails to load."""
         self._peak_bytes = 0
         self._samples: MemorySamples | None = None
         """Of the running batch: what the worker has reported, and what `sample_memory` has seen."""
@@ -298,6 +300,7 @@ class WorkerHandle(WorkerProcess):
                 error,
                 flags & messages.STORE_FAILED > 0,
                 self._peak_bytes,
+                self._take_decline_reason() if flags & messages.LOAD_FAILED else 0,
             )
             if flags & messages.CLEANED and not flags & messages.INTERRUPTED:
                 ending = Died(FILES_CLEANED)
@@ -329,8 +332,14 @@ class WorkerHandle(WorkerProcess):
             case ReplyKind.READY:
                 self.is_ready = True
                 self.since = time.monotonic_ns()
+            case ReplyKind.UNMET:
+                self._decline_reason = DeclineReason.UNMET_NEED
             case ReplyKind.COMMANDS:
                 self._runs_commands = sys.platform != "win32"  # which has no SIGTERM
+
+    def _take_decline_reason(self) -> int:
+        reason, self._decline_reason = self._decline_reason, DeclineReason.UNLOADABLE
+        return reason.value
 
     def _take_result(self, batch: Batch, size: int) -> Blob:
         return Blob.from_file(messages.result_path(self._scratch, batch.ticket), size)

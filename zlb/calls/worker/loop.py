@@ -188,6 +188,8 @@ class WorkerLoop:
             results.flags = LOAD_FAILED if self._is_interruptible else INTERRUPTED
             self._is_interruptible = False
             results.errors[WHOLE_BATCH] = self._describe_failure(error)
+            if isinstance(error, CommandNotFound) and error.is_unmet_need:
+                self._parent.write(pack_interim_reply(ReplyKind.UNMET))
             if function is not None and isinstance(error, CommandNotFound):
                 _decline(results)
                 return results

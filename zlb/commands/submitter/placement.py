@@ -5,7 +5,7 @@ as it does with any call that a peer cannot load. What remains is to tell the us
 if no peer takes them. For both, each peer is asked once, when the first item turns out to need the directory.
 
 An item whose own requirements no peer meets (`requirements.py`) runs on this machine too, but the others stay on peers.
-So does one that turns out to have missed a file (`missed_inputs.py`).
+So does one that turns out to have missed a file (`missed_inputs.py`). `CommandRouter` decides.
 """
 
 from __future__ import annotations
@@ -32,7 +32,14 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.signals import limit_wait
 from zlb.protocols.calls.attempts import RAISED, AttemptRecord, list_failed_peers
 from zlb.protocols.calls.call_attempt import Eligibility
-from zlb.wire.call_batches import Recalled
+from zlb.protocols.calls.command_router import (
+    ON_PEERS,
+    WAITS_FOR_HOME,
+    WAITS_FOR_PEER,
+    CommandRouter,
+    HomeUse,
+)
+from zlb.wire.call_batches import DeclineReason, Recalled
 from zlb.workspace.sharing_tokens import SharingTokens
 from zlb.workspace.warned import warn_on_stderr
 
@@ -72,19 +79,12 @@ class DirectoryRunner(Runner):
         self._start_local = start_local
         self._limit = limit
         self._local: Runner | None = None
-        self._has_moved = False
-        """Whether all further calls run here. Until then, the local runner gets only `_returned`."""
         self._feeding = threading.RLock()
         """Held while the remote runner takes a batch, so that the local one never does so at the same time."""
         self._probes: deque[Batch] = deque()
-        self._returned: deque[Batch] = deque()
-        """Batches that no peer could load."""
-        self._repeated: deque[Batch] = deque()
-        """Batches that have missed a file on one peer, and wait for another because they cannot run here."""
-        self._remote_batches: set[Batch] = set()
-        self._local_batches: set[Batch] = set()
-        self._counting = threading.Lock()
-        """Held while a batch passes from `_remote_batches` to `_returned`, or on to `_local_batches`."""
+        self._router = CommandRouter[Batch](HomeUse.NONE_YET if start_local else HomeUse.FORBIDDEN, limit)
+        self._routing = threading.Lock()
+        """Guards the router, which the threads of both runners use. Nothing else is called under it."""
         self._token: DirectoryToken | None = None
         self.path_tokens = SharingTokens()
         """Those for the outside directories that items name."""
@@ -98,6 +98,10 @@ class DirectoryRunner(Runner):
         self.is_remote = remote.is_remote
         self.is_engine = remote.is_engine
         self.grid_name = remote.grid_name
+
+    @property
+    def _has_moved(self) -> bool:
+        return self._router.home_use is HomeUse.ALL
 
     @property
     def _active(self) -> Runner:
@@ -139,6 +143,7 @@ class DirectoryRunner(Runner):
         """See `RequireDirectory`. With `needs_peers`, this machine lacks what the calls ask for, such as a label."""
         self._reason = reason
         self._token = DirectoryToken(directory)
+        self._router.needs_directory = True
         proof = self._token.proof
         if needs_peers:  # those that have it may join later
             return DirectoryAccess(proof)
@@ -157,7 +162,9 @@ class DirectoryRunner(Runner):
             raise ZlbError(
                 f"{reason}, but {why}. With --verify, name the files in --send and --return", ExitCode.USAGE
             )
-        self._run_here(self._start_local, moves_all=True)
+        with self._routing:
+            self._router.home_use = HomeUse.ALL
+        self._run_here()
         return DirectoryAccess(None, why)
 
     def has_sharing_peer(self, queue: CallQueue, needs: Needs, directory: str) -> bool:
@@ -200,161 +207,151 @@ class DirectoryRunner(Runner):
                 self.remote.stop(probe)
         return in_time
 
-    def _run_here(self, start_local: Callable[[NextBatch], Runner], moves_all: bool) -> None:
+    def _run_here(self) -> None:
+        start_local = self._start_local  # another thread may be closing this runner
         with self._feeding:
-            if self._local is None:
+            if self._local is None and start_local:
                 self._local = start_local(self._take_local)
-            if moves_all:
-                self._has_moved = True
+            if self._has_moved:
                 self.is_remote = False
                 self.grid_name = ""
-        self._local.kick()
-
-    def _is_full(self, counts_waiting: bool = False) -> bool:
-        """A single runner keeps the limit by itself."""
-        if not (self._limit and self._local):
-            return False
-        with self._counting:
-            waiting = len(self._returned) if counts_waiting else 0
-            return len(self._remote_batches) + len(self._local_batches) + waiting >= self._limit
+        if self._local:
+            self._local.kick()
 
     def take_remote(self, ahead_ns: int) -> Batch | None:
         with self._feeding:
             if self._probes:
                 return None if ahead_ns else _pop(self._probes)
-            if self._has_moved or self._is_full(counts_waiting=True):
-                return None
-            if not self._repeated:
-                batch = self._feed(ahead_ns)
-            elif ahead_ns:
-                return None
-            else:
-                batch = _pop(self._repeated)
+            with self._routing:
+                takes_new = self._router.peers_take_new()
+                batch = None if takes_new or ahead_ns else self._router.take_for_peers()
+            if takes_new and (batch := self._feed(ahead_ns)):
+                with self._routing:
+                    self._router.move(batch, ON_PEERS)
             if batch is not None:
-                self._remote_batches.add(batch)
                 batch.on_end = partial(self._on_remote_end, batch.on_end)
             return batch
 
+    def _take_local(self, ahead_ns: int) -> Batch | None:
+        with self._routing:
+            # Until `_run_here` has cleared `is_remote`, the remote runner may still be taking a batch.
+            takes_new = not self.is_remote and self._router.home_takes_new(bool(ahead_ns))
+            batch = None if ahead_ns else self._router.take_for_home()
+        if batch is not None:
+            batch.on_end = partial(self._end, batch.on_end)
+        return self._feed(ahead_ns) if takes_new else batch
+
     def _on_remote_end(self, on_end: Callable[[Batch, BatchEnd], None], batch: Batch, end: BatchEnd) -> None:
         batch.on_end = on_end
-        if not self._run_again(batch, end):
-            batch.end(end)
-            self._remote_batches.discard(batch)
-        if self._local:
+        decline = _find_decline(batch, end)
+        if decline and self._reroute(batch, *decline):
+            self._offer_room()
+        else:
+            self._end(on_end, batch, end)
+
+    def _end(self, on_end: Callable[[Batch, BatchEnd], None], batch: Batch, end: BatchEnd) -> None:
+        batch.on_end = on_end
+        batch.end(end)
+        with self._routing:
+            self._router.move(batch, None)
+        self._offer_room()
+
+    def _offer_room(self) -> None:
+        if self._local and self._start_local:
             self._local.kick()
-            if self._limit and self._start_local:
+            if self._limit:
                 self.remote.kick()
 
-    def _run_again(self, batch: Batch, end: BatchEnd) -> bool:
+    def _reroute(self, batch: Batch, reason: DeclineReason, error: str) -> bool:
         """Return whether the batch goes to another machine instead of ending."""
-        if not isinstance(end, Returned):
-            return False
-        if end.load_failed:
-            return self._take_back(batch, end)
-        is_data = batch.data is not None or batch.eligibility is not None  # which must never be unpickled
-        if is_data or end.interrupted or batch.stopped:
-            return False
-        error = explain_missed_input(end.results, batch.where)
-        if not error or not self._move_to_input(batch, error):
-            return False
-        warn_on_stderr("repeated item", REPEATED_FOR_INPUT)
+        where = batch.where
+        has_untried_peer = reason is DeclineReason.MISSED_INPUT and self._has_untried_peer(batch)
+        with self._routing:
+            had_moved = self._has_moved
+            place = self._router.on_declined(batch, reason, batch.calls, has_untried_peer)
+            if place is None:
+                return False
+            batch.where = ""
+            batch.started = False
+            batch.data = None
+            if place is WAITS_FOR_PEER:
+                batch.history += (AttemptRecord(RAISED, where),)  # the scheduler then prefers the others
+        if place is WAITS_FOR_PEER:
+            self.remote.kick()
+        else:
+            if reason is not DeclineReason.UNLOADABLE:
+                self._announce_unmet(error, where)
+            elif self._token and not had_moved:
+                access = DirectoryAccess(None, "no peer that has the files and the program is left")
+                log.warning(
+                    "further commands %s", describe_access(access, self._token.proof.path, self._reason)
+                )
+            self._run_here()
+        if reason is DeclineReason.MISSED_INPUT:
+            warn_on_stderr("repeated item", REPEATED_FOR_INPUT)
         return True
 
-    def _move_to_input(self, batch: Batch, error: str) -> bool:
-        """This machine is sure to have the file. Peers are tried only if it cannot run the item, and each once."""
-        start_local = self._start_local
-        if start_local is not None:
-            _, _, remedy = error.partition(BEFORE_REMEDY)
-            self._announce_unmet(error, remedy, batch.where)
-            self._queue_again(batch, self._returned)
-            self._run_here(start_local, moves_all=False)
-            return True
+    def _has_untried_peer(self, batch: Batch) -> bool:
         tried = list_failed_peers(batch.history)
-        untried = set(self.remote.list_peers(batch.resources)) - {batch.where, *tried}
-        if batch.where in tried or not untried:
+        if self._start_local or batch.where in tried:
             return False
-        batch.history += (AttemptRecord(RAISED, batch.where),)  # the scheduler then prefers the others
-        self._queue_again(batch, self._repeated)
-        self.remote.kick()
-        return True
+        return bool(set(self.remote.list_peers(batch.resources)) - {batch.where, *tried})
 
-    def _queue_again(self, batch: Batch, queue: deque[Batch]) -> None:
-        batch.where = ""
-        batch.started = False
-        batch.data = None
-        with self._counting:
-            self._remote_batches.discard(batch)
-            queue.append(batch)
-
-    def _take_back(self, batch: Batch, end: Returned) -> bool:
-        """Run a batch here that no peer has taken, and say why. Return False if that would not help."""
-        start_local = self._start_local  # another thread may be closing this runner
-        error = summarize_command_failure(end.last_error)
-        _, is_unmet, remedy = error.partition(BEFORE_REMEDY)
-        if start_local is None or not (is_unmet or self._token):
-            return False
-        if is_unmet and batch.calls > 1:  # they are separated, and peers may take some of them
-            return False
-        if is_unmet:
-            self._announce_unmet(error, remedy, batch.where)
-        elif self._token and not self._has_moved:
-            access = DirectoryAccess(None, "no peer that has the files and the program is left")
-            log.warning("further commands %s", describe_access(access, self._token.proof.path, self._reason))
-        self._queue_again(batch, self._returned)
-        self._run_here(start_local, moves_all=not is_unmet)
-        return True
-
-    def _announce_unmet(self, error: str, remedy: str, where: str) -> None:
+    def _announce_unmet(self, error: str, where: str) -> None:
+        """Print each remedy once."""
         if len(self._remedies) < limits.OUTSIDE_WARNINGS_MAX:
+            _, _, remedy = error.rpartition(BEFORE_REMEDY)
             self._remedies.add(remedy)
             why = name_machine(error, where and f", on {humanize.shorten(where)}")
             warn_on_stderr(remedy, f"some commands run on this machine, because no peer can run them: {why}")
 
-    def _take_local(self, ahead_ns: int) -> Batch | None:
-        if self._has_moved and not (self._remote_batches or self._returned):
-            return self._feed(ahead_ns)
-        if ahead_ns or self._is_full():
-            return None
-        if self._returned:
-            return self._take_returned()
-        return self._feed(0) if self._has_moved and not self._limit else None
-
-    def _take_returned(self) -> Batch | None:
-        with self._counting:
-            batch = _pop(self._returned)
-            if batch is not None:
-                self._local_batches.add(batch)
-                batch.on_end = partial(self._on_local_end, batch.on_end)
-        return batch
-
-    def _on_local_end(self, on_end: Callable[[Batch, BatchEnd], None], batch: Batch, end: BatchEnd) -> None:
-        batch.on_end = on_end
-        batch.end(end)
-        self._local_batches.discard(batch)
-        if self._limit and self._local and self._start_local:
-            self.remote.kick()
-            self._local.kick()
-
     def stop(self, batch: Batch, running: bool = True) -> None:
-        waiting = self._repeated if batch in list(self._repeated) else self._returned
-        try:
-            waiting.remove(batch)
-        except ValueError:
-            is_remote = self._local is None or batch in self._remote_batches
-            (self.remote if is_remote else self._local).stop(batch, running)  # type: ignore[union-attr]
-        else:
+        with self._routing:
+            place = self._router.locate(batch)
+            is_waiting = place in (WAITS_FOR_HOME, WAITS_FOR_PEER)
+            if is_waiting:
+                self._router.move(batch, None)
+        if is_waiting:
             batch.end(Recalled())
+        elif place is ON_PEERS or self._local is None:
+            self.remote.stop(batch, running)
+        else:
+            self._local.stop(batch, running)
 
     def close(self) -> None:
         self._start_local = None
         self.remote.close()
         if self._local:
             self._local.close()
-        while batch := _pop(self._returned) or _pop(self._repeated):
-            batch.end(Recalled())
+        with self._routing:
+            waiting = self._router.list_waiting()
+        for batch in waiting:
+            self.stop(batch)
         self.path_tokens.remove()
         if self._token:
             self._token.remove()
+
+
+def _find_decline(batch: Batch, end: BatchEnd) -> tuple[DeclineReason, str] | None:
+    """Return why a batch had better run elsewhere, and the text for the user."""
+    if not isinstance(end, Returned):
+        return None
+    if end.load_failed:
+        return read_decline_reason(end), summarize_command_failure(end.last_error)
+    is_data = batch.data is not None or batch.eligibility is not None  # which must never be unpickled
+    if is_data or end.interrupted or batch.stopped:
+        return None
+    error = explain_missed_input(end.results, batch.where)
+    return (DeclineReason.MISSED_INPUT, error) if error else None
+
+
+def read_decline_reason(end: Returned) -> DeclineReason:
+    """Peers before release 0.9.0 send none. But their error for an unmet need quotes the submitter's own advice."""
+    if end.decline_reason:
+        is_unmet = end.decline_reason == DeclineReason.UNMET_NEED
+    else:
+        is_unmet = BEFORE_REMEDY in summarize_command_failure(end.last_error)
+    return DeclineReason.UNMET_NEED if is_unmet else DeclineReason.UNLOADABLE
 
 
 def _pop(batches: deque[Batch]) -> Batch | None:

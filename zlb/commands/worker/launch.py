@@ -130,5 +130,5 @@ def find_program(name: str, path: str | None = None) -> str:
     if (found := shutil.which(name, path=path)) is None:
         if name.startswith("python") and not (running.project or is_at_home()):
             notices.add(FAILED_WITHOUT_PROJECT)
-        raise decline(f"{name}: command not found")
+        raise decline(f"{name}: command not found", is_unmet_need=False)
     return os.path.abspath(found)

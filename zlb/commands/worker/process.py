@@ -53,7 +53,7 @@ def run_process(command: PreparedCommand, directory: str) -> ProcessEnding:
         try:
             process = _start(command, directory, stdin)
         except FileNotFoundError as error:
-            raise decline(f"{error.filename}: command not found") from None
+            raise decline(f"{error.filename}: command not found", is_unmet_need=False) from None
         except OSError as error:
             raise CommandFailed(f"cannot start it: {error.strerror}", NOT_EXECUTABLE, b"", b"") from None
         return _wait(process, command)

@@ -88,7 +88,7 @@ class VolunteerFilter:
         if isinstance(outcome, Finished):
             if isinstance(outcome.results, int):
                 self._name_blob(outcome.results)
-            outcome = FinishedWithData(*astuple(replace(outcome, last_error="")))
+            outcome = FinishedWithData(*astuple(replace(outcome, last_error="", decline_reason=0)))
         elif isinstance(outcome, Died):
             outcome = replace(outcome, how=clean_text(outcome.how))
         elif isinstance(outcome, NotRun):
