@@ -354,7 +354,7 @@ def test_a_link_out_of_the_portable_copy_is_not_given_to_find(monkeypatch):
     monkeypatch.setenv("ZLB_OVERLAY", "0")
     ended = zlb_run("--project", "find {} -type f | wc -l", ":::", "../raw", "../raw/")
     assert (ended.code, ended.out) == (6, "1\n")
-    assert "cannot be reached" in ended.err and "add --include ../raw\n" in ended.err
+    assert "cannot be reached" in ended.err and "add --include ../raw (or" in ended.err
 
 
 @pytest.mark.slow
@@ -410,7 +410,7 @@ def test_a_path_in_a_script_causes_a_warning_where_it_is_missing(line, code, far
     Path(line.split()[-1]).write_text(code)
     assert "outside" not in zlb_run(*near.option, "--project", line, ":::", "a").err
     ended = zlb_run(*far.option, "--project", f"{line} {{}}; rm own.txt", ":::", "a")
-    assert ended.code == 0 and ". To use any machine, add --include ../raw\n" in ended.err
+    assert ended.code == 0 and ". To use any machine, add --include ../raw (or" in ended.err
     assert Path("own.txt").exists() and "a.txt" not in ended.err
 
 
@@ -479,7 +479,7 @@ def test_a_computed_path_is_read_from_stderr(far):
     Path("list").write_text("../out/nowhere ../raw/a.txt")
     ended = zlb_run(*far.option, "--project", ":::", "cat $(cat list) | wc -l")
     assert ended.out == "2\n"
-    assert ended.err.count(HERE) == 1 and "/raw\n" in ended.err.partition("add --include")[2]
+    assert ended.err.count(HERE) == 1 and "/raw (or" in ended.err.partition("add --include")[2]
 
 
 @pytest.mark.slow
@@ -495,7 +495,7 @@ def test_other_includes_are_a_change_to_a_checkpoint(first, second):
 @pytest.mark.slow
 def test_one_hint_names_the_program_and_the_data(far, top):
     ended = zlb_run(*far.option, "--project", "tidy < {}", ":::", "../raw/a.txt")
-    assert f"add --include {top}/bin --include ../raw\n" in ended.err
+    assert f"add --include {top}/bin --include ../raw (or" in ended.err
 
 
 @pytest.mark.parametrize(
