@@ -9,6 +9,7 @@ import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from glob import glob
 from pathlib import Path
 
 from tests.modes.commands import Commands
@@ -44,6 +45,7 @@ class AttachedUser(Player):
         self.bookkeeping: list[str] = []
         """See `Outcome.bookkeeping`."""
         self._has_open_job = False
+        self._earlier_spares = self._list_spares()
         self._said = ""
         self._rival: Process | None = None
         self._switched_off: Server | None = None
@@ -225,8 +227,14 @@ class AttachedUser(Player):
             return  # these leave their stamps
         stamped = [path for path in lab.shared.rglob("*") if path.stat().st_atime > time.time() + 3600]
         self.bookkeeping += (f"the access time of {path}" for path in stamped)
-        if self.work.shared_use in TAKING_USES and lab.has_namespaces:
-            self.bookkeeping += map(str, Path("/var/tmp").glob("**/zlb-store-*/.zlb-kept-*"))
+        if self.work.shared_use in TAKING_USES and self.fault.kind != "kill collector":  # that may leak one
+            self.bookkeeping += sorted(self._list_spares() - self._earlier_spares)
+
+    def _list_spares(self) -> set[str]:
+        """Return those in the stores of all machines."""
+        if not self.lab.has_namespaces:
+            return set()
+        return {path for desk in ("", "home*/") for path in glob(f"/var/tmp/{desk}zlb-store-*/.zlb-kept-*")}
 
     def _has_plain_journal(self) -> bool:
         """Whether one run of this release has written it, with the same text as on stdout."""

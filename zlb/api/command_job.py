@@ -26,6 +26,7 @@ from zlb.calls.runners.local_runner import LocalRunner, fits_here
 from zlb.commands.endings import COMMANDS
 from zlb.commands.line.placeholders import Item
 from zlb.commands.submitter.running import CommandRows, CommandRun, label_item
+from zlb.commands.submitter.spare_release import SpareRelease
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import count
 from zlb.core.labels import SEPARATOR
@@ -77,6 +78,7 @@ class CommandJob:
         self._name = name
         self._rows = CommandRows(run, None)
         self._placement: DirectoryRunner | None = None
+        self._spares = SpareRelease(lambda: self._find_target().endpoints, target.state_dir)
         self._last_attempts: dict[int, Attempt] = {}
         """With `--joblog`, the journal's entries for the outcomes that have not been yielded."""
         last_attempts = self._last_attempts if options.job_log else None
@@ -104,6 +106,7 @@ class CommandJob:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._calls.shutdown(wait=True, cancel_waiting=kind is not None, cancel_running=kind is not None)
+        self._spares.finish()
         self._machines.close()
 
     @property
@@ -132,6 +135,7 @@ class CommandJob:
         except ValueError as error:
             raise ZlbError(str(error), ExitCode.USAGE) from None
         if self._placement is not None:
+            self._options = self._options._replace(release_spare=self._spares.release)
             require_directory = partial(self._placement.require_directory, self._calls, needs_peers)
             self._rows = CommandRows(
                 self._run, require_directory, partial(self._can_reach, None), self._placement.path_tokens

@@ -84,6 +84,8 @@ class ManifestRules(NamedTuple):
     """The outside paths of which each machine has its own, so that their use is not reported. `~` is the worker's."""
     is_detached: bool = False
     """Whether results may wait long for their delivery. Later runs must then not find what an item has moved in."""
+    releases_spares: bool = False
+    """Whether the submitter also removes spares from a peer's own disk. Release 0.8.0 does not."""
 
 
 class UserFile(NamedTuple):

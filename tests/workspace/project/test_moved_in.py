@@ -163,14 +163,17 @@ def test_undo_leaves_an_output_only_if_the_removed_file_may_be_in_it(reader, cod
 
 
 @pytest.mark.slow
-def test_a_later_run_does_not_find_what_an_uncollected_job_has_taken(inbox, project):
+def test_a_later_run_does_not_find_what_an_uncollected_job_has_taken(inbox, project, monkeypatch):
+    store = inbox.parent / "store"
+    monkeypatch.setenv("ZLB_STORE_DIR", str(store))
     (inbox / "d/empty").touch()
     call(*RUN, "--detach", "mv {} .", ":::", inbox / "x", inbox / "d")
     wait_until(lambda: b"complete" in subprocess.check_output([*ZLB, "jobs"]))
-    assert [path.name for path in inbox.glob("[!.]*")] == ["y"]
-    assert sorted(read(inbox).values()) == sorted(["", *INBOX.values()])
-    call(*ZLB, "wait")
     assert os.listdir(inbox) == ["y"]
+    spares = list(store.glob("*/.zlb-kept-*"))
+    assert {text for spare in spares for text in read(spare).values()} == {"", "one", "three", "four"}
+    call(*ZLB, "wait")
+    assert not any(spare.exists() for spare in spares)
     assert read(project).items() >= {"x": "one", "d/e/f": "three"}.items()
 
 

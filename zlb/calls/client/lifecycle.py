@@ -434,6 +434,7 @@ class Call(ABC):
         has_failed: bool,
         is_wanted: Callable[[], bool],
         may_use_own_disk: bool = True,
+        peer: str = "",
     ) -> Blob:
         """Return the results without the files."""
         from zlb.workspace.outputs.receiver import (
@@ -454,6 +455,7 @@ class Call(ABC):
             is_verified=self._poll is not None,
             item=self._name_item(),
             needs_room_ahead=may_use_own_disk and not self._is_last(),
+            peer=peer,
         )
         destination = OutputDestination(
             self._directory or os.getcwd(),
@@ -461,6 +463,7 @@ class Call(ABC):
             options.spool,
             options.keeps_failed_outputs,
             options.open_recorder or self._queue.open_recorder,
+            options.release_spare,
         )
         may_deliver = is_wanted if has_failed else partial(self._begin_delivery, is_wanted)
         results, self.outputs = write_outputs(attempt, destination, may_deliver)
@@ -471,7 +474,11 @@ class Call(ABC):
         try:
             has_failed = end.failed > 0 or batch.expired
             results = self._store_files(
-                end.results, has_failed, lambda: self.state is not INTERRUPTED, batch.may_use_own_disk
+                end.results,
+                has_failed,
+                lambda: self.state is not INTERRUPTED,
+                batch.may_use_own_disk,
+                batch.where,
             )
         except Exception as error:  # noqa: BLE001 - the call fails
             self._conclude(batch, end, self._explain_unstored(error))

@@ -54,6 +54,8 @@ class Options(NamedTuple):
     """The same for what the project includes outside its root."""
     open_recorder: Callable[[], Recorder] | None = None
     """For a job: what records the changes to the user's files. Other calls share the program's record."""
+    release_spare: Callable[[str, str], None] | None = None
+    """For `zlb run`: see `ReleaseSpare`."""
 
     @property
     def project(self) -> ProjectParts | None:

@@ -19,6 +19,7 @@ from zlb.maps.checkpoint.stored_outputs import StoredOutput, describe_output
 from zlb.maps.result_iterator import CallOutcome
 from zlb.store.blobs import Blob
 from zlb.store.buffers import open_source
+from zlb.workspace.moved_in.completion import ReleaseSpare
 from zlb.workspace.outputs.expected_outputs import ExpectedOutputs
 from zlb.workspace.outputs.file_delivery import LateDelivery
 from zlb.workspace.outputs.receiver import ArrivedAttempt, OutputDestination, choose_scope, write_outputs
@@ -48,7 +49,10 @@ class LoadedDelivery(NamedTuple):
 class KeptResultReader:
     """The reader of one stored map's results, in any process of its submitter. Large ones are files in `folder`."""
 
-    def __init__(self, destination: Destination, folder: Path) -> None:
+    def __init__(
+        self, destination: Destination, folder: Path, release_spare: ReleaseSpare | None = None
+    ) -> None:
+        self._release_spare = release_spare
         self.destination = destination
         self.spool = Spool(destination.spool, keeps_all=True)
         self.reports = LateReports(destination.expected) if destination.expected else None
@@ -121,6 +125,7 @@ class KeptResultReader:
             (kept.numbers[0], late.label),
             late,
             needs_room_ahead,
+            kept.peer,
         )
         target = OutputDestination(
             directory,
@@ -128,6 +133,7 @@ class KeptResultReader:
             self.spool if destination.spool else None,
             destination.keeps_failed_outputs,
             late.open_recorder,
+            self._release_spare,
         )
         _, written = write_outputs(attempt, target)
         shared = self._expected.find_shared(kept.numbers[0], written)

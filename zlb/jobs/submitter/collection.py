@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from zlb.commands.submitter.spare_release import SpareRelease
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
@@ -84,6 +85,7 @@ class Collection:
         self.note = self._collected.read_note()
         self.summary = folder.read_summary()
         """As of the latest contact with the keeper."""
+        self._spares = SpareRelease(self._list_endpoints, folder.state_dir)
         self._open_destination()
         self._has_project = True
         """False if the job's project is neither at its path nor here."""
@@ -108,7 +110,7 @@ class Collection:
         """Whether this process has collected the end of a round, which the checkpoint has to record."""
 
     def _open_destination(self) -> None:
-        self._reader = KeptResultReader(self.note.destination, self._folder.path)
+        self._reader = KeptResultReader(self.note.destination, self._folder.path, self._spares.release)
         self.spool = self._reader.spool
         self._user_files = UserFiles(self._collected, self.note)
         self._recalled = 0
@@ -176,6 +178,7 @@ class Collection:
         finally:
             self._collected.rollback()  # of a page that was interrupted
             self._export()
+            self._spares.finish()
 
     def _pause(self, pause_s: float, deadline: float | None) -> None:
         if deadline is not None:

@@ -15,9 +15,12 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from zlb.calls.exchange.host_variables import is_at_home
+from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.whole_files import list_open_for_writing
 from zlb.store.buffers import Source
 from zlb.store.moves import give_back
+from zlb.store.place import SPACE_LINK
 from zlb.workspace.change_rows import mark_moved_in
 from zlb.workspace.directory.call_files import OutputFile
 from zlb.workspace.directory.declared_outputs import DeclaredOutputs
@@ -271,8 +274,19 @@ class WorkDirectory:
             for name in filter(self._files.find, written.keys() - returned):
                 del written[name]  # the submitter has an equal file already
         moves = ItemMoves(self.moves, written)
-        mark_moved_in(files, moves.mark_outputs(returned, self._completes_moves, hides))
+        mark_moved_in(
+            files, moves.mark_outputs(returned, self._completes_moves, hides, self._find_spare_store())
+        )
         _warn_of_spares(moves.warnings)
+
+    def _find_spare_store(self) -> str:
+        """Return a directory that outlasts the run; nothing if the submitter cannot reach it, as on an engine."""
+        is_command_on_peer = notices.are_for_commands and PEER_STATE_VARIABLE in os.environ
+        if is_at_home() or (is_command_on_peer and self._common_rules.releases_spares):
+            space = os.path.join(os.path.dirname(self._top), SPACE_LINK)
+            if os.path.islink(space):
+                return os.path.dirname(os.path.realpath(space))
+        return ""
 
     def _declare(self, survey: TreeSurvey) -> DeclaredOutputs:
         return DeclaredOutputs(self._files.tree, survey, self._manifest, self._top, self._home or "")

@@ -9,7 +9,8 @@ by putting the file back. The submitter removes the spare once it has delivered 
 between, so any process may die there.
 
 If the item has also changed the file, as by `mv /inbox/a.dat . && gzip a.dat`, there is nothing to put back. The spare
-is then a directory beside the file's former path, with all that the item has written.
+is then a directory with all that the item has written. After a failure it lies beside the file's former path, for the
+user. After a success it lies in the worker's store, where no other item takes it for data. It never expires.
 
     watch.py        in a worker: notes the outside paths that an item names, before it can move them
     spares.py       in a worker, or in the parent of a killed one: finds what was moved in, and leaves the spares

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from zlb.core import humanize
 from zlb.workspace.moved_in import SPARE_MARK, MovedIn
 from zlb.workspace.notices import DISCARDED_TOPIC
 from zlb.workspace.outputs.file_delivery import has_same_contents
@@ -17,8 +18,17 @@ from zlb.workspace.warned import warn_once
 if TYPE_CHECKING:
     from zlb.workspace.undo.changes import FileChanges
 
+ReleaseSpare = Callable[[str, str], None]
+"""Removes a spare directory that only its peer can see. It gets that peer, and the path."""
 
-def complete_moves(marks: Mapping[str, MovedIn], stored: Mapping[str, Path], changes: FileChanges) -> None:
+
+def complete_moves(
+    marks: Mapping[str, MovedIn],
+    stored: Mapping[str, Path],
+    changes: FileChanges,
+    peer: str,
+    release: ReleaseSpare | None,
+) -> None:
     """Call this after a delivery. Both mappings are by the rows' names, and `stored` lacks those that were dropped."""
     delivered = sorted(marks.keys() & stored.keys(), reverse=True)  # a directory follows its contents
     for name in delivered:
@@ -26,9 +36,12 @@ def complete_moves(marks: Mapping[str, MovedIn], stored: Mapping[str, Path], cha
     if not changes.delivery.line.is_project:  # only a project's workers leave spares, and are all trusted
         return
     dropped = [marks[name] for name in marks.keys() - stored.keys()]
-    announce_spares(dropped)
+    announce_spares(dropped, peer)
     for folder in _list_folders(marks.values()) - _list_folders(dropped):
-        shutil.rmtree(folder, ignore_errors=True)
+        if peer and release and not os.access(folder, os.W_OK):
+            release(peer, folder)
+        else:
+            shutil.rmtree(folder, ignore_errors=True)
     for name in delivered:
         origin, spare = marks[name]
         if spare == origin and not _remove_spare(Path(spare), stored[name]):
@@ -36,11 +49,12 @@ def complete_moves(marks: Mapping[str, MovedIn], stored: Mapping[str, Path], cha
             warn_once(f"{DISCARDED_TOPIC}: unmoved", f"{text}. Further such files are not named")
 
 
-def announce_spares(marks: Iterable[MovedIn]) -> None:
+def announce_spares(marks: Iterable[MovedIn], peer: str) -> None:
     """Name the hidden spares of outputs that were not delivered."""
+    where = peer and f", on {humanize.shorten(peer)}"
     for folder in _list_folders(marks):
         text = f"an item has removed an outside file, and its own files were not all delivered: they are in {folder}"
-        warn_once(f"{DISCARDED_TOPIC}: {folder}", text)
+        warn_once(f"{DISCARDED_TOPIC}: {folder}", text + where)
 
 
 def _list_folders(marks: Iterable[MovedIn]) -> set[str]:

@@ -122,9 +122,9 @@ class ItemMoves:
         return restored
 
     def mark_outputs(
-        self, returned: Container[str], leaves_spares: bool, hides_spares: bool = False
+        self, returned: Container[str], leaves_spares: bool, hides_spares: bool = False, store: str = ""
     ) -> dict[str, MovedIn]:
-        """Return the marks for the rows that may be delivered, by name."""
+        """Return the marks for the rows that may be delivered, by name. A spare directory goes into `store`."""
         marks = {}
         withheld = []
         for top, watched in self._intact.items():
@@ -146,7 +146,7 @@ class ItemMoves:
                     marks[name] = MovedIn(self._consumed[0])
                     withheld.append(name)
         if withheld and leaves_spares:
-            folder = self._keep_written(marks[withheld[0]].origin, prefix="", moved=withheld)
+            folder = self._keep_written(marks[withheld[0]].origin, prefix="", moved=withheld, store=store)
             for name in withheld:
                 marks[name] = marks[name]._replace(spare=folder)
         return marks
@@ -184,7 +184,7 @@ class ItemMoves:
             return False
         return True
 
-    def _keep_written(self, origin: str, prefix: str, moved: Iterable[str] = ()) -> str:
+    def _keep_written(self, origin: str, prefix: str, moved: Iterable[str] = (), store: str = "") -> str:
         """Return a new directory with the item's files, or nothing. Without a `prefix`, it is hidden from patterns.
 
         The `moved` entries are kept also if they are links or empty.
@@ -195,10 +195,10 @@ class ItemMoves:
         paths = list(map(self._locate, names))
         top = os.path.commonpath([self._watch.tree, *paths])  # an included path lies beside the root
         beside = next(parent for parent in Path(origin).parents if parent.is_dir())
-        for parent in (beside, default_state_dir()):
-            folder = os.path.join(os.path.realpath(parent), f"{prefix}{SPARE_MARK}{os.urandom(4).hex()}")
+        for parent in filter(None, (store, str(beside), str(default_state_dir()))):
+            folder = os.path.join(os.path.realpath(parent), f"{prefix}{SPARE_MARK}{os.urandom(8).hex()}")
             try:
-                os.makedirs(folder)
+                os.makedirs(folder, 0o700 if parent == store else 0o777)
                 for path in paths:
                     target = os.path.join(folder, os.path.relpath(path, top))
                     if not os.path.lexists(target):  # else it has come with its directory

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from zlb.drivers.system.directories import default_state_dir
 from zlb.store.blobs import Blob
 from zlb.workspace.change_rows import Change
-from zlb.workspace.moved_in.completion import announce_spares, complete_moves
+from zlb.workspace.moved_in.completion import ReleaseSpare, announce_spares, complete_moves
 from zlb.workspace.outputs.container import Output, OutputRow, join_results, read_container
 from zlb.workspace.outputs.file_delivery import FileDelivery, LateDelivery
 from zlb.workspace.outputs.output_drafts import Drafts
@@ -71,6 +71,7 @@ class OutputDestination(NamedTuple):
     """Whether a failed attempt may bring files too. They never replace the user's."""
     open_recorder: Callable[[], Recorder] = _open_program_recorder
     """Returns what records the changes for `zlb undo`. It is called only if there are files for the user."""
+    release_spare: ReleaseSpare | None = None
 
 
 class ArrivedAttempt(NamedTuple):
@@ -87,6 +88,7 @@ class ArrivedAttempt(NamedTuple):
     """Set if it has waited on a keeper, and is now being collected."""
     needs_room_ahead: bool = True
     """False if its map has no further results, or these get their room on arrival: see `undo/arrivals.py`."""
+    peer: str = ""
 
 
 class _Partition(NamedTuple):
@@ -169,10 +171,10 @@ def _prepare_files(
             delivery.prepare(outputs, drafts)
             yield delivery
         except (OSError, ValueError):
-            announce_spares(moved_in.values())
+            announce_spares(moved_in.values(), attempt.peer)
             raise
         if moved_in:
-            complete_moves(moved_in, delivery.stored, changes)
+            complete_moves(moved_in, delivery.stored, changes, attempt.peer, destination.release_spare)
         if attempt.needs_room_ahead:
             changes.make_room_for_next(attempt.container.size)
 

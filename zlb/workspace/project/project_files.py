@@ -217,6 +217,7 @@ class ProjectFiles(CommonFiles):
             home=self.home,
             service=self.service,
             completes_moves=True,
+            releases_spares=True,
             peer_paths=spell_peer_paths(self.peer_paths),
         )
         if self.is_mirrored:

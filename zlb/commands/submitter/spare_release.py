@@ -1,0 +1,77 @@
+"""Removes the spares that peers keep on their own disks, once the files are delivered. See `workspace/moved_in/`."""
+
+from __future__ import annotations
+
+import shutil
+from collections import deque
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from zlb.core import humanize
+from zlb.core.errors import ZlbError
+from zlb.core.ids import Endpoint, find_machine
+from zlb.core.limits import KEEPER_CALL_DEPTH
+from zlb.workspace.warned import warn_once
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future, ThreadPoolExecutor
+
+    from zlb.calls.runners.machine_calls import MachineCalls
+
+ANSWER_S = 20.0
+
+
+class SpareRelease:
+    """The removals of one run or collection. A thread sends them, because connecting must not delay deliveries."""
+
+    def __init__(self, list_endpoints: Callable[[], Sequence[Endpoint]], state_dir: Path) -> None:
+        self._list_endpoints = list_endpoints
+        self._state_dir = state_dir
+        self._sender: ThreadPoolExecutor | None = None
+        self._calls: dict[str, MachineCalls] = {}
+        self._sent: deque[tuple[str, str, Future[None]]] = deque()
+        """Each removal, with its peer and directory."""
+        self._unreachable: set[str] = set()
+
+    def release(self, peer: str, folder: str) -> None:
+        from concurrent.futures import ThreadPoolExecutor  # most runs leave no spares
+
+        self._sender = self._sender or ThreadPoolExecutor(1, "zlb-spares")
+        self._sender.submit(self._send, peer, folder)
+
+    def _send(self, peer: str, folder: str) -> None:
+        from zlb.calls.runners.machine_calls import MachineCalls
+
+        if peer in self._unreachable:
+            return
+        try:
+            if peer not in self._calls:
+                endpoints = self._list_endpoints()
+                self._calls[peer] = MachineCalls(
+                    find_machine(peer), endpoints, self._state_dir, KEEPER_CALL_DEPTH
+                )
+            ignores_errors = True  # a repeated delivery finds it gone
+            self._sent.append((peer, folder, self._calls[peer].submit(shutil.rmtree, folder, ignores_errors)))
+        except (OSError, ZlbError):
+            self._give_up(peer, folder)
+
+    def _give_up(self, peer: str, folder: str) -> None:
+        self._unreachable.add(peer)
+        text = f"{humanize.shorten(peer)} does not answer, so it keeps spares of delivered files, such as {folder}"
+        warn_once(f"spares on {peer}", text)
+
+    def finish(self) -> None:
+        """Wait for the answers, and disconnect."""
+        if self._sender:
+            self._sender.shutdown()
+            self._sender = None
+        while self._sent:
+            peer, folder, removal = self._sent.popleft()
+            try:
+                if peer not in self._unreachable:
+                    removal.result(ANSWER_S)
+            except (OSError, ZlbError):
+                self._give_up(peer, folder)
+        while self._calls:
+            self._calls.popitem()[1].close()
