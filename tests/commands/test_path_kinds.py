@@ -1,6 +1,8 @@
 """Each row of the table of outside paths, for commands on a peer that has its own home."""
 
+import errno
 import os
+import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
@@ -8,6 +10,7 @@ import pytest
 
 import zlb
 from tests.support.commands import start_machine, zlb_run
+from tests.support.deliveries import refuse
 from zlb.calls.exchange.command_errors import CommandNotFound
 from zlb.commands.requirements import EQUAL, ItemNeeds, RequiredPath
 from zlb.commands.worker.requirement_checks import provide_paths
@@ -25,7 +28,7 @@ def lab_home(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def lab(lab_home, state_dir, user_files):
-    with start_machine(lab_home, state_dir, user_files) as machine:
+    with start_machine(lab_home, state_dir, user_files, ZLB_STORE_DIR=f"{user_files}/store") as machine:
         yield machine
 
 
@@ -110,6 +113,31 @@ def test_an_empty_directory_serves_until_an_item_leaves_something(run, write_bot
     assert run("--project", "sort -T ~/scratch {}; hostname").out == "1\nlab0\n"
     run("--project", "cp {} ~/scratch")
     assert os.listdir(home / "scratch") == ["a"]
+
+
+def test_an_item_that_strands_a_shared_file_is_not_repeated(lab, write_both, lab_home, tmp_path):
+    write_both("archive/a", None, None)
+    (tmp_path / "a").touch()
+    Path("take.sh").write_text('mv "$@"; true')
+    ended = zlb_run(*lab.option, "--project", "sh take.sh {} ~/archive", ":::", f"{tmp_path}/a")
+    assert ended.code == 6 and f"look there at {lab_home}/archive/a" in ended.err
+
+
+@pytest.mark.parametrize("is_delivered", [True, False])
+def test_a_peer_keeps_a_spare_on_its_own_disk_until_the_delivery(
+    is_delivered, lab, tmp_path, user_files, monkeypatch
+):
+    (tmp_path / "a").write_text("last copy")
+    with monkeypatch.context() as patch:
+        if not is_delivered:
+            patch.setattr("zlb.workspace.outputs.output_drafts.create_file", refuse(errno.ENOSPC))
+        ended = zlb_run(*lab.option, "--project", "cat {} > out; rm {}", ":::", f"{tmp_path}/a")
+    assert (ended.code == 0) == (".zlb-kept-" not in ended.err) == is_delivered
+    assert not list(tmp_path.glob("*.zlb-*"))
+    spares = f"{user_files}/store/*/.zlb-kept-*"
+    with zlb.Grid(lab.endpoint) as grid:
+        kept = grid.submit(subprocess.getoutput, f"cat {spares}/out; rm -r {spares}").result()
+    assert (kept == "last copy") != is_delivered
 
 
 @pytest.mark.parametrize("is_left", [False, True])

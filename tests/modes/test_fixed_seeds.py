@@ -116,6 +116,7 @@ RARE_SCENARIOS = {
             "entry_change": "rename directory",
             "checks_copy": True,
             "dies_in_delivery": True,
+            "shared_use": "write",
         },
         "fault": {"kind": "kill collector", "write": 6},
     },

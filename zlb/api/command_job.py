@@ -26,11 +26,11 @@ from zlb.calls.runners.local_runner import LocalRunner, fits_here
 from zlb.commands.endings import COMMANDS
 from zlb.commands.line.placeholders import Item
 from zlb.commands.submitter.running import CommandRows, CommandRun, label_item
-from zlb.commands.submitter.spare_release import SpareRelease
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import count
 from zlb.core.labels import SEPARATOR
 from zlb.jobs.attached import AttachedMap
+from zlb.jobs.submitter.spare_release import SpareRelease
 from zlb.maps.journal import ItemNote
 from zlb.maps.plan import MapPlan, MapRequest
 from zlb.maps.result_iterator import CallOutcome, list_outcomes

@@ -45,7 +45,7 @@ class SharingStamps:
         return [stamp.claim for stamp in self._stamps.values() if stamp.claim]
 
     def list_stamps(self) -> tuple[tuple[bytes, int], ...]:
-        """Return the arguments of `erase_stamp` for each."""
+        """Return each directory with its seconds, as a detached job stores them."""
         return tuple((os.fsencode(directory), stamp.seconds) for directory, stamp in self._stamps.items())
 
     def leave(self, directory: str, is_limited: bool) -> Stamp:
@@ -84,18 +84,18 @@ class SharingStamps:
             erase_stamp(directory, stamp.seconds)
 
 
-def erase_stamp(directory: str | bytes, seconds: int) -> None:
+def erase_stamp(directory: str, seconds: int) -> None:
     """Call this after removing the run's claims. The stamp stays while another run has one."""
     with suppress(OSError):  # an item has removed the directory
         if os.stat(directory).st_atime == seconds and not _is_claimed(directory):
             set_access_time(directory, time.time_ns())
 
 
-def _name_claims(directory: str | bytes) -> str:
+def _name_claims(directory: str) -> str:
     """Return how the paths of all claims to this directory begin."""
     digest = hashlib.sha256(os.fsencode(directory)).hexdigest()
     return str(cache_directory() / "stamp-claims" / f"{digest[:16]}-")
 
 
-def _is_claimed(directory: str | bytes) -> bool:
+def _is_claimed(directory: str) -> bool:
     return any(glob.iglob(glob.escape(_name_claims(directory)) + "*"))

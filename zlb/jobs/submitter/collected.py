@@ -165,7 +165,7 @@ class Collected:
         for token in note.list_tokens():
             remove_token(token)
         for directory, seconds in note.stamps:
-            erase_stamp(directory, seconds)
+            erase_stamp(os.fsdecode(directory), seconds)
 
     # -- items and deliveries
 

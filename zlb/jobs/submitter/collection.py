@@ -17,7 +17,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from zlb.commands.submitter.spare_release import SpareRelease
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
@@ -41,6 +40,7 @@ from zlb.jobs.submitter.item_cursor import ItemCursor
 from zlb.jobs.submitter.job_warnings import keep_warnings, show_warnings
 from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink, KeptPage, LocalCalls, open_calls
 from zlb.jobs.submitter.renamed_project import explain_missing_project, follow_project
+from zlb.jobs.submitter.spare_release import SpareRelease
 from zlb.jobs.submitter.takeover import find_takeover
 from zlb.jobs.submitter.user_files import UserFiles
 from zlb.maps.checkpoint.stored_outputs import hash_for_checkpoint

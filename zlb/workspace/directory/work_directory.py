@@ -15,8 +15,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from zlb.calls.exchange.host_variables import is_at_home
-from zlb.drivers.system.directories import PEER_STATE_VARIABLE
+from zlb.calls.exchange.host_variables import LABELS_VARIABLE, is_at_home
 from zlb.drivers.system.whole_files import list_open_for_writing
 from zlb.store.buffers import Source
 from zlb.store.moves import give_back
@@ -281,7 +280,7 @@ class WorkDirectory:
 
     def _find_spare_store(self) -> str:
         """Return a directory that outlasts the run; nothing if the submitter cannot reach it, as on an engine."""
-        is_command_on_peer = notices.are_for_commands and PEER_STATE_VARIABLE in os.environ
+        is_command_on_peer = notices.are_for_commands and LABELS_VARIABLE in os.environ
         if is_at_home() or (is_command_on_peer and self._common_rules.releases_spares):
             space = os.path.join(os.path.dirname(self._top), SPACE_LINK)
             if os.path.islink(space):
