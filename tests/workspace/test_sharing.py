@@ -231,3 +231,11 @@ def test_a_concurrent_run_survives_the_loss_of_its_token(disk, verdict, tokens, 
     evidence = later.describe(data)._replace(disk=b"mine")
     later.remove()
     assert evidence.token and judge_sharing(data, evidence).name == verdict
+
+
+def test_a_claim_ends_with_its_stamp(tokens, data):
+    SharingTokens(outlive_us=True).describe(data, is_input=True)
+    os.utime(data)
+    tokens.describe(data)
+    tokens.remove()
+    assert os.stat(data).st_atime <= time.time()

@@ -54,10 +54,12 @@ class SharingStamps:
         if directory not in self._stamps and not is_full:
             with suppress(OSError):  # it is another account's, or this is not Linux
                 seconds = int(os.stat(directory).st_atime)
-                is_new = seconds < time.time() + LEAD_S / 2 or not _is_claimed(directory)
+                claims = _list_claims(directory)
+                is_new = seconds < time.time() + LEAD_S / 2 or not claims
                 if is_new:
                     seconds = int(time.time()) + LEAD_S + int.from_bytes(os.urandom(8)) % LEAD_S
                     set_access_time(directory, seconds * 10**9)
+                    _remove_claims(claims)  # those of a killed run would keep this stamp too
                 self._stamps[directory] = Stamp(seconds, is_new, self._claim(directory))
                 with os.scandir(
                     directory
@@ -76,9 +78,7 @@ class SharingStamps:
         return claim
 
     def remove(self) -> None:
-        for claim in self.list_claims():
-            with suppress(OSError):  # the cache was cleared
-                os.rmdir(claim)
+        _remove_claims(self.list_claims())
         while self._stamps:
             directory, stamp = self._stamps.popitem()
             erase_stamp(directory, stamp.seconds)
@@ -87,7 +87,7 @@ class SharingStamps:
 def erase_stamp(directory: str, seconds: int) -> None:
     """Call this after removing the run's claims. The stamp stays while another run has one."""
     with suppress(OSError):  # an item has removed the directory
-        if os.stat(directory).st_atime == seconds and not _is_claimed(directory):
+        if os.stat(directory).st_atime == seconds and not _list_claims(directory):
             set_access_time(directory, time.time_ns())
 
 
@@ -97,5 +97,11 @@ def _name_claims(directory: str) -> str:
     return str(cache_directory() / "stamp-claims" / f"{digest[:16]}-")
 
 
-def _is_claimed(directory: str) -> bool:
-    return any(glob.iglob(glob.escape(_name_claims(directory)) + "*"))
+def _list_claims(directory: str) -> list[str]:
+    return glob.glob(glob.escape(_name_claims(directory)) + "*")
+
+
+def _remove_claims(claims: list[str]) -> None:
+    for claim in claims:
+        with suppress(OSError):  # the cache was cleared, or another run has replaced the stamp
+            os.rmdir(claim)
