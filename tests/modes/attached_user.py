@@ -72,8 +72,8 @@ class AttachedUser(Player):
     def _undo_all(self) -> tuple[str, ...]:
         """Undo one job after the other. The first try is killed, unless it needs fewer writes."""
         words = ["zlb", "undo", "--json"]
-        if self.work.shared_use in TAKING_USES:  # undo leaves last copies, until the user has moved them away
-            self.lab.shell(f"rm -f {self.lab.project}/*.taken")
+        if self.work.shared_use in TAKING_USES:
+            return self._undo_but_last_copies()
         # After a run that has delivered nothing, the user has to name the job before it.
         planned = self.lab.run([*words, "--dry-run"], self.terminal)
         first = [
@@ -98,6 +98,12 @@ class AttachedUser(Player):
         if undone.code and "has no record" not in undone.stderr:
             problems.append(f"exit code {undone.code}: {undone.stderr or undone.stdout}")
         return tuple(problems)
+
+    def _undo_but_last_copies(self) -> tuple[str, ...]:
+        """Any output of an item that has removed an outside file may stay, and that file's contents must."""
+        taken = sorted(self.lab.project.glob("*.taken"))
+        self.lab.run(["zlb", "undo"], self.terminal)
+        return tuple(f"{path} was a last copy" for path in taken if not path.exists())
 
     def write_programs(self) -> None:
         super().write_programs()

@@ -14,8 +14,10 @@ def name_known_failure(scenario: Scenario, outcomes: list[Outcome], differences:
         return ""
     if _overwrites_shared_file(scenario, outcomes, differences):
         return "cp cannot overwrite a file that slots share (docs/reference/project-copy.md#large-projects)"
-    if _has_no_new_stamp(scenario) and all(map(_is_only_token, differences)):
+    if _has_no_new_stamp(scenario) and all(_adds_only(TOKEN, one) for one in differences):
         return "a token is listed where no new stamp is possible (docs/reference/outside-paths.md)"
+    if scenario.mode.first_release and all(_adds_only(".zlb-", one) for one in differences):
+        return "a job of release 0.8.0 lists its tokens and spares"
     return ""
 
 
@@ -31,16 +33,16 @@ def _overwrites_shared_file(
 
 
 def _has_no_new_stamp(scenario: Scenario) -> bool:
-    """Whether an earlier job may still claim the stamps, or an earlier release has submitted this one."""
+    """Whether an earlier job may still claim the stamps."""
     repeats_failed_job = scenario.work.failure and scenario.morning.again == "repeat"
     has_open_job = scenario.mode.is_detached and (
         repeats_failed_job or scenario.fault.kind == "kill submitter"
     )
-    return bool(has_open_job or scenario.mode.first_release)
+    return bool(has_open_job)
 
 
-def _is_only_token(difference: Difference) -> bool:
+def _adds_only(mark: str, difference: Difference) -> bool:
     if difference.aspect not in ("stdout", "logs"):
         return False
     lines = difference.actual.splitlines(keepends=True)
-    return difference.expected == "".join(line for line in lines if TOKEN not in line)
+    return difference.expected == "".join(line for line in lines if mark not in line)

@@ -208,7 +208,7 @@ class ProjectCommands(InProject, Commands):
         return super().is_valid()
 
     def make_template(self, disk: Path) -> str:
-        return super().make_template(disk).replace("SHARED", str(disk.parents[1] / "shared/study"))
+        return super().make_template(disk).replace("SHARED", str(disk.parent.parent / "shared/study"))
 
     def make_outside_step(self) -> str:
         if self.shared_use and self.edition != "draft":

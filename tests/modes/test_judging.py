@@ -84,7 +84,9 @@ def test_only_a_path_in_a_script_lets_each_machine_try_an_item(lab, use, times, 
     scenario = Scenario("far-peer", work)
     lab.begin("")
     (right,) = Oracle(lab, scenario).play()
-    assert trial.judge(lab, scenario, [replace(right, starts=right.starts * times)]).word == word
+    silent = replace(right, starts=right.starts * times)
+    assert trial.judge(lab, scenario, [silent]).word == "different"
+    assert trial.judge(lab, scenario, [replace(silent, said="add --include ../raw")]).word == word
 
 
 ON_DESK = Outcome(0, "system\n9\n0\n", INPUT, hosts=frozenset({"desk1"}))
