@@ -368,10 +368,10 @@ class ScriptThatMissesAPathRunsAgain(Documented):
 
     def do_missing_items(self):
         outcome = super().do_missing_items()
-        machines = self.scenario.shape.peers
-        if self.scenario.mode.peer != "own":
-            machines += 1
-        return require(_allow_repeats(outcome, machines), "--include ")
+        peers = self.scenario.shape.peers
+        if self.scenario.mode.peer == "own":  # passing an item from peer to peer causes no warning
+            return _allow_repeats(outcome, peers)
+        return require(_allow_repeats(outcome, peers + 1), "--include ")
 
 
 def _allow_repeats(outcome: Outcome, times: int) -> Outcome:
