@@ -23,6 +23,7 @@ from types import FrameType, ModuleType
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.exchange.command_errors import CommandNotFound
+from zlb.calls.exchange.host_variables import LABELS_VARIABLE, is_at_home
 from zlb.calls.exchange.messages import (
     CLEANED,
     GROWN,
@@ -313,7 +314,8 @@ class WorkerLoop:
     def _work_directory(self) -> WorkDirectory:
         from zlb.workspace.directory.work_directory import WorkDirectory  # most programs have no files
 
-        return WorkDirectory(work_path(self._scratch, self._pid), self._is_confined)
+        is_on_peer = LABELS_VARIABLE in os.environ  # a peer's names are among its labels
+        return WorkDirectory(work_path(self._scratch, self._pid), self._is_confined, is_at_home(), is_on_peer)
 
     def _enter_directory(self, files: Sequence[Source]) -> None:
         self._directory = self._work_directory

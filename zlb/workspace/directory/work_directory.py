@@ -15,7 +15,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from zlb.calls.exchange.host_variables import LABELS_VARIABLE, is_at_home
 from zlb.drivers.system.whole_files import list_open_for_writing
 from zlb.store.buffers import Source
 from zlb.store.moves import give_back
@@ -48,7 +47,11 @@ class WorkDirectory:
     For each batch, call `enter`, then `collect` unless it was interrupted, and `leave` in any case.
     """
 
-    def __init__(self, path: str, is_confined: bool = False) -> None:
+    def __init__(
+        self, path: str, is_confined: bool = False, is_at_home: bool = False, is_on_peer: bool = False
+    ) -> None:
+        self._is_at_home = is_at_home
+        self._is_on_peer = is_on_peer
         self._top = os.path.realpath(path)
         self._is_confined = is_confined
         self._placer = FilePlacer(os.path.join(os.path.dirname(self._top), "pool-files"), self._top)
@@ -280,8 +283,8 @@ class WorkDirectory:
 
     def _find_spare_store(self) -> str:
         """Return a directory that outlasts the run; nothing if the submitter cannot reach it, as on an engine."""
-        is_command_on_peer = notices.are_for_commands and LABELS_VARIABLE in os.environ
-        if is_at_home() or (is_command_on_peer and self._common_rules.releases_spares):
+        is_command_on_peer = notices.are_for_commands and self._is_on_peer
+        if self._is_at_home or (is_command_on_peer and self._common_rules.releases_spares):
             space = os.path.join(os.path.dirname(self._top), SPACE_LINK)
             if os.path.islink(space):
                 return os.path.dirname(os.path.realpath(space))
