@@ -61,9 +61,8 @@ class SharingStamps:
                     set_access_time(directory, seconds * 10**9)
                     _remove_claims(claims)  # those of a killed run would keep this stamp too
                 self._stamps[directory] = Stamp(seconds, is_new, self._claim(directory))
-                with os.scandir(
-                    directory
-                ) as entries:  # a mount that erases it does so now, when that is noticed
+                # A mount that erases stamps on reading does so now, while the caller can notice it.
+                with os.scandir(directory) as entries:
                     next(entries, None)
         return self._stamps.get(directory, Stamp())
 

@@ -146,9 +146,8 @@ class PathAttempt:
         check.problem += (
             f". It may have taken or changed your shared files, so it fails: look there at {left}"
         )
-        notices.add(
-            check.problem, f"{DISCARDED_TOPIC}: stranded"
-        )  # with --retries, the error may not be shown
+        # With --retries, the error may not be shown.
+        notices.add(check.problem, f"{DISCARDED_TOPIC}: stranded")
         return self._decline(check)
 
     def _decline(self, check: PathCheck) -> CommandNotFound:
