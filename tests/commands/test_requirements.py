@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.commands import zlb_run
 from zlb import Project, pickled_names
-from zlb.calls.exchange.command_errors import CommandNotFound
+from zlb.calls.exchange.command_errors import LAST_ROUND, CommandNotFound
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.submitter.plan import CommandLine, CommandPlan
 from zlb.commands.submitter.requirement_search import RequirementSearch
@@ -159,10 +159,17 @@ def test_what_is_sent_is_not_required(top):
 
 def test_the_advice_names_all_options_at_once(top):
     required = find("eval {}", "tidy < ../raw/a.txt > ../out/b", is_line=True)
-    assert required.advice.endswith(", add --include ../raw --include ../out")
+    assert ", add --include ../raw --include ../out (or" in required.advice
     assert required.programs == ("tidy",)
     assert not required.appends and find("tidy >> ../out/log").appends
-    assert find("cat $RAW/a.txt", project=None).advice.endswith(f", add --project --include {top}/raw")
+    assert f", add --project --include {top}/raw (or" in find("cat $RAW/a.txt", project=None).advice
+
+
+def test_the_advice_for_one_missing_path_leaves_out_shared_ones(top):
+    assert check(find(f"cat $RAW/a.txt > {top}/out/b"), RAW=f"{top}/none") == (
+        f"{top}/raw/a.txt is missing. To use any machine, add --include {top}/raw"
+        f" (or, if each machine has its own, pass --peer-path {top}/raw)"
+    )
 
 
 def copy_tree(source, target):
@@ -236,6 +243,33 @@ def test_a_shared_file_is_never_moved_into_a_peers_empty_directory(program, is_t
     assert (check(required, RAW=f"{top}/raw", OUT=f"{top}/other") == "") == is_tried
 
 
+@pytest.mark.parametrize(("word", "is_tried"), [("$RAW", False), ("$RAW/a.txt", True), ("> $RAW/new", True)])
+def test_an_empty_directory_is_the_last_resort_beside_a_shared_one(word, is_tried, top, monkeypatch):
+    monkeypatch.setenv("OUT", f"{top}/out")
+    (top / "other").mkdir()
+    required = find(f"tool $OUT {word}")
+    variables = {"RAW": f"{top}/raw", "OUT": f"{top}/other"}
+    assert (check(required, **variables) == "") == is_tried
+    assert check(required._replace(round_mark=LAST_ROUND), **variables) == ""
+
+
+@pytest.mark.parametrize("word", ["$RAW", "$RAW/a.txt", "$RAW/*.txt"])
+@pytest.mark.parametrize("is_empty", [True, False])
+@pytest.mark.parametrize("take", [shutil.move, shutil.copy])
+def test_an_attempt_that_strands_shared_files_names_them(word, is_empty, take, top, monkeypatch):
+    monkeypatch.setenv("OUT", f"{top}/out")
+    monkeypatch.setattr("zlb.commands.worker.requirement_checks.notices", Notices())
+    if not is_empty:
+        (top / "out/old").touch()
+    own = copy_tree(top / "out", top / "peer/out")
+    required = find(f"tool {word} $OUT")._replace(round_mark=LAST_ROUND)
+    variables = {"RAW": f"{top}/raw", "OUT": str(own)}
+    with pytest.raises(CommandNotFound) as raised, provide_paths(required, variables) as attempt:
+        take(top / "raw/a.txt", own)
+    fails = take is shutil.move or (is_empty and word == "$RAW")
+    assert attempt.has_stranded_files == (f"{own}/a.txt" in str(raised.value)) == fails
+
+
 @pytest.mark.parametrize(
     ("line", "is_tried"),
     [("cp {} $RAW/a.txt", False), ("cp -t {} $RAW/a.txt", True), ("rm $RAW/*.txt", False)],
@@ -301,7 +335,7 @@ def test_only_the_items_that_no_peer_can_run_come_here(overlay, far, monkeypatch
     items = ["../raw/a.txt", "own.txt"] * 2
     ended = zlb_run(*far.option, "--project", "--json", "-kj1", "cat {} | wc -l", ":::", *items)
     assert list_results(ended) == [("2\n", None), ("1\n", far.node)] * 2
-    assert ended.err.count(HERE) == 1 and "add --include ../raw\n" in ended.err
+    assert ended.err.count(HERE) == 1 and "add --include ../raw (or" in ended.err
 
 
 @pytest.mark.slow
@@ -320,7 +354,7 @@ def test_a_link_out_of_the_portable_copy_is_not_given_to_find(monkeypatch):
     monkeypatch.setenv("ZLB_OVERLAY", "0")
     ended = zlb_run("--project", "find {} -type f | wc -l", ":::", "../raw", "../raw/")
     assert (ended.code, ended.out) == (6, "1\n")
-    assert "cannot be reached" in ended.err and "add --include ../raw\n" in ended.err
+    assert "cannot be reached" in ended.err and "add --include ../raw (or" in ended.err
 
 
 @pytest.mark.slow
@@ -376,7 +410,7 @@ def test_a_path_in_a_script_causes_a_warning_where_it_is_missing(line, code, far
     Path(line.split()[-1]).write_text(code)
     assert "outside" not in zlb_run(*near.option, "--project", line, ":::", "a").err
     ended = zlb_run(*far.option, "--project", f"{line} {{}}; rm own.txt", ":::", "a")
-    assert ended.code == 0 and ". To use any machine, add --include ../raw\n" in ended.err
+    assert ended.code == 0 and ". To use any machine, add --include ../raw (or" in ended.err
     assert Path("own.txt").exists() and "a.txt" not in ended.err
 
 
@@ -445,7 +479,7 @@ def test_a_computed_path_is_read_from_stderr(far):
     Path("list").write_text("../out/nowhere ../raw/a.txt")
     ended = zlb_run(*far.option, "--project", ":::", "cat $(cat list) | wc -l")
     assert ended.out == "2\n"
-    assert ended.err.count(HERE) == 1 and "/raw\n" in ended.err.partition("add --include")[2]
+    assert ended.err.count(HERE) == 1 and "/raw (or" in ended.err.partition("add --include")[2]
 
 
 @pytest.mark.slow
@@ -461,7 +495,7 @@ def test_other_includes_are_a_change_to_a_checkpoint(first, second):
 @pytest.mark.slow
 def test_one_hint_names_the_program_and_the_data(far, top):
     ended = zlb_run(*far.option, "--project", "tidy < {}", ":::", "../raw/a.txt")
-    assert f"add --include {top}/bin --include ../raw\n" in ended.err
+    assert f"add --include {top}/bin --include ../raw (or" in ended.err
 
 
 @pytest.mark.parametrize(
@@ -476,7 +510,7 @@ def test_one_hint_names_the_program_and_the_data(far, top):
 def test_the_advice_names_few_and_narrow_directories(line, advice, top):
     for name in "123":
         (top / "raw" / name).mkdir()
-    assert find(line).advice.endswith(f". To use any machine, {advice}")
+    assert find(line).advice.partition(" (or")[0] == f". To use any machine, {advice}"
 
 
 @pytest.mark.slow

@@ -1,6 +1,5 @@
 """A stamp is a token that no listing shows: a directory's access time, set to a random second in the future.
 
-It serves the directories that items only read, and a peer that cannot see the token beside one that they write to.
 sshfs passes it on, writing does not change it, and with Linux's default of `relatime` neither does reading. Other
 settings erase it, so a missing stamp proves nothing.
 
@@ -45,16 +44,26 @@ class SharingStamps:
     def list_claims(self) -> list[str]:
         return [stamp.claim for stamp in self._stamps.values() if stamp.claim]
 
-    def leave(self, directory: str) -> Stamp:
+    def list_stamps(self) -> tuple[tuple[bytes, int], ...]:
+        """Return each directory with its seconds, as a detached job stores them."""
+        return tuple((os.fsencode(directory), stamp.seconds) for directory, stamp in self._stamps.items())
+
+    def leave(self, directory: str, is_limited: bool) -> Stamp:
         """An abandoned stamp may have been copied, so it is replaced."""
-        if directory not in self._stamps and len(self._stamps) < SHARING_STAMPS_MAX:
+        is_full = is_limited and len(self._stamps) >= SHARING_STAMPS_MAX
+        if directory not in self._stamps and not is_full:
             with suppress(OSError):  # it is another account's, or this is not Linux
                 seconds = int(os.stat(directory).st_atime)
-                is_new = seconds < time.time() + LEAD_S / 2 or not _is_claimed(directory)
+                claims = _list_claims(directory)
+                is_new = seconds < time.time() + LEAD_S / 2 or not claims
                 if is_new:
                     seconds = int(time.time()) + LEAD_S + int.from_bytes(os.urandom(8)) % LEAD_S
                     set_access_time(directory, seconds * 10**9)
+                    _remove_claims(claims)  # those of a killed run would keep this stamp too
                 self._stamps[directory] = Stamp(seconds, is_new, self._claim(directory))
+                # A mount that erases stamps on reading does so now, while the caller can notice it.
+                with os.scandir(directory) as entries:
+                    next(entries, None)
         return self._stamps.get(directory, Stamp())
 
     def _claim(self, directory: str) -> str:
@@ -68,14 +77,17 @@ class SharingStamps:
         return claim
 
     def remove(self) -> None:
-        for claim in self.list_claims():
-            with suppress(OSError):  # the cache was cleared
-                os.rmdir(claim)
+        _remove_claims(self.list_claims())
         while self._stamps:
             directory, stamp = self._stamps.popitem()
-            with suppress(OSError):  # an item has removed the directory
-                if os.stat(directory).st_atime == stamp.seconds and not _is_claimed(directory):
-                    set_access_time(directory, time.time_ns())
+            erase_stamp(directory, stamp.seconds)
+
+
+def erase_stamp(directory: str, seconds: int) -> None:
+    """Call this after removing the run's claims. The stamp stays while another run has one."""
+    with suppress(OSError):  # an item has removed the directory
+        if os.stat(directory).st_atime == seconds and not _list_claims(directory):
+            set_access_time(directory, time.time_ns())
 
 
 def _name_claims(directory: str) -> str:
@@ -84,5 +96,11 @@ def _name_claims(directory: str) -> str:
     return str(cache_directory() / "stamp-claims" / f"{digest[:16]}-")
 
 
-def _is_claimed(directory: str) -> bool:
-    return any(glob.iglob(glob.escape(_name_claims(directory)) + "*"))
+def _list_claims(directory: str) -> list[str]:
+    return glob.glob(glob.escape(_name_claims(directory)) + "*")
+
+
+def _remove_claims(claims: list[str]) -> None:
+    for claim in claims:
+        with suppress(OSError):  # the cache was cleared, or another run has replaced the stamp
+            os.rmdir(claim)

@@ -40,6 +40,7 @@ from zlb.jobs.submitter.item_cursor import ItemCursor
 from zlb.jobs.submitter.job_warnings import keep_warnings, show_warnings
 from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink, KeptPage, LocalCalls, open_calls
 from zlb.jobs.submitter.renamed_project import explain_missing_project, follow_project
+from zlb.jobs.submitter.spare_release import SpareRelease
 from zlb.jobs.submitter.takeover import find_takeover
 from zlb.jobs.submitter.user_files import UserFiles
 from zlb.maps.checkpoint.stored_outputs import hash_for_checkpoint
@@ -48,7 +49,6 @@ from zlb.membership.grid_target import find_grid_peers
 from zlb.protocols.jobs.collecting import Conclusion, ItemEnd, conclude, count_missing, replaces
 from zlb.protocols.jobs.standby import await_successor
 from zlb.store.digests import BLAKE3, hash_file
-from zlb.workspace.sharing_tokens import remove_token
 from zlb.workspace.undo.arrivals import ArrivalRoom
 
 if TYPE_CHECKING:
@@ -85,6 +85,7 @@ class Collection:
         self.note = self._collected.read_note()
         self.summary = folder.read_summary()
         """As of the latest contact with the keeper."""
+        self._spares = SpareRelease(self._list_endpoints, folder.state_dir)
         self._open_destination()
         self._has_project = True
         """False if the job's project is neither at its path nor here."""
@@ -109,7 +110,7 @@ class Collection:
         """Whether this process has collected the end of a round, which the checkpoint has to record."""
 
     def _open_destination(self) -> None:
-        self._reader = KeptResultReader(self.note.destination, self._folder.path)
+        self._reader = KeptResultReader(self.note.destination, self._folder.path, self._spares.release)
         self.spool = self._reader.spool
         self._user_files = UserFiles(self._collected, self.note)
         self._recalled = 0
@@ -177,6 +178,7 @@ class Collection:
         finally:
             self._collected.rollback()  # of a page that was interrupted
             self._export()
+            self._spares.finish()
 
     def _pause(self, pause_s: float, deadline: float | None) -> None:
         if deadline is not None:
@@ -548,8 +550,7 @@ class Collection:
 
     def _release(self) -> None:
         job = self._folder.job
-        for token in self.note.list_tokens():
-            remove_token(token)
+        self._collected.remove_tokens()
         if self._record.keeper:
             try:
                 self._connect().release()

@@ -18,6 +18,7 @@ from typing import Any
 from zlb.drivers.system.whole_files import list_open_for_writing
 from zlb.store.buffers import Source
 from zlb.store.moves import give_back
+from zlb.store.place import SPACE_LINK
 from zlb.workspace.change_rows import mark_moved_in
 from zlb.workspace.directory.call_files import OutputFile
 from zlb.workspace.directory.declared_outputs import DeclaredOutputs
@@ -46,7 +47,11 @@ class WorkDirectory:
     For each batch, call `enter`, then `collect` unless it was interrupted, and `leave` in any case.
     """
 
-    def __init__(self, path: str, is_confined: bool = False) -> None:
+    def __init__(
+        self, path: str, is_confined: bool = False, is_at_home: bool = False, is_on_peer: bool = False
+    ) -> None:
+        self._is_at_home = is_at_home
+        self._is_on_peer = is_on_peer
         self._top = os.path.realpath(path)
         self._is_confined = is_confined
         self._placer = FilePlacer(os.path.join(os.path.dirname(self._top), "pool-files"), self._top)
@@ -271,8 +276,19 @@ class WorkDirectory:
             for name in filter(self._files.find, written.keys() - returned):
                 del written[name]  # the submitter has an equal file already
         moves = ItemMoves(self.moves, written)
-        mark_moved_in(files, moves.mark_outputs(returned, self._completes_moves, hides))
+        mark_moved_in(
+            files, moves.mark_outputs(returned, self._completes_moves, hides, self._find_spare_store())
+        )
         _warn_of_spares(moves.warnings)
+
+    def _find_spare_store(self) -> str:
+        """Return a directory that outlasts the run; nothing if the submitter cannot reach it, as on an engine."""
+        is_command_on_peer = notices.are_for_commands and self._is_on_peer
+        if self._is_at_home or (is_command_on_peer and self._common_rules.releases_spares):
+            space = os.path.join(os.path.dirname(self._top), SPACE_LINK)
+            if os.path.islink(space):
+                return os.path.dirname(os.path.realpath(space))
+        return ""
 
     def _declare(self, survey: TreeSurvey) -> DeclaredOutputs:
         return DeclaredOutputs(self._files.tree, survey, self._manifest, self._top, self._home or "")
