@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from zlb.kernels.hashes.blake2b import BLAKE2B
 from zlb.kernels.hashes.encoding import ENCODINGS, Encoding, read_encoding
 from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
 from zlb.kernels.hashes.fips202 import SHA3_256
@@ -205,3 +206,15 @@ def test_high_digits_carry_from_row_to_row() -> None:
     layout = Layout(MD5, [b""], ENCODINGS["dec"], 8, b"")
     rows = layout.rows(1987 * layout.span, 2123 * layout.span)
     assert [MD5.write_words([word]) for word in lines(rows)[:, 4]] == [b"%d" % n for n in range(1987, 2123)]
+
+
+@pytest.mark.parametrize("function", [MD5, SHA512, SHA3_256, BLAKE2B], ids=lambda function: function.name)
+def test_a_block_of_high_digits_is_hashed_for_each_row(function: HashFunction) -> None:
+    prefixes = [letter * function.block_bytes + bytes(function.block_bytes - 4) for letter in (b"a", b"b")]
+    layout = Layout(function, prefixes, ENCODINGS["dec"], 8, b"")
+    numbers = range(12_339_999, 12_340_001)
+    rows = layout.rows(numbers.start, numbers.stop)
+    for beginning, n in product(range(2), numbers):
+        state = compress(function.plain, function, *rebuilt(layout, rows, beginning, n))
+        digest = hashlib.new(function.name, prefixes[beginning] + b"%d" % n).digest()
+        assert function.write_words(state).startswith(digest)
