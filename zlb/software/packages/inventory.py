@@ -33,7 +33,9 @@ _TOOLS_FILE = re.compile(
     rf"|zlb-.*|origin|{FOLLOWS_PIP}"
 )
 """What the tools that make environments, zlb included, keep at the top."""
-_UNSENT = "install such files as a package, or copy them into the project or the environment's share/"
+_UNSENT = (
+    "install such files as a package, or put copies, not links, in the project or the environment's share/"
+)
 _PIP_LAUNCHER = re.compile(r"bin/pip[\d.]*(exe)?")
 """Installers add one for the version of Python, which is no entry point."""
 _MADE_WITH_ENVIRONMENT = re.compile(
@@ -132,7 +134,7 @@ class Inventory:
                 continue
             if not entry.is_file(follow_symlinks=False):
                 if entry.is_symlink():
-                    self.staying[name.removeprefix("site/")] = _UNSENT
+                    self.staying[re.sub("^(site|data)/", "", name)] = _UNSENT
             elif not (top.endswith(".pth") and _leads_outside(Path(entry.path))):
                 groups.setdefault(top, {})[name] = entry.path
         self.groups += [FileGroup(*group) for group in groups.items()]
