@@ -114,6 +114,7 @@ def choose_scenarios(options: argparse.Namespace, draw: Callable, parse: Callabl
 
 
 def list_scenarios(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    lab.is_lean = True
     modes, kinds = options.mode or list(MODES), options.work or list(KINDS)
     if options.subject == "projects":
         modes, kinds = options.mode or PROJECT_MODES, [f"project {kind}" for kind in kinds]

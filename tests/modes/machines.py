@@ -92,6 +92,8 @@ class Lab:
             folder.mkdir(parents=True)
         if has_namespaces:
             subprocess.run(["mount", "-t", "tmpfs", "disk", self.disk], check=True)
+        self.is_lean = False
+        """Whether its installations lack the test tools, whose files every project would take along."""
         self._checkout = checkout
         self._launchers: dict[str, Launcher] = {}
         self._program_scripts: dict[str, list[str]] = {}
@@ -348,7 +350,9 @@ class Lab:
         if release not in self._launchers:
             target = self.root / f"zlb-{release}"
             programs = (
-                install_release(release, target) if release else install_checkout(self._checkout, target)
+                install_release(release, target, self.is_lean)
+                if release
+                else install_checkout(self._checkout, target, self.is_lean)
             )
             self._launchers[release] = Launcher(programs, self.root / "streams")
         return self._launchers[release]
