@@ -45,7 +45,7 @@ def wait_for_end(folder):
 
 
 def test_each_option_of_a_call_is_stored_or_applied_by_the_submitter():
-    of_submitter = {"project_root", "verify", "outputs", "spool", "open_recorder"}
+    of_submitter = {"project_root", "verify", "outputs", "spool", "open_recorder", "release_spare"}
     of_runner = {"check", "hold_files", "measures_memory"}
     assert set(Options._fields) == {*StoredOptions.__struct_fields__, *of_submitter, *of_runner}
 

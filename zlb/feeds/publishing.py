@@ -135,8 +135,8 @@ class FeedPublisher(_FeedProcess):
             raise ZlbError(text, ExitCode.BIND)
         known = self._record.read()
         me = known[0] if known is not None else draw_node_id("f")
-        incarnation = next_incarnation(time.time_ns(), known[2] if known is not None else 0)
-        incarnation = mark_incarnation(incarnation, feed_versions.own_mark)
+        started = next_incarnation(time.time_ns(), known[2] if known is not None else 0)
+        incarnation = mark_incarnation(started, feed_versions.own_mark)
         try:
             bus = self._listen_again(me, known[1] if known is not None else None)
         except ZlbError:
@@ -145,7 +145,8 @@ class FeedPublisher(_FeedProcess):
         assert bus.listen is not None and self.endpoint is not None
         self._record.write(me, Endpoint(endpoints.with_host(bus.listen, "127.0.0.1")), incarnation)
         source = FeedSource(bus.me, incarnation, options.feed, options.config)
-        self.node = FeedNode(bus.me, incarnation, self.endpoint, options.peers, source, random.Random())
+        # Of two publishers, the later node has to end. The mark would blur their order.
+        self.node = FeedNode(bus.me, started, self.endpoint, options.peers, source, random.Random())
         self._offer(self.node, bus, is_pushed=False)
         self.reactor = Reactor(self.node, bus, self._watch)
 

@@ -68,7 +68,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     "--backends-file",
     type=types.EXISTING_FILE,
     metavar="PATH",
-    help="One backend per line, with slots=, weight=, host=, path=, model=, host-header= or drain. Reloaded on change.",
+    help="One backend per line, with options such as slots= or model=. Reloaded on change.",
 )
 @option(
     "--backends-feed",
@@ -133,7 +133,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
 @option(
     "--share-port",
     is_flag=True,
-    help="Set SO_REUSEPORT, so that a successor, or one gateway per core, can use the same address.",
+    help="Set SO_REUSEPORT, for a successor or for one gateway per core.",
 )
 @option(
     "--haproxy",
@@ -183,7 +183,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     "--queue-timeout",
     type=types.DurationType(),
     default="60s",
-    help="Answer 503 to a request that has waited this long for a slot, or 502 if no backend is reachable.",
+    help="Fail a request that has waited this long for a slot or a backend.",
 )
 @option(
     "--max-requests",
