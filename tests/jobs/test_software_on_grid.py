@@ -44,7 +44,8 @@ def count_uploaded(lab):
 
 
 def run(lab, *words, code=0):
-    return lab.zlb("laptop", "run", "--project", *words, code=code)
+    """A fork would send the modules of the tests along, and these tests count bytes."""
+    return lab.python("laptop", "-m", "zlb", "run", "--project", *words, code=code)
 
 
 @pytest.mark.nightly
