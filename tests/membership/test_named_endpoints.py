@@ -1,5 +1,6 @@
 """Members' names as addresses, with a pretended DNS and an owner's peer that answers without a network."""
 
+import time
 from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -12,8 +13,9 @@ from zlb.core.endpoints import with_key
 from zlb.core.errors import ZlbError
 from zlb.drivers import dns
 from zlb.drivers.curve import KEYED, PLAIN
+from zlb.drivers.running_nodes import NodeEntry
 from zlb.files.connection import FileConnection, NoFileServer
-from zlb.membership import connections, member_names, named_endpoints
+from zlb.membership import catch_up, connections, member_names, named_endpoints
 from zlb.membership.addresses import store_address
 from zlb.membership.grid_membership import join_grid
 from zlb.membership.member_list import change_members
@@ -51,7 +53,6 @@ class Desk:
         monkeypatch.setattr(member_names, "is_any_listening", lambda *_: offline.is_up)
         monkeypatch.setattr(member_names, "link_briefly", self._greet)
         monkeypatch.setattr(member_names, "call_peers", self._call)
-        monkeypatch.setattr(named_endpoints, "catch_up", lambda _grid: None)
         monkeypatch.setattr(named_endpoints, "RETRY_S_MIN", 0)
         for module in (named_endpoints, connections):
             monkeypatch.setattr(module, "threading", SimpleNamespace(Thread=run_at_once))
@@ -214,3 +215,24 @@ def test_a_non_member_hears_of_invitations_if_a_grid_listens(desk, tmp_path, mon
         "u", tmp_path / "outsider", [STORE], insecure=True, on_problem=desk.problems.append
     ).close()
     assert ["invitation" in problem for problem in desk.problems] == [True] * is_told
+
+
+def test_a_client_asks_for_revocations_only_if_it_could_miss_them(offline, desk, monkeypatch):
+    store = at(offline.join("store"))
+
+    def is_asking(grid, *dialled):
+        monkeypatch.setattr(catch_up, "find_listening", knock := Mock(return_value=[]))
+        catch_up.catch_up_client(grid, dialled)
+        return knock.called
+
+    assert not is_asking(offline.owner, store)
+    assert not is_asking(desk.grid, store, *desk.grid.peers)
+    with NodeEntry(desk.grid.state_dir, "peer") as entry:
+        entry.publish("tcp://127.0.0.1:7401", desk.grid.id)
+        assert not is_asking(desk.grid, store)
+        entry.publish("tcp://127.0.0.1:7401", "another grid")
+        assert is_asking(desk.grid, store)
+    assert not is_asking(desk.grid, store)
+    later = time.monotonic() + catch_up.INFORMED_S
+    monkeypatch.setattr(catch_up, "time", SimpleNamespace(monotonic=lambda: later))
+    assert is_asking(desk.grid, store)

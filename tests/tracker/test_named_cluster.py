@@ -95,7 +95,7 @@ def test_files_and_gateways_are_reached_by_name_even_after_the_owner_has_left(ma
 
 
 @pytest.mark.slow
-def test_a_client_without_a_peer_sends_nothing_to_a_name_that_was_revoked(machines):
+def test_a_client_without_a_peer_sends_nothing_to_a_server_that_was_revoked(machines):
     server, client, _, laptop = machines.values()
     _, invitation = create_grid(laptop, "submitter")
     for machine in (server, client):
@@ -106,7 +106,11 @@ def test_a_client_without_a_peer_sends_nothing_to_a_name_that_was_revoked(machin
     for url in (f"{with_key}a", "zlb://lab1/b"):
         assert client.zlb("files", "put", __file__, url).code == 0
     assert laptop.zlb("grid", "revoke", "lab1").code == 0
-    assert "no member called lab1" in client.zlb("files", "put", __file__, "zlb://lab1/c").err
+    (grid_file,) = client.home.rglob("grid.json")
+    uninformed = grid_file.read_bytes()
+    for url, why in (("zlb://lab1/c", "no member called lab1"), (f"{with_key}d", "removed")):
+        grid_file.write_bytes(uninformed)
+        assert why in client.zlb("files", "put", __file__, url).err
     assert sorted(path.name for path in data.iterdir()) == ["a", "b"]
 
 

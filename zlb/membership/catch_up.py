@@ -1,4 +1,4 @@
-"""Fetches the revocations that a machine has missed, before it serves anyone or signs a new list.
+"""Fetches the revocations that a machine has missed, before it serves or dials anyone, or signs a new list.
 
 Every node sends its lists over each new link, ahead of its WELCOME. So this links briefly with the known peers, which
 works with all releases. It asks all of them, because the first to answer may have missed the same revocations.
@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
 from zlb.core.ids import Endpoint
 from zlb.core.message import Message
 from zlb.drivers.random_names import draw_node_id
-from zlb.membership.addresses import list_all_endpoints, list_remote_endpoints
+from zlb.drivers.running_nodes import list_running
+from zlb.membership.addresses import USUAL_S, list_all_endpoints, list_owner_endpoints, list_remote_endpoints
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.host_routes import find_routes
 from zlb.membership.keyed_call import call_peers
@@ -24,14 +26,27 @@ CONNECT_S = 1.0
 """Machines that are switched off delay the start of a service by this."""
 ANSWER_S = 3.0
 """How long the peers that have accepted a connection may take to answer."""
+INFORMED_S = 10.0
+"""A client asks no more often, because each of its threads may open a bus."""
+_informed_until: dict[Path, float] = {}
 
 
-def catch_up(grid: GridMembership) -> None:
+def catch_up(grid: GridMembership, connect_s: float = CONNECT_S) -> None:
     """Store the revocations that the reachable peers of other members know."""
-    listening = find_listening(list_all_endpoints(grid.record), CONNECT_S)
+    listening = find_listening(list_all_endpoints(grid.record), connect_s)
     peers = listening[: len(list_remote_endpoints(grid.record))]
     if peers:
         link_briefly(grid, peers, [], (Welcome, ErrorReply))
+
+
+def catch_up_client(grid: GridMembership, dialled: Sequence[Endpoint]) -> None:
+    """A client that meets only a revoked server would not hear of that, unless its machine runs a peer."""
+    meets_owner = grid.is_owner or not set(dialled).isdisjoint(list_owner_endpoints(grid.record))
+    if meets_owner or time.monotonic() < _informed_until.get(grid.state_dir, 0):
+        return
+    if not any(node.kind == "peer" and node.grid == grid.id for node in list_running(grid.state_dir)):
+        catch_up(grid, USUAL_S)
+        _informed_until[grid.state_dir] = time.monotonic() + INFORMED_S
 
 
 def link_briefly(

@@ -72,6 +72,10 @@ def open_bus(
             if listen is not None:
                 _warn_if_refused(grid, listen, offers)
                 _catch_up(grid)
+            elif _list_keyed(dialled):
+                from zlb.membership.catch_up import catch_up_client
+
+                catch_up_client(grid, dialled)
             keys = _follow_grid(grid, dialled, on_problem)
             require_keys(dialled, keys)
             if listen is None:
@@ -148,13 +152,16 @@ def _follow_grid(
     return upkeep.keys._replace(names=NamedEndpoints(grid.state_dir, on_problem))
 
 
-def require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
-    """Look up the keys that are missing. Raise `ZlbError` (USAGE) for an endpoint that the bus could never dial."""
+def _list_keyed(dialled: tuple[Endpoint, ...]) -> list[Endpoint]:
     try:
-        remote = [endpoint for endpoint in dialled if endpoints.needs_key(endpoint)]
+        return [endpoint for endpoint in dialled if endpoints.needs_key(endpoint)]
     except ValueError as error:
         raise ZlbError(str(error), ExitCode.USAGE) from None
-    for endpoint in remote:
+
+
+def require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
+    """Look up the keys that are missing. Raise `ZlbError` (USAGE) for an endpoint that the bus could never dial."""
+    for endpoint in _list_keyed(dialled):
         if keys is None:
             if endpoints.parse(endpoint).key:
                 why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"

@@ -25,7 +25,6 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.timers import Backoff
 from zlb.drivers.dns import resolve_now
-from zlb.membership.catch_up import catch_up
 from zlb.membership.grid_membership import GridMembership, require_grid
 from zlb.membership.host_routes import find_routes
 from zlb.membership.member_names import NameClient, NamedMember, NameUnresolved, is_member_name, recall_name
@@ -65,7 +64,6 @@ class NamedEndpoints:
         self._state_dir = state_dir
         self._report = report
         self._client = NameClient()
-        self._has_caught_up = False
         self._entries: dict[Endpoint, _NamedEndpoint] = {}
 
     def add(self, endpoint: Endpoint, name: str = "", offers: Operation | None = None) -> None:
@@ -139,9 +137,6 @@ class NamedEndpoints:
         """Ask the owner only if what we remember is not enough, or has led to no answer."""
         if not is_member_name(entry.name):
             raise NameUnresolved("only a member's name in the grid can be looked up")
-        if entry.name in grid.record.names and not self._has_caught_up:
-            self._has_caught_up = True
-            catch_up(grid)  # a client that meets only that member would never hear of its revocation
         remembered = recall_name(grid, entry.name)
         if remembered is not None:
             is_enough = not _explain_unusable(entry, remembered, has_address)
