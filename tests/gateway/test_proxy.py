@@ -320,6 +320,18 @@ def test_list_of_models_needs_one_backend_that_accepts_the_client(rig, spawn, is
         assert read(client).startswith(b"HTTP/1.1 401 ")
 
 
+def test_a_model_in_the_path_chooses_the_backend(rig, spawn):
+    other = rig.enter_context(Rig(spawn))
+    rig.backend += " model=a"
+    rig.start(f"--backend={other.backend} model=org/b", "--policy=round-robin", "--idle-timeout=20s")
+    request = b"GET /api/v1/models/%b HTTP/1.1\r\nHost: a\r\n\r\n"
+    assert read(rig.send(request % b"c")).startswith(b"HTTP/1.1 404 ")
+    for name, backend in ((b"org/b", other), (b"org%2Fb", other), (b"a?b", rig)):
+        client = rig.send(request % name)
+        backend.accept().sendall(OK + b"Connection: close\r\nContent-Length: 0\r\n\r\n")
+        assert read(client).startswith(OK)
+
+
 def test_list_of_models_gets_past_a_hung_backend(rig, spawn):
     other = rig.enter_context(Rig(spawn))
     rig.backend += " model=a"

@@ -134,6 +134,7 @@ def name_models(site, rng):
         assert reply.status == status, f"model: {reply} for {body[-60:]}"
         assert status == 200 or json.loads(reply.body)["error"]["message"]
     assert site.ask(gateway, None, "/v1/models", {"Authorization": "Bearer wrong"}).status == 401
+    assert site.ask(gateway, None, "/v1/models/unknown").status == 404
 
 
 def overload(site, rng):

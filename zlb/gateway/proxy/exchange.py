@@ -173,16 +173,20 @@ class HttpExchange:
         request = self._request
         if not request.has_body:
             self._lists_models = request.method == "GET" and request.path.endswith("/v1/models")
-            return pool
-        if self._held is None:
+            model = request.path.partition("/v1/models/")[2]
+            if not model:
+                return pool
+        elif self._held is not None:
+            model = self._held.model
+        else:
             self._state = READING
             self._held = HeldBody(self._proxy.body_budget)
             request.offers = request.offers.removeprefix(EXPECT)
             self._collect_body(self._held)
             return None
-        part = pool.models.get(self._held.model) or pool.models.get("")
+        part = pool.models.get(model) or pool.models.get("")
         if part is None:
-            self._answer_error(refuse_model(self._held.model))
+            self._answer_error(refuse_model(model))
         return part
 
     def _collect_body(self, held: HeldBody) -> None:
