@@ -210,3 +210,12 @@ def test_the_existing_part_of_a_path_is_literal(remote, exported):
     assert remote.cat("r[12]/c") == {"/r1/c": b"r1/c"}
     remote.get_mapper("r[1]").clear()
     assert (exported / "r1/c").exists()
+
+
+def test_a_missing_name_that_matches_others_is_reported(remote, exported, caplog):
+    write_files(exported, "r1/a", "r2/a")
+    remote.cat(["r[12]/*", "r?/a"])
+    remote.get_mapper("r[34]").clear()
+    assert not caplog.messages
+    remote.get_mapper("r[12]").clear()
+    assert caplog.messages == ["nothing is called '/r[12]', so it is a pattern for '/r1' (2 in all)"]

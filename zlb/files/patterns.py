@@ -7,6 +7,7 @@ also holds for the local sources of an upload, so these functions take any file 
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import re
 from glob import escape, has_magic
@@ -16,6 +17,7 @@ from fsspec import AbstractFileSystem
 
 from zlb.drivers.system.errors import os_error
 
+log = logging.getLogger(__name__)
 INDEX = re.compile(r"\[\w\]")
 """Brackets that offer no choice make no pattern. zarr and mappers remove such a name before they create it."""
 
@@ -48,6 +50,9 @@ def expand(
             tops = files.glob(pattern, maxdepth=maxdepth, **options)
             if recursive and not tops:
                 raise os_error(errno.ENOENT, path)
+            if tops and not re.search("[*?]", pattern):  # zarr and mappers mean it as a new name
+                text = "nothing is called %r, so it is a pattern for %r (%d in all)"
+                log.warning(text, path, tops[0], len(tops))
             if depth is not None:
                 depth -= 1
         elif recursive and not files.exists(path):
