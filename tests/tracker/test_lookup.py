@@ -11,7 +11,6 @@ from zlb.core.errors import ZlbError
 from zlb.core.work import Contacts
 from zlb.drivers.running_nodes import NodeEntry
 from zlb.drivers.state_dir import State
-from zlb.membership import own_nodes
 from zlb.peer.local_nodes import NodeWatch
 from zlb.tracker import ask_peers, lookup
 from zlb.tracker.known_clusters import ClusterRecorder, read_clusters
@@ -30,8 +29,7 @@ def listening(monkeypatch):
     open_ports = set()
     monkeypatch.setattr(lookup, "listens", lambda *arguments: not open_ports.isdisjoint(arguments[-1]))
     monkeypatch.setattr(ask_peers, "list_remote_endpoints", lambda record: [])
-    for warning in (own_nodes._warn_of_skipped, lookup._warn_of_several, lookup._warn_of_silent):
-        warning.cache_clear()
+    lookup.log_once.cache_clear()
     return open_ports
 
 

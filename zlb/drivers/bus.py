@@ -20,11 +20,9 @@ down floods, and `bus_roles` follows certificates and revocations.
 
 from __future__ import annotations
 
-import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
-from functools import cache
 
 import msgspec
 import zmq
@@ -42,6 +40,7 @@ from zlb.drivers.bus_sockets import LINGER_MS, PolledSockets, bind_socket
 from zlb.drivers.dns import Resolver
 from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_part, take_content
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, Visitor
+from zlb.drivers.log_once import log_once
 from zlb.drivers.publications import Publications
 from zlb.drivers.socket_poller import SocketPoller
 from zlb.drivers.system.sockets import name_remote_host
@@ -89,6 +88,10 @@ TUNNELLED = "relayed "
 """The same for connections through a relay."""
 
 Arrival = tuple[Address, Message]
+INSECURE = (
+    "warning: --insecure is deprecated: anyone on the network can read, submit and change jobs; "
+    "see zlb grid create"
+)
 
 
 class Bus:
@@ -142,7 +145,7 @@ class Bus:
         self._router = None if listen is None else sockets.open_router()
         self.listen, self.publish_endpoint = self._bind_all(listen, publish)
         if self._insecure and listen is not None:
-            _warn_insecure()
+            log_once(INSECURE)
 
     def _bind_all(
         self, listen: Endpoint | None, publish: Endpoint | None
@@ -262,7 +265,7 @@ class Bus:
             return
         self._routes.link(node, route)
         if self._insecure and is_endpoint(connection) and not endpoints.is_local(connection):
-            _warn_insecure()
+            log_once(INSECURE)
         self.guard.link(node, route)
         self._circuits.on_link(node, route)
         if self.keys is None or not self.guard.is_keyed(route):
@@ -571,13 +574,6 @@ class Bus:
             return False
         self.sent += 1
         return True
-
-
-@cache  # once per process
-def _warn_insecure() -> None:
-    logging.getLogger(__name__).warning(
-        "warning: --insecure is deprecated: anyone on the network can read, submit and change jobs; see zlb grid create"
-    )
 
 
 def _name_hosts(message: Hello | Welcome, part: zmq.Frame) -> Hello | Welcome:

@@ -6,7 +6,6 @@ in processes, which SIGSTOP can stop safely.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections import OrderedDict
@@ -48,8 +47,6 @@ if TYPE_CHECKING:
     from zlb.kernels.interface import SamplingSearch
     from zlb.kernels.interface import Search as Prepared
     from zlb.kernels.opencl.description import DeviceInfo
-
-log = logging.getLogger("zlb.kernels")
 
 COMPILED_IDLE_NS_MAX = 30 * SECOND
 """A slot of which little is lent idles no longer than this for having compiled a kernel, which is done once on a

@@ -24,7 +24,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cache, lru_cache
+from functools import lru_cache
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
@@ -40,6 +40,7 @@ from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.drivers.curve import KEYED, PLAIN, CurveKey, find_mechanism
 from zlb.drivers.handshakes import Handshakes, has_trusted_listener, is_trusted_name
+from zlb.drivers.log_once import log_once
 from zlb.drivers.port_probe import PortProbe
 from zlb.drivers.probation import Accepted, Probation, Watched, find_accepted
 from zlb.drivers.socket_poller import SocketPoller
@@ -124,9 +125,9 @@ class Rules(Protocol):
 class Names(Protocol):
     """What the users of a bus need of `membership.named_endpoints.NamedEndpoints`, which documents it."""
 
-    def add(self, endpoint: Endpoint, name: str = "", offers: Operation | None = None) -> None: ...
-
-    def require(self, endpoint: Endpoint) -> None: ...
+    def add(
+        self, endpoint: Endpoint, name: str = "", offers: Operation | None = None, requires_key: bool = False
+    ) -> None: ...
 
     def complete(self, endpoint: Endpoint) -> Endpoint: ...
 
@@ -523,7 +524,10 @@ class Guard:
         if INSECURE_MARK in message.software.capabilities:  # It passes on what anyone on the network sends.
             visitor.role = LocalRole.INSECURE
         if self.keys is not None and find_machine(node) == find_machine(self._me):
-            _warn_old_member()
+            log_once(
+                "warning: a node of this machine accepts connections without keys, so other accounts can use "
+                "its membership: restart it with zlb 0.3 or later"
+            )
         return message
 
     def answer_question(self, route: Route, message: Message) -> Message | None:
@@ -624,14 +628,6 @@ class Guard:
         self.unchecked.discard(dealer)
         if self._handshakes is not None:
             self._handshakes.forget(dealer)
-
-
-@cache  # once per process
-def _warn_old_member() -> None:
-    log.warning(
-        "warning: a node of this machine accepts connections without keys, so other accounts can use its membership: "
-        "restart it with zlb 0.3 or later"
-    )
 
 
 def _drop_foreign_endpoints(message: Hello | Welcome, visitor: Visitor) -> Hello | Welcome:

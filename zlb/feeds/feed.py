@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import replace
-from functools import cache, cached_property
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Self
 
@@ -24,6 +24,7 @@ from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint
 from zlb.core.limits import FEED_CHILDREN_MAX, SECOND
 from zlb.drivers.feed_versions import feed_versions, hash_name, hash_offer
+from zlb.drivers.log_once import log_once
 from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.feeds.following import FeedFollower, log_warning
@@ -270,10 +271,5 @@ def _fit_listen(listen: Endpoint, options: FeedOptions) -> Endpoint:
     assert options.state_dir is not None
     if not endpoints.is_wildcard(listen) or identify_grid(options.state_dir):
         return listen
-    _announce_loopback()
+    log_once("this machine is in no grid, so its feeds listen only on loopback")
     return Endpoint(endpoints.with_host(listen, "127.0.0.1"))
-
-
-@cache
-def _announce_loopback() -> None:
-    log.warning("this machine is in no grid, so its feeds listen only on loopback")

@@ -39,6 +39,13 @@ def catch_up(grid: GridMembership, connect_s: float = CONNECT_S) -> None:
         link_briefly(grid, peers, [], (Welcome, ErrorReply))
 
 
+def catch_up_service(grid: GridMembership) -> None:
+    """A service must not let in a machine that was revoked while it was down."""
+    catch_up(grid)
+    if grid.is_owner:  # earlier releases may have left either of its files incomplete
+        grid.unite_revocations()
+
+
 def catch_up_client(grid: GridMembership, dialled: Sequence[Endpoint]) -> None:
     """A client that meets only a revoked server would not hear of that, unless its machine runs a peer."""
     meets_owner = grid.is_owner or not set(dialled).isdisjoint(list_owner_endpoints(grid.record))

@@ -11,7 +11,6 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Iterable
-from functools import cache
 from pathlib import Path
 
 import zmq
@@ -24,17 +23,13 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.curve import KEYED, find_mechanism
 from zlb.drivers.dns import resolve_all, resolve_now
 from zlb.drivers.link_guard import Keys
+from zlb.drivers.log_once import log_once
 from zlb.drivers.random_names import draw_node_id
 from zlb.membership.grid_files import GRID_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.protocols.membership.permissions import Operation, explain_denial
 
 log = logging.getLogger(__name__)
-
-
-@cache  # once per process
-def _warn_once(problem: str) -> None:
-    log.warning("%s", problem)
 
 
 def open_bus(
@@ -49,7 +44,7 @@ def open_bus(
     insecure: bool = False,
     is_tracker: bool = False,
     offers: Operation | None = None,
-    on_problem: Callable[[str], None] = _warn_once,
+    on_problem: Callable[[str], None] = log_once,
 ) -> Bus:
     """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
 
@@ -69,12 +64,12 @@ def open_bus(
             require_keys(dialled, None)
             _report_missing_membership(dialled, insecure, on_problem)
         else:
+            from zlb.membership.catch_up import catch_up_client, catch_up_service
+
             if listen is not None:
                 _warn_if_refused(grid, listen, offers)
-                _catch_up(grid)
+                catch_up_service(grid)
             elif _list_keyed(dialled):
-                from zlb.membership.catch_up import catch_up_client
-
                 catch_up_client(grid, dialled)
             keys = _follow_grid(grid, dialled, on_problem)
             require_keys(dialled, keys)
@@ -104,12 +99,11 @@ def _choose_grid(
     return grid
 
 
-@cache  # once per process
 def _warn_if_inaccessible(state_dir: Path) -> None:
     try:
         (state_dir / GRID_FILE).stat()
     except PermissionError:
-        log.warning("state directory %s is not accessible: running outside any grid, without keys", state_dir)
+        log_once(f"state directory {state_dir} is not accessible: running outside any grid, without keys")
     except (FileNotFoundError, NotADirectoryError):  # the usual case outside a grid
         pass
 
@@ -119,15 +113,6 @@ def _warn_if_refused(grid: GridMembership, listen: Endpoint, operation: Operatio
         return
     if why := explain_denial(grid.role, operation):
         log.warning("other machines will refuse this service, because %s", why)
-
-
-def _catch_up(grid: GridMembership) -> None:
-    """A service must not let in a machine that was revoked while it was down."""
-    from zlb.membership.catch_up import catch_up
-
-    catch_up(grid)
-    if grid.is_owner:  # earlier releases may have left either of its files incomplete
-        grid.unite_revocations()
 
 
 def _await_hosts(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> frozenset[str]:
@@ -167,7 +152,7 @@ def require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
                 why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"
                 raise ZlbError(why, ExitCode.USAGE)
         elif keys.names is not None:
-            keys.names.require(endpoint)
+            keys.names.add(endpoint, requires_key=True)
 
 
 def expand_trackers(bus: Bus, trackers: Iterable[Endpoint]) -> tuple[Endpoint, ...]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import platform
 import socket
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -43,8 +42,7 @@ from zlb.membership.peer_status import survey
 from zlb.membership.renewal import renew
 from zlb.membership.signing_key import FILE as SIGNING_FILE
 from zlb.membership.version_differences import list_differences
-from zlb.membership.watch_grid import watch_grid
-from zlb.nodes.observer import PeerWatched
+from zlb.membership.watch_grid import watch_peers
 from zlb.protocols.membership.admission import GridRole, fingerprint_of
 from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S, RENEWAL_S, WARNING_S
 from zlb.protocols.membership.link_quota import advise_on_full
@@ -214,21 +212,12 @@ def _check_peers(grid: GridMembership) -> Iterator[Finding]:
         elif peer in grid.peers and endpoints.parse(peer).key not in reached:
             yield Finding("peer", *_explain_silence(peer, where), is_problem=True)
     usable = tuple(peer for peer, seen in answering.items() if not seen.full_at)
-    watched = _watch_peers(usable, grid.state_dir)
+    watched = watch_peers(usable, grid.state_dir)
     for difference in list_differences(watched):  # mixed versions are no problem
         yield Finding("versions", *difference)
     yield from _check_added_hosts(
         grid, [*(one.node for one in watched), *(one.node for one in answering.values())]
     )
-
-
-def _watch_peers(peers: tuple[Endpoint, ...], state_dir: Path) -> list[PeerWatched]:
-    """Return these peers and all that they name, including those behind NAT."""
-    if not peers:
-        return []
-    with watch_grid(peers, state_dir) as watch:
-        watch.wait_for_peers(threading.Event())
-        return watch.list_peers()
 
 
 def _check_added_hosts(grid: GridMembership, answering: list[str]) -> Iterator[Finding]:

@@ -66,17 +66,19 @@ class NamedEndpoints:
         self._client = NameClient()
         self._entries: dict[Endpoint, _NamedEndpoint] = {}
 
-    def add(self, endpoint: Endpoint, name: str = "", offers: Operation | None = None) -> None:
-        """Look up the member `name`, by default the endpoint's host. Its role has to permit what it `offers`."""
-        if entry := self._make_entry(endpoint, name, offers):
-            self._update(entry)
-            self._entries[endpoint] = entry
+    def add(
+        self, endpoint: Endpoint, name: str = "", offers: Operation | None = None, requires_key: bool = False
+    ) -> None:
+        """Look up the member `name`, by default the endpoint's host. Its role has to permit what it `offers`.
 
-    def require(self, endpoint: Endpoint) -> None:
-        """Like `add`, but raise `ZlbError` (USAGE) for a missing key. A host without an address may get one later."""
-        if entry := self._make_entry(endpoint, "", None):
-            self._update(entry, requires_key=True)
-            self._entries[endpoint] = entry
+        If it `requires_key`, a missing one raises `ZlbError` (USAGE). A host without an address may get one later.
+        """
+        parts = endpoints.parse(endpoint)
+        if parts.key or endpoints.is_local(endpoint) or endpoint in self._entries:
+            return
+        entry = _NamedEndpoint(endpoint, name or parts.host.lower(), offers, completed=endpoint)
+        self._update(entry, requires_key=requires_key)
+        self._entries[endpoint] = entry
 
     def complete(self, endpoint: Endpoint) -> Endpoint:
         """Return what to dial for any endpoint. This never waits."""
@@ -87,12 +89,6 @@ class NamedEndpoints:
             entry.retry_at = math.inf
             threading.Thread(target=self._update, args=(entry, True), name="member name", daemon=True).start()
         return entry.completed
-
-    def _make_entry(self, endpoint: Endpoint, name: str, offers: Operation | None) -> _NamedEndpoint | None:
-        parts = endpoints.parse(endpoint)
-        if parts.key or endpoints.is_local(endpoint) or endpoint in self._entries:
-            return None
-        return _NamedEndpoint(endpoint, name or parts.host.lower(), offers, completed=endpoint)
 
     def _update(self, entry: _NamedEndpoint, is_retry: bool = False, requires_key: bool = False) -> None:
         try:

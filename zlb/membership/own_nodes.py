@@ -6,16 +6,13 @@ work with the other members, and must not hide them.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterable
-from functools import cache
 from pathlib import Path
 
-from zlb.drivers.running_nodes import NodeKind, RunningNode, wait_for_running
+from zlb.drivers.log_once import log_once
+from zlb.drivers.running_nodes import RunningNode, wait_for_running
 from zlb.membership.grid_target import GRID_FILE
-
-log = logging.getLogger(__name__)
 
 
 def identify_grid(state_dir: Path) -> str:
@@ -41,11 +38,10 @@ def select_own(nodes: Iterable[RunningNode], grid_id: str) -> list[RunningNode]:
         if node.grid in (None, grid_id):
             own.append(node)
         else:
-            _warn_of_skipped(node.kind, node.pid, is_in_grid=bool(node.grid))
+            why = (
+                "belongs to another grid"
+                if node.grid
+                else "was started outside this grid; restart it to use it"
+            )
+            log_once(f"skipping a {node.kind} on this machine (process {node.pid}): it {why}")
     return own
-
-
-@cache
-def _warn_of_skipped(kind: NodeKind, pid: int, is_in_grid: bool) -> None:
-    why = "belongs to another grid" if is_in_grid else "was started outside this grid; restart it to use it"
-    log.warning("skipping a %s on this machine (process %d): it %s", kind, pid, why)

@@ -6,8 +6,8 @@ import logging
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -110,11 +110,15 @@ class GridWatch:
         return answer.get()
 
 
-@contextmanager
-def watch_grid(peers: tuple[Endpoint, ...], state_dir: Path, polls: bool = False) -> Iterator[GridWatch]:
+def watch_grid(peers: tuple[Endpoint, ...], state_dir: Path, polls: bool = False) -> closing[GridWatch]:
     """Watch the peers at these endpoints, and those that they know, until the end of the `with` block."""
-    watch = GridWatch(peers, state_dir, polls)
-    try:
-        yield watch
-    finally:
-        watch.close()
+    return closing(GridWatch(peers, state_dir, polls))
+
+
+def watch_peers(peers: tuple[Endpoint, ...], state_dir: Path) -> list[PeerWatched]:
+    """Return these peers and all that they name, including those behind NAT."""
+    if not peers:
+        return []
+    with watch_grid(peers, state_dir) as watch:
+        watch.wait_for_peers(threading.Event())
+        return watch.list_peers()

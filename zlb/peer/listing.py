@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import threading
 from collections.abc import Sequence
 from html import escape
 from typing import NamedTuple
@@ -32,15 +31,11 @@ def list_peers(place: GridTarget) -> list[PeerInfo]:
         return [PeerInfo("engine", "", place.slots or count_workers(place.engine), 0.0)]
     if not place.endpoints:
         return [PeerInfo(socket.gethostname(), "", place.slots, 0.0)]
-    from zlb.membership.watch_grid import watch_grid
+    from zlb.membership.watch_grid import watch_peers
     from zlb.tracker.tracker_client import find_peers
 
     peers = find_peers(place.trackers, place.state_dir) if place.trackers else place.relocate().peers
-    if not peers:
-        return []
-    with watch_grid(peers, place.state_dir) as watch:
-        watch.wait_for_peers(threading.Event())
-        found = watch.list_peers()
+    found = watch_peers(peers, place.state_dir)
     return [PeerInfo(one.node, one.endpoint, one.load.slots, one.load.left_ns / SECOND) for one in found]
 
 

@@ -6,9 +6,7 @@ only a hint: each link checks the tracker's key, role and cluster. So a file tha
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable
-from functools import cache
 from pathlib import Path
 
 from msgspec import Struct
@@ -19,11 +17,12 @@ from zlb.core.errors import ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.core.ids import Endpoint
 from zlb.core.limits import CLUSTERS_KEPT_MAX
+from zlb.drivers.log_once import log_once
 from zlb.drivers.state_dir import State
 from zlb.membership.grid_files import change_record, read_record
 from zlb.membership.grid_membership import GridMembership
 
-log = logging.getLogger(__name__)
+UNSAVED = "this machine cannot remember its trackers"
 
 FILE = "trackers.json"
 FORMAT = StoredFormat("list of trackers", 1)
@@ -64,7 +63,7 @@ def read_clusters(state_dir: Path, grid_id: str) -> list[KnownCluster]:
     try:
         record = read_record(state_dir / FILE, ClustersRecord, FORMAT)
     except ZlbError as error:
-        _warn_once(str(error))
+        log_once(f"{UNSAVED}: {error}")
         return []
     if record is not None:
         return [cluster for cluster in record.clusters if cluster.grid == grid_id]
@@ -154,7 +153,7 @@ def _change_clusters(state_dir: Path, step: Callable[[list[KnownCluster]], list[
     try:
         change_record(state_dir / FILE, ClustersRecord, change, FORMAT)
     except ZlbError as error:
-        _warn_once(str(error))
+        log_once(f"{UNSAVED}: {error}")
 
 
 def _select_valid(members: Iterable[str]) -> list[Endpoint]:
@@ -166,8 +165,3 @@ def _select_valid(members: Iterable[str]) -> list[Endpoint]:
             continue
         valid.append(Endpoint(member))
     return valid
-
-
-@cache
-def _warn_once(problem: str) -> None:
-    log.warning("this machine cannot remember its trackers: %s", problem)

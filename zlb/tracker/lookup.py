@@ -11,21 +11,20 @@ machine also asks, and must not pay for ZeroMQ or cryptography.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
-from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
+from zlb.drivers.log_once import log_once
 from zlb.drivers.running_nodes import RunningNode, list_running
 from zlb.membership.own_nodes import find_own_nodes, identify_grid
 
 if TYPE_CHECKING:
     from zlb.membership.grid_membership import GridMembership
 
-log = logging.getLogger(__name__)
+SEVERAL = "there are several clusters of trackers: using {}; --tracker names another"
 
 Endpoints = tuple[Endpoint, ...]
 KNOCK_S = 1.0
@@ -126,7 +125,7 @@ def _choose_running(nodes: Sequence[RunningNode], grid: GridMembership | None) -
 
     chosen = max(clusters, key=rank)
     if len(clusters) > 1 or (grid is not None and _has_other_cluster(grid, chosen)):
-        _warn_of_several(members[chosen])
+        log_once(SEVERAL.format(show(members[chosen])))
     return members[chosen]
 
 
@@ -159,7 +158,7 @@ def _choose_remembered(grid: GridMembership) -> Endpoints:
     if len(clusters) > 1:
         clusters = [members for members in clusters if listens(grid.state_dir, members)] or clusters[:1]
     if len(clusters) > 1:
-        _warn_of_several(clusters[0])
+        log_once(SEVERAL.format(show(clusters[0])))
     return clusters[0] if clusters else ()
 
 
@@ -182,7 +181,7 @@ def _replace_silent(state_dir: Path, named: Endpoints) -> Endpoints:
         if not resolve_addresses(named) <= resolve_addresses(cluster.members) or listens(state_dir, named):
             continue
         if members := locate_cluster(state_dir, cluster.id):
-            _warn_of_silent(named)
+            log_once(f"no tracker listens at {show(named)}: asking the other members of its cluster")
             return members
     return named
 
@@ -200,13 +199,3 @@ def _has_default_port(node: RunningNode) -> bool:
 
 def show(trackers: Endpoints) -> str:
     return ", ".join(map(endpoints.shown, trackers))
-
-
-@cache  # once per process
-def _warn_of_silent(named: Endpoints) -> None:
-    log.warning("no tracker listens at %s: asking the other members of its cluster", show(named))
-
-
-@cache  # once per process
-def _warn_of_several(chosen: Endpoints) -> None:
-    log.warning("there are several clusters of trackers: using %s; --tracker names another", show(chosen))

@@ -27,6 +27,7 @@ from zlb.core import limits
 from zlb.workflows.checked_snakemake import is_plain_file, list_members
 from zlb.workflows.parse_reads import opened_paths
 from zlb.workflows.remote_job import STATE_DIRECTORY, RuleFiles, list_files, sign_tree
+from zlb.workspace.moved_in.watch import resolve_parent
 from zlb.workspace.project.definition import find_parts
 from zlb.workspace.warned import warn_on_stderr
 
@@ -118,7 +119,7 @@ class WorkflowFiles:
             return
         self._data.add(path)
         if not self._is_chosen(path) and path not in self._parts.paths:
-            self._ways.update(map(_resolve_parent, _list_parents(os.path.abspath(file))))
+            self._ways.update(map(resolve_parent, _list_parents(os.path.abspath(file))))
             self._add_neighbours(os.path.dirname(path))
         for parent in filter(self._contains, _list_parents(path)):
             if os.path.islink(parent) and not self._contains(os.path.realpath(parent)):
@@ -222,7 +223,7 @@ class WorkflowFiles:
         path = os.path.abspath(file)
         if self._parts.paths == [self.root]:
             return path
-        real = _resolve_parent(path)
+        real = resolve_parent(path)
         is_included = self._contains(real) and not PurePath(real).is_relative_to(self.root)
         return real if is_included else path
 
@@ -240,11 +241,6 @@ def _choose_root(workflow: Any) -> str:
             f"to send all of {root}, start Snakemake there or set ZLB_PROJECT to it"
         )
     return root
-
-
-def _resolve_parent(path: str) -> str:
-    folder, name = os.path.split(path)
-    return os.path.join(os.path.realpath(folder), name)
 
 
 def _list_parents(path: str) -> Iterator[str]:

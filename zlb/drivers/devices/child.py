@@ -21,13 +21,12 @@ from zlb.core.limits import SECOND, TEXT_BYTES_MAX
 from zlb.core.work import Measure, Measured, Searched, SearchRange
 from zlb.drivers.benchmark import FIRST, measure_in_rounds
 from zlb.drivers.devices import messages
+from zlb.drivers.devices.lengths import load_puzzle
 from zlb.drivers.process_setup import BLAS_VARIABLE
 from zlb.drivers.system.priorities import lower_process_priority
 from zlb.drivers.system.streams import take_stdin
-from zlb.kernels import KernelError, load_kernel
-from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels import KernelError
 from zlb.kernels.opencl.description import DeviceError, DeviceInfo, WrongResult
-from zlb.wire import values
 
 if TYPE_CHECKING:
     from zlb.kernels.opencl.pipeline import RangeRun
@@ -114,9 +113,7 @@ class DeviceServer:
     def _make_search(self, name: str, params: bytes) -> DeviceSearch:
         from zlb.kernels.opencl.search import DeviceSearch
 
-        kernel = load_kernel(name)
-        assert isinstance(kernel, HashKernel), "workers give devices only built-in hashes"
-        puzzle = kernel.puzzle(values.unpack(params))
+        puzzle = load_puzzle(name, params)
         return DeviceSearch(puzzle, self._info.is_nvidia, self._replies.on_progress)
 
     def _measure(self, work: Measure) -> Measured:

@@ -15,7 +15,7 @@ from zlb.wire import values
 def count_same_length(kernel: str, params: bytes, n: int) -> int | None:
     """Return how many candidates are as long as the n-th; None if all are."""
     try:
-        puzzle = _read_puzzle(kernel, params)
+        puzzle = load_puzzle(kernel, params)
     except (KernelError, RemoteProtocolError):  # the run will report that
         return None
     if puzzle.versions is not None:
@@ -27,7 +27,7 @@ def count_same_length(kernel: str, params: bytes, n: int) -> int | None:
 
 
 @lru_cache(JOBS_PER_WORKER_MAX)
-def _read_puzzle(name: str, params: bytes) -> Puzzle:
+def load_puzzle(name: str, params: bytes) -> Puzzle:
     kernel = load_kernel(name)
     assert isinstance(kernel, HashKernel), "workers give devices only built-in hashes"
     return kernel.puzzle(values.unpack(params))

@@ -77,12 +77,9 @@ def measure_memory() -> int:
     """Return the bytes that this process does not share; 0 if unknown. On macOS it is the resident size."""
     if sys.platform == "linux":
         return _read_statm(1) - _read_statm(2)
-    with suppress(ImportError):
-        import psutil
+    from zlb.drivers.system.process_usage import measure_with_psutil
 
-        used = psutil.Process().memory_info()
-        return int(getattr(used, "private", used.rss))
-    return 0
+    return measure_with_psutil(os.getpid())
 
 
 def _read_statm(column: int) -> int:

@@ -52,7 +52,7 @@ def measure_processes(processes: Sequence[int], is_exact: bool) -> int:
     """Return their bytes of memory. The fast estimate counts pages that they share several times."""
     if sys.platform == "linux":
         return sum(_measure_on_linux(pid, is_exact) for pid in processes)
-    return sum(map(_measure_with_psutil, processes))
+    return sum(map(measure_with_psutil, processes))
 
 
 def measure_writable(pid: int) -> int | None:
@@ -106,7 +106,7 @@ def _list_with_psutil(pid: int) -> list[int]:
     return []
 
 
-def _measure_with_psutil(pid: int) -> int:
+def measure_with_psutil(pid: int) -> int:
     """Return the private bytes on Windows, and the resident size on macOS."""
     with suppress(ImportError):
         import psutil

@@ -27,6 +27,7 @@ from zlb.jobs.stored.formats import DeliveredFiles, KeptResults, SubmissionNote,
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.takeover import find_takeover
 from zlb.workspace import is_undo_wanted
+from zlb.workspace.moved_in.watch import resolve_parent
 from zlb.workspace.outputs.output_files import sync_outputs, sync_record
 from zlb.workspace.warned import warn_once
 
@@ -61,7 +62,7 @@ class SubmissionLedger:
         self._last_patterns = item.outputs
 
     def _note_existing(self, pattern: str) -> None:
-        for path in map(_locate, self._existing.list_matches(pattern)):
+        for path in map(resolve_parent, self._existing.list_matches(pattern)):
             if self._collected.find_replaceable(path):
                 continue
             with suppress(OSError):  # a file that cannot be read is never replaced
@@ -71,12 +72,6 @@ class SubmissionLedger:
                     self._bytes_left -= status.st_size
                     digest = digest_entry(path, status)
                 self._collected.add_replaceable(path, FileVersion.from_status(status, digest))
-
-
-def _locate(path: str | os.PathLike[str]) -> str:
-    """Return the one name of a directory entry. An output replaces a link, not what that leads to."""
-    parent, name = os.path.split(path)
-    return os.path.join(os.path.realpath(parent), name)
 
 
 class UserFiles:
@@ -189,7 +184,7 @@ class UserFiles:
         self._unflushed += *delivered.deleted, *delivered.others
         for output in delivered.outputs:
             if output.signature:
-                path = _locate(os.path.join(directory, output.name))
+                path = resolve_parent(os.path.join(directory, output.name))
                 self._collected.add_written(path, FileVersion(output.signature, output.digest))
                 self._unflushed.append(output.name)
             else:
@@ -202,11 +197,11 @@ class UserFiles:
         return self._collected.begin_append(*self._item, target, size)
 
     def has_delivered(self, target: Path) -> bool:
-        version = self._collected.find_written(_locate(target))
+        version = self._collected.find_written(resolve_parent(target))
         return version is not None and version.matches(target.lstat())
 
     def may_replace(self, target: Path) -> bool:
-        path = _locate(target)
+        path = resolve_parent(target)
         status = os.lstat(path)
         destination = self._note.destination
         is_listed = self._note.lists_replaceable and not destination.project_root

@@ -84,7 +84,7 @@ class PartnerSilence:
         self._silent_ns += min(now - self._counted_until, HEARTBEAT_GAP_NS_MAX)
         self._counted_until = now
         if self._silent_ns >= TAKEOVER_NS and current.is_open:
-            return _take_lead(control)
+            return _set_lead(control, leads=True)
         return control
 
 
@@ -158,7 +158,7 @@ def merge_control(
     pair = require_pair(control)
     control = replace(control, pair=replace(pair, term=max(pair.term, theirs.term)))
     if _claims_lead(mine, theirs, has_room):
-        return _take_lead(control)
+        return _set_lead(control, leads=True)
     return control
 
 
@@ -196,8 +196,8 @@ def _weigh(state: CopyState) -> _Stake:
     )
 
 
-def _take_lead(control: JobControl) -> JobControl:
-    if control.leads:
+def _set_lead(control: JobControl, leads: bool) -> JobControl:
+    if control.leads == leads:
         return control
     pair = require_pair(control)
     return replace(control, pair=replace(pair, term=pair.term + 1))
@@ -208,16 +208,12 @@ def retry_partners_failure(control: JobControl, current: JobSummary, round_numbe
     is_wanted = current.is_open and control.wanted != "cancelled"
     if require_pair(control).side != FIRST_KEEPER or not is_wanted or round_number != control.retries:
         return control
-    return _take_lead(replace(control, retries=control.retries + 1))
+    return _set_lead(replace(control, retries=control.retries + 1), leads=True)
 
 
 def step_down(control: JobControl) -> JobControl:
     """Return the control of a copy whose job is over. It starts nothing more, even if it leads again."""
-    control = apply_action(control, "pause", None)
-    if not control.leads:
-        return control
-    pair = require_pair(control)
-    return replace(control, pair=replace(pair, term=pair.term + 1))
+    return _set_lead(apply_action(control, "pause", None), leads=False)
 
 
 def expects_results(control: JobControl, keepers: JobSummary) -> bool:

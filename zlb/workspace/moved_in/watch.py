@@ -137,7 +137,8 @@ def _outlasts_item(path: str) -> bool:
     return os.path.isabs(path) and os.pardir not in path
 
 
-def resolve_parent(path: str) -> str:
+def resolve_parent(path: str | os.PathLike[str]) -> str:
+    """Return the one name of a directory entry, which may itself be a link."""
     folder, name = os.path.split(path)
     return os.path.join(os.path.realpath(folder), name)
 
