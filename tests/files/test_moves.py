@@ -215,7 +215,7 @@ def test_the_existing_part_of_a_path_is_literal(remote, exported):
 def test_a_missing_name_that_matches_others_is_reported(remote, exported, caplog):
     write_files(exported, "r1/a", "r2/a")
     remote.cat(["r[12]/*", "r?/a"])
-    remote.get_mapper("r[34]").clear()
+    remote.cat(["r[34]/a", "r1/a"])
     assert not caplog.messages
     remote.get_mapper("r[12]").clear()
     assert caplog.messages == ["nothing is called '/r[12]', so it is a pattern for '/r1' (2 in all)"]
