@@ -2,11 +2,14 @@
 
 import subprocess
 import sys
+from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any
 
+import psutil
 import pytest
 
+from tests.support.waiting import is_alive, wait_until
 from zlb.core.work import Measure, Measured, Outcome, WorkFailed
 from zlb.drivers import benchmark
 
@@ -45,3 +48,24 @@ def test_so_are_bytes_that_are_no_text(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_a_child_that_fails_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
     assert outcome(monkeypatch, "import sys; sys.exit('so')") == WorkFailed("so")
+
+
+@pytest.mark.slow
+def test_the_child_ends_with_a_killed_parent():
+    """It would keep all cores busy, and then recreate a cache directory that has been removed."""
+    script = """
+from zlb.drivers.benchmark import Measure, RateMeasurement, values
+work = Measure("sha256", values.pack({"difficulty": 200}), 1, 3600 * 10**9)
+print(RateMeasurement(work, print, 0).pid, flush=True)
+input()
+"""
+    pipe = subprocess.PIPE
+    with subprocess.Popen([sys.executable, "-c", script], stdin=pipe, stdout=pipe) as parent:
+        child = psutil.Process(int(parent.stdout.readline()))
+        wait_until(lambda: child.num_threads() > 1)  # it is searching
+        parent.kill()
+    try:
+        wait_until(lambda: not is_alive(child.pid))
+    finally:
+        with suppress(psutil.NoSuchProcess):
+            child.kill()

@@ -7,8 +7,9 @@ import sys
 import time
 from pathlib import Path
 
-import psutil
 import pytest
+
+from tests.support.waiting import is_alive
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="imitates macOS on Linux")]
 ROOT = Path(__file__).resolve().parents[2]
@@ -37,13 +38,6 @@ def as_macos(tmp_path: Path) -> dict[str, str]:
 def start(program: str, environment: dict[str, str]) -> subprocess.Popen[str]:
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     return subprocess.Popen([sys.executable, "-u", "-c", program], env=environment, text=True, **pipes)
-
-
-def is_alive(pid: int) -> bool:
-    try:
-        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
 
 
 def test_the_tests_for_every_system_pass(as_macos: dict[str, str]) -> None:

@@ -3,6 +3,8 @@
 import time
 from collections.abc import Callable
 
+import psutil
+
 from tests.support.processes import ENOUGH_S, LOOK_S
 
 
@@ -12,3 +14,10 @@ def wait_until(condition: Callable[[], object], timeout_s: float = ENOUGH_S) -> 
     while not condition():
         assert time.monotonic() < deadline, "the condition never held"
         time.sleep(LOOK_S)
+
+
+def is_alive(pid: int) -> bool:
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False

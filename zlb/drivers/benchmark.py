@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import math
+import os
 import subprocess
 import sys
 import threading
@@ -51,7 +52,8 @@ class RateMeasurement:
         self._is_stopped = False
         self._child = start_foreground(
             [sys.executable, "-P", "-m", __name__, ask],
-            stdin=subprocess.DEVNULL,
+            process_group=0,
+            stdin=subprocess.PIPE,  # the child ends when this closes
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
@@ -147,6 +149,11 @@ def measure_in_rounds(time_search: Callable[[int], int], aim_ns: int) -> float:
 if __name__ == "__main__":
     from zlb.kernels import KernelError
 
+    # Windows uses a job object. A peer of an earlier release starts this file in its own group, without the pipe.
+    if sys.platform != "win32" and os.getpgrp() == os.getpid():
+        from zlb.drivers.system.workers.posix_child import end_with_parent
+
+        end_with_parent(sys.stdin.fileno())
     logging.basicConfig(format=f"{NOTE}%(message)s", level=logging.INFO)
     _kernel, _params, _slots, _aim_ns, _nice = json.loads(sys.argv[1])
     lower_process_priority(_nice)
