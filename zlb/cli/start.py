@@ -13,6 +13,8 @@ import os
 import sys
 from importlib import import_module
 
+from zlb.calls.program.common.import_hooks import FastImports
+
 PROGRAM_VARIABLE = "_ZLB_PROGRAM"
 """Set by the scripts in bin/ to how they were called: Python itself only sees its own module."""
 GARBAGE_AFTER = 50_000
@@ -36,4 +38,7 @@ def main() -> None:
     from zlb.cli.output.terminal import protect_standard_streams
 
     protect_standard_streams()
-    import_module(MODULES.get(os.path.basename(sys.argv[0]).removesuffix(".exe"), "zlb.cli.main")).main()
+    program = os.path.basename(sys.argv[0]).removesuffix(".exe")
+    with FastImports():
+        command = import_module(MODULES.get(program, "zlb.cli.main"))
+    command.main()

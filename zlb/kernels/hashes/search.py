@@ -193,12 +193,11 @@ class HashSearch(PlainFlagSearch):
             if stop_flag[0]:
                 return first
             some = range(first, min(first + self._slice, integers.stop))
-            for n, digest in zip(some, self._puzzle.digests(some), strict=True):
-                if patterns:
-                    word = word_of(digest)
-                    for sample, pattern in zip(found.samples, patterns, strict=True):
-                        if word & pattern.mask == pattern.value:
-                            sample.append(n)
+            digests = self._puzzle.digests(some)
+            words = list(map(word_of, digests)) if patterns else []
+            for samples, (mask, value) in zip(found.samples, patterns, strict=True):
+                samples += [n for n, word in enumerate(words, first) if word & mask == value]
+            for n, digest in enumerate(digests, first):
                 if accepts(digest):
                     found.hits.append(Hit(n, digest))
                     if found.is_enough:
