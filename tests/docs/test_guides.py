@@ -1,4 +1,4 @@
-"""Runs README.md, the guides and the pages of rules as printed. CONTRIBUTING.md has the rules for code blocks."""
+"""Runs README.md, the guides and the pages of rules as printed. See docs/internals/testing.md."""
 
 import os
 import re
@@ -48,6 +48,7 @@ ip link set lo up
 await_output() { until [ -s "$1" ]; do kill -0 $!; sleep 0.05; done; }
 """
 CHECK_SERVERS = "for pid in $servers $terminals; do kill -0 $pid 2>/dev/null || wait $pid; done"
+AWAIT_SERVERS = "for pid in $servers; do wait $pid; done; servers="
 CLOSE_TERMINALS = 'if [ "$terminals" ]; then kill $terminals; wait $terminals; terminals=; fi'
 
 
@@ -158,17 +159,47 @@ def run_steps(steps: list[Step], home: Path, timeout_s: int = TIMEOUT_S) -> None
             assert re.search(f"^{pattern}$", output, re.MULTILINE), f"missing {line!r}:\n{transcript}"
 
 
-def read_readme(peers: int) -> list[Step]:
-    """Return README's commands, including those of its table. Its tracker must find so many `peers`."""
+def read_readme() -> list[Step]:
+    """Return README's commands, including those of its table and the demo."""
 
     def as_block(row: re.Match[str]) -> str:
         return f"```console\n$ {row[2]}\n{SHOWN_BY_SYSTEM[row[1]]}\n```"
 
     text, rows = SYSTEM_ROW.subn(as_block, README.read_text())
-    assert rows == len(SHOWN_BY_SYSTEM)
+    text, demos = re.subn(r"\n`(bin/zlb demo)`", r"\n```sh\n\1\n```\n", text)
+    assert (rows, demos) == (len(SHOWN_BY_SYSTEM), 1)
+    text = text.replace("; wait", f"; {AWAIT_SERVERS}; wait")  # a bare wait discards the exit codes
     steps = list(parse_page(text))
-    (tracked,) = (step for step in steps if "through the tracker" in step.command)
-    tracked.expected.extend([f"…found {peers} peers and a tracker on this machine", "828028\t…"])
+    tracked = steps[find_step(steps, "through the tracker")]
+    tracked.expected.extend(["…found 2 peers and a tracker on this machine", "828028\t…"])
+    return steps
+
+
+def find_step(steps: list[Step], text: str) -> int:
+    (position,) = (position for position, step in enumerate(steps) if text in step.command)
+    return position
+
+
+def read_readme_with_failover_checks(jobs: int) -> list[Step]:
+    """Check that the leader dies with the search open, and that the others finish it. They then hold `jobs`.
+
+    A long election timeout keeps load from deposing the leader. Elections may then outlast a command's patience,
+    so the test awaits them.
+    """
+    steps = read_readme()
+    await_leader = Step("until zlb jobs; do sleep 0.1; done", [])
+    before = Step("zlb tracker status", ["leader   c, …", f"jobs     {jobs}, 1 open"])
+    killed = Step("wait $! || echo $?; servers=${servers% *}", ["137"])
+    after = Step("zlb tracker status", ["c … voter … down …", f"jobs     {jobs}, 0 open"])
+
+    steps.insert(find_step(steps, "C=a="), Step("export ZLB_ELECTION_TIMEOUT=5s", []))
+    steps.insert(find_step(steps, "--detach"), await_leader)
+    loss = find_step(steps, "kill -9")
+    transfer, kill = steps[loss].command.split(" && ")
+    steps[loss : loss + 1] = [Step(transfer, []), before, Step(kill, []), killed, await_leader]
+    result = find_step(steps, "zlb wait")
+    steps[result].expected.append("828028\t…")
+    steps[result + 1 : result + 1] = [after, Step("unset ZLB_ELECTION_TIMEOUT", [])]
     return steps
 
 
@@ -182,22 +213,21 @@ def test_only_cloning_checking_and_ssh_are_skipped_in_the_readme() -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(README_TIMEOUT_S + 60)
 def test_the_readme_works_twice_in_one_home(tmp_path: Path) -> None:
-    """The nodes of the first pass still run in the second, so its tracker says that and its peers join the others."""
-    again = read_readme(peers=4)
-    position = again.index(Step("bin/zlb-tracker", [], "servers"))
-    again[position] = Step("bin/zlb-tracker || echo $?", ["…your tracker is running already…", "7"])
-    (kill,) = re.findall("`(kill .*?)`", README.read_text())
-    stop = Step(f"{kill}; set -- $servers; wait $1 $2 $3; shift 3; servers=$*", [])
+    """The trackers of the second pass reopen the logs of the first."""
+    first = read_readme_with_failover_checks(jobs=1)
+    first = [step for step in first if not SELF_CONTAINED.search(step.command)]
+    again = read_readme_with_failover_checks(jobs=2)
+    new_prompt = Step("disown -a", [])  # restarts the job numbers, as an interactive shell does by itself
     (tmp_path / ".venv").symlink_to(sys.prefix)
-    first = [step for step in read_readme(peers=2) if not SELF_CONTAINED.search(step.command)]
-    run_steps([*first, *again, stop], tmp_path, README_TIMEOUT_S)
+    run_steps([*first, new_prompt, *again], tmp_path, README_TIMEOUT_S)
 
 
 @pytest.mark.slow
 @pytest.mark.end_to_end("README: the first search, the three executables, and a Python map")
 def test_the_quick_steps_of_the_readme(tmp_path: Path) -> None:
     """For `bin/check fast`, which has no time for the whole page."""
-    steps = read_readme(peers=2)
+    steps = read_readme()
+    del steps[find_step(steps, "C=a=") : find_step(steps, "jobs -p")]
     run_steps([step for step in steps if re.search(r"bin/zlb-|import zlb", step.command)], tmp_path)
 
 
