@@ -7,7 +7,7 @@ from zlb.cli.options.command import group
 
 @group("history", commands=[record, check])
 def main() -> None:
-    """See "Linearizability" in CONTRIBUTING.md."""
+    """See "Linearizability" in docs/internals/testing.md."""
 
 
 if __name__ == "__main__":

@@ -371,10 +371,10 @@ def test_a_page_states_what_its_study_computed(name):
 
 
 @pytest.mark.parametrize("name", STUDIES)
-def test_a_study_is_listed_and_says_what_it_runs(name):
+def test_a_study_has_its_command_and_says_what_it_runs(name):
     basis = import_module(f"zlb.sim.studies.{name}").STUDY.basis
     assert f"runs {basis}" in " ".join(read_section(name).split())
-    assert f"[`zlb sim study {name}`]" in (INTERNALS / "simulator.md").read_text(encoding="utf-8")
+    assert f"`zlb sim study {name}`" in read_section(name)
 
 
 @pytest.mark.parametrize("name", STUDIES)
