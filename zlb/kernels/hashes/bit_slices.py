@@ -50,7 +50,7 @@ Conversion = Callable[[ir.IRBuilder, list[ir.Value]], list[ir.Value]]
 
 
 class _SlicedOperations:
-    """The bitwise `words.Operations` on sliced words. The only integer operand may be 0."""
+    """The bitwise operations of `words.Plain` on sliced words. The only integer operand may be 0."""
 
     def __init__(self, e: Emitter) -> None:
         self._e = e

@@ -19,7 +19,7 @@ ROLLED_FROM = 32
 """The first round in the loop, which needs the 16 schedule words before it."""
 assert ROLLED_FROM == 2 * BLOCK_WORDS, "all words that are computed, and none else, are in memory"
 ROLLED = 4
-"""Rounds in each iteration of the loop. docs/performance.md compares others."""
+"""Rounds in each iteration of the loop."""
 PARTIAL = 8
 """If only one word of the digest is needed, LLVM drops parts of this many last rounds, which are unrolled for that."""
 

@@ -1,6 +1,6 @@
 """SHA-1, SHA-256 and SHA-512, written as in FIPS 180-4. Section numbers and letters are those of the standard.
 
-Functions take the operations on words as their argument `ops` (`words.Operations`). With those on integers they hash
+Functions take the operations on words as their argument `ops` (see `words.Plain`). With those on integers they hash
 one message, with those on arrays many, and with those of `partial_evaluation` they emit machine code.
 """
 

@@ -53,7 +53,7 @@ class Step(Struct, frozen=True):
 
 
 class PartialEvaluator:
-    """The `words.Operations` on words of the three kinds. Subclasses say what `scalar` and `vector` operations do."""
+    """Like `words.Plain`, for words of the three kinds. Subclasses say what `scalar` and `vector` operations do."""
 
     def __init__(self, plain: Plain = PLAIN) -> None:
         self.plain = plain

@@ -1,48 +1,16 @@
 """The operations on words that hash functions consist of, as FIPS 180-4 defines them (§2.2.2, §3.2, §4.1).
 
-Hash functions such as those in `fips180` use only these `Operations`. `Plain` computes them for integers and for numpy
-arrays; those in `partial_evaluation` emit machine code.
+Hash functions such as those in `fips180` use only the methods of `Plain`, which computes them for integers and numpy
+arrays. The classes in `partial_evaluation` have the same methods, and emit machine code.
 """
 
 import ctypes
 from array import array
-from typing import Any, Literal, Protocol, TypeAlias, TypeVar
+from typing import Any, Literal, TypeAlias
 
 Words: TypeAlias = "array[int] | memoryview"
 """Words in this machine's byte order. A table has its lines one after the other."""
 ByteOrder = Literal["big", "little"]
-W = TypeVar("W")
-
-
-class Operations(Protocol[W]):
-    """The operations on words of the type `W`. Each argument may also be an integer."""
-
-    bits: int
-    """The size of a word."""
-
-    def add(self, *terms: W | int) -> W:
-        """Return the sum modulo 2^bits, added in the given order."""
-        ...
-
-    def rotr(self, x: W, n: int) -> W:
-        """Return ROTR^n(x): `x` rotated to the right, with 0 < n < bits."""
-        ...
-
-    def shr(self, x: W, n: int) -> W:
-        """Return SHR^n(x): `x` shifted to the right, with 0 < n < bits."""
-        ...
-
-    def parity(self, x: W, y: W, z: W) -> W:
-        """Return x xor y xor z."""
-        ...
-
-    def ch(self, x: W, y: W, z: W) -> W:
-        """Return the bits of y where x has a one, and those of z elsewhere."""
-        ...
-
-    def maj(self, x: W, y: W, z: W) -> W:
-        """Return, for each bit, the value that two or all of x, y and z have."""
-        ...
 
 
 class Plain:
@@ -53,12 +21,14 @@ class Plain:
         self.all_ones = 2**bits - 1
 
     def add(self, *terms: Any) -> Any:
+        """Return the sum modulo 2^bits, added in the given order."""
         total = terms[0]
         for term in terms[1:]:
             total = (total + term) & self.all_ones
         return total
 
     def rotr(self, x: Any, n: int) -> Any:
+        """Return ROTR^n(x): `x` rotated to the right, with 0 < n < bits."""
         return (x >> n | x << (self.bits - n)) & self.all_ones
 
     def shr(self, x: Any, n: int) -> Any:
@@ -68,9 +38,11 @@ class Plain:
         return x ^ y ^ z
 
     def ch(self, x: Any, y: Any, z: Any) -> Any:
+        """Return the bits of y where x has a one, and those of z elsewhere."""
         return z ^ (x & (y ^ z))
 
     def maj(self, x: Any, y: Any, z: Any) -> Any:
+        """Return, for each bit, the value that two or all of x, y and z have."""
         return (x & y) | (z & (x | y))
 
 
