@@ -100,6 +100,7 @@ def test_what_is_not_understood_is_said_in_one_line(puzzle: str, fault: str) -> 
         ("substr(md5($x), 2, 3) === 'abc'", "md5(X) = ??abc..."),
         ("substr(md5($x), -5, 3) === 'abc'", "md5(X) = ...abc??"),
         ("substr(sha1(md5($x)), 0, 2) === 'ab'", "sha1(md5(X).hexdigest()) = ab..."),
+        ("substr(sha1(md5(???)), 0, 2) === 'ab'", "sha1(md5(X).hexdigest()) = ab..."),
     ],
 )
 def test_php_is_understood(php, plain):
@@ -118,3 +119,16 @@ def test_php_is_understood(php, plain):
 def test_a_puzzle_that_cannot_be_searched_says_why(puzzle, why):
     with pytest.raises(click.BadParameter, match=why):
         read(puzzle)
+
+
+@pytest.mark.parametrize("unknown", ["x", "XXXX", "?", "???", "$x"])
+@pytest.mark.parametrize("message", ["$salt . {}", "{} + $salt"])
+def test_a_php_variable_never_replaces_the_unknown(message, unknown):
+    with pytest.raises(click.BadParameter, match="two unknowns"):
+        read(f"md5({message.format(unknown)}) = ab...")
+
+
+@pytest.mark.parametrize("puzzle", ['md5("$salt" . X) = ab...', 'substr(md5("$salt" + ???), 0, 2) == "ab"'])
+def test_a_variable_in_a_php_string_gets_a_warning(puzzle, capsys):
+    assert read(puzzle)["prefix"] == b"$salt"
+    assert "without variables" in capsys.readouterr().err

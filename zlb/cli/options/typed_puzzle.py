@@ -27,6 +27,7 @@ _VARIABLE = re.compile(r"[a-z_]+|[A-Z_]+")
 """Unquoted text that looks more like a name than like the random salt of a challenge."""
 _FORMATTED = re.compile(r"""\bf(["'])([^{}]*?)\{(x|X+)\}([^{}]*?)\1""")
 """Python's `f"salt{X}"`."""
+_PHP = re.compile(r"\$\w+|\.")
 _CODECS = ("utf-8", "utf8", "ascii")
 _EQUALS = ("=", "==", "===")
 _JOINS = (("sign", "+"), ("sign", "||"), ("sign", "."))
@@ -79,15 +80,14 @@ class _PuzzleReader:
             at = found.end()
         self._tokens.append(PuzzleToken("end", "", at))
         has_x = any(token.kind == "word" and re.fullmatch("x|X+", token.value) for token in self._tokens)
-        self._unknown = "x|X+" if has_x else r"\?+"  # ??? stands for anything, of any length
-        self._is_php = any(token.kind == "word" and token.value[0] == "$" for token in self._tokens)
-        if self._is_php:
-            self._unknown = r"x|X+|\$\w+"
+        self._unknown = r"\$\w+|" + ("x|X+" if has_x else r"\?+")  # ??? stands for anything, of any length
+        self._is_php = any(token.kind != "text" and _PHP.fullmatch(token.value) for token in self._tokens)
 
     def read(self) -> dict[str, object]:
         """The options."""
         has_substr = self._tokens[0][:2] == ("word", "substr")
         if has_substr:
+            self._is_php = True
             self._take()
             self._expect("(")
         names = []
