@@ -178,6 +178,16 @@ def test_hashlib_alone_finds_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
         assert_same(kernel, {"difficulty": 2, "suffix": b"s"}, 95, 1010)
 
 
+def test_hashlib_numbers_its_hits_and_samples_across_slices(monkeypatch):
+    monkeypatch.setenv(VARIABLE, HASHLIB)
+    params = {"difficulty": 3, "suffix": bytes(20_000)}  # a slice then has 52 integers
+    ready = MD5.prepare(params)
+    found = ready.search(100, 300, bytearray(1), 2**20, [Pattern(7, 5)])
+    words = map(ready.sampled_word, MD5.puzzle(params).digests(range(100, 300)))
+    assert found.samples == (tuple(n for n, word in enumerate(words, 100) if word & 7 == 5),)
+    assert [hit.n for hit in found.hits] == hits_by_hashlib(MD5, params, 100, 300)
+
+
 def test_few_integers_are_hashed_by_hashlib_and_more_by_compiled_code(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
