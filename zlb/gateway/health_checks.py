@@ -28,9 +28,8 @@ class HealthCheck:
         self._is_over = asyncio.Event()
 
     async def run(self, proxy: Proxy, backend: Backend, path: str) -> None:
-        """Ask with the `Host` that the backend gets from clients. Raise `OSError` without a connection."""
-        listed_hosts = (match.host for match in backend.matches if match.host)
-        host = backend.host_header or next(listed_hosts, backend.address)
+        """Ask once. Raise `OSError` without a connection."""
+        host = backend.host_header or backend.address.removesuffix(":443" if backend.is_tls else ":80")
         deadline = proxy.loop.time() + CHECK_TIMEOUT_S
         async with asyncio.timeout_at(deadline):
             connection = await proxy.backend_connections.connect(backend)

@@ -52,7 +52,7 @@ class CountingBackend:
         """Of the requests that it has worked on."""
         self.gate = threading.Event()
         """Requests whose plan is `held` work until it is set, even if their client has left."""
-        self.is_loading = False
+        self.is_loading = self.reports_busy = False
         self.checks = 0
         self.start()
 
@@ -83,7 +83,8 @@ class CountingBackend:
 
     def check_listing(self, host, target, body):
         listing = self.listing
-        if listing.host and host != listing.host:
+        expected_host = f"127.0.0.1:{self.port}" if target == "/health" else listing.host
+        if expected_host and host != expected_host:
             self.faults.append(f"host: {listing} got {host}")
         if listing.path and target != "/health":
             for name, read in READINGS.items():
@@ -121,10 +122,13 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         backend = self.server.backend
         plan = json.loads(self.headers.get("X-Plan", "{}"))
+        if plan.get("ignores_upload"):
+            self.send_download(plan, b"")
+            return
         body = self.read_body()
         backend.check_listing(self.headers["Host"], self.requestline.split()[1], body)
         backend.checks += self.path == "/health"
-        if backend.is_loading:
+        if backend.is_loading or (self.path == "/health" and backend.reports_busy):
             self.answer(503)
         elif self.path in ("/health", "/v1/models"):
             self.answer(401 if self.headers["Authorization"] == "Bearer wrong" else 200)
@@ -202,6 +206,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.close_connection = ending != "keep"
         if ending == "reset":
             self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        elif ending == "shutdown":
+            self.connection.shutdown(socket.SHUT_WR)
         elif ending == "notify" and self.server.backend.tls:
             self.connection.setblocking(False)
             with suppress(ssl.SSLError):  # it does not wait for the other side's close_notify

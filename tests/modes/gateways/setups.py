@@ -39,7 +39,14 @@ def draw_setup(seed, without=()):
     rng = Random(seed)
     pools = [kind for kind in ("host", "path", "model") if rng.random() < 0.5 and kind not in without]
     slots = rng.choice([0, 1, 2])
-    is_possible = {"overload": slots, "name_models": "model" in pools}
+    backend_tls = rng.random() < 0.5
+    checks = rng.random() < 0.4
+    is_possible = {
+        "overload": slots,
+        "name_models": "model" in pools,
+        "ignore_uploads": not backend_tls,
+        "report_busy": slots and checks,
+    }
     steps = [name for name in STEPS if is_possible.get(name, True) and name not in without]
     return GatewaySetup(
         seed,
@@ -47,8 +54,8 @@ def draw_setup(seed, without=()):
         pools,
         uvloop=rng.random() < 0.6,
         client_tls=rng.random() < 0.4,
-        backend_tls=rng.random() < 0.5,
-        checks=rng.random() < 0.4,
+        backend_tls=backend_tls,
+        checks=checks,
         slots=slots,
         backends=rng.randint(1, 2),
         gateways=rng.choice([1, 1, 2]),

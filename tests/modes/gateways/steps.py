@@ -3,7 +3,7 @@
 import json
 import signal
 import threading
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from zlib import crc32
 
 import psutil
@@ -47,6 +47,36 @@ def transfer(site, rng):
         clients.append(site.later(compare, rng.choice(site.gateways), request, rng.choice([0, 0.01]), plan))
     for client in clients:
         client.result()
+
+
+def ignore_uploads(site, rng):
+    """An unread upload causes a reset. The response is whole if the backend has ended it before."""
+    for ending in rng.choices(["shutdown", "reset"], k=60):
+        plan = {"ignores_upload": True, "framing": "eof", "ending": ending}
+        with closing(site.connect(rng.choice(site.gateways))) as link:
+            with suppress(OSError):  # the response tells
+                send(link, make_prompt(2_000_000), **plan)
+            reply = receive(link)
+        assert (reply.status == 200) == (ending == "shutdown"), f"bytes: {reply} after a {ending}"
+
+
+def report_busy(site, rng):
+    """A backend whose check answers 503 while it works is not loading, so requests do not wait for the check."""
+    gateway = rng.choice(site.gateways)
+    for backend in site.main:
+        backend.gate.clear()
+    slots = site.setup.slots * len(site.main)
+    clients = [site.later(site.ask, gateway, make_prompt(), held=True) for _ in range(slots + 1)]
+    wait_until(lambda: sum(len(backend.working) for backend in site.main) == slots)
+    for backend in site.main:
+        backend.reports_busy, backend.checks = True, 0
+    wait_until(lambda: all(backend.checks > len(site.gateways) for backend in site.main))
+    for backend in site.main:
+        backend.gate.set()
+    for client in clients:
+        assert client.result().status == 200, f"busy: {client.result()}"
+    for backend in site.main:
+        backend.reports_busy = False
 
 
 def leave_midway(site, rng):
@@ -264,6 +294,6 @@ STEPS = {
     step.__name__: step
     for step in (
         *(transfer, leave_midway, use_websockets, ask_odd_targets, log_in),
-        *(name_models, overload, restart_backends, replace_gateway),
+        *(name_models, overload, restart_backends, replace_gateway, ignore_uploads, report_busy),
     )
 }

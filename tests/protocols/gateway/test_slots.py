@@ -191,6 +191,20 @@ def test_requests_wait_while_a_backend_restarts_but_not_for_a_wrong_check():
     assert waits(2 * LONG - 1), "the request has confirmed the check"
 
 
+@pytest.mark.parametrize("is_ours", [True, False])
+def test_a_backend_with_requests_is_busy_and_not_loading(is_ours):
+    router = Router(["a:1"], 9, random.Random(1), slots=2, loading_ns=LONG)
+    backend = router.backends["a:1"]
+    if is_ours:
+        router.begin(0, "GET", "/")
+    else:
+        backend.heard["g1"] = 0, SECOND
+    backend.on_check_status(1, 503)
+    assert not router.pools.default.list_unready(1)
+    router.end(2, router.begin(2, "GET", "/"), Verdict.FAILED)
+    assert router.pools.default.list_unready(2)
+
+
 def test_reports_follow_the_role_of_a_neighbour():
     fleet = start(2, 1, 1)
     ours = fleet.world.machines["g0"].node

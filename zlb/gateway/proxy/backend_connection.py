@@ -94,7 +94,10 @@ class BackendConnection(ProxyConnection):
         self._unparsed += self.read_undelivered()
         self._take_input()
         if isinstance(exc, ConnectionError) and not self.is_tls:
-            self._rescue_response()
+            with suppress(OSError):  # reading may end with an error where nothing is left
+                self._rescue_response()
+                if isinstance(exc, BrokenPipeError):  # how Linux reports a reset that follows EOF
+                    exc = None
         if self.exchange is not None:
             self.exchange.on_backend_closed(self, is_reset=exc is not None)
 
@@ -104,10 +107,7 @@ class BackendConnection(ProxyConnection):
         A server that refuses an upload often closes without reading it, which resets the connection. If our next write
         notices that first, the event loop closes the socket with the response unread.
         """
-        with (
-            suppress(OSError),
-            self._socket.dup() as rest,
-        ):  # reading ends with an error where nothing is left
+        with self._socket.dup() as rest:
             rest.setblocking(False)
             while self.exchange is not None and (data := rest.recv(READ_BYTES)):
                 self._unparsed = data

@@ -91,15 +91,13 @@ class Proxy:
 
     def report_unreachable(self, backend: Backend, error: OSError) -> None:
         """Log each new reason. Queued requests wait for the backend, unless it runs and its TLS is wrong."""
-        if isinstance(error, ssl.SSLError):
-            backend.on_check_status(monotonic_ns(), None)
-        else:
-            backend.on_unreachable(monotonic_ns())
         complain = self._backend_complaints.setdefault(backend.address, Complaint(self._complain))
         if isinstance(error, ssl.SSLError):
+            backend.on_check_status(monotonic_ns(), None)
             why = getattr(error, "verify_message", None) or error.reason or str(error)
             complain(f"no TLS connection with {backend.address}: {why}")
         else:
+            backend.on_unreachable(monotonic_ns())
             complain(f"cannot connect to {backend.address}: {error.strerror or str(error) or 'no answer'}")
 
     def end_route(self, now: int, route: Route, verdict: Verdict | None, stalled_ns: int = 0) -> None:

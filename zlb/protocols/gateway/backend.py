@@ -413,6 +413,8 @@ class Backend:
         elif self.readiness is not Readiness.LOADING:
             self.readiness = Readiness.LOADING
             self.unready_until = now + self.loading_ns
+        if self.count_requests(SECOND):  # a 503 then means that it is busy
+            self.unready_until = min(self.unready_until, now)
 
     def on_check(self, now: int, is_ok: bool) -> None:
         """Note the result of a health check."""

@@ -1,0 +1,36 @@
+"""How a backend's connection ends when a write is the first to notice it."""
+
+import asyncio
+import select
+import socket
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support.processes import ENOUGH_S
+from zlb.gateway.proxy.backend_connection import BackendConnection
+
+
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_reset_after_the_end_of_a_response_is_harmless(has_ended):
+    async def upload(server):
+        loop = asyncio.get_running_loop()
+        closed = loop.create_future()
+        connection = BackendConnection(is_tls=False)
+        await loop.create_connection(lambda: connection, *server.getsockname())
+        connection.exchange = Mock(on_backend_closed=lambda _, is_reset: closed.set_result(is_reset))
+        connection.write(b"unread")
+        with server.accept()[0] as link:
+            link.recv(1)
+            link.sendall(b"HTTP/1.0 200 OK\r\n\r\nok")
+            if has_ended:
+                link.shutdown(socket.SHUT_WR)
+        poller = select.poll()
+        poller.register(connection.transport.get_extra_info("socket"), select.POLLERR)
+        assert poller.poll(ENOUGH_S * 1000)
+        connection.write(b"more")
+        assert await closed != has_ended
+        assert connection.reader.response.body == [b"ok"]
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        asyncio.run(upload(server))
