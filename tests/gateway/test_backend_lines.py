@@ -119,3 +119,21 @@ def test_sessions_use_the_backends_that_other_requests_use():
     assert not pool.has_room(0, first)
     second.is_down = True
     assert pool.has_room(0, first) and pool.find_hashed(0, "client")
+
+
+@pytest.mark.parametrize("is_check_wrong", [False, True])
+def test_sessions_leave_a_failing_majority(is_check_wrong):
+    pool = make_router("a:1\nb:1\nc:1").pools.default
+    for backend in pool.backends:
+        backend.is_down = is_check_wrong
+        backend.ejected_until = 0 if backend.address == "c:1" else SECOND
+    assert [pool.has_room(0, backend) for backend in pool.backends] == [False, False, True]
+    assert {pool.find_hashed(0, str(client)) for client in range(20)} == {"c:1"}
+
+
+def test_backend_awaits_a_check_only_when_its_draining_ends():
+    router = Router(["a:1"], 9, random.Random(1), slots=1, loading_ns=SECOND)
+    router.backends["a:1"].on_check_status(0, 200)
+    for draining, unready in (["a:1"], []), (["a:1"], []), ([], ["a:1"]):
+        router.set_backends(0, ["a:1"], draining)
+        assert router.pools.default.list_unready(0) == unready

@@ -31,9 +31,14 @@ from zlb.protocols.gateway.backend import Backend
         (b'{"model": "a", "model": "a"}', None),
         (b'{"model": "a", "Model": "b"}', None),
         pytest.param(b"{" + b'"a": 1,' * 2000 + b'"model": "a"}', None, id="many keys"),
-        (b'{"model": "\xff"}', ""),
+        (b'{"model": "\xff"}', None),
         (b'{"\xff": 1}', ""),
         (b"model=a", ""),
+        (b'{"x": "\\ud83d", "model": "a"}', None),
+        (b'{"model": "a", "x": NaN}', None),
+        (b'{"x": NaN}', ""),
+        (b'{"model": null}', ""),
+        (b'--x\r\nContent-Disposition: form-data; name="model"', ""),
     ],
 )
 def test_model_is_the_only_such_key_at_the_top(body, model):

@@ -52,7 +52,7 @@ class CountingBackend:
         """Of the requests that it has worked on."""
         self.gate = threading.Event()
         """Requests whose plan is `held` work until it is set, even if their client has left."""
-        self.is_loading = self.reports_busy = False
+        self.is_loading = self.is_failing = self.reports_busy = False
         self.checks = 0
         self.start()
 
@@ -132,6 +132,8 @@ class _Handler(BaseHTTPRequestHandler):
             self.answer(503)
         elif self.path in ("/health", "/v1/models"):
             self.answer(401 if self.headers["Authorization"] == "Bearer wrong" else 200)
+        elif backend.is_failing:
+            self.answer(502)
         elif self.headers["Upgrade"]:
             self.serve_websocket(plan)
         elif plan.get("login"):

@@ -44,6 +44,7 @@ def draw_setup(seed, without=()):
     is_possible = {
         "overload": slots,
         "name_models": "model" in pools,
+        "send_lax_json": "model" in pools,
         "ignore_uploads": not backend_tls,
         "report_busy": slots and checks,
     }

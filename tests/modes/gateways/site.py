@@ -42,17 +42,18 @@ BROKEN = Reply(0, None, b"")
 
 
 class GatewayProcess:
-    """A gateway that serves at `port`, and is linked with the site's others."""
+    """A gateway at `port`. Without `options`, it has the site's backends and is linked with its others."""
 
-    def __init__(self, site, port):
+    def __init__(self, site, port, options=()):
         setup = site.setup
         self.port, self.tls = port, setup.client_tls
         self.status_port, self.gossip_port = free_ports(2)
         self.log = site.folder / f"{self.status_port}.log"
-        words = [f"--backend={backend.line}" for backend in site.backends]
+        words = list(options) or [f"--backend={backend.line}" for backend in site.backends]
         words += [f"--listen=127.0.0.1:{port}", f"--status=127.0.0.1:{self.status_port}", "--share-port"]
         words += [f"--gossip=127.0.0.1:{self.gossip_port}"]
-        words += [f"--peer=127.0.0.1:{other.gossip_port}" for other in site.gateways]
+        if not options:
+            words += [f"--peer=127.0.0.1:{other.gossip_port}" for other in site.gateways]
         if setup.slots:
             words += [f"--slots={setup.slots}"]
         if setup.checks:

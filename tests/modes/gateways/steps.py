@@ -3,13 +3,14 @@
 import json
 import signal
 import threading
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from zlib import crc32
 
 import psutil
 
-from tests.modes.gateways.backends import make_bytes, make_frame, read_slowly
+from tests.modes.gateways.backends import CountingBackend, Listing, make_bytes, make_frame, read_slowly
 from tests.modes.gateways.site import BROKEN, HOST, GatewayProcess, make_prompt, receive, send
+from tests.support.ports import free_ports
 from tests.support.processes import ENOUGH_S, LOOK_S
 from tests.support.waiting import wait_until
 
@@ -260,6 +261,52 @@ def replace_gateway(site, rng):
         client.result()
 
 
+@contextmanager
+def serve_apart(site, models, *options):
+    """Yield a further gateway, its own backend for each of `models`, and the file that lists them."""
+    with ExitStack() as stack:
+        backends = [CountingBackend(Listing("", "", model), None, 0, site.faults) for model in models]
+        for backend in backends:
+            stack.callback(backend.stop)
+        file = site.folder / "backends.txt"
+        file.write_text("".join(f"{backend.line}\n" for backend in backends))
+        gateway = GatewayProcess(site, *free_ports(1), [f"--backends-file={file}", *options])
+        stack.callback(gateway.kill)
+        yield gateway, backends, file
+
+
+def fail_sessions(site, rng):
+    """A session finds the one backend that works, even if it is its last choice."""
+    with serve_apart(site, [""] * rng.randint(3, 4), "--sticky=address") as (gateway, backends, _):
+        for name in range(len(backends)):
+            replies = (site.ask(gateway, make_prompt(), name=name) for _ in range(100))
+            assert any(reply.status == 200 for reply in replies), "session: it stays with a failed backend"
+            for backend in backends:
+                backend.is_failing = bool(backend.names)
+
+
+def drain_login(site, rng):
+    """A login does not keep its client on a backend that drains."""
+    headers = {"Authorization": f"{rng.choice(['NTLM', 'Negotiate'])} user"}
+    with serve_apart(site, ["", ""]) as (gateway, backends, file), closing(site.connect(gateway)) as link:
+        send(link, headers=headers)
+        assert receive(link).status == 200
+        unused, used = sorted(backends, key=lambda backend: len(backend.names))
+        file.write_text(f"{unused.line}\n{used.line} drain\n")
+        wait_until(lambda: any(one["state"] == "draining" for one in gateway.read_status()["servers"]))
+        send(link, headers=headers)
+        assert receive(link).status == 200 and unused.names, "login: it prevents draining"
+
+
+def send_lax_json(site, rng):
+    """A listed model never goes to the line without one, whatever else Python or JavaScript has encoded."""
+    with serve_apart(site, ["main", ""]) as (gateway, (_, fallback), _):
+        for value in float("nan"), -float("inf"), "\ud83d", "\udc80":
+            fields = rng.sample([("model", "main"), ("prompt", value)], 2)
+            reply = site.ask(gateway, json.dumps(dict(fields)).encode())
+            assert reply.status in (200, 400) and not fallback.names, f"model: {fields} went astray"
+
+
 def await_free_slots(site):
     def count_requests():
         return sum(
@@ -295,5 +342,6 @@ STEPS = {
     for step in (
         *(transfer, leave_midway, use_websockets, ask_odd_targets, log_in),
         *(name_models, overload, restart_backends, replace_gateway, ignore_uploads, report_busy),
+        *(fail_sessions, drain_login, send_lax_json),
     )
 }

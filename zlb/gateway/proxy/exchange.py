@@ -207,7 +207,8 @@ class HttpExchange:
         if self._proxy.is_sticky:
             self._session = StickySession(now, self._proxy.sticky, pool, self._request, self._origin)
         for backend, connection in self._client.logins.items():
-            if connection.is_open and backend in pool.backends and pool.has_room(now, backend):
+            is_in_service = backend in pool.backends and not backend.is_draining
+            if connection.is_open and is_in_service and pool.has_room(now, backend):
                 return backend.address
         return None if self._session is None else self._session.address
 

@@ -22,7 +22,9 @@ from zlb.gateway.proxy.responses import JSON, HttpResponse, make_response
 TOO_LARGE = ErrorResponse(413, f"the body exceeds {GATEWAY_BODY_BYTES_MAX >> 20} MiB", "request_too_large")
 NO_MEMORY = ErrorResponse(503, "too many large requests are waiting", "server_overloaded")
 NO_MODEL = ErrorResponse(400, 'the body must be a JSON object with a string as "model"', "model_missing")
-AMBIGUOUS = ErrorResponse(400, 'the body repeats "model", or has too many keys', "model_ambiguous")
+AMBIGUOUS = ErrorResponse(
+    400, 'the JSON is invalid, repeats "model", or has too many keys', "model_ambiguous"
+)
 
 
 class BodyBudget:
@@ -101,7 +103,11 @@ def find_model(body: bytearray) -> str | None:
             memoryview(body)[start:], type=dict[_JsonKey, msgspec.Raw], dec_hook=note_key
         )
         model = msgspec.json.decode(fields[_JsonKey("model")], type=str)
-    except (msgspec.DecodeError, UnicodeError, RecursionError, KeyError):
+    except (msgspec.ValidationError, UnicodeError, KeyError):
+        model = ""
+    except (msgspec.DecodeError, RecursionError):
+        if names and b'"model"' in body:  # many servers accept NaN, or half of a surrogate pair
+            return None
         model = ""
     if names.count("model") > 1 or len(names) > GATEWAY_BODY_KEYS_MAX:
         return None

@@ -373,9 +373,9 @@ class Backend:
         """Return whether it works, also for requests of the class `name`, and has enough memory left."""
         return not self.find_fault(now, name)
 
-    def find_fault(self, now: int, name: str = ALL_ROUTES) -> str:
+    def find_fault(self, now: int, name: str = ALL_ROUTES, trusts_check: bool = True) -> str:
         """Return in one word why it gets no requests of the class `name`; empty if it works."""
-        if self.is_down:
+        if self.is_down and trusts_check:
             return "down"
         if now < self.ejected_until:
             return "ejected"

@@ -9,7 +9,7 @@ from hashlib import blake2b
 from itertools import accumulate, chain, islice
 from math import log
 
-from zlb.protocols.gateway.backend import ALL_ROUTES, Backend
+from zlb.protocols.gateway.backend import Backend
 from zlb.protocols.gateway.path_readings import DOT_SEGMENT, AmbiguousTarget, list_readings
 from zlb.protocols.gateway.settings import ANY_REQUEST, RequestMatch, normalise_host, split_path
 
@@ -64,16 +64,16 @@ class BackendPool:
             uniform = (int.from_bytes(digest[:8]) + 1) / 2**64
             return log(uniform) / backend.weight
 
-        able = list(self.draw(now, ALL_ROUTES, (), len(self.backends)))
-        return max(able, key=score).address if able else None
+        for backend in sorted(self.backends, key=score, reverse=True):
+            if not backend.is_draining and self.has_room(now, backend):
+                return backend.address
+        return None
 
     def has_room(self, now: int, backend: Backend) -> bool:
-        """Return whether a backend can take another request of a sticky session: as in `draw`, but also draining."""
-        if backend.in_flight >= self._requests_max:
+        """Return whether a backend can take another request of a sticky session. A session leaves one that fails."""
+        if backend.in_flight >= self._requests_max or backend.find_fault(now, trusts_check=False):
             return False
-        if backend.is_down:
-            return self._is_all_down()
-        return backend.is_healthy(now) or self._have_most_failed(now, ALL_ROUTES, ())
+        return not backend.is_down or self._is_all_down()
 
     def list_unready(self, now: int) -> list[str]:
         return [backend.address for backend in self.backends if now < backend.unready_until]

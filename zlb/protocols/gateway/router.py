@@ -141,7 +141,9 @@ class Router:
             backend.matches = settings.matches
             backend.host_header = settings.host_header
             backend.loading_ns = self._loading_ns
-            if backend.address not in known or backend.is_draining:
+            if backend.address not in known or (
+                backend.is_draining and backend.address not in self._draining
+            ):
                 backend.await_check()
             backend.is_draining = backend.address in self._draining
         self.pools = PoolTable(self._all, self.requests_max, self._rng)
