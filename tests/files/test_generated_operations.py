@@ -3,12 +3,14 @@
 `--file-seeds FIRST:END` tries other sequences.
 """
 
+import glob
 import os
 import random
 import shutil
 import subprocess
 import sys
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -94,6 +96,14 @@ def write(file):
         file.write(b"new")
 
 
+def roll_back(filesystem, path):
+    """Write in the transaction of the same file system, named by options instead of a URL."""
+    options = {name: value for name, value in filesystem.storage_options.items() if name in ("host", "port")}
+    with suppress(InterruptedError), type(filesystem)(**options).transaction:
+        write(filesystem.open(path, "wb"))
+        raise InterruptedError
+
+
 def read(files):
     return b"".join(file.fs.cat_file(file.path) for file in files)
 
@@ -107,6 +117,7 @@ def run_python(operation, filesystem, top, urls=None):
     rsync = partial(fsspec.generic.rsync, inst_kwargs={"default_method": "generic"})
     variables = {"fs": filesystem, "rsync": rsync if urls else fsspec.generic.rsync}
     variables |= {"open_files": fsspec.open_files, "write": write, "read": read, "names": names}
+    variables |= {"roll_back": roll_back, "literal": str if urls else glob.escape}
     try:
         answer = eval(operation.expression.format(*paths), variables)
     except (OSError, ValueError) if urls else Exception:  # noqa: B030 - local files have no mv of lists

@@ -189,6 +189,13 @@ def test_dots_after_a_link_work_only_where_they_are_unambiguous(remote, exported
     assert error_of(remote.rm, "table/part/../a") == "ELOOP"
 
 
+def test_dots_may_follow_a_missing_directory_but_no_broken_link(remote, exported):
+    remote.makedirs("out/../logs")
+    (exported / "broken").symlink_to("far/away")
+    assert error_of(remote.rmdir, "broken/../logs") == "ENOLINK"
+    assert (exported / "logs").is_dir()
+
+
 def test_an_unreadable_directory_stops_a_copy_but_no_listing(
     remote, url, rsync, exported, forbid, tmp_path, caplog
 ):

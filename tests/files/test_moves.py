@@ -219,3 +219,10 @@ def test_a_missing_name_that_matches_others_is_reported(remote, exported, caplog
     assert not caplog.messages
     remote.get_mapper("r[12]").clear()
     assert caplog.messages == ["nothing is called '/r[12]', so it is a pattern for '/r1' (2 in all)"]
+
+
+def test_an_index_is_literal_below_a_wildcard_too(remote, exported):
+    write_files(exported, "d/run[1]/a", "d/run1/a")
+    assert list(remote.cat("*/run[1]/*")) == ["/d/run[1]/a"]
+    remote.rm("*/run[1]", recursive=True)
+    assert remote.find("d") == list(remote.cat("*/run[12]/*")) == ["/d/run1/a"]

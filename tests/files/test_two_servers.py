@@ -69,3 +69,16 @@ def test_the_default_port_is_another_server(remote, other, monkeypatch):
     monkeypatch.setattr("zlb.files.address.DEFAULT_PORT", int(other.rpartition(":")[2]))
     with pytest.raises(ValueError, match="another server"):
         remote.rm("zlb://127.0.0.1/a")
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_url_and_the_same_options_share_a_transaction(step, remote, exported, url):
+    by_options = fsspec.filesystem("zlb", host="127.0.0.1", port=int(url.rpartition(":")[2]))
+    owner, writer = [by_options, fsspec.url_to_fs(url)[0]][::step]
+    with owner.transaction:
+        writer.write_text("a", "new")
+        remote.write_text("uncached", "new")
+        assert not (exported / "a").exists()
+        assert (exported / "uncached").exists()
+    assert contents(exported) == {"a": b"new", "uncached": b"new"}
+    assert owner == writer

@@ -47,7 +47,23 @@ PORT_IN_URL = "port_in_url"
 """Marks the options that were read from a URL with a port. Beside that URL, one without a port is another server's."""
 
 
-class ZlbFileSystem(Listings):
+class _InstanceCache(type(Listings)):  # type: ignore[misc]
+    """Makes instances that differ only in `PORT_IN_URL` equal, with one transaction, as fsspec's users expect."""
+
+    def __call__(cls, *arguments: Any, **options: Any) -> Any:
+        if not options.get(PORT_IN_URL):
+            return super().__call__(*arguments, **options)
+        twin = super().__call__(*arguments, **{key: options[key] for key in options if key != PORT_IN_URL})
+        files = super().__call__(*arguments, **options)
+        files._shared, files._fs_token_ = twin._shared, twin._fs_token
+        return files
+
+
+def _share(name: str) -> Any:
+    return property(lambda self: self._shared[name], lambda self, value: self._shared.update({name: value}))
+
+
+class ZlbFileSystem(Listings, metaclass=_InstanceCache):
     """The files of the server at `host` and `port`.
 
     `patience_s`: how long a server that went away is waited for. `auto_mkdir`: whether a new file creates the
@@ -55,6 +71,8 @@ class ZlbFileSystem(Listings):
     """
 
     blocksize = BLOCK_BYTES
+    _intrans = _share("_intrans")
+    _transaction = _share("_transaction")
 
     def __init__(
         self,
@@ -65,6 +83,7 @@ class ZlbFileSystem(Listings):
         state_dir: str | None = None,
         **options: Any,
     ) -> None:
+        self._shared: dict[str, Any] = {}
         super().__init__(**options)
         self.auto_mkdir = auto_mkdir
         address = f"{SCHEME}{host}:{port}" if port else f"{SCHEME}{host}"

@@ -65,10 +65,13 @@ def check_dots(client: FileClient, path: str) -> None:
         if name != "..":
             continue
         left = normalize("/".join(names[:depth]))
+        found = _find(client, left)
+        if found is None:  # `makedirs` accepts such a path
+            continue
         target = client.stat(left, follow_links=True)
         if target.kind is not FileKind.DIRECTORY:
             raise os_error(errno.ENOTDIR, path)
-        if posixpath.dirname(target.handle.path) != posixpath.dirname(client.stat(left).handle.path):
+        if posixpath.dirname(target.handle.path) != posixpath.dirname(found.handle.path):
             raise OSError(errno.ELOOP, "'..' after a symbolic link is ambiguous", path)
 
 

@@ -26,12 +26,17 @@ def find_pattern(files: AbstractFileSystem, path: Any) -> str | None:
     """Return `path` as a pattern for `glob`, or None if it is a name."""
     names = files._strip_protocol(path).split("/")
     for depth, name in enumerate(names):
-        if has_magic(INDEX.sub("", name)) and not files.lexists("/".join(names[: depth + 1])):
-            pattern = "/".join([*map(escape, names[:depth]), *names[depth:]])
+        if _has_wildcards(name) and not files.lexists("/".join(names[: depth + 1])):
+            rest = [part if _has_wildcards(part) else escape(part) for part in names[depth:]]
+            pattern = "/".join([*map(escape, names[:depth]), *rest])
             if os.fspath(path).endswith("/"):  # it matches only directories
                 pattern += "/"
             return pattern
     return None
+
+
+def _has_wildcards(name: str) -> bool:
+    return has_magic(INDEX.sub("", name))
 
 
 def expand(
