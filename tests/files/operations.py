@@ -54,7 +54,7 @@ CHANGES = [
     ("t", "write(fs.open({0}, 'xb'))", "set -C; printf new >{0}"),
     ("t", "fs.touch({0})", ": >{0}"),
     ("t", "fs.touch({0}, truncate=False)", ": >>{0}"),
-    ("d", "fs.rm({0} + '/*/' + literal('r[1]'), recursive=True)", "rm -r {0}/*/'r[1]'"),
+    ("d", "fs.rm({0} + '/../*/' + literal('r[1]'), recursive=True)", "rm -r {0}/../*/'r[1]'"),
     ("t", "roll_back(fs, {0}) or fs.info({0})", "test -e {0}"),
     ("Dd", "rsync({0}, {1}, delete_missing=True, update_cond='always', on_error='raise')", RSYNC),
 ]
