@@ -165,3 +165,23 @@ def test_pandas_reads_on_after_the_server_was_killed(tmp_path: Path, spawn: Call
                 server.kill()
                 server.start()
     assert total == 10**5 * (10**5 - 1) // 2
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("modes", ["wa", "aa"])
+def test_a_text_has_one_byte_order_mark(remote, exported, encoding, modes):
+    for mode in modes:
+        pd.Series([1]).to_csv(remote.unstrip_protocol("f"), mode=mode, header=False, encoding=encoding)
+        with remote.client.open("g", mode, encoding=encoding) as file:
+            file.write("0,1\n")
+    expected = f"0,1{os.linesep}" * 2
+    assert (exported / "f").read_bytes() == (exported / "g").read_bytes() == expected.encode(encoding)
+
+
+@pytest.mark.parametrize("source", [".", "", "file:a"])
+def test_relative_local_paths_are_read_as_in_fsspec(remote, tmp_path_factory, monkeypatch, source):
+    monkeypatch.chdir(tmp_path_factory.mktemp("here"))
+    remote.pipe("a", b"a")
+    remote.get("a", "file:a")
+    remote.put(source, "copy/", recursive=True)
+    assert remote.find("copy") == ["/copy/file:a"]

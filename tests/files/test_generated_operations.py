@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import sys
 from collections import Counter
-from contextlib import suppress
+from contextlib import chdir, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -104,6 +104,11 @@ def roll_back(filesystem, path):
         raise InterruptedError
 
 
+def within(directory, action):
+    with chdir(directory):
+        action()
+
+
 def read(files):
     return b"".join(file.fs.cat_file(file.path) for file in files)
 
@@ -117,7 +122,7 @@ def run_python(operation, filesystem, top, urls=None):
     rsync = partial(fsspec.generic.rsync, inst_kwargs={"default_method": "generic"})
     variables = {"fs": filesystem, "rsync": rsync if urls else fsspec.generic.rsync}
     variables |= {"open_files": fsspec.open_files, "write": write, "read": read, "names": names}
-    variables |= {"roll_back": roll_back, "literal": str if urls else glob.escape}
+    variables |= {"roll_back": roll_back, "within": within, "literal": str if urls else glob.escape}
     try:
         answer = eval(operation.expression.format(*paths), variables)
     except (OSError, ValueError) if urls else Exception:  # noqa: B030 - local files have no mv of lists

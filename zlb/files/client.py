@@ -191,12 +191,14 @@ class FileClient:
         if kind in ("w", "x"):
             return self._open_staged(path, mode, text)
         raw = self.open_raw(path, access | CREATION[kind])
-        size = FILE_PIECE_BYTES
         buffered: Any
         if updating:
-            buffered = io.BufferedRandom(raw, size)
+            buffered = io.BufferedRandom(raw, FILE_PIECE_BYTES)
+        elif kind == "r":
+            buffered = io.BufferedReader(raw, FILE_PIECE_BYTES)
         else:
-            buffered = io.BufferedReader(raw, size) if kind == "r" else io.BufferedWriter(raw, size)
+            raw.seek(0, os.SEEK_END)  # at offset 0, a text would get another byte order mark
+            buffered = io.BufferedWriter(raw, FILE_PIECE_BYTES)
         return buffered if "b" in mode else io.TextIOWrapper(buffered, **text)
 
     def prepare_replacement(self, path: Path) -> Replacement:

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.compression import compr
 from fsspec.core import get_compression
-from fsspec.implementations.local import LocalFileSystem
+from fsspec.implementations.local import LocalFileSystem, make_path_posix
 from fsspec.utils import isfilelike
 
 from zlb.core.files import Attributes, FileKind
@@ -182,6 +182,7 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         **options: Any,
     ) -> None:
         """Download files or trees. Nothing is copied if two files would get the same name."""
+        lpath = make_path_posix(lpath) if isinstance(lpath, str) else lpath
         plan = DryRun(self, follows_links=True)
         plan.get(*pair_copies(plan, rpath, LocalFileSystem(), lpath, recursive, maxdepth))
         if recursive:
@@ -199,6 +200,7 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         **options: Any,
     ) -> None:
         """Upload files or trees. Nothing is copied if two files would get the same name."""
+        lpath = make_path_posix(lpath) if isinstance(lpath, str) else lpath
         plan = DryRun(self, follows_links=True)
         plan.put(*pair_copies(LocalFileSystem(), lpath, plan, rpath, recursive, maxdepth))
         check_distinct_targets(plan.files)

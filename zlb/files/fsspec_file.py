@@ -25,17 +25,23 @@ class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
         self._client, self._replacement = fs.client, fs.client.prepare_replacement(path)
         self._earlier_error = sys.exception()
         self._writer: StableWriter | None = None
-        if mode in ("rb", "ab"):
-            found = fs.client.stat(path, follow_links=True) if mode == "rb" else fs.create(path)
-            self._handle = found.handle
-            if mode == "rb":
-                options["size"] = found.size
-                self._ahead = ReadAhead(fs.client, found.handle, path)
+        if mode == "rb":
+            found = fs.client.stat(path, follow_links=True)
+            options["size"] = found.size
+            self._ahead = ReadAhead(fs.client, found.handle, path)
+        elif mode == "ab":
+            found = fs.create(path)
         elif fs.auto_mkdir:
             fs.makedirs(fs._parent(path), exist_ok=True)
         if mode == "xb":
             self._replacement.reserve(fs.client.connection)
         super().__init__(fs, path, mode, *arguments, **options)
+        if mode == "ab":
+            self._handle, self.loc = found.handle, found.size
+
+    def seekable(self) -> bool:
+        """Only then does a text wrapper ask `tell` whether to write a byte order mark."""
+        return not self.closed
 
     def seek(self, loc: int, whence: int = os.SEEK_SET) -> int:
         """Move to an offset. Unlike in fsspec, a writer can too: zipfile needs that."""
