@@ -45,6 +45,7 @@ The rest could change silently, so tests use the real library. Unless named, the
     modules on the call stack         recognise fsspec's rsync and mount, pyarrow     files/callers.py
                                       and Dask (test_links, test_mount, test_data_sets)
     a frame of get_fs_token_paths     shows a list of URLs (test_two_servers)         files/own_addresses.py
+    fsspec's _intrans and _fs_token   share a transaction (test_two_servers)          files/filesystem.py
     uv's error messages               tell a missing package from a missing index     software/uv.py, gathering.py,
                                                                                       hosts/packages.py, project_copy.py
     the messages of coreutils         find what a command has missed                  commands/worker/miss*.py
