@@ -133,8 +133,8 @@ def hide_users_tracker() -> Iterator[None]:
 
     knock = open_ports.knock
 
-    def knock_elsewhere(candidates, patience_s, on_open):
-        return knock([one for one in candidates if one != DEFAULT_TRACKER], patience_s, on_open)
+    def knock_elsewhere(candidates, *more):
+        return knock([one for one in candidates if one != DEFAULT_TRACKER], *more)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(open_ports, "knock", knock_elsewhere)

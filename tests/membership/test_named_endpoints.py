@@ -1,11 +1,13 @@
 """Members' names as addresses, with a pretended DNS and an owner's peer that answers without a network."""
 
+import socket
 import time
 from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+import zmq
 from msgspec.structs import replace
 
 from tests.support.sample_messages import SAMPLES
@@ -15,7 +17,7 @@ from zlb.drivers import dns
 from zlb.drivers.curve import KEYED, PLAIN
 from zlb.drivers.running_nodes import NodeEntry
 from zlb.files.connection import FileConnection, NoFileServer
-from zlb.membership import catch_up, connections, member_names, named_endpoints
+from zlb.membership import catch_up, connections, member_names, named_endpoints, open_ports
 from zlb.membership.addresses import store_address
 from zlb.membership.grid_membership import join_grid
 from zlb.membership.member_list import change_members
@@ -236,3 +238,24 @@ def test_a_client_asks_for_revocations_only_if_it_could_miss_them(offline, desk,
     later = time.monotonic() + catch_up.INFORMED_S
     monkeypatch.setattr(catch_up, "time", SimpleNamespace(monotonic=lambda: later))
     assert is_asking(desk.grid, store)
+
+
+@pytest.mark.parametrize(("is_suspended", "is_client"), [(True, True), (True, False), (False, True)])
+def test_only_services_wait_for_a_suspended_peer(desk, monkeypatch, is_suspended, is_client):
+    is_skipped = is_suspended and is_client
+    monkeypatch.setattr(catch_up, "USUAL_S", 0.1 if is_skipped else 60)
+    monkeypatch.setattr(catch_up, "CONNECT_S", 60)
+    monkeypatch.setattr(catch_up, "find_listening", open_ports.find_listening)
+    monkeypatch.setattr(catch_up, "link_briefly", ask := Mock())
+    with (
+        socket.create_server(("127.0.0.1", 0)) as suspended,
+        zmq.Context() as context,
+        context.socket(zmq.ROUTER) as busy,
+    ):
+        port = suspended.getsockname()[1] if is_suspended else busy.bind_to_random_port("tcp://127.0.0.1")
+        monkeypatch.setattr(catch_up, "list_all_endpoints", lambda _: [f"tcp://127.0.0.1:{port}"])
+        if is_client:
+            catch_up.catch_up_client(desk.grid, [STORE])
+        else:
+            catch_up.catch_up_service(desk.grid)
+    assert ask.called != is_skipped

@@ -31,9 +31,11 @@ INFORMED_S = 10.0
 _informed_until: dict[Path, float] = {}
 
 
-def catch_up(grid: GridMembership, connect_s: float = CONNECT_S) -> None:
-    """Store the revocations that the reachable peers of other members know."""
-    listening = find_listening(list_all_endpoints(grid.record), connect_s)
+def catch_up(grid: GridMembership, is_client: bool = False) -> None:
+    """Store the revocations that the reachable peers of other members know. A client skips silent ones."""
+    listening = find_listening(
+        list_all_endpoints(grid.record), USUAL_S if is_client else CONNECT_S, is_client
+    )
     peers = listening[: len(list_remote_endpoints(grid.record))]
     if peers:
         link_briefly(grid, peers, [], (Welcome, ErrorReply))
@@ -52,7 +54,7 @@ def catch_up_client(grid: GridMembership, dialled: Sequence[Endpoint]) -> None:
     if meets_owner or time.monotonic() < _informed_until.get(grid.state_dir, 0):
         return
     if not any(node.kind == "peer" and node.grid == grid.id for node in list_running(grid.state_dir)):
-        catch_up(grid, USUAL_S)
+        catch_up(grid, is_client=True)
         _informed_until[grid.state_dir] = time.monotonic() + INFORMED_S
 
 

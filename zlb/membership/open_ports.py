@@ -15,7 +15,10 @@ POLL_S = 0.005
 
 
 def knock(
-    candidates: Iterable[Endpoint], patience_s: float, on_open: Callable[[Endpoint], None]
+    candidates: Iterable[Endpoint],
+    patience_s: float,
+    on_open: Callable[[Endpoint], None],
+    must_greet: bool = False,
 ) -> list[threading.Thread]:
     """Try all at once, and return the threads that do so. Looking up a name may outlast `patience_s`."""
 
@@ -23,7 +26,9 @@ def knock(
         with suppress(OSError, ValueError):  # nobody is there, which is the answer
             parts = endpoints.parse(endpoint)
             if parts.transport == "tcp":
-                socket.create_connection((parts.host.strip("[]"), int(parts.port)), patience_s).close()
+                with socket.create_connection((parts.host.strip("[]"), int(parts.port)), patience_s) as link:
+                    if must_greet and not link.recv(1):
+                        return
                 on_open(endpoint)
 
     threads = [threading.Thread(target=connect, args=(one,), name="knock", daemon=True) for one in candidates]
@@ -32,11 +37,13 @@ def knock(
     return threads
 
 
-def find_listening(candidates: Sequence[Endpoint], patience_s: float) -> list[Endpoint]:
-    """Return those that accept a connection in that time."""
+def find_listening(
+    candidates: Sequence[Endpoint], patience_s: float, must_greet: bool = False
+) -> list[Endpoint]:
+    """Return those that accept a connection in that time. A suspended node does, but only a running one greets."""
     found: set[Endpoint] = set()
-    until = time.monotonic() + patience_s
-    for thread in knock(candidates, patience_s, found.add):
+    until = time.monotonic() + patience_s * (2 if must_greet else 1)  # a second round trip
+    for thread in knock(candidates, patience_s, found.add, must_greet):
         thread.join(max(0, until - time.monotonic()))
     return [candidate for candidate in candidates if candidate in found]
 
