@@ -47,6 +47,7 @@ CHANGES = [
     ("Et", "fs.put({0}, {1}, recursive=True)", COPY_TREE),
     ("Dd", "within({0}, lambda: fs.put('.', {1} + '/', recursive=True))", COPY_TREE.replace("-rL", "-rLT")),
     ("t", "fs.write_text({0}, 'n', encoding='utf-16')", "printf n | iconv -t utf-16 >{0}"),
+    ("pD", "fs.get({0}, {1} + '/', recursive=True)", "cp -r {0} {1}/"),
     ("Pd", "fs.put({0}, {1} + '/')", "cp {0} {1}/"),
     ("Et", "fs.put_file({0}, {1})", "cp -T {0} {1}"),
     ("t", "fs.pipe({{{0}: b'new'}})", "printf new >{0}"),

@@ -185,3 +185,22 @@ def test_relative_local_paths_are_read_as_in_fsspec(remote, tmp_path_factory, mo
     remote.get("a", "file:a")
     remote.put(source, "copy/", recursive=True)
     assert remote.find("copy") == ["/copy/file:a"]
+
+
+@pytest.mark.parametrize("operation", ["put", "get", "cp"])
+@pytest.mark.parametrize(
+    ("source", "copies"),
+    [("d/*/", ["s/t/b"]), ("d/s/*/", ["b"]), ("d/s/..", ["a", "s/t/b"]), (Path("d"), ["a", "b"])],
+)
+def test_layout_of_a_copied_tree(remote, exported, monkeypatch, caplog, operation, source, copies):
+    monkeypatch.chdir(exported)
+    remote.pipe({"d/a": b"a", "d/s/t/b": b"b"})
+    getattr(remote, operation)(source, "copy/", recursive=True)
+    assert remote.find("copy") == [f"/copy/{name}" for name in copies]
+    assert ("pass a str" in caplog.text) == isinstance(source, Path)
+
+
+def test_the_only_file_below_dots_keeps_its_name(remote):
+    remote.pipe({"d/a": b"a", "d/s/b": b"b"})
+    remote.cp("d/s/..", "copy/", recursive=True, maxdepth=1)
+    assert remote.find("copy") == ["/copy/a"]

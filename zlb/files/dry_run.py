@@ -13,7 +13,7 @@ from typing import Any
 
 from fsspec import AbstractFileSystem
 from fsspec.implementations.local import trailing_sep
-from fsspec.utils import other_paths
+from fsspec.utils import common_prefix, other_paths
 
 from zlb.drivers.system.errors import os_error
 from zlb.files.client import link_error
@@ -145,25 +145,31 @@ def pair_copies(
         return [], []
     if not isinstance(target, str):
         return pair_copies(reader, paths, writer, list(target), recursive, maxdepth)
+    if isinstance(source, os.PathLike) and recursive and reader.isdir(source):
+        log.warning("the files of %r are copied without their directories: pass a str", source)
+    layout = paths
     if not is_single:
         keeps_name = True
-    elif find_pattern(reader, source):
-        keeps_name = len(paths) == 1
+    elif pattern := find_pattern(reader, source):
+        if trailing_sep(pattern):  # fsspec also matches files, and names the copies from the parent of all
+            layout = [*paths, *filterfalse(reader.isdir, reader.glob(pattern[:-1], maxdepth=maxdepth))]
+        keeps_name = len(layout) == 1
     else:
-        keeps_name = (trailing_sep(target) or writer.isdir(target)) and not trailing_sep(source)
+        means_content = trailing_sep(source) or common_prefix(paths).endswith("/..")
+        keeps_name = (trailing_sep(target) or writer.isdir(target)) and not means_content
     top = writer._strip_protocol(target)
     if isinstance(writer, DryRun) and writer.isdir(top) and writer.info(top)["islink"]:
         raise link_error(top)  # the server would only say that it is not a directory
-    targets = other_paths(paths, top, exists=keeps_name, flatten=not is_single)
+    targets = other_paths(layout, top, exists=keeps_name, flatten=not is_single)[: len(paths)]
     for path in targets:
         if ".." in PurePath(path.removeprefix(top)).parts:  # on Windows, also within a name with backslashes
             raise ValueError(f"{path!r} would lie outside {target!r}")
     return paths, targets
 
 
-def check_lengths(sources: Any, targets: Any) -> None:
+def check_lengths(sources: list[Any], targets: list[Any]) -> None:
     """Raise `ValueError` for two lists of different lengths, whose surplus fsspec would ignore."""
-    if isinstance(sources, list) and isinstance(targets, list) and len(sources) != len(targets):
+    if len(sources) != len(targets):
         raise ValueError(f"there are {len(sources)} sources, but {len(targets)} targets")
 
 
