@@ -15,6 +15,7 @@ SETUPS = (
     GatewaySetup(1, ["transfer", "use_websockets", "log_in", "ask_odd_targets"], ["path"], backend_tls=True),
     GatewaySetup(2, ["name_models", "overload", "restart_backends"], ["host", "model"], slots=1, checks=True),
     GatewaySetup(4, ["fail_sessions", "drain_login", "send_lax_json"], []),
+    GatewaySetup(5, ["stall_checks"], [], backend_tls=True),
     GatewaySetup(
         3,
         ["transfer", "overload", "leave_midway", "restart_backends"],

@@ -58,14 +58,11 @@ def merge_lists(lists: Iterable[tuple[str, BackendList]]) -> BackendList:
             old = merged.get(address, new)
             slots = old.slots or new.slots
             weight = old.weight or new.weight
-            if new.is_tls != old.is_tls or new.slots not in (0, slots) or new.weight not in (0, weight):
-                why = f"{address} is already listed with another scheme, slots= or weight="
-                raise ZlbError(f"{place}: {why}", ExitCode.USAGE)
             host_header = old.host_header or new.host_header
-            if new.host_header not in ("", host_header):
-                raise ZlbError(
-                    f"{place}: {address} is already listed with another host-header=", ExitCode.USAGE
-                )
+            is_share_equal = new.slots in (0, slots) and new.weight in (0, weight)
+            if new.is_tls != old.is_tls or not is_share_equal or new.host_header not in ("", host_header):
+                why = f"{address} is already listed with another scheme, slots=, weight= or host-header="
+                raise ZlbError(f"{place}: {why}", ExitCode.USAGE)
             matches = tuple(dict.fromkeys(old.matches + new.matches))
             merged[address] = BackendSettings(slots, weight, old.is_tls, matches, host_header)
     return BackendList(tuple(merged), frozenset(draining), merged)

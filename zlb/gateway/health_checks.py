@@ -12,7 +12,7 @@ from zlb.drivers.async_waits import wait_until
 from zlb.gateway.proxy.backend_connection import BackendConnection
 from zlb.gateway.proxy.responses import ResponseReader
 from zlb.gateway.proxy.server import OUT_OF_FILES, Proxy
-from zlb.protocols.gateway.backend import Backend
+from zlb.protocols.gateway.backend import Backend, Readiness
 
 CHECK_EVERY_S = 2.0
 CHECK_TIMEOUT_S = 2.0
@@ -70,7 +70,9 @@ async def check_servers(proxy: Proxy, path: str, stopped: asyncio.Event) -> None
             if error.errno in OUT_OF_FILES:
                 proxy.report_lack_of_files()
                 return
-            proxy.report_unreachable(backend, error)
+            may_be_busy = isinstance(error, TimeoutError) and not backend.is_down
+            if not may_be_busy or backend.readiness is Readiness.UNCHECKED:
+                proxy.report_unreachable(backend, error)
         else:
             backend.on_check_status(time.monotonic_ns(), attempt.status)
         backend.on_check(time.monotonic_ns(), attempt.status is not None and attempt.status < 400)

@@ -54,6 +54,9 @@ class CountingBackend:
         """Requests whose plan is `held` work until it is set, even if their client has left."""
         self.is_loading = self.is_failing = self.reports_busy = False
         self.checks = 0
+        self.ignores_checks = False
+        self.stalls = 0
+        """How many further connections get no answer, not even a TLS handshake."""
         self.start()
 
     @property
@@ -103,6 +106,11 @@ class _Server(ThreadingHTTPServer):
 
     def finish_request(self, request, address):
         with suppress(OSError):  # clients leave at any time
+            if self.backend.stalls:
+                self.backend.stalls -= 1
+                while request.recv(1 << 16):
+                    pass
+                return
             if self.backend.tls:
                 request = self.backend.tls.wrap_socket(request, server_side=True)
             self.backend.connections.add(request)
@@ -128,7 +136,11 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.read_body()
         backend.check_listing(self.headers["Host"], self.requestline.split()[1], body)
         backend.checks += self.path == "/health"
-        if backend.is_loading or (self.path == "/health" and backend.reports_busy):
+        if self.path == "/health" and backend.ignores_checks:
+            self.rfile.read()
+        elif plan.get("crashes"):
+            self.end(plan["ending"])
+        elif backend.is_loading or (self.path == "/health" and backend.reports_busy):
             self.answer(503)
         elif self.path in ("/health", "/v1/models"):
             self.answer(401 if self.headers["Authorization"] == "Bearer wrong" else 200)

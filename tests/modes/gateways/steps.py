@@ -262,10 +262,10 @@ def replace_gateway(site, rng):
 
 
 @contextmanager
-def serve_apart(site, models, *options):
+def serve_apart(site, models, *options, tls=None):
     """Yield a further gateway, its own backend for each of `models`, and the file that lists them."""
     with ExitStack() as stack:
-        backends = [CountingBackend(Listing("", "", model), None, 0, site.faults) for model in models]
+        backends = [CountingBackend(Listing("", "", model), tls, 0, site.faults) for model in models]
         for backend in backends:
             stack.callback(backend.stop)
         file = site.folder / "backends.txt"
@@ -307,6 +307,44 @@ def send_lax_json(site, rng):
             assert reply.status in (200, 400) and not fallback.names, f"model: {fields} went astray"
 
 
+def load_silently(site, rng):
+    """A backend that has said that it loads is not ready just because a later check times out."""
+    with serve_apart(site, [""], "--slots=1", "--check=/health") as (gateway, (backend,), _):
+        backend.is_loading, backend.checks = True, 0
+        wait_until(lambda: backend.checks >= 3)
+        backend.ignores_checks, backend.checks = True, 0
+        client = site.later(site.ask, gateway, make_prompt(draw_size(rng)))
+        wait_until(lambda: backend.checks >= 3)
+        backend.is_loading = backend.ignores_checks = False
+        assert client.result().status == 200, f"restart: {client.result()}"
+
+
+def stall_checks(site, rng):
+    """A session stays on a backend that is too busy to accept two checks."""
+    options = "--slots=1", "--check=/health", "--sticky=address"
+    with serve_apart(site, [""] * rng.randint(2, 3), *options, tls=site.main[0].tls) as (
+        gateway,
+        backends,
+        _,
+    ):
+        wait_until(lambda: all(backend.checks >= 2 for backend in backends))
+        assert site.ask(gateway).status == 200
+        (used,) = (backend for backend in backends if backend.names)
+        used.stalls = 2
+        wait_until(lambda: not used.stalls)
+        assert site.ask(gateway).status == 200 and len(used.names) == 2, "session: a slow check has moved it"
+
+
+def crash_beside_spare(site, rng):
+    """A request that a backend has failed does not wait for another that is out of service."""
+    with serve_apart(site, [""] * 3, "--slots=1") as (gateway, (used, drained, stopped), file):
+        stopped.stop()
+        file.write_text(f"{used.line}\n{drained.line} drain\n{stopped.line}\n")
+        wait_until(lambda: any(one["state"] == "draining" for one in gateway.read_status()["servers"]))
+        reply = site.ask(gateway, crashes=True, ending=rng.choice(["close", "reset"]))
+        assert reply.status == 502, f"retry: {reply}"
+
+
 def await_free_slots(site):
     def count_requests():
         return sum(
@@ -342,6 +380,6 @@ STEPS = {
     for step in (
         *(transfer, leave_midway, use_websockets, ask_odd_targets, log_in),
         *(name_models, overload, restart_backends, replace_gateway, ignore_uploads, report_busy),
-        *(fail_sessions, drain_login, send_lax_json),
+        *(fail_sessions, drain_login, send_lax_json, load_silently, stall_checks, crash_beside_spare),
     )
 }

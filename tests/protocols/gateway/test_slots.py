@@ -186,9 +186,27 @@ def test_requests_wait_while_a_backend_restarts_but_not_for_a_wrong_check():
     for now in 0, LONG - 1:
         backend.on_check_status(now, 503)
         assert waits(now)
+        backend.on_check_status(now, None)
+        assert waits(now), "a check without an answer does not end loading"
     assert not waits(LONG)
     router.end(LONG, router.begin(LONG, "GET", "/"), Verdict.FAILED)
     assert waits(2 * LONG - 1), "the request has confirmed the check"
+
+
+def test_a_check_that_never_answers_holds_no_request():
+    router = Router(["a:1"], 9, random.Random(1), slots=1, loading_ns=LONG)
+    router.backends["a:1"].on_check_status(0, None)
+    assert not router.pools.default.list_unready(0)
+
+
+def test_a_failed_request_waits_only_for_a_backend_that_is_starting():
+    router = Router(["a:1", "b:1"], 9, random.Random(1), slots=1, loading_ns=LONG)
+    router.backends["b:1"].on_unreachable(0)
+    assert not router.pools.default.expects_backend(0, ["a:1"])
+    router.backends["b:1"].on_check_status(0, 503)
+    assert router.pools.default.expects_backend(0, ["a:1"])
+    router.set_backends(0, ["a:1", "b:1"], draining=["b:1"])
+    assert not router.pools.default.expects_backend(0, ["a:1"])
 
 
 @pytest.mark.parametrize("is_ours", [True, False])

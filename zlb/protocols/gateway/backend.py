@@ -407,7 +407,8 @@ class Backend:
 
     def on_check_status(self, now: int, status: int | None) -> None:
         """Note how a health check that has got a connection was answered, if at all."""
-        if status != 503:
+        is_still_loading = status is None and self.readiness is Readiness.LOADING
+        if status != 503 and not is_still_loading:
             self.readiness = Readiness.READY
             self.unready_until = 0
         elif self.readiness is not Readiness.LOADING:

@@ -9,7 +9,7 @@ from hashlib import blake2b
 from itertools import accumulate, chain, islice
 from math import log
 
-from zlb.protocols.gateway.backend import Backend
+from zlb.protocols.gateway.backend import Backend, Readiness
 from zlb.protocols.gateway.path_readings import DOT_SEGMENT, AmbiguousTarget, list_readings
 from zlb.protocols.gateway.settings import ANY_REQUEST, RequestMatch, normalise_host, split_path
 
@@ -81,6 +81,9 @@ class BackendPool:
     def expects_backend(self, now: int, avoided: Collection[str]) -> bool:
         """Return whether a backend is at some stage of a restart, so that waiting for it makes sense."""
         untried = (backend for backend in self.backends if backend.address not in avoided)
+        if avoided:  # the request has failed, and its error must not wait for a backend that may never return
+            in_service = (backend for backend in untried if not backend.is_draining)
+            untried = (backend for backend in in_service if backend.readiness is not Readiness.UNREACHABLE)
         return any(backend.is_draining or now < backend.unready_until for backend in untried)
 
     def draw(self, now: int, name: str, avoided: Collection[str], count: int) -> Iterator[Backend]:
