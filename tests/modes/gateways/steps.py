@@ -52,7 +52,8 @@ def transfer(site, rng):
 
 def ignore_uploads(site, rng):
     """An unread upload causes a reset. The response is whole if the backend has ended it before."""
-    for ending in rng.choices(["shutdown", "reset"], k=60):
+    count = 6 if site.setup.client_tls else 60  # over TLS, a close may linger for 5 s
+    for ending in rng.choices(["shutdown", "reset"], k=count):
         plan = {"ignores_upload": True, "framing": "eof", "ending": ending}
         with closing(site.connect(rng.choice(site.gateways))) as link:
             with suppress(OSError):  # the response tells
