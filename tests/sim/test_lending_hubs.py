@@ -3,10 +3,10 @@
 import pytest
 
 from tests.sim_harness.lending import rest, resume
+from tests.sim_harness.throttled_cpu import ThrottledCpu
 from tests.support.hub_grids import HubGrid
 from zlb.core.config import Method
 from zlb.core.limits import SECOND
-from zlb.sim.engine.throttled_cpu import ThrottledCpu
 from zlb.sim.scenarios.volunteers import PARAMS, Fleet, Topology, Volunteers
 
 pytestmark = pytest.mark.slow

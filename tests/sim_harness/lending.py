@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass
 
+from tests.sim_harness.throttled_cpu import ThrottledCpu
 from zlb.core.limits import MS, SECOND
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import stream
-from zlb.sim.engine.throttled_cpu import ThrottledCpu
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ class OfflineGrid:
         monkeypatch.setattr(time, "time", lambda: self.now_s)
         monkeypatch.setattr(keyed_call, "call_peers", self._call)
         monkeypatch.setattr(renewal, "call_peers", self._call)
-        monkeypatch.setattr(catch_up, "find_listening", lambda *_: [])
+        monkeypatch.setattr(catch_up, "find_listening", lambda *_, **__: [])
         self.owner = create_grid(folder / "owner", "tcp://*:7401", "tcp://10.0.0.1:7401", "owner", is_open)
 
     def invite(self, role: GridRole = GridRole.SUBMITTER, is_own: bool = False) -> str:

@@ -80,7 +80,7 @@ class Machines:
         monkeypatch.setattr(keyed_call, "call_peers", self._ask_owner)
         monkeypatch.setattr(grid_owner, "call_peers", lambda *_: {})
         monkeypatch.setattr(grid_owner, "require_usable_endpoint", lambda listen: None)
-        monkeypatch.setattr(catch_up, "find_listening", lambda *_: [])
+        monkeypatch.setattr(catch_up, "find_listening", lambda *_, **__: [])
 
     def run(self, name: str, *words: str):
         self._name = name

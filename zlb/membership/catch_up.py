@@ -33,9 +33,8 @@ _informed_until: dict[Path, float] = {}
 
 def catch_up(grid: GridMembership, is_client: bool = False) -> None:
     """Store the revocations that the reachable peers of other members know. A client skips silent ones."""
-    listening = find_listening(
-        list_all_endpoints(grid.record), USUAL_S if is_client else CONNECT_S, is_client
-    )
+    patience_s = USUAL_S if is_client else CONNECT_S
+    listening = find_listening(list_all_endpoints(grid.record), patience_s, must_greet=is_client)
     peers = listening[: len(list_remote_endpoints(grid.record))]
     if peers:
         link_briefly(grid, peers, [], (Welcome, ErrorReply))

@@ -13,3 +13,12 @@ def list_blocks(code: CodeType) -> Iterator[list[dis.Instruction]]:
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
             yield from list_blocks(constant)
+
+
+def list_names(code: CodeType) -> tuple[str, ...]:
+    """Return the globals and attributes that the code and its nested code name, each once."""
+    names = code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            names += list_names(constant)
+    return tuple(dict.fromkeys(names))

@@ -8,8 +8,10 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from types import CodeType, FunctionType, MemberDescriptorType, MethodType
+from types import FunctionType, MemberDescriptorType, MethodType
 from typing import NamedTuple
+
+from zlb.calls.packing.bytecode import list_names
 
 DEPTH_MAX = 12
 """Attributes and items are looked through to this depth for what cannot be pickled."""
@@ -107,7 +109,7 @@ def _list_variables(function: FunctionType) -> Iterator[_Part]:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # not assigned yet
             yield _Part(f"variable {name}", cell.cell_contents)
-    for name in _list_names(function.__code__):
+    for name in list_names(function.__code__):
         if name not in function.__globals__:
             continue
         advice = ""
@@ -116,13 +118,6 @@ def _list_variables(function: FunctionType) -> Iterator[_Part]:
         yield _Part(f"variable {name}", function.__globals__[name], advice)
     for default in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()):
         yield _Part("a default argument", default)
-
-
-def _list_names(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _list_names(constant)
 
 
 def explain_missing_name(trace: str) -> str:

@@ -141,9 +141,8 @@ class Router:
             backend.matches = settings.matches
             backend.host_header = settings.host_header
             backend.loading_ns = self._loading_ns
-            if backend.address not in known or (
-                backend.is_draining and backend.address not in self._draining
-            ):
+            has_returned = backend.is_draining and backend.address not in self._draining
+            if backend.address not in known or has_returned:
                 backend.await_check()
             backend.is_draining = backend.address in self._draining
         self.pools = PoolTable(self._all, self.requests_max, self._rng)

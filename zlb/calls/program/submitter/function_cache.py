@@ -13,6 +13,7 @@ from functools import lru_cache
 from itertools import chain, repeat
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
+from zlb.calls.packing.bytecode import list_names
 from zlb.calls.packing.deferred_values import read_annotations
 from zlb.calls.packing.pickled_calls import PackedFunction, is_importable, pack_function
 from zlb.calls.program.common.module_variables import Place
@@ -84,12 +85,4 @@ def _collect(value: object, references: list[object]) -> bool:
     return isinstance(value, type | ModuleType) and is_importable(value)
 
 
-@lru_cache(REFERENCES_MAX)
-def _list_names(code: CodeType) -> tuple[str, ...]:
-    nested = (
-        name
-        for constant in code.co_consts
-        if isinstance(constant, CodeType)
-        for name in _list_names(constant)
-    )
-    return tuple({*code.co_names, *nested})
+_list_names = lru_cache(REFERENCES_MAX)(list_names)
