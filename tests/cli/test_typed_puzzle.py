@@ -1,5 +1,7 @@
 """`--like`: puzzles as they stand in tasks mean the same as options, and one line says what is not understood."""
 
+import itertools
+import string
 from hashlib import sha256
 
 import click
@@ -119,6 +121,24 @@ def test_php_is_understood(php, plain):
 def test_a_puzzle_that_cannot_be_searched_says_why(puzzle, why):
     with pytest.raises(click.BadParameter, match=why):
         read(puzzle)
+
+
+@pytest.mark.parametrize("mark", sorted(set(string.punctuation) - {"+"}))
+def test_an_unquoted_salt_is_read_whole_or_refused(mark):
+    for left, right in itertools.product(["", "10", "ab", "Ab3"], repeat=2):
+        salt = left + mark + right
+        for side, message in ("prefix", f"{salt}+X"), ("suffix", f"XXXX + {salt}"):
+            try:
+                options = read(f"md5({message}) = ab...")
+            except click.BadParameter:
+                continue
+            assert options[side] == salt.encode()
+
+
+@pytest.mark.parametrize("message", ["v1.X", "$x . 1.5", "$x + 1", "SALT . $x"])
+def test_php_text_needs_quotes(message):
+    with pytest.raises(click.BadParameter, match="cannot parse"):
+        read(f"md5({message}) = ab...")
 
 
 @pytest.mark.parametrize("unknown", ["x", "XXXX", "?", "???", "$x"])

@@ -164,7 +164,7 @@ class _PuzzleReader:
             elif (
                 token.kind not in ("text", "word")
                 or wrapped
-                or (token.kind == "word" and token.value[:2] == "0x")
+                or (token.kind == "word" and (self._is_php or token.value[:2] == "0x"))  # 1.5 is not "15"
             ):
                 self._refuse(token)
             elif encoding:
