@@ -107,6 +107,7 @@ def test_the_adapter_uses_only_the_public_api(root):
                     "zlb.core",
                     "zlb.software.conda.activation",
                     "zlb.store.versions",
+                    "zlb.workspace.moved_in.watch",
                     "zlb.workspace.outside_paths",
                     "zlb.workspace.project.definition",
                     "zlb.workspace.warned",
