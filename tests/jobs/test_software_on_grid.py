@@ -65,7 +65,7 @@ def test_an_environment_is_uploaded_once_for_three_hosts(lab, options):
         ended = run(lab, *options, line, ":::", *"abcdef")
         assert ended.err.count("and 97 more (") == 1 - number, ended.err
         if options:
-            ended = lab.zlb("laptop", "wait")
+            ended = lab.python("laptop", "-m", "zlb", "wait")
         assert ended.out == "1\n" * 6
         shares.append((count_uploaded(lab) - before) / sum(sizes))
     assert 1 < shares[0] < 2 and shares[1] < 0.02

@@ -162,8 +162,9 @@ def test_after_a_cut_link_one_runner_stops_and_each_result_arrives_once(lab):
         await_takeover(lab, job)
         open_gates(lab, "b")
         lab.wait_until(lambda: [count_logged(folder) for folder in copies] == [2, 2])
-    lab.wait_until(lambda: sum(folder.has_runner() for folder in copies) == 1)
-    open_gates(lab, "c")
+    lab.wait_until(lambda: sum(folder.read_control().leads for folder in copies) == 1)
+    open_gates(lab, "c")  # the other runner lets its started attempt end
+    lab.wait_until(lambda: sum(folder.has_runner() for folder in copies) <= 1)
     assert lab.zlb("laptop", "wait", job).out == (lab.home / "table").read_text() == "a\nb\nc\n"
 
 
