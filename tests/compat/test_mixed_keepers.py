@@ -13,6 +13,7 @@ from tests.compat.releases import (
     RELEASE_0_5,
     RELEASE_0_6,
     RELEASE_0_7,
+    RELEASE_0_8,
     pair_releases,
 )
 from tests.support.waiting import wait_until
@@ -57,6 +58,8 @@ def finish(submitter, job, words):
         (CURRENT, RELEASE_0_6),
         (RELEASE_0_7, CURRENT),
         (CURRENT, RELEASE_0_7),
+        (RELEASE_0_8, CURRENT),
+        (CURRENT, RELEASE_0_8),
         (PREVIOUS, CURRENT),
         (CURRENT, PREVIOUS),
     ),
@@ -77,6 +80,7 @@ def test_either_side_may_be_old(lab, tmp_path, of_keeper, of_submitter):
         (RELEASE_0_5, RELEASE_0_5),
         (RELEASE_0_6, RELEASE_0_6),
         (RELEASE_0_7, RELEASE_0_7),
+        (RELEASE_0_8, RELEASE_0_8),
         (PREVIOUS, PREVIOUS),
     ),
 )

@@ -38,11 +38,13 @@ CLUSTER = "zlb"
 first_release = pytest.mark.parametrize("data", ["1415f22"], indirect=True)
 later_releases = pytest.mark.parametrize(
     "data",
-    ["6cafd2f", "d1581b6", "aacb65c", "d8c8262", "9abce9f", "9d0917b", "40d97d4", "b3473b4"],
+    ["6cafd2f", "d1581b6", "aacb65c", "d8c8262", "9abce9f", "9d0917b", "40d97d4", "b3473b4", "9c4c0ef"],
     indirect=True,
 )
 recent_releases = pytest.mark.parametrize(
-    "data", ["d1581b6", "aacb65c", "d8c8262", "9abce9f", "9d0917b", "40d97d4", "b3473b4"], indirect=True
+    "data",
+    ["d1581b6", "aacb65c", "d8c8262", "9abce9f", "9d0917b", "40d97d4", "b3473b4", "9c4c0ef"],
+    indirect=True,
 )
 last_release = pytest.mark.parametrize("data", ["aacb65c"], indirect=True)
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from random import Random
 
-from tests.compat.releases import PREVIOUS, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7
+from tests.compat.releases import PREVIOUS, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8
 from tests.modes.choices import draw_changes, list_changes, list_choices, mentions
 from tests.modes.commands import Commands
 from tests.modes.grids import Shape
@@ -17,6 +17,7 @@ Change = tuple[str, dict]
 CANDIDATES = 6
 BEFORE_0_7 = RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 BEFORE_0_8 = *BEFORE_0_7, RELEASE_0_7
+BEFORE_0_9 = *BEFORE_0_8, RELEASE_0_8
 MODE_WEIGHTS = {"upgraded": 1, "upgraded-detached": 1, "from-0.4": 1, "from-0.4-detached": 1, "standby": 2}
 USUAL_WEIGHT = 4
 SHARED_MODES = ("shared-peer", "shared-keeper", "shared-keeper")
@@ -64,7 +65,7 @@ def draw_scenario(
     (mode,) = rng.choices(modes, [MODE_WEIGHTS.get(name, USUAL_WEIGHT) for name in modes])
     if release.startswith(BEFORE_0_8) and MODES[mode].has_standby:
         mode = "far-keeper"
-    if release.startswith(BEFORE_0_8) and MODES[mode].first_release == PREVIOUS:  # that would be a downgrade
+    if release.startswith(BEFORE_0_9) and MODES[mode].first_release == PREVIOUS:  # that would be a downgrade
         mode = "detached" if MODES[mode].is_detached else "no-grid"
     kind = ALL_KINDS[rng.choice(kinds)]
 

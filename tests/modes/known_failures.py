@@ -14,10 +14,8 @@ def name_known_failure(scenario: Scenario, outcomes: list[Outcome], differences:
         return ""
     if _overwrites_shared_file(scenario, outcomes, differences):
         return "cp cannot overwrite a file that slots share (docs/reference/project-copy.md#large-projects)"
-    if _has_no_new_stamp(scenario) and all(_adds_only(TOKEN, one) for one in differences):
+    if _has_no_new_stamp(scenario) and all(map(_adds_only_tokens, differences)):
         return "a token is listed where no new stamp is possible (docs/reference/outside-paths.md)"
-    if scenario.mode.first_release and all(_adds_only(".zlb-", one) for one in differences):
-        return "a job of release 0.8.0 lists its tokens and spares"
     return ""
 
 
@@ -41,8 +39,8 @@ def _has_no_new_stamp(scenario: Scenario) -> bool:
     return bool(has_open_job)
 
 
-def _adds_only(mark: str, difference: Difference) -> bool:
+def _adds_only_tokens(difference: Difference) -> bool:
     if difference.aspect not in ("stdout", "logs"):
         return False
     lines = difference.actual.splitlines(keepends=True)
-    return difference.expected == "".join(line for line in lines if mark not in line)
+    return difference.expected == "".join(line for line in lines if TOKEN not in line)
