@@ -19,6 +19,8 @@ jobs:
           - { subject: projects, seeds: 500 }
           - { subject: gateways, seeds: 300 }
           - { subject: searches, seeds: 200 }
+          - { subject: engines, seeds: 300 }
+          - { subject: engines --mode ray, seeds: 40 }
           - { subject: jobs, seeds: 50 }
           - { subject: examples, seeds: 200 }
     runs-on: ubuntu-latest
@@ -33,4 +35,6 @@ jobs:
       - run: apt-get -qq update && apt-get -qq install --yes --no-install-recommends bubblewrap iproute2 nftables
       - if: matrix.subject == 'examples'
         run: bin/compare --seeds 0 && .venv/bin/python -m pip install --quiet -c constraints.txt scipy sympy scikit-learn
+      - if: startsWith(matrix.subject, 'engines')
+        run: bin/compare --seeds 0 && .venv/bin/python -m pip install --quiet -c constraints.txt distributed ray
       - run: bin/compare ${{ matrix.subject }} --first $((GITHUB_RUN_NUMBER * 1000)) --seeds ${{ matrix.seeds }}

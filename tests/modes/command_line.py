@@ -1,6 +1,7 @@
 """`bin/compare`: run generated work in every mode, and compare it with a shell and plain Python."""
 
 import argparse
+import json
 import multiprocessing
 import os
 import shlex
@@ -16,13 +17,14 @@ from textwrap import indent
 import psutil
 
 from tests.compat.releases import PREVIOUS
+from tests.modes.engines.searches import EngineSearch, draw_engine_search, try_engine_search
 from tests.modes.gateways.setups import GatewaySetup, draw_setup, play_setup
 from tests.modes.generator import draw_scenario
 from tests.modes.installation import CHECKOUT, Unavailable
 from tests.modes.isolation import open_lab
 from tests.modes.libraries import draw_module, run_examples
 from tests.modes.machines import Lab
-from tests.modes.modes import MODES, PROJECT_MODES
+from tests.modes.modes import ALL_MODES, ENGINE_MODES, MODES, PROJECT_MODES
 from tests.modes.outcomes import Difference
 from tests.modes.processes import Stuck
 from tests.modes.scenario import KINDS, Scenario
@@ -32,6 +34,7 @@ from tests.modes.trial import Verdict, shrink, try_against_release, try_scenario
 
 Check = Callable[[], Verdict]
 """It prints a report if there are differences."""
+SEEDS_PER_ENGINE_SEARCH = 10
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -42,18 +45,18 @@ def parse_arguments() -> argparse.Namespace:
         nargs="?",
         choices=SUBJECTS,
         default="scenarios",
-        help="commands and maps (default), projects, searches, gateways, the job commands, or libraries' examples",
+        help="commands and maps (default), projects, searches, engines, gateways, job commands, or libraries' examples",
     )
     add("--first", type=int, default=0, metavar="N", help="the first seed")
     add("--seeds", type=int, default=20, metavar="N", help="how many seeds to run")
     add("--seed", type=int, action="append", metavar="N", help="run this seed instead; repeatable")
-    add("--mode", action="append", choices=MODES, help="draw only this mode; repeatable")
+    add("--mode", action="append", choices=ALL_MODES, help="draw only this mode; repeatable")
     add("--checkout", type=Path, default=CHECKOUT, metavar="DIR", help="test the zlb of another checkout")
     add("--no-shrink", action="store_true", help="report differences as they were drawn, without a script")
     add("--patience", type=float, default=120, metavar="SECONDS", help="when a step counts as hung")
     add("-v", "--verbose", action="count", default=0, help="print each seed; twice: each command too")
 
-    add = parser.add_argument_group("for scenarios, projects, searches and gateways").add_argument
+    add = parser.add_argument_group("for scenarios, projects, searches, engines and gateways").add_argument
     add("--replay", action="append", metavar="JSON", help="run a scenario that was printed; repeatable")
     add(
         "--release",
@@ -72,6 +75,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("release 0.4.0 has no projects")
     if options.subject in ("searches", "gateways") and (options.mode or options.work):
         parser.error(f"{options.subject} have no --mode or --work: use --having")
+    if any((mode in ENGINE_MODES) != (options.subject == "engines") for mode in options.mode or ()):
+        parser.error(f"engines, and no other subject, have the modes {', '.join(ENGINE_MODES)}")
     options.seed = options.seed or range(options.first, options.first + options.seeds)
     return options
 
@@ -134,6 +139,24 @@ def list_searches(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, 
     searcher.stop_servers()
 
 
+def list_engines(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    modes = options.mode or ["far-dask", "shared-dask"]
+    kinds = [name for kind in options.work or KINDS for name in (kind, kind, f"project {kind}")]
+
+    def draw(seed: int) -> Scenario | EngineSearch:
+        if seed % SEEDS_PER_ENGINE_SEARCH == 0 and not options.work:
+            return draw_engine_search(seed, modes)
+        return draw_scenario(seed, modes, kinds, options.without)
+
+    def parse(text: str) -> Scenario | EngineSearch:
+        return (EngineSearch if "search" in json.loads(text) else Scenario).from_json(text)
+
+    def play(drawn: Scenario | EngineSearch) -> Verdict:
+        return (try_scenario if isinstance(drawn, Scenario) else try_engine_search)(lab, drawn)
+
+    return list_trials(options, choose_scenarios(options, draw, parse), play)
+
+
 def list_gateways(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
     def check(name: str, setup: GatewaySetup) -> Verdict:
         faults, said = play_setup(setup, options.checkout.resolve())
@@ -193,6 +216,7 @@ SUBJECTS = {
     "scenarios": list_scenarios,
     "projects": list_scenarios,
     "searches": list_searches,
+    "engines": list_engines,
     "gateways": list_gateways,
     "jobs": list_job_commands,
     "examples": list_examples,

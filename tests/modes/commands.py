@@ -312,6 +312,7 @@ class Commands(Work):
             (self.job_log and self.edition != "draft", ["--joblog", JOB_LOG]),
             (self.harmless, [self.harmless]),
             (self.has_labels, ["--label", ANY_MACHINE]),
+            (self.engine, ["--engine", self.engine]),
             (self.mistake == "label", ["--label", "mistyped"]),
         ):
             if is_wanted:

@@ -205,7 +205,7 @@ class UndeclaredFileIsDiscarded(Documented):
     def applies(scenario):
         work = scenario.work
         is_elsewhere = work.declares_files or (isinstance(work, Map) and scenario.has_desks)
-        return work.body.writes == "undeclared" and is_elsewhere
+        return work.body.writes == "undeclared" and is_elsewhere and not scenario.runs_in_engines_threads
 
     def do_missing_items(self):
         outcome = super().do_missing_items()
@@ -232,19 +232,22 @@ class EmptyDirectoryIsAnnounced(Documented):
 
 
 class AnotherMachineHasItsOwnEnvironment(Documented):
-    """Items see neither the terminal's variables nor its `PATH`. A call that reads such a variable causes a warning."""
+    """Items see neither the terminal's variables nor its `PATH`. A call that reads such a variable causes a warning,
+    if it runs in a process of zlb.
+    """
 
     link = "reference/run.md#variables"
 
     @staticmethod
     def applies(scenario):
-        return scenario.has_desks and scenario.work.reads_own_environment
+        return (scenario.has_desks or scenario.mode.engine) and scenario.work.reads_own_environment
 
     def do_missing_items(self):
         path = self.terminal.path[-1:] if self.work.package else ()  # the virtual environment follows
         self.terminal = replace(self.terminal, variables={}, path=path)
         outcome = super().do_missing_items()
-        if isinstance(self.work, Map) and self.work.feature_name != "path" and self.succeeded:
+        is_observed = isinstance(self.work, Map) and not self.scenario.runs_in_engines_threads
+        if is_observed and self.work.feature_name != "path" and self.succeeded:
             return require(outcome, "STAGE")
         return outcome
 
@@ -372,6 +375,38 @@ class ScriptThatMissesAPathRunsAgain(Documented):
         if self.scenario.mode.peer == "own":  # passing an item from peer to peer causes no warning
             return _allow_repeats(outcome, peers)
         return require(_allow_repeats(outcome, peers + 1), "--include ")
+
+
+class CallsShareAnEnginesWorker(Documented):
+    """A warning recommends a project. On a worker with another directory, the files that calls write stay there."""
+
+    link = "guides/clusters.md#without-a-project"
+
+    @staticmethod
+    def applies(scenario):
+        has_threads = scenario.mode.engine == "dask" and scenario.shape.slots > 1
+        return scenario.runs_in_engines_threads and (has_threads or scenario.mode.peer == "far")
+
+    def do_missing_items(self):
+        outcome = super().do_missing_items()
+        if self.scenario.mode.peer == "far":
+            outcome.files.pop("project/model.bin", None)
+        return require(outcome, "project=True")
+
+
+class EngineHasItsOwnPackages(Documented):
+    """A package that only the laptop has is named, with the remedy."""
+
+    link = "guides/clusters.md#dask-and-ray"
+
+    @staticmethod
+    def applies(scenario):
+        return scenario.mode.engine and scenario.work.package
+
+    def do_first_round(self):
+        return Outcome(
+            None, must_say=(self.work.package.replace("_", ".") + ".*cluster",), may_say=(ANYTHING,)
+        )
 
 
 def _allow_repeats(outcome: Outcome, times: int) -> Outcome:

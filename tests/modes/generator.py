@@ -7,7 +7,8 @@ from tests.compat.releases import PREVIOUS, RELEASE_0_4, RELEASE_0_5, RELEASE_0_
 from tests.modes.choices import draw_changes, list_changes, list_choices, mentions
 from tests.modes.commands import Commands
 from tests.modes.grids import Shape
-from tests.modes.modes import MODES
+from tests.modes.maps import SWEEPS
+from tests.modes.modes import ALL_MODES
 from tests.modes.scenario import ALL_KINDS, MACHINE_FAULTS, Fault, Morning, Scenario
 from tests.modes.surroundings import SPELLINGS
 from tests.modes.work import MIB, SIZES, Work
@@ -21,6 +22,8 @@ BEFORE_0_9 = *BEFORE_0_8, RELEASE_0_8
 MODE_WEIGHTS = {"upgraded": 1, "upgraded-detached": 1, "from-0.4": 1, "from-0.4-detached": 1, "standby": 2}
 USUAL_WEIGHT = 4
 SHARED_MODES = ("shared-peer", "shared-keeper", "shared-keeper")
+SHARED_BODIES = "grow", "pure"
+"""Their themes need a shared disk: two attempts meet in one file, or an engine's worker imports the user's module."""
 THEMES = (
     {
         "work.body_name": ("edit", "edit", "log", "append", "tee", "write"),
@@ -46,6 +49,32 @@ THEMES = (
 )
 """Choices that matter together, but would rarely meet by chance. Some seeds begin with one of these."""
 THEME_RATE = 0.3
+ENGINE_THEMES = (
+    {"work.sweep": ("variable",), "work.count": (4, 7), "shape.slots": (2, 3), "work.body_name": ("pure",)},
+    {"work.sweep": tuple(SWEEPS), "work.count": (4, 7), "shape.slots": (2, 3)},
+    {
+        "work.feature_name": ("function", "variable", "container", "eval", "subclass", "cached call"),
+        "work.body_name": ("pure",),
+        "work.checkpoint": (True,),
+        "morning.again": ("repeat",),
+        "morning.change": ("edit code",),
+        "morning.if_changed": ("restart",),
+    },
+    {
+        "work.visits": (True,),
+        "work.body_name": ("grow",),
+        "work.files": ("workdir",),
+        "work.count": (1, 2),
+        "work.slots": ("-j0",),
+        "shape.peers": (3,),
+        "fault.kind": ("peer restarted",),
+    },
+    {"work.body_name": ("undeclared",)},
+    THEMES[0],
+    THEMES[2],
+)
+"""A lasting worker with threads has other weak spots than a peer."""
+ENGINE_THEME_RATE = 0.6
 DELIVERY_KILL_RATE = 0.25
 """Of the seeds with a project."""
 LACK_RATE = 0.35
@@ -63,28 +92,31 @@ def draw_scenario(
     rng = Random(seed)
 
     (mode,) = rng.choices(modes, [MODE_WEIGHTS.get(name, USUAL_WEIGHT) for name in modes])
-    if release.startswith(BEFORE_0_8) and MODES[mode].has_standby:
+    if release.startswith(BEFORE_0_8) and ALL_MODES[mode].has_standby:
         mode = "far-keeper"
-    if release.startswith(BEFORE_0_9) and MODES[mode].first_release == PREVIOUS:  # that would be a downgrade
-        mode = "detached" if MODES[mode].is_detached else "no-grid"
+    if (
+        release.startswith(BEFORE_0_9) and ALL_MODES[mode].first_release == PREVIOUS
+    ):  # that would be a downgrade
+        mode = "detached" if ALL_MODES[mode].is_detached else "no-grid"
     kind = ALL_KINDS[rng.choice(kinds)]
 
     def draw(part: str, kind: type, candidate: int = 0) -> list[Change]:
         return [(part, one) for one in draw_changes(kind, f"{seed} {candidate}", without)]
 
-    theme = [(part, one) for part, one in _draw_theme(rng, kind) if not mentions(one, without)]
-    if ("work", {"body_name": "grow"}) in theme:  # two attempts meet in one file only on a shared disk
-        mode = rng.choice([name for name in SHARED_MODES if name in modes] or [mode])
+    theme = [(part, one) for part, one in _draw_theme(rng, kind, mode) if not mentions(one, without)]
+    if any(("work", {"body_name": name}) in theme for name in SHARED_BODIES):
+        mode = rng.choice([name for name in (*SHARED_MODES, "shared-dask") if name in modes] or [mode])
     if kind.has_project and rng.random() < DELIVERY_KILL_RATE:
-        kill = {"kind": "kill collector" if MODES[mode].is_detached else "kill submitter"}
+        kill = {"kind": "kill collector" if ALL_MODES[mode].is_detached else "kill submitter"}
         theme = [] if mentions(kill, without) else [("fault", kill)]
-    start = Scenario(mode, kind(), shape=Shape(peers=2 if MODES[mode].has_standby else 1))
+    start = Scenario(mode, kind(), shape=Shape(peers=2 if ALL_MODES[mode].has_standby else 1))
     if not start.is_valid():  # a far keeper cannot run the simplest command
         start = start.change("work", **rng.choice([{"files": "sent"}] * 5 + [{"body_name": "words"}]))
     theme += [(part, one) for part, one in _draw_lack(rng, kind) if not mentions(one, without)]
     start = _apply(start, draw("shape", Shape) + theme, release)
     settled = {name for _, one in theme for name in one} & {
         *list_changes(start.work),
+        *list_changes(start.morning),
         *list_changes(start.fault),
     }
     events = draw("morning", Morning) + draw("fault", Fault)
@@ -98,16 +130,23 @@ def draw_scenario(
     return max(candidates, key=_rate)
 
 
-def _draw_theme(rng: Random, kind: type) -> list[Change]:
+def _draw_theme(rng: Random, kind: type, mode: str) -> list[Change]:
     """Leave out what this kind of work does not have."""
-    if rng.random() >= THEME_RATE:
+    themes, rate = (ENGINE_THEMES, ENGINE_THEME_RATE) if ALL_MODES[mode].engine else (THEMES, THEME_RATE)
+    if rng.random() >= rate:
         return []
-    fields = list_choices(kind) + list_choices(Fault)
-    possible = {field.name: (field.default, *field.metadata["others"]) for field in fields}
+    owners = {"work": kind, "fault": Fault, "morning": Morning, "shape": Shape}
+    possible = {
+        f"{part}.{field.name}": (field.default, *field.metadata["others"])
+        for part, owner in owners.items()
+        for field in list_choices(owner)
+    }
+    if themes is ENGINE_THEMES:  # each suits only some kinds
+        themes = [theme for theme in themes if theme.keys() <= possible.keys()]
     changes = []
-    for path, values in rng.choice(THEMES).items():
+    for path, values in rng.choice(themes).items():
         part, name = path.split(".")
-        if suitable := [value for value in values if value in possible.get(name, ())]:
+        if suitable := [value for value in values if value in possible.get(path, ())]:
             changes.append((part, {name: rng.choice(suitable)}))
     return changes
 

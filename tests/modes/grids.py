@@ -142,11 +142,15 @@ class Server:
 class Grid:
     """Peers that trust each other and the laptop. The first has created the grid."""
 
+    is_reusable = True
+
     def __init__(self, lab: Lab, kind: str, shape: Shape) -> None:
         self.lab = lab
         self.kind = kind
         self.shape = shape
         self.peers: list[Server] = []
+        self.others: list[Server] = []
+        """The servers that run no items."""
         self.laptop = Machine("laptop", lab.home)
         self.script: list[str] = []
         """The commands that have created it."""
@@ -161,9 +165,16 @@ class Grid:
         self._await_peers()
         self.script = list(lab.script)
 
+    def list_servers(self) -> list[Server]:
+        return self.others + self.peers
+
+    def is_infrastructure(self, command_line: str) -> bool:
+        """Return whether a further process belongs to the servers, and not to a job."""
+        return False
+
     def discard(self) -> None:
-        for peer in self.peers:
-            peer.kill()
+        for server in self.list_servers():
+            server.kill()
         self.lab.kill_strays()
         shutil.rmtree(self.laptop.home)
 

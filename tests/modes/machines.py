@@ -21,6 +21,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from tests.modes.engines.clusters import CLUSTERS
 from tests.modes.grids import ENCLOSE_STORE, LAPTOP_ADDRESS, Grid, Machine, Server, Shape
 from tests.modes.installation import Unavailable, install_checkout, install_release
 from tests.modes.processes import (
@@ -110,10 +111,13 @@ class Lab:
         return self.root / f"laptop/home-{self.peer_kind}{self.release}"
 
     @property
+    def grid(self) -> Grid | None:
+        """That of the current scenario."""
+        return self._grids.get(self.release) if self.peer_kind else None
+
+    @property
     def peers(self) -> list[Server]:
-        """Those of the current scenario."""
-        grid = self._grids.get(self.release)
-        return grid.peers if grid and self.peer_kind else []
+        return self.grid.peers if self.grid else []
 
     @property
     def keeper(self) -> Server:
@@ -151,7 +155,7 @@ class Lab:
         """Forget the jobs. After a hang the grid is discarded instead, so that it cannot affect the next seed."""
         if not self.peers:
             return
-        if not (is_tidy and self._forget_jobs()):
+        if not (is_tidy and self.grid.is_reusable and self._forget_jobs()):
             self._grids.pop(self.release).discard()
 
     def close(self) -> None:
@@ -321,7 +325,10 @@ class Lab:
         ids = [process.pid for process in (*spared, *self._launchers.values())]
         for peer in self._list_running_peers():
             ids += [process.pid for process in peer.list_own_processes()]
-        return describe_descendants(ids)
+        lines = describe_descendants(ids)
+        return [
+            line for line in lines if not any(one.is_infrastructure(line) for one in self._grids.values())
+        ]
 
     def find_leftovers(self, spared: Sequence[Process] = ()) -> tuple[str, ...]:
         """Give the processes of an ended job time to exit, and describe those that do not."""
@@ -368,11 +375,12 @@ class Lab:
         if grid:
             with self.unrecorded():
                 grid.discard()
-        self._grids[self.release] = Grid(self, self.peer_kind, shape)
+        make_grid = next((CLUSTERS[word] for word in self.peer_kind.split("-") if word in CLUSTERS), Grid)
+        self._grids[self.release] = make_grid(self, self.peer_kind, shape)
         self._grids[self.release].create()
 
     def _list_running_peers(self) -> list[Server]:
-        return [peer for grid in self._grids.values() for peer in grid.peers if peer.is_running()]
+        return [one for grid in self._grids.values() for one in grid.list_servers() if one.is_running()]
 
     def start_tracker(self) -> Process:
         """Start it at the default address, or again with its data."""

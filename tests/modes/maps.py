@@ -188,6 +188,19 @@ IDIOMS = {
     "process name": Feature("has_right_name()", WORKER_NAME),
 }
 """Further features. Each takes the place of the empty one."""
+SWEEPS = {
+    "variable": Feature("swept.read()", "import swept", "RATE = 0\ndef read():\n    return RATE", "swept.py"),
+    "class": Feature("Config.rate", "class Config:\n    rate = 0"),
+    "global": Feature("LEVEL", "LEVEL = 0"),
+    "digits": Feature("sys.get_int_max_str_digits()"),
+}
+"""What a program changes before each `submit`, with the statement in `SWEEP_STEPS`. The calls overlap."""
+SWEEP_STEPS = {
+    "variable": "swept.RATE = number",
+    "class": "Config.rate = number",
+    "global": "LEVEL = number",
+    "digits": "sys.set_int_max_str_digits(5000 + number)",
+}
 EFFECTS = {
     "": "",
     "appends": "with open('effect.lst', 'a') as file:\n    file.write('imported\\n')",
@@ -220,7 +233,8 @@ def show(result):
         print(repr(result), {check})
 """
 PLAIN_LOOP = """\
-for item in sys.argv[1:]:
+for number, item in enumerate(sys.argv[1:], 1):
+    {step}
     try:
         show(work(Path(item)))
     except Exception as error:
@@ -240,6 +254,16 @@ with zlb.Grid({grid}) as grid:
     elif action != "unread":
         for result in results:
             show(result)
+"""
+WITH_SUBMIT = """\
+action, *items = sys.argv[1:]
+with zlb.Grid({grid}) as grid:
+    futures = []
+    for number, item in enumerate(items, 1):
+        {step}
+        futures.append(grid.submit(work, {wrap}(item)))
+    for future in futures:
+        show(future.exception() or future.result())
 """
 WITH_POOL = """\
 action, *items = sys.argv[1:]
@@ -284,6 +308,8 @@ class Map(Work):
     pool_method: str = choice("", *POOL_METHODS, rate=0.6)
     """That of `zlb.Pool`, which then takes the place of `Grid.map`."""
     idiom: str = choice("", *IDIOMS, rate=0.8)
+    sweep: str = choice("", *SWEEPS, rate=0)
+    """It takes the place of the feature. Only a theme draws it."""
 
     halt = ""
     retries = False
@@ -296,7 +322,7 @@ class Map(Work):
 
     @property
     def feature(self) -> Feature:
-        return IDIOMS.get(self.idiom) or FEATURES[self.feature_name]
+        return SWEEPS.get(self.sweep) or IDIOMS.get(self.idiom) or FEATURES[self.feature_name]
 
     @property
     def has_editable_code(self) -> bool:
@@ -315,6 +341,8 @@ class Map(Work):
         if self.feature.has_fresh_workers and self.count > 4:
             return False  # too slow
         if self.idiom and self.feature_name:
+            return False
+        if self.sweep and (self.idiom or self.feature_name or not self._suits_submit()):
             return False
         if self.feature.has_fresh_workers and (self.declares_files or self.checkpoint or self.failure):
             return False
@@ -340,6 +368,11 @@ class Map(Work):
         if self.pool_method == "starmap" and self.failure:
             return False  # it raises the first exception, and returns no results
         return super().is_valid()
+
+    def _suits_submit(self) -> bool:
+        has_map_option = self.checkpoint or self.is_partial or self.is_unread or self.pool_method
+        is_plain = self.body.writes == "nothing" and self.failure != "timeout"
+        return is_plain and self.count <= 12 and not has_map_option
 
     def list_files(self, disk: Path) -> dict[str, str]:
         files = {}
@@ -368,7 +401,8 @@ class Map(Work):
         return self.list_items(disk)[index] + ".out"
 
     def make_plain_script(self) -> str:
-        return f"{self._make_definitions('')}{self.feature.initializer}\n{PLAIN_LOOP}"
+        loop = PLAIN_LOOP.format(step=SWEEP_STEPS.get(self.sweep, "pass"))
+        return f"{self._make_definitions('')}{self.feature.initializer}\n{loop}"
 
     def list_grid_arguments(self) -> list[str]:
         arguments = []
@@ -384,6 +418,8 @@ class Map(Work):
         """Return a program that takes `run`, `unread` or `submit` with the items, or `collect` with a job."""
         grid = [str(workers)] if workers else []
         grid += self.list_grid_arguments()
+        if self.engine:
+            grid.append(f"engine={self.engine!r}")
         view = "grid"
         if self.output_patterns:
             view = f"grid.options(outputs={self.body.outputs[0]!r})"
@@ -408,9 +444,12 @@ class Map(Work):
         template, call = WITH_ZLB, f"{view}.map({', '.join(arguments)})"
         if self.pool_method:
             template, call = WITH_POOL, POOL_METHODS[self.pool_method].format(arguments[0])
+        elif self.sweep:
+            template = WITH_SUBMIT
         wrap = "zlb.File" if self.sends_items else "Path"
+        step = SWEEP_STEPS.get(self.sweep)
         main = template.format(
-            grid=", ".join(grid), wrap=wrap, call=call, earlier_use=self.feature.earlier_use
+            grid=", ".join(grid), wrap=wrap, call=call, earlier_use=self.feature.earlier_use, step=step
         )
         return self._make_definitions("import zlb") + main
 
@@ -444,6 +483,8 @@ class Map(Work):
             lines.append("sys.stderr.write(f'remark on {path.name}\\n')")
         if self.failure == "bad input":
             lines.append("if 'bad' in path.read_text():\n    raise Rejected('rejected as bad')")
+        if self.sweep:
+            lines.append("import time\ntime.sleep(0.3)")
         lines.append(self.body.text)
         if step := self.make_entry_step('"$0"'):
             lines.append(f"value = value, subprocess.check_output(['bash', '-c', {step!r}, path.name])")

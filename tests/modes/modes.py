@@ -17,6 +17,12 @@ class Mode:
     first_release: str = ""
     """The commit that makes the first submission, unless the checkout does."""
     has_standby: bool = False
+    engine: str = ""
+    """`dask` or `ray`, if its workers take the place of the peers."""
+
+    def name_servers(self, is_in_place: bool = False) -> str:
+        """Return the kind of grid for `Lab.begin`. See `Cluster` for `is_in_place`."""
+        return "-".join(filter(None, (self.peer, self.engine, "in-place" * is_in_place)))
 
     @property
     def is_from_0_4(self) -> bool:
@@ -43,3 +49,10 @@ MODES = {
     "from-0.4-detached": Mode(twin="no-grid", first_release=RELEASE_0_4),
 }
 PROJECT_MODES = [name for name, mode in MODES.items() if not mode.is_from_0_4]
+ENGINE_MODES = {
+    "far-dask": Mode("far", engine="dask"),
+    "shared-dask": Mode("shared", engine="dask"),
+    "ray": Mode("own", engine="ray"),
+}
+"""Only `bin/compare engines` draws these."""
+ALL_MODES = MODES | ENGINE_MODES

@@ -7,9 +7,10 @@ from functools import partial
 
 from tests.modes.choices import choice, flag, list_changes, list_resets
 from tests.modes.commands import Commands
+from tests.modes.engines.limits import fits_engine
 from tests.modes.grids import Shape
 from tests.modes.maps import Map
-from tests.modes.modes import MODES, Mode
+from tests.modes.modes import ALL_MODES, Mode
 from tests.modes.projects import ProjectCommands, ProjectMap
 from tests.modes.surroundings import TAKING_USES
 
@@ -82,12 +83,19 @@ class Scenario:
 
     @property
     def mode(self) -> Mode:
-        return MODES[self.mode_name]
+        return ALL_MODES[self.mode_name]
 
     @property
     def servers(self) -> tuple:
         """Equal for scenarios that can use the same grid."""
-        return self.mode.peer, self.shape.peers, self.shape.slots
+        needs_modules = bool(self.mode.engine) and isinstance(self.work, Map) and not self.work.has_project
+        kind = self.mode.name_servers(needs_modules and self.mode.peer != "far")
+        return kind, self.shape.peers, self.shape.slots
+
+    @property
+    def runs_in_engines_threads(self) -> bool:
+        """Whether its calls run in an engine's own workers, and not in processes of zlb."""
+        return bool(self.mode.engine) and isinstance(self.work, Map) and not self.work.declares_files
 
     @property
     def has_desks(self) -> bool:
@@ -185,7 +193,8 @@ class Scenario:
     def is_valid(self) -> bool:
         """Whether it can be played, and the manual promises one outcome for it."""
         checks = self.work.is_valid, self._fits_shape, self._fits_mode, self._fits_morning, self._fits_fault
-        return all(check() for check in checks) and self._fits_project() and self._fits_surroundings()
+        checks += self._fits_project, self._fits_surroundings, partial(fits_engine, self)
+        return all(check() for check in checks)
 
     def _fits_surroundings(self) -> bool:
         work = self.work

@@ -25,7 +25,7 @@ TRACKER_TARGETS = ("--tracker", "every --tracker", "ZLB_TRACKERS")
 GOALS = {"all": "--all", "lowest": "--lowest", "first": "--first", "three": "--count=3"}
 PROGRAM = """\
 import zlb
-with zlb.Grid(*{where!r}) as grid:
+with zlb.Grid(*{where!r}, engine={engine!r}) as grid:
     hits = grid.search({algo!r}, {numbers!r}, **{options!r}).result()
 for hit in hits:
     print(hit.n, hit.digest.hex(), sep="\\t")
@@ -144,7 +144,9 @@ class Search:
 
     # What the user types
 
-    def make_command(self, peers: list[str], trackers: list[str]) -> tuple[list[str], dict[str, str]]:
+    def make_command(
+        self, peers: list[str], trackers: list[str], engine: str | None = None
+    ) -> tuple[list[str], dict[str, str]]:
         """Take the servers' endpoints. Return the words and the environment variables."""
         variables = {}
         if self.target.startswith("ZLB_"):
@@ -152,7 +154,7 @@ class Search:
         peers = {"--peer": peers[:1], "every --peer": peers}.get(self.target, [])
         trackers = {"--tracker": trackers[-1:], "every --tracker": trackers}.get(self.target, [])
         if self.client == "python":
-            return ["python", "-c", self._make_program(peers, trackers)], variables
+            return ["python", "-c", self._make_program(peers, trackers, engine)], variables
         words = ["zlb", "submit", f"--range={self.start}:+{SIZE}"]
         words += self.drawn.options if self.puzzle else [f"--algo={self.algo}"]
         words += [f"--{name}={value}" for name, value in self._make_options().items()]
@@ -161,11 +163,13 @@ class Search:
             words.append(GOALS[self.goal])
         if self.target == "--local":
             words.append("--local")
+        if engine:
+            words.append(f"--engine={engine}")
         if self.client == "detached":
             words.append("--detach")
         return words, variables
 
-    def _make_program(self, peers: list[str], trackers: list[str]) -> str:
+    def _make_program(self, peers: list[str], trackers: list[str], engine: str | None) -> str:
         where = [1] if self.target == "--local" else peers + trackers
         options = self._make_options()
         options["prefix"] = self.prefix.encode()
@@ -175,7 +179,7 @@ class Search:
         if self.puzzle:
             algo = self.drawn.algo
             options |= self.drawn.params
-        return PROGRAM.format(where=where, algo=algo, numbers=self.numbers, options=options)
+        return PROGRAM.format(where=where, engine=engine, algo=algo, numbers=self.numbers, options=options)
 
     def _make_options(self) -> dict:
         options = {"prefix": self.prefix, "verify": self.verify}

@@ -56,6 +56,8 @@ def test_the_generator_draws_every_choice():
     for kind in (Commands, Map, Morning, Fault, Shape, Search):
         for field in list_choices(kind):
             drawn = {getattr(part, field.name) for part in parts if isinstance(part, kind)}
+            if field.name == "sweep":  # only on engines
+                continue
             if field.name in ("harmless", "write", "size", "shout_call"):  # many values that are alike
                 assert len(drawn) > 4
             else:

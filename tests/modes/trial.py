@@ -9,6 +9,7 @@ from itertools import combinations
 from tests.modes.attached_user import AttachedUser
 from tests.modes.detached_user import DetachedUser
 from tests.modes.documented import DOCUMENTED, Documented
+from tests.modes.engines.user import EngineUser
 from tests.modes.installation import Unavailable
 from tests.modes.known_failures import name_known_failure
 from tests.modes.machines import Lab
@@ -134,8 +135,10 @@ def play_and_judge(lab: Lab, scenario: Scenario, release: str = "") -> Verdict:
         if not shutil.which(program, path="/usr/bin:/bin"):
             raise Unavailable(f"needs {program}")
     user = DetachedUser if scenario.mode.is_detached else AttachedUser
+    if scenario.mode.engine:
+        user = EngineUser
     try:
-        lab.begin(scenario.mode.peer, scenario.shape, release)
+        lab.begin(scenario.servers[0], scenario.shape, release)
         actual = user(lab, scenario).play()
         script = lab.make_script()
         lab.end(is_tidy=not any(outcome.processes for outcome in actual))

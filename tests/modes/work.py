@@ -62,7 +62,8 @@ class Work:
     keeper: str = ""
     """Not drawn: the machine that is to keep the job."""
     standby: bool = False
-    """Not drawn: the mode sets it."""
+    engine: str = ""
+    """Not drawn: the mode sets these two."""
 
     has_project = False
     outside = ""
