@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -39,6 +40,7 @@ PARTS = {
     "checking": ("--seconds", "0.01"),
     "bulk": ("--only", "loopback"),
     "distant_peer": ("--rtt-ms", "10"),
+    "engines": ("--items", "4", "--megabytes", "2"),
     "flood": ("--kind", "Hello"),
     "gateway_memory": ("--streams", "10", "--megabytes", "2", *NO_TIME),
     "gateway_queue": ("--requests", "20", "--seconds", "0.01"),
@@ -97,6 +99,8 @@ def test_benchmark_runs_and_leaves_the_results_alone(name, request, tmp_path, mo
         pytest.skip("needs sshd")
     if name == "gateway" and not (shutil.which("wrk") and shutil.which("nginx", path="/usr/sbin")):
         pytest.skip("needs wrk and nginx")
+    if name == "engines" and find_spec("distributed") is None:
+        pytest.skip("needs the extra test-engines")
     if name == "mining" and bitcoind.PROGRAM is None:
         pytest.skip(bitcoind.MISSING)
     if name == "store" and (why := ssh_lab.explain_unavailable()):

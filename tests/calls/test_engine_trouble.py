@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from zlb.api import dask_tasks
-from zlb.calls.engines import adapters, connection, engine_runner, hosted_batches
+from zlb.calls.engines import adapters, connection, engine_runner, hosted_batches, thread_calls
 from zlb.calls.engines.address import parse_engine
 from zlb.calls.packing import pickled_calls
 from zlb.core.grid_errors import Unreachable
@@ -74,7 +74,7 @@ def test_death_of_the_local_ray_node_is_the_loss_of_the_cluster():
 
 
 def test_task_fails_if_the_cluster_is_lost_while_it_is_being_submitted():
-    def submit(*_, gpus):
+    def submit(*_):
         with pytest.raises(Unreachable):
             cluster.count_slots()
         return Future()
@@ -94,19 +94,18 @@ def test_failure_to_disconnect_is_only_logged(caplog):
 @pytest.mark.parametrize(("counted", "warns"), [(1, True), (2, False), (OSError, False)])
 def test_only_a_known_lack_of_gpus_causes_a_warning(caplog, counted, warns):
     engine = Mock(count_gpus=Mock(side_effect=[counted]))
-    with closing(engine_runner.EngineRunner(engine, 1, Mock())) as runner:
+    with closing(engine_runner.EngineRunner(engine, 1, Mock(), Mock())) as runner:
         runner._check_gpus(2)
     assert ("has the resource GPU=2" in caplog.text) == warns
 
 
 def test_function_that_a_worker_cannot_load_fails_the_whole_batch(monkeypatch):
-    monkeypatch.setattr(engine_runner, "_thread", threading.local())
-    monkeypatch.setattr(engine_runner, "_variables", Mock())
-    monkeypatch.setattr(engine_runner, "apply_settings", Mock())
-    packed, _ = engine_runner.call_all(0, b"", b"cabsent_model\ntrain\n.", pickle.dumps(([()], {})), ())
+    monkeypatch.setattr(thread_calls, "_thread", threading.local())
+    packed, _ = engine_runner.call_all(0, b"", b"cabsent_model\ntrain\n.", pickle.dumps(([()], {})), ())[:2]
     values, errors = pickled_calls.unpack_results(packed)
     assert not values
     assert "No module named 'absent_model'" in str(errors[-1])
+    assert "install it on the cluster's workers" in errors[-1].__notes__[0]
 
 
 def test_task_that_ray_cancels_ends_its_worker_process(monkeypatch):

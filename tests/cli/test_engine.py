@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from zlb import Grid
-from zlb.calls.engines import connection, engine_runner
+from zlb.calls.engines import connection, engine_size
 from zlb.calls.engines.adapters import Cluster
 from zlb.calls.engines.address import parse_engine
 from zlb.cli.main import zlb
@@ -53,7 +53,7 @@ def cluster(monkeypatch, tmp_path, state_dir):
         )
         monkeypatch.setitem(connection._OPENERS, "dask", lambda *_: (cluster, lambda: None))
         monkeypatch.setattr(connection, "_connections", {})
-        monkeypatch.setattr(engine_runner, "RECOUNT_S", 0.01)
+        monkeypatch.setattr(engine_size, "RECOUNT_S", 0.01)
         monkeypatch.setenv("ZLB_STATE_DIR", str(state_dir))
         monkeypatch.setenv("RAY_DISABLE_FAILURE_SIGNAL_HANDLER", "1")
         monkeypatch.chdir(tmp_path)
@@ -94,6 +94,21 @@ def test_a_malformed_address_is_a_usage_error(text):
     result = call("run", "--engine", text, "echo", ":::", "a")
     assert result.exit_code == 2
     assert "is not the address of a cluster" in result.stderr
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_scheduler_file_stands_for_its_address(encoding, tmp_path):
+    (tmp_path / "scheduler").write_text('{"type": "Scheduler", "address": "tls://head:8786"}', encoding)
+    assert parse_engine(f"dask:{tmp_path}/scheduler") == ("dask", "tls://head:8786")
+
+
+@pytest.mark.parametrize("text", [None, "", "[]", '{"address": 1}', '{"address": "inproc://head/1"}'])
+def test_a_missing_or_unusable_scheduler_file_is_a_usage_error(text, tmp_path):
+    if text is not None:
+        (tmp_path / "s.json").write_text(text)
+    result = call("run", f"--engine=dask:{tmp_path}/s.json", "echo", ":::", "a")
+    assert result.exit_code == 2
+    assert ("No such file" if text is None else "has no tcp:// or tls:// address") in result.stderr
 
 
 def test_ray_is_never_started_by_its_variable(cluster, monkeypatch):

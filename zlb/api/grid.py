@@ -23,6 +23,7 @@ from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import parse_endpoint
 from zlb.tasks.named_calls import find_name, start_task
+from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:  # methods import what they need: see `grid_queues.py`
     from zlb.api.detached_job import DetachedJob
@@ -42,6 +43,11 @@ if TYPE_CHECKING:  # methods import what they need: see `grid_queues.py`
 P = ParamSpec("P")
 T = TypeVar("T")
 log = logging.getLogger("zlb")
+ENGINE_VARIABLE = "ZLB_ENGINE"
+UNUSED_ENGINE = (
+    f"Grid ignores {ENGINE_VARIABLE}, so calls do not run on that cluster: "
+    f'pass engine=os.environ["{ENGINE_VARIABLE}"] to use it'
+)
 
 
 class Grid(Executor):
@@ -56,7 +62,7 @@ class Grid(Executor):
             calls at once.
         state_dir: The directory of the key that signs your functions (docs/guides/operations.md).
         engine: Run all work on another executor, a Dask client, `ray.init()` or the address of a cluster, such as
-            `"dask:tcp://HOST:8786"` (docs/reference/cli.md). Started calls cannot be stopped or limited there.
+            `"dask:tcp://HOST:8786"` (docs/guides/clusters.md). Without a project, started calls cannot be stopped.
         initializer: A function that each new worker calls first. If it raises, calls fail with `zlb.WorkerLost`.
         initargs: The arguments of `initializer`.
         max_tasks_per_child: Replace a worker after this many calls.
@@ -107,13 +113,18 @@ class Grid(Executor):
         if engine is not None:
             if where or volunteers:
                 raise TypeError("give either an engine or peers, not both")
-            if any(given is not None for given in (initializer, max_tasks_per_child, requirements)):
+            if requirements is not None:
                 raise ValueError(
-                    "an engine starts its own workers: set initializer, max_tasks_per_child and requirements there"
+                    "an engine's workers have their own packages: install the requirements there"
                 )
-            if variables.names:
-                raise ValueError("an engine starts its own workers: set the variables of env there")
+            needs_own_workers = initializer is not None or max_tasks_per_child is not None or variables.names
+            if needs_own_workers and not self._project:
+                raise ValueError(
+                    "an engine starts its own workers: for initializer, max_tasks_per_child and env, pass project=True"
+                )
             self._machines.use_engine(engine)
+        elif os.environ.get(ENGINE_VARIABLE) and not (where or max_workers or call_depth()):
+            warn_once(ENGINE_VARIABLE, UNUSED_ENGINE)
         self._options = DEFAULT_OPTIONS if wait is None else DEFAULT_OPTIONS.change(wait=wait)
         if self._project:
             self._options = self._options._replace(

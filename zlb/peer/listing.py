@@ -26,7 +26,7 @@ def list_peers(place: GridTarget) -> list[PeerInfo]:
     An engine counts as one peer. Raise `ZlbError` if no tracker answers.
     """
     if place.engine is not None:
-        from zlb.calls.engines.engine_runner import count_workers
+        from zlb.calls.engines.engine_size import count_workers
 
         return [PeerInfo("engine", "", place.slots or count_workers(place.engine), 0.0)]
     if not place.endpoints:

@@ -176,7 +176,7 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
     if target.engine is None:
         executor = _choose_executor(config.slots, target, is_named_task(job.kernel))
         return Reactor(node, None, watch, executor, state.save)
-    from zlb.calls.engines.engine_runner import EngineRuns
+    from zlb.calls.engines.engine_searches import EngineRuns
 
     runs = EngineRuns(target.engine)
     reactor = Reactor(node, None, watch, runs, state.save)
@@ -190,7 +190,7 @@ def count_slots(target: GridTarget) -> int:
         return target.slots
     if target.engine is None:
         return count_cores()
-    from zlb.calls.engines.engine_runner import count_workers
+    from zlb.calls.engines.engine_size import count_workers
 
     return count_workers(target.engine)
 

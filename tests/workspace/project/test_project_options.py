@@ -1,7 +1,6 @@
 """How a project is switched on, and what it cannot be combined with."""
 
 import os
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -49,7 +48,6 @@ def test_a_dry_run_lists_the_project_on_stderr():
     ("words", "reason"),
     [
         ("--project --volunteers", "volunteers would see"),
-        ("--project --engine dask:tcp://127.0.0.1:1 --dry-run", "an engine's workers"),
         ("--project --workdir .", "--workdir"),
         ("--project --return ../{}", "outside the project"),
         ("--project=/", "root of the file system"),
@@ -66,8 +64,6 @@ def test_commands_are_refused_with_the_reason(words, reason):
 def test_grids_are_refused_with_the_reason(project, monkeypatch):
     with pytest.raises(ValueError, match="volunteers would see"):
         zlb.Grid(project=True, volunteers=True)
-    with pytest.raises(ValueError, match="an engine's workers"):
-        zlb.Grid(project=True, engine=ThreadPoolExecutor())
     with pytest.raises(TypeError, match="project must be"):
         zlb.Grid(project=1)
     monkeypatch.setenv("HOME", str(project))

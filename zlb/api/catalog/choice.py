@@ -94,6 +94,15 @@ def _is_superseded(cancelled: CatalogEntry, later: Sequence[CatalogEntry], direc
     return bool(directories)
 
 
+def explain_other_failures(listing: JobListing, shown: str) -> str:
+    """Return a sentence that names the user's other runs with failed items; nothing if none has."""
+    runs = [entry for entry in listing.entries if entry.is_own and entry.job != shown]
+    failed = [entry for entry in runs if entry.summary and entry.summary.progress.failed]
+    if not failed:
+        return ""
+    return f"other jobs have failed items. To see those, {_ask_for_name(failed)}"
+
+
 def explain_left_out(listing: JobListing, awaited: Sequence[CatalogEntry]) -> list[str]:
     """Return sentences that name the uncollected jobs which `zlb wait` does not follow."""
     followed = {entry.job for entry in awaited}

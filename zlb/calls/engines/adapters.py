@@ -13,18 +13,21 @@ import threading
 import time
 import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import cloudpickle
 
 from zlb.calls.exchange.pickling import CallOnLoad
+from zlb.core.errors import ZlbError
 
 PROBE_S_MIN, PROBE_S_MAX = 0.5, 60.0
 """The pause between two questions whether a Dask cluster is adaptive doubles, because the scheduler logs each."""
+
+T = TypeVar("T")
 
 
 class EngineWorkerDied(Exception):
@@ -36,6 +39,8 @@ class Cluster(ABC):
 
     is_adaptive = False
     """Whether it adds workers when tasks are waiting. `count_slots` updates this."""
+    has_object_store = False
+    """Whether it has `store` and `load`, and lets `submit` choose a worker."""
 
     @abstractmethod
     def count_slots(self) -> int:
@@ -46,7 +51,20 @@ class Cluster(ABC):
         return 0
 
     @abstractmethod
-    def submit(self, function: Callable[..., object], *arguments: object, gpus: float = 0) -> Future[Any]: ...
+    def submit(self, function: Callable[..., object], *arguments: object, **options: Any) -> Future[Any]:
+        """Run it at most once. The options are `gpus`, and the `name_worker` of a preferred `worker`."""
+
+    def store(self, data: bytes, worker: str) -> Future[Any]:
+        """Put data into the object store, near a worker. The result is a handle, which keeps it there."""
+        raise NotImplementedError
+
+    def load(self, pickled: bytes, handles: Sequence[object], worker: str) -> Future[Any]:
+        """Have a worker load a pickle whose buffers are these objects. The engine may repeat that."""
+        raise NotImplementedError
+
+
+def describe_engine_error(error: BaseException) -> str:
+    return str(error) if isinstance(error, ZlbError) else f"{type(error).__name__}: {error}"
 
 
 def adapt_engine(engine: object) -> Any:
@@ -62,20 +80,10 @@ def adapt_engine(engine: object) -> Any:
     raise TypeError(f"engine must have a submit method, {others}, not {engine!r}")
 
 
-def is_task_cancelled() -> bool:
-    """Return whether the Dask task of this thread was cancelled, or its client has gone. Ray interrupts its tasks."""
-    if not (distributed := sys.modules.get("distributed")):
-        return False
-    try:
-        worker = distributed.get_worker()
-    except ValueError:  # not in a Dask worker
-        return False
-    task = worker.state.tasks.get(worker.get_current_task())
-    return task is None or task.state == "cancelled"
-
-
 class DaskEngine(Cluster):
     """Dask cannot turn reruns off per task. Each task therefore marks its start at the scheduler, and checks that."""
+
+    has_object_store = True
 
     def __init__(self, client: Any) -> None:
         self._client = client
@@ -107,14 +115,24 @@ class DaskEngine(Cluster):
             return True
         return is_asked
 
-    def submit(self, function: Callable[..., object], *arguments: object, gpus: float = 0) -> Future[Any]:
+    def submit(
+        self, function: Callable[..., object], *arguments: object, gpus: float = 0, worker: str = ""
+    ) -> Future[Any]:
         key = f"zlb-{uuid.uuid4().hex}"  # unique, or Dask would return an equal call's result
         # Packed, so that the scheduler imports nothing of ours.
         packed = cloudpickle.dumps(CallOnLoad(_run_once, key.encode(), function, *arguments))
-        task = self._client.submit(pickle.loads, packed, key=key, resources={"GPU": gpus} if gpus else None)
+        resources = {"GPU": gpus} if gpus else None
+        task = self._client.submit(pickle.loads, packed, key=key, resources=resources, **_prefer_dask(worker))
         future = make_future(task.release)  # `cancel` would wait for the scheduler
         _call_when_done(task, partial(self._on_done, future))
         return future
+
+    def store(self, data: bytes, worker: str) -> Future[Any]:
+        return call_in_thread(partial(self._client.scatter, data, workers=[worker], hash=False))
+
+    def load(self, pickled: bytes, handles: Sequence[object], worker: str) -> Future[Any]:
+        task = self._client.submit(pickle.loads, pickled, buffers=handles, pure=False, **_prefer_dask(worker))
+        return call_in_thread(task.result)
 
     def _on_done(self, future: Future[Any], task: Any) -> None:
         from distributed import Event, KilledWorker
@@ -123,6 +141,10 @@ class DaskEngine(Cluster):
         with suppress(OSError, RuntimeError, AttributeError):  # the client has been closed
             task.release()  # or Dask would keep the result, and compute it again if its worker dies
             Event(task.key, self._client).clear()
+
+
+def _prefer_dask(worker: str) -> dict[str, object]:
+    return {"workers": [worker], "allow_other_workers": True} if worker else {}
 
 
 def _run_once(key: bytes, function: Callable[..., object], *arguments: object) -> object:
@@ -137,6 +159,10 @@ def _run_once(key: bytes, function: Callable[..., object], *arguments: object) -
 
 
 class RayEngine(Cluster):
+    """Each batch is a task without retries."""
+
+    has_object_store = True
+
     def __init__(self, ray: Any) -> None:
         self._ray = ray
         self._check_connection()
@@ -161,16 +187,29 @@ class RayEngine(Cluster):
     def count_gpus(self) -> float:
         return float(max(node["Resources"].get("GPU", 0) for node in self._ray.nodes() if node["Alive"]))
 
-    def submit(self, function: Callable[..., object], *arguments: object, gpus: float = 0) -> Future[Any]:
+    def submit(
+        self, function: Callable[..., object], *arguments: object, gpus: float = 0, worker: str = ""
+    ) -> Future[Any]:
         self._check_connection()
         if gpus not in self._calls:
             remote = self._ray.remote(max_retries=0, **({"num_gpus": gpus} if gpus else {}))
             # A lambda travels by value, so a worker can load it without zlb.
             self._calls[gpus] = remote(lambda function, *arguments: function(*arguments))
-        reference = self._calls[gpus].remote(function, *arguments)
+        call = self._calls[gpus]
+        if worker:
+            strategy = self._ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(worker, soft=True)
+            call = call.options(scheduling_strategy=strategy)
+        reference = call.remote(function, *arguments)
         future = make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
         _call_when_done(reference.future(), partial(self._on_done, future))
         return future
+
+    def store(self, data: bytes, worker: str) -> Future[Any]:
+        self._check_connection()
+        return call_in_thread(partial(self._ray.put, data))
+
+    def load(self, pickled: bytes, handles: Sequence[object], worker: str) -> Future[Any]:
+        return self.submit(lambda *buffers: pickle.loads(pickled, buffers=buffers), *handles, worker=worker)
 
     def _on_done(self, future: Future[Any], task: Future[Any]) -> None:
         if not task.cancelled() and isinstance(task.exception(), self._ray.exceptions.LocalRayletDiedError):
@@ -185,6 +224,21 @@ class RayEngine(Cluster):
 def make_future(cancel_task: Callable[[], object]) -> Future[Any]:
     future: Future[Any] = Future()
     future.add_done_callback(lambda done: done.cancelled() and cancel_task())
+    return future
+
+
+def call_in_thread(function: Callable[[], T]) -> Future[T]:
+    """For a request that may block for ever. The program can exit meanwhile."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
+
+    def call() -> None:
+        try:
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - raised in the caller; Dask raises asyncio's CancelledError
+            future.set_exception(error if isinstance(error, Exception) else ConnectionError("it was closed"))
+
+    threading.Thread(target=call, name="zlb-engine-request", daemon=True).start()
     return future
 
 

@@ -6,6 +6,8 @@ and a task's error counts only once the cluster has answered another request.
 
 Tasks refer only to the standard library until a worker runs them. So the scheduler needs no zlb, and a worker that
 lacks it raises an ordinary exception.
+
+A connection that the program has made is only watched: it has its own deadlines, and may lead to another release.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ import os
 import pickle
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
 from functools import partial
@@ -26,7 +28,14 @@ from importlib.util import find_spec
 from typing import Any, TypeVar
 
 from zlb.calls.engine_connection import _require_version
-from zlb.calls.engines.adapters import Cluster, DaskEngine, RayEngine, adapt_engine, make_future
+from zlb.calls.engines.adapters import (
+    Cluster,
+    DaskEngine,
+    RayEngine,
+    adapt_engine,
+    call_in_thread,
+    make_future,
+)
 from zlb.calls.engines.address import EngineAddress, parse_engine
 from zlb.calls.exchange.pickling import CallOnLoad
 from zlb.core.errors import ZlbError
@@ -49,8 +58,12 @@ _connections: dict[tuple[int, EngineAddress], ClusterConnection] = {}
 
 def open_engine(engine: object) -> Any:
     """Return an object with `submit` for what `Grid(engine=...)` takes."""
-    is_address = isinstance(engine, str) and ":" in engine
-    return connect(parse_engine(str(engine))) if is_address else adapt_engine(engine)
+    if isinstance(engine, str) and ":" in engine:
+        return connect(parse_engine(engine))
+    adapted = adapt_engine(engine)
+    if isinstance(adapted, DaskEngine | RayEngine):
+        return WatchedCluster(f"the {'Dask' if isinstance(adapted, DaskEngine) else 'Ray'} cluster", adapted)
+    return adapted
 
 
 def connect(address: EngineAddress) -> ClusterConnection:
@@ -96,44 +109,82 @@ def _open_ray(ray: Any, address: EngineAddress) -> tuple[Cluster, Callable[[], o
 _OPENERS = {"dask": _open_dask, "ray": _open_ray}
 
 
-class ClusterConnection(Cluster):
-    """Whoever submits tasks must call `count_slots` regularly, which is what notices a silent cluster."""
+class WatchedCluster(Cluster):
+    """A cluster that warns if it is empty or silent. Whoever submits tasks must call `count_slots` regularly."""
+
+    def __init__(self, title: str, cluster: Cluster) -> None:
+        self._title = title
+        self._cluster = cluster
+        self.has_object_store = cluster.has_object_store
+        self._is_empty = False
+
+    def count_slots(self) -> int:
+        slots = self._await_answer(call_in_thread(self._cluster.count_slots))
+        if not slots and not self._is_empty:
+            log.warning("%s has no workers; waiting for one to join", self._title)
+        self._is_empty = not slots
+        self.is_adaptive = self._cluster.is_adaptive
+        return slots
+
+    def _await_answer(self, request: Future[int]) -> int:
+        if not _ends_within(SILENCE_S, request):
+            log.warning("%s has not answered for %d s; still waiting", self._title, SILENCE_S)
+        return request.result()
+
+    def count_gpus(self) -> float:
+        return self._cluster.count_gpus()
+
+    def submit(self, function: Callable[..., object], *arguments: object, **options: Any) -> Future[Any]:
+        return self._cluster.submit(function, *arguments, **options)
+
+    def store(self, data: bytes, worker: str) -> Future[Any]:
+        return self._request(partial(self._cluster.store, data, worker))
+
+    def load(self, pickled: bytes, handles: Sequence[object], worker: str) -> Future[Any]:
+        return self._request(partial(self._cluster.load, pickled, handles, worker))
+
+    def _request(self, start: Callable[[], Future[Any]]) -> Future[Any]:
+        return start()
+
+
+class ClusterConnection(WatchedCluster):
+    """A connection of zlb's own. It fails all tasks if the cluster is silent, or its workers lack this release."""
 
     def __init__(self, address: EngineAddress, cluster: Cluster, disconnect: Callable[[], object]) -> None:
-        self.address, self._cluster, self._disconnect = address, cluster, disconnect
+        super().__init__(address.title, cluster)
+        self.address = address
+        self._disconnect = disconnect
         self.failure: ZlbError | None = None
         """Why the cluster cannot be used. All pending and later tasks fail with this."""
         self._pending: dict[Future[Any], None] = {}
         self._lock = threading.Lock()
-        self._is_empty = self._is_closed = False
+        self._is_closed = False
         self._pid = os.getpid()
 
     def count_slots(self) -> int:
         """Ask the cluster. Raise its `failure`."""
         if self.failure is None:
             try:
-                slots = _call_within(SILENCE_S, self._cluster.count_slots)
+                return super().count_slots()
             except Exception as error:  # noqa: BLE001 - any error of either library
                 self._fail(Unreachable(f"lost the connection to {self.address.title}: {_summarize(error)}"))
-            else:
-                if not slots and not self._is_empty:
-                    log.warning("%s has no workers; waiting for one to join", self.address.title)
-                self._is_empty = not slots
-                self.is_adaptive = self._cluster.is_adaptive
-                return slots
         assert self.failure is not None
         raise self.failure
 
-    def count_gpus(self) -> float:
-        return self._cluster.count_gpus()
+    def _await_answer(self, request: Future[int]) -> int:
+        return _await_within(SILENCE_S, request)
 
-    def submit(self, function: Callable[..., object], *arguments: object, gpus: float = 0) -> Future[Any]:
+    def submit(self, function: Callable[..., object], *arguments: object, **options: Any) -> Future[Any]:
         steps = CallOnLoad(_require_version, __version__), CallOnLoad(function, *arguments)
         packed = pickle.dumps(CallOnLoad(operator.getitem, steps, 1), 5)
+        return self._request(partial(super().submit, pickle.loads, packed, **options))
+
+    def _request(self, start: Callable[[], Future[Any]]) -> Future[Any]:
+        """Return a future that also fails when the cluster does."""
         if self.failure is not None:
             raise self.failure
         try:
-            task = self._cluster.submit(pickle.loads, packed, gpus=gpus)
+            task = start()
         except Exception as error:  # noqa: BLE001 - judged like the error of a task
             task = Future()
             task.set_exception(error)
@@ -191,20 +242,19 @@ def _describe_installation(error: ImportError) -> str:
 
 
 def _call_within(seconds: int, function: Callable[[], T]) -> T:
-    """Raise `TimeoutError` if it takes longer. Time in which this process was suspended does not count."""
-    future: Future[T] = Future()
+    return _await_within(seconds, call_in_thread(function))
 
-    def call() -> None:
-        try:
-            future.set_result(function())
-        except BaseException as error:  # noqa: BLE001 - raised in the caller; Dask raises asyncio's CancelledError
-            future.set_exception(error if isinstance(error, Exception) else ConnectionError("it was closed"))
 
-    threading.Thread(target=call, name="zlb-engine-request", daemon=True).start()
-    for _ in range(seconds):
-        if wait([future], 1).done:
-            return future.result()
-    raise TimeoutError(f"no answer within {seconds} s")
+def _await_within(seconds: int, request: Future[T]) -> T:
+    """Raise `TimeoutError` if it takes longer."""
+    if not _ends_within(seconds, request):
+        raise TimeoutError(f"no answer within {seconds} s")
+    return request.result()
+
+
+def _ends_within(seconds: int, request: Future[Any]) -> bool:
+    """Time in which this process was suspended does not count."""
+    return any(wait([request], 1).done for _ in range(seconds))
 
 
 def _summarize(error: Exception) -> str:

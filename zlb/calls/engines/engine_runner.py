@@ -1,14 +1,19 @@
 """Runs work on another engine: anything with `submit` that returns futures, such as an executor or an adapter.
 
-The functions at the end run there, in processes that have zlb installed. What an engine has begun it finishes: a run
-that is stopped ends with its slice.
+    a search                          `search_slice`, in the engine's worker
+    calls without files               `call_all`, in the engine's worker: see `thread_calls.py`
+    commands, projects, other calls   `run_hosted`, in a process of zlb: see `hosted_batches.py`
+
+Workers have zlb installed. A program's own client may lead to another release, so those three keep their names, and
+their new parameters are optional. A run that is stopped ends with its slice, and a call in the engine's worker runs on.
 """
 
 from __future__ import annotations
 
+import io
 import itertools
 import logging
-import os
+import marshal
 import pickle
 import threading
 import time
@@ -19,155 +24,87 @@ from functools import lru_cache, partial
 from typing import Any
 
 from zlb.calls.client.call_queue import Runner
-from zlb.calls.client.options import DEFAULT_OPTIONS
-from zlb.calls.engines.adapters import Cluster, EngineWorkerDied
-from zlb.calls.engines.hosted_batches import HostedBatch, HostedEnd, run_hosted
-from zlb.calls.exchange.results import describe_error, pack_values
-from zlb.calls.exchange.unpickling import IS_MAP
-from zlb.calls.packing.call_batch import Batch, NextBatch, Returned
-from zlb.calls.packing.pickled_calls import was_sent
-from zlb.calls.packing.resources import cores_here
+from zlb.calls.engines.adapters import Cluster, EngineWorkerDied, describe_engine_error
+from zlb.calls.engines.engine_size import count_workers, follow_size
+from zlb.calls.engines.engine_worker import identify_directory, identify_process
+from zlb.calls.engines.hosted_batches import WORKER_LEFT, HostedBatch, HostedEnd, HostedReply, run_hosted
+from zlb.calls.engines.stored_files import Delivered, FileCourier, Lacking
+from zlb.calls.engines.thread_calls import OutdatedModule, Submitter, ThreadBatch, Warnings, run_in_thread
+from zlb.calls.packing.call_batch import (
+    INTERRUPTED_END,
+    Batch,
+    BatchEnd,
+    NextBatch,
+    OnOutput,
+    Program,
+    Returned,
+)
+from zlb.calls.program.common.imports import IMPORTED
 from zlb.calls.program.common.module_variables import ModuleChanges
-from zlb.calls.program.common.numeric_settings import apply_settings
-from zlb.calls.worker.loading import CallLoader
-from zlb.calls.worker.module_changes import ModuleVariables
+from zlb.calls.program.common.source_reports import digest_bytes
 from zlb.core.capacity import Needs
 from zlb.core.devices import WHOLE_DEVICE
-from zlb.core.errors import ZlbError
-from zlb.core.ids import RunId
+from zlb.core.grid_errors import JobFailed
 from zlb.core.limits import PREFETCHED_CALL_NS_MAX
-from zlb.core.work import Hit, Outcome, Searched, SearchRange, Work, WorkFailed
-from zlb.drivers.run_executor import RunExecutor
-from zlb.drivers.system.workers.child import identify_machine
 from zlb.wire.call_batches import Died, NotRun
-from zlb.workspace.warned import warn_once
+from zlb.workspace.warned import warn_on_stderr, warn_once
 
 KERNELS_MAX = 32
 """Kernels that a process of an engine keeps ready."""
-RECOUNT_S = 0.5
-"""How often a cluster is asked for its size while it has calls."""
 ADAPTIVE_BACKLOG_MIN = 100
 """Batches that may wait in an adaptive cluster, or one per slot if that is more. It grows only for tasks that it has,
 but later calls of higher priority cannot overtake these."""
-
-_variables = ModuleVariables()
-_variables_lock = threading.Lock()
-_thread = threading.local()
-"""Has the `loader` of one thread of an engine."""
-
-
-def count_workers(engine: Any) -> int:
-    """Return how many calls an engine runs at once; if it does not tell, the number of this machine's cores."""
-    if isinstance(engine, Cluster):
-        return engine.count_slots() or 1  # one that scales on demand must see a task first
-    return int(getattr(engine, "_max_workers", 0)) or cores_here()
-
-
-def _follow_size(
-    engine: Any, closed: threading.Event, is_busy: Callable[[], object], on_size: Callable[[int], None]
-) -> None:
-    """Pass the size of a cluster to `on_size` from a thread, while it has work and until `closed` is set."""
-
-    def follow() -> None:
-        while not closed.wait(RECOUNT_S):
-            if not is_busy():
-                continue
-            try:
-                slots = count_workers(engine)
-            except Exception:  # any error of any engine; if the cluster is gone, its tasks say so
-                logging.getLogger("zlb").debug("cannot count the engine's workers", exc_info=True)
-            else:
-                on_size(slots)
-
-    if isinstance(engine, Cluster):
-        threading.Thread(target=follow, name="zlb-engine-size", daemon=True).start()
-
-
-def _describe(error: BaseException) -> str:
-    return str(error) if isinstance(error, ZlbError) else f"{type(error).__name__}: {error}"
-
-
-class EngineRuns(RunExecutor):
-    """An executor that performs the searches of a node on an engine."""
-
-    def __init__(self, engine: Any) -> None:
-        super().__init__()
-        self._engine = engine
-        self._futures: dict[RunId, Any] = {}
-        self._closed = threading.Event()
-
-    def follow_size(self, on_size: Callable[[int], None]) -> None:
-        """Tell `on_size` the size of a cluster regularly, in another thread, until `close`."""
-        _follow_size(self._engine, self._closed, lambda: True, on_size)
-
-    def run(self, run_id: RunId, work: Work) -> None:
-        """Begin `work`."""
-        assert isinstance(work, SearchRange), "a local search does nothing else"
-        self._submit(run_id, work, DEFAULT_OPTIONS.retries)
-
-    def _submit(self, run_id: RunId, work: SearchRange, retries: int) -> None:
-        try:
-            future = self._engine.submit(search_slice, run_id, *work[:5], tuple(map(tuple, work.patterns)))
-        except Exception as error:  # noqa: BLE001 - any error of any engine
-            self._end(run_id, WorkFailed(_describe(error)))
-            return
-        self._futures[run_id] = future
-        future.add_done_callback(partial(self._on_done, run_id, work, retries))
-
-    def stop(self, run_id: RunId) -> None:
-        """Cancel a run, if it has not begun."""
-        if future := self._futures.get(run_id):
-            future.cancel()
-
-    def close(self) -> None:
-        """Cancel all runs. The engine stays open."""
-        self._closed.set()
-        for run_id in list(self._futures):
-            self.stop(run_id)
-
-    def _on_done(self, run_id: RunId, work: SearchRange, retries: int, future: Any) -> None:
-        """Take an outcome. Called from a thread of the engine."""
-        self._futures.pop(run_id, None)
-        outcome: Outcome
-        if future.cancelled():
-            outcome = Searched(work.start, (), 0)
-        else:
-            try:
-                stopped_at, hits, busy_ns, samples = future.result()
-                outcome = Searched(stopped_at, tuple(Hit(*hit) for hit in hits), busy_ns, samples)
-            except BaseException as error:  # noqa: BLE001 - a process pool also passes on `KeyboardInterrupt`
-                if retries and isinstance(error, EngineWorkerDied | CancelledError):
-                    self._submit(run_id, work, retries - 1)
-                    return
-                outcome = WorkFailed(_describe(error))
-        self._end(run_id, outcome)
+LEAVING_S = 1.0
+"""A batch whose worker has left is repeated after this time, in which a retired worker notices and ends it."""
+OLDER_WORKERS = "the engine has workers with a zlb before 0.10.0"
+MAY_RUN_ON = (
+    "calls are repeated because their worker has left the engine. If it was retired, they may still be running there: "
+    "only with project=True can zlb stop them"
+)
 
 
 class EngineRunner(Runner):
     """A runner that gives batches of calls to an engine, one for each of its workers.
 
     Unless `slots` is given, a thread follows the size of a cluster. It cannot be asked from `kick`, which also runs in
-    the engine's own threads. Batches with files, and all with `needs_own_process`, go through `engine_host`.
+    the engine's own threads. A worker may decline a batch before it starts. It then stays in `_running`, and is sent
+    again: after the delivery of its files, for a process of zlb, or in the form of an earlier release.
     """
 
     is_engine = True
 
     def __init__(
-        self, engine: Any, slots: int | None, feed: NextBatch, needs_own_process: bool = False
+        self,
+        engine: Any,
+        slots: int | None,
+        feed: NextBatch,
+        on_output: OnOutput,
+        needs_own_process: bool = False,
+        has_project: bool = False,
     ) -> None:
+        self.is_remote = has_project  # other calls import the user's modules where the engine's workers do
         self._slots = slots or count_workers(engine)
         self._engine = engine
         self._feed = feed
+        self._on_output = on_output
         self._limit = slots
         self._run = uuid.uuid4().hex
         self._needs_own_process = needs_own_process
+        self._courier = (
+            FileCourier(engine) if isinstance(engine, Cluster) and engine.has_object_store else None
+        )
         self._running: dict[Batch, Any] = {}
-        """The future of each batch; None while it is being submitted."""
+        """The future of each batch, or of its delivery; None while it is being submitted."""
+        self._outdated: set[int] = set()
+        """The generations of the program whose modules some worker has in another version."""
+        self._has_older_workers = False
+        self._described: tuple[Program, object, tuple[object, ...]] | None = None
+        """The latest program of `_describe_program`, with the result."""
         self._numbers = itertools.count()
         self._gpus_checked = 0
         self._feed_lock = threading.RLock()
         self._closed = threading.Event()
-        _follow_size(engine, self._closed, lambda: self._running, self._on_size)
+        follow_size(engine, self._closed, lambda: self._running, self._on_size)
 
     @property
     def slots(self) -> int:
@@ -224,31 +161,60 @@ class EngineRunner(Runner):
                 if not batch:
                     return
                 self._running[batch], batch.started = None, True
-            try:
-                future = self._running[batch] = self._submit(batch)
-            except Exception as error:  # noqa: BLE001 - any error of any engine
-                del self._running[batch]
-                batch.end(NotRun(_describe(error)))
-                continue
-            future.add_done_callback(partial(self._on_done, batch))
-            if batch.stopped:  # before it had a future
-                future.cancel()
+            self._send(batch)
 
-    def _submit(self, batch: Batch) -> Any:
-        submit = self._engine.submit
+    def _send(self, batch: Batch, worker: str = "") -> bool:
+        """Return False if the batch has ended instead."""
+        is_hosted = self._needs_own_process or bool(batch.files or batch.program.setup.files)
+        keeps_directory = not is_hosted and batch.program.setup.generation in self._outdated
+        is_legacy = self._has_older_workers
+        options: dict[str, object] = {"worker": worker} if worker else {}
         if batch.gpus:
-            submit = partial(submit, gpus=batch.gpus / WHOLE_DEVICE)
-        if self._needs_own_process or batch.files or batch.program.setup.files:
-            return submit(run_hosted, HostedBatch.pack(self._run, batch))
+            options["gpus"] = batch.gpus / WHOLE_DEVICE
+        try:
+            if is_hosted or keeps_directory:
+                *task, extension = self._plan_hosted(batch, keeps_directory, is_legacy)
+            else:
+                *task, extension = self._plan_in_thread(batch)
+            future = self._engine.submit(*task, *([] if is_legacy else [extension]), **options)
+        except Exception as error:  # noqa: BLE001 - any error of any engine
+            self._end(batch, NotRun(describe_engine_error(error)))
+            return False
+        self._await(batch, future, partial(self._on_failed, batch, is_hosted or keeps_directory, is_legacy))
+        return True
+
+    def _plan_hosted(self, batch: Batch, keeps_directory: bool, is_legacy: bool) -> tuple[Any, ...]:
+        """Return a function and its arguments, of which earlier releases lack the last."""
+        if is_legacy and self.is_remote:
+            raise JobFailed(f"{OLDER_WORKERS}, which cannot run a project: upgrade them")
+        packed = HostedBatch.pack(self._run, batch, None if is_legacy else self._courier)
+        return run_hosted, packed, keeps_directory
+
+    def _plan_in_thread(self, batch: Batch) -> tuple[Any, ...]:
         for option, value in (("timeout", batch.timeout_ns), ("memory", batch.memory)):
             if value:
-                why = "the engine's own workers run the calls"
+                why = "the engine's own workers run the calls. Pass project=True to Grid"
                 warn_once(f"engine {option}", f"options({option}=...) has no effect, because {why}")
-        state = pickle.loads(batch.program.blobs[batch.program.setup.settings].view())
+        described = self._described
+        if described is None or described[0] is not batch.program:
+            described = self._described = batch.program, *self._describe_program(batch.program)
+        _, settings, submitter = described
+        return call_all, next(self._numbers), settings, *batch.flatten(), submitter
+
+    def _describe_program(self, program: Program) -> tuple[object, tuple[object, ...]]:
+        """Return the `settings` and the `submitter` of `call_all`."""
+        state = pickle.loads(program.blobs[program.setup.settings].view())
         settings = state["numeric"]
         if state["variables"][1]:  # else the call suits a cluster with an older zlb, too
-            settings = settings, _identify_process(), state["variables"]
-        return submit(call_all, next(self._numbers), settings, *batch.flatten())
+            settings = settings, identify_process(), state["variables"]
+        submitter = Submitter(self._run, identify_process(), identify_directory(), _digest_modules(program))
+        return settings, tuple(submitter)
+
+    def _await(self, batch: Batch, future: Any, on_failed: Callable[[BaseException], None]) -> None:
+        self._running[batch] = future
+        future.add_done_callback(partial(self._on_done, batch, on_failed))
+        if batch.stopped:  # before it had this future
+            future.cancel()
 
     def stop(self, batch: Batch, running: bool = True) -> None:
         """Cancel a batch, if it has not begun."""
@@ -260,35 +226,112 @@ class EngineRunner(Runner):
     def close(self) -> None:
         """The engine stays open."""
         self._closed.set()
+        if self._courier:
+            self._courier.close()
 
-    def _on_done(self, batch: Batch, future: Any) -> None:
-        self._running.pop(batch, None)
+    def _on_done(self, batch: Batch, on_failed: Callable[[BaseException], None], future: Any) -> None:
         try:
-            result = future.result()
+            answer = future.result()
         except BaseException as error:  # noqa: BLE001 - a process pool also passes on `KeyboardInterrupt`
             if batch.stopped:
-                batch.end(Returned(b"", 0, interrupted=True))
-            elif isinstance(error, EngineWorkerDied):
-                batch.end(Died("the loss of a worker of the engine"))
-            elif isinstance(error, CancelledError) or future.cancelled():
-                # An executor cancels futures while it holds the lock that `submit` needs.
-                threading.Thread(target=self._on_cancelled, args=(batch,), daemon=True).start()
-                return
+                self._finish(batch, INTERRUPTED_END)
             else:
-                batch.end(NotRun(_describe(error)))
+                on_failed(CancelledError() if future.cancelled() else error)
+            return
+        match answer:
+            case Lacking() | OutdatedModule() | Delivered() if batch.stopped:
+                self._finish(batch, INTERRUPTED_END)
+            case Lacking():
+                assert self._courier is not None
+                delivery = self._courier.deliver(batch, answer)
+                self._await(
+                    batch, delivery, lambda error: self._finish(batch, NotRun(describe_engine_error(error)))
+                )
+            case Delivered(worker):
+                self._send_again(batch, worker)
+            case OutdatedModule():
+                _announce_outdated(answer)
+                self._outdated.add(batch.program.setup.generation)
+                self._send_again(batch)
+            case HostedReply(ended, output, warnings):
+                for stream, data in output:
+                    batch.keep_output(data)
+                    self._on_output(stream, data)
+                _show_warnings(warnings)
+                self._finish_hosted(batch, ended)
+            case HostedEnd():
+                self._finish_hosted(batch, answer)
+            case (results, busy_ns):
+                self._finish(batch, Returned(results, busy_ns, interrupted=False))
+            case (results, busy_ns, warnings):
+                _show_warnings(warnings)
+                self._finish(batch, Returned(results, busy_ns, interrupted=False))
+
+    def _on_failed(self, batch: Batch, is_hosted: bool, is_legacy: bool, error: BaseException) -> None:
+        """A call's own exception is among its results, so this one is the engine's or zlb's."""
+        if isinstance(error, TypeError) and "positional argument" in str(error) and not is_legacy:
+            warn_once(OLDER_WORKERS, f"{OLDER_WORKERS}, which may run outdated modules and mix up settings")
+            self._has_older_workers = True
+            self._send_again(batch)
+        elif isinstance(error, EngineWorkerDied) and is_hosted:
+            self._finish_later(batch, WORKER_LEFT, LEAVING_S)
+        elif isinstance(error, EngineWorkerDied):
+            if batch.retries_left:
+                warn_on_stderr("engine repeats", MAY_RUN_ON)
+            self._finish(batch, Died("the loss of a worker of the engine"))
+        elif isinstance(error, CancelledError):
+            # An executor cancels futures while it holds the lock that `submit` needs.
+            self._finish_later(batch, Died("a restart or shutdown of the engine"), 0)
         else:
-            if isinstance(result, HostedEnd):
-                batch.expired = result.expired
-                batch.where = result.where
-                batch.end(result.unpack())
-            else:
-                batch.end(Returned(result[0], result[1], interrupted=False))
+            self._finish(batch, NotRun(describe_engine_error(error)))
+
+    def _send_again(self, batch: Batch, worker: str = "") -> None:
+        if not self._send(batch, worker):
+            self.kick()
+
+    def _finish_hosted(self, batch: Batch, ended: HostedEnd) -> None:
+        batch.expired = ended.expired
+        batch.where = ended.where
+        self._finish(batch, ended.unpack())
+
+    def _finish_later(self, batch: Batch, end: BatchEnd, delay_s: float) -> None:
+        timer = threading.Timer(delay_s, self._finish, (batch, end))
+        timer.daemon = True
+        timer.start()
+
+    def _finish(self, batch: Batch, end: BatchEnd) -> None:
+        self._end(batch, end)
         self.kick()
 
-    def _on_cancelled(self, batch: Batch) -> None:
-        """Treat a batch that the engine dropped like one whose peer was lost: it is retried."""
-        batch.end(Died("a restart or shutdown of the engine"))
-        self.kick()
+    def _end(self, batch: Batch, end: BatchEnd) -> None:
+        self._running.pop(batch, None)
+        batch.end(end)
+
+
+def _digest_modules(program: Program) -> tuple[tuple[str, str], ...]:
+    """A module that was edited after the program had imported it has no source, and so equals no worker's."""
+    from zipfile import ZipFile
+
+    sources: dict[str, object] = {}
+    for number in program.setup.modules:  # without a project, there is no other archive
+        with ZipFile(io.BytesIO(program.blobs[number].view())) as archive:
+            sources = marshal.loads(archive.read(IMPORTED))
+    return tuple(
+        (name, digest_bytes(code) if isinstance(code, bytes) else "") for name, code in sources.items()
+    )
+
+
+def _announce_outdated(module: OutdatedModule) -> None:
+    text = (
+        f"the engine's worker {module.host} has another version of your module {module.name}, so calls run in separate "
+        "processes there. To use the workers themselves, update the module and restart them"
+    )
+    warn_once(f"engine module {module.name}", text)
+
+
+def _show_warnings(warnings: Warnings) -> None:
+    for topic, text in warnings:
+        warn_once(topic, text)
 
 
 def search_slice(
@@ -322,43 +365,15 @@ def _prepare(kernel: str, params: bytes) -> Any:
     return load_kernel(kernel).prepare(values.unpack(params))
 
 
-def _identify_process() -> object:
-    return identify_machine(), os.getpid()
-
-
 def call_all(
     number: int,
     settings: bytes | tuple[bytes, object, ModuleChanges],
     function: bytes,
     calls: bytes,
     buffers: Sequence[bytes],
-) -> tuple[bytes, int]:
-    """Call a function with each row of arguments in a process of an engine; see `worker/loop.py`."""
-    if not hasattr(_thread, "loader"):
-        _thread.loader = CallLoader(owns_process=False, is_original=was_sent)
-    values: list[Any] = []
-    errors: dict[int, tuple[bytes, str]] = {}
-    began = time.perf_counter_ns()
-    try:
-        numeric, submitter, changes = (settings, None, ({}, ())) if isinstance(settings, bytes) else settings
-        apply_settings(numeric)
-        # Threads of the submitter have its modules themselves.
-        if submitter is None or submitter != _identify_process():
-            with _variables_lock:
-                _variables.apply_at_once(*changes)
-        _thread.loader.load_function(hash(function) & ~IS_MAP, [function])
-        began = time.perf_counter_ns()
-        call, rows, keywords = _thread.loader.load_calls(((), calls, buffers))
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - raised in the submitter
-        return pack_values(
-            [], {-1: describe_error(error)}, takes_notices=False
-        ), time.perf_counter_ns() - began
-    for row in rows:
-        try:
-            values.append(call(*row, **keywords))
-        except BaseException as error:  # raised in the submitter; `SystemExit` would end the engine's worker
-            if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
-                raise  # a signal: this is how Ray cancels a task
-            errors[len(values)] = describe_error(error)
-            values.append(None)
-    return pack_values(values, errors, takes_notices=False), time.perf_counter_ns() - began
+    submitter: tuple[Any, ...] = (),
+) -> object:
+    """Call a function with each row of arguments, in a process of an engine. `number` is as in `search_slice`."""
+    numeric, process, changes = (settings, None, ({}, ())) if isinstance(settings, bytes) else settings
+    known = Submitter(*submitter[: len(Submitter._fields)]) if submitter else Submitter(process=process)
+    return run_in_thread(ThreadBatch(known, numeric, changes, function, calls, buffers))

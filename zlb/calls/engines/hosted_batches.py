@@ -1,50 +1,75 @@
-"""Runs commands, and calls with files, on an engine's worker the way a peer does: in a worker process of zlb.
+"""Runs commands, projects and calls with files on an engine's worker as a peer does: in a worker process of zlb.
 
 A thread of Dask cannot be interrupted, and shares its working directory and memory limit with the other threads. So
 the cluster's task only hands its batch to a `LocalRunner` and waits. That gives timeouts, cancellation and files the
 same meaning as without an engine. An idle runner is kept for a moment, because starting one costs more than a short
-command.
+command. It cannot wait for the end of its run, as a worker does not learn that the submitter has gone.
 """
 
 from __future__ import annotations
 
+import os
+import pickle
 import socket
+import sys
+import sysconfig
 import threading
 from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import replace
 
 from zlb.calls.client.printed_output import show_output
-from zlb.calls.engines.adapters import is_task_cancelled
-from zlb.calls.packing.call_batch import Batch, BatchEnd, Program, Returned
+from zlb.calls.engines.engine_worker import is_task_abandoned, is_worker_closing, name_worker
+from zlb.calls.engines.stored_files import FileCourier, Lacking, StoredName, pin_stored
+from zlb.calls.packing.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.runners.local_runner import LocalRunner
+from zlb.core import humanize, limits
 from zlb.core.capacity import Needs
 from zlb.drivers.system.orphan_guard import start_guard
+from zlb.drivers.system.workers.child import identify_machine
 from zlb.store.blobs import Blob
-from zlb.wire.call_batches import NotRun, RunSetup
+from zlb.wire.call_batches import PEER_LEFT, Died, NotRun, RunSetup
+
+if TYPE_CHECKING:
+    from zlb.calls.engines.thread_calls import Warnings
 
 IDLE_S = 3.0
 CANCEL_CHECK_S = 0.1
+NAMED_PACKAGES_MAX = 8
+WORKER_LEFT = Died(f"{PEER_LEFT} (a worker of the engine)")
+"""The batch ran in another process, so it is no more to blame than when a peer vanishes."""
+
+Content = bytes | StoredName
 
 
 class HostedBatch(NamedTuple):
-    """A `Batch` with bytes in place of its blobs. `run` is unique to the submitter's runner."""
+    """A `Batch` with contents in place of its blobs. `run` is unique to the submitter's runner.
+
+    Its fields, and those of `HostedEnd`, are fixed, because a program's own client may lead to another release.
+    """
 
     run: str
     setup: RunSetup
-    blobs: dict[int, bytes]
+    blobs: dict[int, Content]
     function_key: int
     calls: tuple[bytes, bytes, tuple[bytes, ...]]
-    files: list[bytes]
+    files: list[Content]
     memory: int
     timeout_ns: int
 
     @classmethod
-    def pack(cls, run: str, batch: Batch) -> HostedBatch:
-        blobs = {number: blob.to_bytes() for number, blob in batch.program.blobs.items()}
-        files = [blob.to_bytes() for blob in batch.files]
+    def pack(cls, run: str, batch: Batch, courier: FileCourier | None) -> HostedBatch:
+        """Without a courier, it carries all files. Raise `OSError`."""
+        blobs = {
+            number: courier.name_common(blob) if courier else blob.to_bytes()
+            for number, blob in batch.program.blobs.items()
+        }
+        files = [courier.name_own(blob) if courier else blob.to_bytes() for blob in batch.files]
         limits = batch.memory, batch.timeout_ns
         return cls(run, batch.program.setup, blobs, batch.function.key, batch.flatten(), files, *limits)
 
@@ -64,41 +89,69 @@ class HostedEnd(NamedTuple):
         return self.end
 
 
-_idle: dict[tuple[str, RunSetup], list[_Host]] = {}
+class HostedReply(NamedTuple):
+    """The end of a batch, with what the submitter shows."""
+
+    ended: HostedEnd
+    output: list[tuple[int, bytes]]
+    """What the calls have printed, by stream and in order."""
+    warnings: Warnings
+
+
+_idle: dict[tuple[str, bool], list[_Host]] = {}
 _idle_lock = threading.Lock()
 
 
-def run_hosted(packed: HostedBatch) -> HostedEnd:
-    """Run in a task of the cluster."""
+def run_hosted(packed: HostedBatch, keeps_directory: bool | None = None) -> HostedReply | Lacking | HostedEnd:
+    """Run in a task of the cluster. With `keeps_directory`, calls start where the engine's worker is.
+
+    Submitters before release 0.10.0 do not pass that, and get only the `HostedEnd`.
+    """
     start_guard()
+    key = packed.run, bool(keeps_directory)
     with _idle_lock:
-        idle = _idle.get((packed.run, packed.setup))
-        host = idle.pop() if idle else _Host(packed)
+        idle = _idle.get(key)
+        host = idle.pop() if idle else _Host(key)
     try:
-        ended = host.run(packed)
+        reply = host.run(packed)
     except BaseException:  # Ray cancels a task with `KeyboardInterrupt`
         host.close()
         raise
     host.rest()
-    return ended
+    if keeps_directory is None and isinstance(reply, HostedReply):
+        for stream, data in reply.output:
+            show_output(stream, data)
+        return reply.ended
+    return reply
 
 
 class _Host:
-    """One worker process, for the batches of one program."""
+    """One slot for the batches of one run. One task at a time uses it, and its runner's thread adds the output."""
 
-    def __init__(self, first: HostedBatch) -> None:
-        self._key = first.run, first.setup
-        self._program = Program(first.setup, {number: Blob(data) for number, data in first.blobs.items()})
+    def __init__(self, key: tuple[str, bool]) -> None:
+        self._key = key
+        self._setup: RunSetup | None = None
+        """As the submitter has sent it for `_program`."""
+        self._program = NO_PROGRAM
         self._waiting: deque[Batch] = deque()
-        self._runner = LocalRunner(1, self._take, show_output, is_at_home=False)
+        self._output: deque[tuple[int, bytes]] = deque()
+        self._output_bytes = 0
+        self._warnings: Warnings = []
+        self._runner = LocalRunner(1, self._take, self._keep_output, is_at_home=False)
         self.close = self._runner.close
         self._timer: threading.Timer | None = None
 
-    def run(self, packed: HostedBatch) -> HostedEnd:
+    def run(self, packed: HostedBatch) -> HostedReply | Lacking:
         if self._timer:
             self._timer.cancel()
         if why := self._runner.explain_misfit(Needs(0, packed.memory)):
-            return HostedEnd(NotRun(why), False, socket.gethostname())
+            return self._reply(NotRun(why), False)
+        lacking: list[bytes] = []
+        self._update_program(packed, lacking)
+        files = tuple(_open_contents(packed.files, lacking))
+        if lacking:
+            return Lacking(name_worker(), lacking)
+
         ends: SimpleQueue[BatchEnd] = SimpleQueue()
         function, tail, buffers = packed.calls
         batch = Batch(
@@ -109,20 +162,63 @@ class _Host:
             packed.memory,
             packed.timeout_ns,
         )
-        batch.files = tuple(map(Blob, packed.files))
+        batch.files = files
         self._waiting.append(batch)
         self._runner.kick()
-        end = None
-        while end is None:
+        return self._reply(self._await_end(batch, ends), batch.expired)
+
+    def _update_program(self, packed: HostedBatch, lacking: list[bytes]) -> None:
+        """Unchanged blobs stay the same objects, so that the worker process keeps its copy of the project."""
+        if packed.setup == self._setup:
+            return
+        known = self._program.blobs
+        new = {number: content for number, content in packed.blobs.items() if number not in known}
+        opened = _open_contents(new.values(), lacking)
+        if lacking:
+            return
+        blobs = {number: known[number] for number in packed.blobs.keys() & known.keys()}
+        blobs.update(zip(new, opened, strict=True))
+        _, keeps_directory = self._key
+        if keeps_directory:
+            blobs[packed.setup.settings] = _move_here(blobs[packed.setup.settings])
+        if self._setup is None and (difference := _compare_packages(packed.setup)):
+            self._warnings.append(("engine packages", difference))
+        self._setup = packed.setup
+        self._program = Program(replace(packed.setup, requirements="", package_origin=None), blobs)
+
+    def _await_end(self, batch: Batch, ends: SimpleQueue[BatchEnd]) -> BatchEnd:
+        is_abandoned = False
+        while True:
             with suppress(Empty):
                 end = ends.get(timeout=CANCEL_CHECK_S)
-            if end is None and is_task_cancelled():
+                return WORKER_LEFT if is_abandoned else end
+            if is_task_abandoned():
+                is_abandoned = True
+                batch.may_clean_up = not is_worker_closing()  # a trap would run beside the repetition
                 self._runner.stop(batch)
+
+    def _keep_output(self, stream: int, data: bytes) -> None:
+        """A call may print without end, and its text waits in the memory of the engine's worker."""
+        if self._output_bytes > limits.RUN_BACKLOG_BYTES_MAX:
+            return
+        self._output.append((stream, data))
+        self._output_bytes += len(data)
+        if self._output_bytes > limits.RUN_BACKLOG_BYTES_MAX:
+            most = humanize.size(limits.RUN_BACKLOG_BYTES_MAX)
+            text = (
+                f"on an engine, only the first {most} that a call prints come back: write the rest to a file"
+            )
+            self._warnings.append(("engine output", text))
+
+    def _reply(self, end: BatchEnd, expired: bool) -> HostedReply:
         container = b""
         if isinstance(end, Returned) and isinstance(end.results, Blob):
             container = end.results.to_bytes()
             end = end._replace(results=b"")
-        return HostedEnd(end, batch.expired, socket.gethostname(), container)
+        output = [self._output.popleft() for _ in range(len(self._output))]
+        self._output_bytes = 0
+        warnings, self._warnings = self._warnings, []
+        return HostedReply(HostedEnd(end, expired, socket.gethostname(), container), output, warnings)
 
     def rest(self) -> None:
         with _idle_lock:
@@ -139,6 +235,45 @@ class _Host:
             if not idle:
                 del _idle[self._key]
         self.close()
+        self._program = (
+            NO_PROGRAM  # its runner refers to it, so its pins would wait for the garbage collector
+        )
 
     def _take(self, ahead_ns: int) -> Batch | None:
         return self._waiting.popleft() if self._waiting and not ahead_ns else None
+
+
+def _open_contents(contents: Iterable[Content], lacking: list[bytes]) -> list[Blob]:
+    """Add the digests that the store does not have to `lacking`."""
+    blobs = []
+    for content in contents:
+        if isinstance(content, bytes):
+            blobs.append(Blob(content))
+        elif blob := pin_stored(content):
+            blobs.append(blob)
+        else:
+            lacking.append(content[0])
+    return blobs
+
+
+def _move_here(settings: Blob) -> Blob:
+    """Return the `Settings` of a program that has this process's directory and `sys.path`."""
+    fields = pickle.loads(settings.view())
+    fields.update(machine=identify_machine(), directory=os.getcwd(), path=())
+    return Blob(pickle.dumps(fields))
+
+
+def _compare_packages(setup: RunSetup) -> str:
+    """Return how the cluster's Python differs from the virtual environment of commands. Calls compare their imports."""
+    if not (setup.package_origin and setup.package_origin.python):
+        return ""
+    from zlb.software.packages.installed import list_lacking, select_sites
+
+    pins = list_lacking(select_sites(map(str, sys.path)), setup.requirements.splitlines())
+    names = [pin.partition(" ; ")[0] for pin in pins]
+    if setup.package_origin.python != sysconfig.get_python_version():
+        names.insert(0, f"Python {setup.package_origin.python}")
+    if not names:
+        return ""
+    missing = humanize.list_some(names, NAMED_PACKAGES_MAX)
+    return f"your virtual environment has {missing}, which the cluster lacks: install there what the commands need"

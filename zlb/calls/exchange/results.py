@@ -17,6 +17,8 @@ REPORT_MARK = "zlb-report"
 """The first word of a notice that is no warning: see `reports.py`."""
 IN_PROJECT_REPORT = f"{REPORT_MARK} project"
 """Accompanies the exceptions of calls in a project, which need other advice. No receiver has this address."""
+ON_ENGINE_REPORT = f"{REPORT_MARK} engine"
+"""The same for calls on an engine."""
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
 _OWN_CODE = tuple(os.path.join(_PACKAGE, name, "") for name in ("calls", "workspace", "store"))
 

@@ -32,7 +32,7 @@ from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.exchange.pickling import CallOnLoad, reduce_faithfully
-from zlb.calls.exchange.results import IN_PROJECT_REPORT, REPORT_MARK, SCALARS
+from zlb.calls.exchange.results import IN_PROJECT_REPORT, ON_ENGINE_REPORT, REPORT_MARK, SCALARS
 from zlb.calls.exchange.unpickling import IS_MAP, IS_MODULE, open_pickle
 from zlb.calls.packing import script_classes
 from zlb.calls.packing.deferred_values import read_annotations, reduce_deferred, settle_annotations
@@ -61,6 +61,7 @@ NO_MODULE = (
 NO_MODULE_IN_PROJECT = (
     ": install it in your virtual environment before you create the grid, or add it to requirements"
 )
+NO_MODULE_ON_ENGINE = ": install it on the cluster's workers, or if it is your own, send it with project=True"
 ADVICE = {ModuleNotFoundError: NO_MODULE, FileNotFoundError: NO_FILE, NotADirectoryError: NO_FILE}
 """What to do about exceptions that calls raise on peers only."""
 NOT_SENT = (
@@ -266,9 +267,9 @@ class _ResultUnpickler(pickle.Unpickler):
         return partial(self._set_class_state, found) if name == SET_CLASS_STATE else found
 
     def _make_class(self, make: Callable[..., type], *given: Any) -> type:
-        class_id = given[-2]
+        class_id = script_classes.remove_suffix(given[-2])
         if (ours := script_classes.find_own(class_id)) is None:
-            copy = make(*given)
+            copy = make(*given[:-2], class_id, given[-1])
             script_classes.copies[class_id] = copy
             return copy
         self._ours.add(ours)
@@ -605,8 +606,7 @@ def unpack_results(
     if each:
         values = [value if value is None else _unpack(value) for value in values]
     return values, errors and {
-        index: _revive(error, trace, where, ("", IN_PROJECT_REPORT) in notices)
-        for index, (error, trace) in errors.items()
+        index: _revive(error, trace, where, notices) for index, (error, trace) in errors.items()
     }
 
 
@@ -630,11 +630,13 @@ def pass_on_report(notice: str, where: str) -> bool:
     return True
 
 
-def note_origin(error: BaseException, where: str, has_project: bool) -> None:
+def note_origin(error: BaseException, where: str, has_project: bool, is_on_engine: bool = False) -> None:
     """Add the peer's name to an exception, with advice if only a peer would raise it."""
     # Libraries such as pandas report a missing optional package with an ImportError of their own, without a name.
     lacks_module = type(error) is ImportError and error.name is None
     advice = NO_MODULE if lacks_module else ADVICE.get(type(error), "")
+    if advice == NO_MODULE and is_on_engine:
+        advice = NO_MODULE_ON_ENGINE
     if advice == NO_MODULE and has_project:
         advice = NO_MODULE_IN_PROJECT
     if advice == NO_FILE and has_project:
@@ -642,7 +644,8 @@ def note_origin(error: BaseException, where: str, has_project: bool) -> None:
     error.add_note(f"raised on {humanize.shorten(where)}{advice}")
 
 
-def _revive(packed: bytes, trace: str, where: str, has_project: bool) -> BaseException:
+def _revive(packed: bytes, trace: str, where: str, notices: Sequence[tuple[str, str]]) -> BaseException:
+    has_project = ("", IN_PROJECT_REPORT) in notices
     try:
         error = _unpack(packed)
     except Exception:  # noqa: BLE001 - its class cannot be had here
@@ -652,7 +655,7 @@ def _revive(packed: bytes, trace: str, where: str, has_project: bool) -> BaseExc
     if advice := explain_missing_name(trace):
         error.add_note(advice)
     if where:
-        note_origin(error, where, has_project)
+        note_origin(error, where, has_project, ("", ON_ENGINE_REPORT) in notices)
     elif (
         type(error) is FileNotFoundError
         and isinstance(error.filename, str)

@@ -37,7 +37,7 @@ from zlb.calls.exchange.messages import (
     work_path,
 )
 from zlb.calls.exchange.process_identity import report_finalizers
-from zlb.calls.exchange.results import IN_PROJECT_REPORT, describe_error, pack_values
+from zlb.calls.exchange.results import IN_PROJECT_REPORT, ON_ENGINE_REPORT, describe_error, pack_values
 from zlb.calls.program.common.import_hooks import FastImports
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.program import WorkerProgram
@@ -214,6 +214,8 @@ class WorkerLoop:
         if self._program.observer:
             self._program.observer.end_calls(has_failed=True)
             notices.add_report(IN_PROJECT_REPORT)
+        if self._program.is_on_engine:
+            notices.add_report(ON_ENGINE_REPORT)
         self._program.report_paths()
         notices.note_failure()
 

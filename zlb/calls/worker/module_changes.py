@@ -24,13 +24,14 @@ from zlb.calls.program.common.module_variables import (
 )
 from zlb.calls.program.common.snapshots import UNDEFINED
 from zlb.workspace.directory.running_call import running
-from zlb.workspace.notices import notices
+from zlb.workspace.notices import Notices, notices
 
 
 class ModuleVariables:
     """The submitter's changes to module variables, as this worker has applied them."""
 
-    def __init__(self) -> None:
+    def __init__(self, warnings: Notices = notices) -> None:
+        self._warnings = warnings
         self._changes: tuple[Change, ...] = ()
         self._applied: dict[Change, Binding | None] = {}
         """In the order in which they were made. None stands for a change that could not be loaded."""
@@ -62,9 +63,21 @@ class ModuleVariables:
                         import_module(name)
         self.apply(changes)
 
+    def switch_off(self) -> None:
+        """Let other code of this process see its own values, until `switch_on`."""
+        for binding in reversed(self._list_bindings()):
+            binding.switch_off(keeps_assigned=True)
+
+    def switch_on(self) -> None:
+        for binding in self._list_bindings():
+            binding.switch_on()
+
+    def _list_bindings(self) -> list[Binding]:
+        return list(filter(None, list(self._applied.values())))
+
     def list_values(self) -> dict[Variable, object]:
         """Return the submitter's values that have been loaded here."""
-        bindings = filter(None, list(self._applied.values()))
+        bindings = self._list_bindings()
         return {variable: binding.value for binding in bindings for variable in binding.place[0]}
 
     @contextmanager
@@ -75,7 +88,7 @@ class ModuleVariables:
             return
         # Another thread must not take the changes away from the call.
         hides_changes = threading.current_thread() is threading.main_thread()
-        own = list(filter(None, self._applied.values())) if hides_changes else []
+        own = self._list_bindings() if hides_changes else []
         shared = list(shared_objects.active) if hides_changes and not self._is_loading else []
         for binding in reversed([*own, *shared]):
             binding.switch_off(keeps_assigned=True)
@@ -111,7 +124,9 @@ class ModuleVariables:
             binding = earlier or _load(change, sys.modules)
         except Exception as error:  # noqa: BLE001 - most calls will not need it
             name = ".".join(filter(None, change[0][0]))
-            notices.add(f"{name} keeps its value from the import, as yours cannot be loaded: {error!r}", name)
+            self._warnings.add(
+                f"{name} keeps its value from the import, as yours cannot be loaded: {error!r}", name
+            )
             self._applied[change] = None
             return
         if binding:

@@ -66,6 +66,7 @@ class WorkerProgram:
         self._discarded = ""
         """The working directory, if it is deleted after the run and has been empty so far."""
         self.batch_ns = 0
+        self.is_on_engine = False
         self._finder = ProgramFinder(self._modules)
         self._variables = ModuleVariables()
         self._changes: ModuleChanges = {}, ()
@@ -144,7 +145,8 @@ class WorkerProgram:
         self._reports_modules = settings.reports_modules
         self._finder.is_at_home = has_directory
         self._finder.own = settings.own_modules
-        self._finder.compare_versions(settings.versions)
+        self.is_on_engine = settings.is_on_engine
+        self._finder.compare_versions(settings.versions, settings.is_on_engine)
         for name in self._finder.own & sys.modules.keys():  # it may have been imported before it was sent
             self._finder.check_origin(name, getattr(sys.modules[name], "__file__", None) or self._modules)
         self._changes = settings.variables

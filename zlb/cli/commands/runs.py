@@ -30,6 +30,7 @@ def logs(job: str | None, failed: bool, follow: bool, tracker: tuple[Endpoint, .
 
     Items that are still running come last. JOB defaults to this machine's only open job, or its newest.
     """
+    from zlb.api.catalog.choice import explain_other_failures
     from zlb.api.status_fields import attempt_fields, running_fields
     from zlb.cli.output.run_status import list_attempt_lines
     from zlb.cli.output.running_output import RunningOutput, list_running_lines
@@ -66,9 +67,12 @@ def logs(job: str | None, failed: bool, follow: bool, tracker: tuple[Endpoint, .
                 )
         for *before, latest in earlier.values():  # their next attempts have not ended
             click.echo(shared.as_json(attempt_fields(latest, first_number, before)))
-        if failed and is_empty and not (job or json):
+        if failed and not (job or json):
             chosen = run.view.read_summary().job
-            shared.complain(ctx, f"{chosen} has no failed items: zlb jobs lists the other jobs")
+            if is_empty:
+                shared.complain(ctx, f"{chosen} has no failed items: zlb jobs lists the other jobs")
+            if others := explain_other_failures(catalog.list_runs(), chosen):
+                shared.complain(ctx, others)
         if not follow:
             show_running(run.view.read_summary())
 

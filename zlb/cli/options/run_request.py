@@ -163,6 +163,7 @@ def read_run(ctx: click.Context) -> CommandRun:
             workdir=flags["workdir"] or "",
             env=flags["env"],
             peer_paths=flags["peer_path"],
+            is_on_engine=bool(flags["engine"]),
             tag_text=os.fsdecode(read_escapes(flags["tagstring"] or "")),
         )
         plan = CommandPlan(line._replace(project=read_project(ctx)))

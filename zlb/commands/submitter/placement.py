@@ -293,7 +293,7 @@ class DirectoryRunner(Runner):
 
     def _has_untried_peer(self, batch: Batch) -> bool:
         tried = list_failed_peers(batch.history)
-        if self._start_local or batch.where in tried:
+        if self._start_local or self.is_engine or batch.where in tried:
             return False
         return bool(set(self.remote.list_peers(batch.resources)) - {batch.where, *tried})
 

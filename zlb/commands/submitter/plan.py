@@ -82,6 +82,7 @@ class CommandLine(NamedTuple):
     tag_text: str = ""
     is_piped: bool = False
     peer_paths: Sequence[str] = ()
+    is_on_engine: bool = False
 
 
 class _Variant(NamedTuple):
@@ -137,7 +138,12 @@ class CommandPlan:
 
             text = f"{join_read_words(self.command)}\n{self.functions}"
             self.packages = choose_packages(
-                text, self.script_paths, self.project.root, self.project.parts.paths, *self.project.conda
+                text,
+                self.script_paths,
+                self.project.root,
+                self.project.parts.paths,
+                *self.project.conda,
+                line.is_on_engine,
             )
             self._choose_copy(self.project)
 

@@ -31,6 +31,7 @@ def choose_packages(
     parts: Sequence[str] = (),
     conda: str = "",
     inactive_conda: Sequence[str] = (),
+    is_on_engine: bool = False,
 ) -> RunPackages:
     """It is the active environment, unless the command or a script names another in the project. Raise `ValueError`."""
     text = join_code(command, scripts)
@@ -42,9 +43,11 @@ def choose_packages(
     others = [other for other in environments.values() if other is not chosen]
     staying = [f"the packages of a second environment, {other.prefix}" for other in others]
     if not conda and (prefix := os.environ.get("CONDA_PREFIX")):
-        staying.append(f"the conda environment {prefix} (pass --conda, or set ZLB_CONDA=1)")
+        remedy = "start the cluster's workers in it" if is_on_engine else "pass --conda, or set ZLB_CONDA=1"
+        staying.append(f"the conda environment {prefix} ({remedy})")
     elif not conda and chosen is None and _RUNS_PYTHON.search(text):
-        staying.append("your Python packages, because no virtual environment is active")
+        why = "the cluster has its own" if is_on_engine else "no virtual environment is active"
+        staying.append(f"your Python packages, because {why}")
     if active and (source := _find_naming_code(command, scripts, active.prefix, [root, *parts])):
         staying.append(
             f"the path {active.prefix}, which {source} names (the environment is already active there: "

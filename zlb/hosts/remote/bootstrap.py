@@ -108,6 +108,7 @@ class HostFolder:
 
     def add(self) -> bool:
         """Return whether the peer runs. If not, the agent has said why."""
+        former_packages = read_settings(self._path)["packages"]
         settings = self._merge_settings()
         former_place = self._find_place()
         place = self._make_place(settings["install_dir"])
@@ -119,6 +120,7 @@ class HostFolder:
             installer = HostInstaller(place, self._current, self._order, packages)
             environment = installer.install()
             installer.report_differences(environment)
+            _report_dropped(former_packages, settings["packages"])
             if self._run_agent(environment, "add"):
                 draft = self._path / f"{SETTINGS_FILE}.new"
                 draft.write_text(json.dumps(settings))
@@ -190,6 +192,17 @@ class HostFolder:
 
     def _run_agent(self, environment: Path, action: str) -> bool:
         return subprocess.call([str(environment / "bin/python"), *AGENT, action, str(self._path)]) == 0
+
+
+def _report_dropped(former: "list[str]", present: "list[str]") -> None:
+    kept = set(map(_name_package, present))
+    dropped = [text for text in former if _name_package(text) not in kept]
+    if dropped:
+        send("SetupNote", text="--package replaces its list, which no longer has " + ", ".join(dropped))
+
+
+def _name_package(requirement: str) -> str:
+    return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement.strip())[0]).lower()
 
 
 def serve() -> None:

@@ -15,7 +15,7 @@ from zlb.workspace.outside_paths import read_peer_paths
 from zlb.workspace.parts import ProjectParts, name_below, name_from
 
 NO_VOLUNTEERS = "volunteers would see all of its files, and could change or delete them"
-NO_ENGINE = "an engine's workers cannot keep a private copy of it"
+NO_CONDA = "packages stay the cluster's own, so start its workers in that environment"
 
 
 @keep_name
@@ -206,15 +206,18 @@ def choose_project(
         return None
     if has_volunteers:
         raise ProjectError(f"a project cannot be combined with volunteers: {NO_VOLUNTEERS}")
-    if has_engine:
-        raise ProjectError(f"a project cannot be combined with an engine: {NO_ENGINE}")
     if given is True:
-        return Project()
-    if isinstance(given, Project):
-        return given
-    if isinstance(given, str | os.PathLike):
-        return Project(given, include=include, conda=conda)
-    raise TypeError(f"project must be True, False, a path or a zlb.Project, not {given!r:.40}")
+        project = Project()
+    elif isinstance(given, Project):
+        project = given
+    elif isinstance(given, str | os.PathLike):
+        project = Project(given, include=include, conda=conda)
+    else:
+        raise TypeError(f"project must be True, False, a path or a zlb.Project, not {given!r:.40}")
+    if has_engine and any(list_conda_prefixes(project)):
+        remedy = f"leave out --conda, conda=True and {CONDA_VARIABLE}"
+        raise ProjectError(f"a conda environment cannot follow to an engine: {NO_CONDA}, and {remedy}")
+    return project
 
 
 def _refuse_broad(root: str) -> None:

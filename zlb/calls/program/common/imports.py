@@ -82,15 +82,21 @@ class ProgramFinder:
         """Packages that were compiled for another platform, so that an installed copy is used instead."""
         self._versions: Mapping[str, str] = {}
         self._mismatches: dict[str, str] = {}
-        """By module: how the version of its package differs."""
+        """By module: the warning that its package has another version."""
 
-    def compare_versions(self, theirs: Mapping[str, str]) -> None:
+    def compare_versions(self, theirs: Mapping[str, str], is_on_engine: bool = False) -> None:
         if theirs == self._versions:
             return
         self._versions = theirs
+        remedy = (
+            "install them on the cluster's workers" if is_on_engine else 'pass requirements="auto" to Grid'
+        )
         for name, (version, metadata) in list_packages().items():
             if theirs.get(name, version) != version and name not in WORKER_PACKAGES:
-                mismatch = f"{name} is version {version} there and {theirs[name]} here"
+                mismatch = (
+                    f"{name} is version {version} there and {theirs[name]} here, so results may differ. "
+                    f"To use your versions everywhere, {remedy}."
+                )
                 self._mismatches |= dict.fromkeys(list_modules(metadata), mismatch)
         for name in self._mismatches.keys() & sys.modules.keys():
             self._report_version(name)
@@ -156,8 +162,7 @@ class ProgramFinder:
         return ask_finders((finder for finder in sys.meta_path if finder is not self), name, path)
 
     def _report_version(self, module: str) -> None:
-        advice = 'so results may differ. To use your versions everywhere, pass requirements="auto" to Grid.'
-        notices.add(f"{self._mismatches[module]}, {advice}", "versions")
+        notices.add(self._mismatches[module], "versions")
 
 
 def _is_newer_than_cache(spec: ModuleSpec) -> bool:

@@ -46,3 +46,5 @@ class Settings(NamedTuple):
     """What the user is told when a call runs on another machine."""
     report_paths_to: str = ""
     """The address for `PathFact`s. Empty unless the calls are Python functions with a project."""
+    is_on_engine: bool = False
+    """Whether packages are the cluster's own, which changes the advice about them."""

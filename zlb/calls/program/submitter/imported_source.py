@@ -5,7 +5,7 @@ from __future__ import annotations
 import dis
 import marshal
 from bisect import bisect_left
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
@@ -28,10 +28,9 @@ def read_imported(spec: ModuleSpec, variables: Mapping[str, Any]) -> tuple[bytes
         return b"", None
     if type(spec.loader) is not SourceFileLoader:  # pytest, for one, rewrites the code
         return source, None
-    live = [code for code in _list_live_code(variables) if code.co_filename == spec.origin]
-    with suppress(SyntaxError, ValueError):
-        if not live or _matches(compile(source, spec.origin, "exec", dont_inherit=True), live):
-            return source, source
+    if has_functions_of(source, spec.origin, variables):
+        return source, source
+    live = _list_live_code(variables, spec.origin)
     with suppress(OSError, EOFError, ValueError):
         cached = marshal.loads(Path(spec.cached or "").read_bytes()[_PYC_HEADER_BYTES:])
         if _matches(cached, live):
@@ -44,11 +43,21 @@ def read_imported(spec: ModuleSpec, variables: Mapping[str, Any]) -> tuple[bytes
     return source, None
 
 
-def _list_live_code(variables: Mapping[str, Any]) -> Iterator[CodeType]:
+def has_functions_of(source: bytes, path: str, variables: Mapping[str, Any]) -> bool:
+    """Return whether the functions among a module's variables are those that this source defines."""
+    live = _list_live_code(variables, path)
+    try:
+        return not live or _matches(compile(source, path, "exec", dont_inherit=True), live)
+    except (SyntaxError, ValueError):
+        return False
+
+
+def _list_live_code(variables: Mapping[str, Any], path: str) -> list[CodeType]:
+    members = []
     for value in list(variables.values()):
-        for member in vars(value).values() if issubclass(type(value), type) else [value]:
-            if type(member) is FunctionType:
-                yield member.__code__
+        members += vars(value).values() if issubclass(type(value), type) else [value]
+    codes = (member.__code__ for member in members if type(member) is FunctionType)
+    return [code for code in codes if code.co_filename == path]
 
 
 def _outline(code: CodeType) -> Hashable:

@@ -146,9 +146,15 @@ class ModuleWatcher:
         """A quick test for whether `watch` could add anything."""
         return any(map(pickled.__contains__, self._unwatched))
 
-    def pack_imported(self) -> bytes:
-        """Return the archive from which workers take the code of the watched modules."""
-        imported = {name: module.imported for name, module in self.modules.items() if module.imported}
+    def pack_imported(self, has_all_sources: bool = False) -> bytes:
+        """Return the archive from which workers take the code of the watched modules.
+
+        It leaves a module whose code was rewritten, as by IPython's autoreload, to its file, unless `has_all_sources`.
+        """
+        imported = {}
+        for name, module in self.modules.items():
+            if code := module.imported or (has_all_sources and module.source):
+                imported[name] = code
         return zip_files({IMPORTED: marshal.dumps(imported)})
 
     # -- what calls can reach

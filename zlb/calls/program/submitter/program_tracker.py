@@ -113,7 +113,7 @@ class ProgramTracker:
         self._packer = ModulePacker()
         self._late_imports = LateImports()
         self.uses_engine = False
-        """Its workers are not remote in the sense of `capture`, but may well be on other machines."""
+        """Its workers may be on other machines, even if they are not remote in the sense of `capture`."""
         self.away_notice = ""
         """See `Settings`."""
         self.stays_here = False
@@ -185,6 +185,7 @@ class ProgramTracker:
                     own_directories=self._identify_directories(directory),
                     away_notice=self.away_notice,
                     activation=self._activation,
+                    is_on_engine=self.uses_engine,
                 )
                 self._program = self._complete(self._begin_program(), settings)
             return self._program
@@ -298,7 +299,7 @@ class ProgramTracker:
                 text = f"other machines do not get {', '.join(self._staying)}"
                 warn_once(text, text)
             self._own = list_own_names()
-            if not has_packages:
+            if self.uses_engine or not has_packages:
                 self._versions = {name: version for name, (version, _) in list_packages().items()}
 
     def _add_argument_modules(self, arguments: PackedArguments) -> None:
@@ -351,7 +352,7 @@ class ProgramTracker:
                 self.reports, not (self._is_remote or self.uses_engine), self.stays_here
             )
         if not isinstance(self._watcher, NoModules) and self._watcher.watch(pickled):
-            self._modules[IMPORTED] = intern(self._watcher.pack_imported())
+            self._modules[IMPORTED] = intern(self._watcher.pack_imported(self.uses_engine))
         if self._modules != before:
             self._state = None
 

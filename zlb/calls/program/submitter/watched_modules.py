@@ -95,6 +95,7 @@ class WatchedModule:
         self.origin = identify_import(name)
         variables = read_variables(name)
         source, self.imported = read_imported(variables["__spec__"], variables)
+        self.source = source
         is_plain = type(variables["__spec__"].loader) is SourceFileLoader
         self.has_moved_lines = is_plain and self.imported is None
         """Whether its functions' line numbers are not those of the file, as after IPython's autoreload."""

@@ -1,0 +1,297 @@
+"""Calls in an engine's own workers, which outlive programs and have several threads."""
+
+import decimal
+import importlib
+import os
+import sys
+import threading
+import time
+from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import chdir, contextmanager
+from multiprocessing import get_context
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import zlb
+from tests.support.waiting import wait_until
+from zlb.calls.engines import connection, engine_runner, loaded_modules, thread_calls
+from zlb.calls.engines.adapters import EngineWorkerDied
+from zlb.calls.engines.shared_settings import SharedSettings
+from zlb.calls.program.common.numeric_settings import capture_settings
+
+pytestmark = pytest.mark.slow
+
+DEADLINE_S = 60
+MODEL = "import os\nRATE = {}\ndef read():\n    return RATE, os.getpid()\n"
+SEPARATE = "has another version of your module"
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("zlb.workspace.warned._warned", set())
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    yield tmp_path
+    for name in [name for name in sys.modules if name.startswith("lab_")]:
+        del sys.modules[name]
+
+
+@pytest.fixture
+def worker():
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        pool.pid = pool.submit(os.getpid).result(DEADLINE_S)
+        yield pool
+
+
+def write(name, text):
+    Path(f"{name}.py").write_text(text)
+    importlib.invalidate_caches()
+
+
+def load(name, text):
+    """As a new program does after an edit."""
+    write(name, text)
+    return importlib.reload(sys.modules[name]) if name in sys.modules else importlib.import_module(name)
+
+
+def call(engine, function, *arguments):
+    with zlb.Grid(engine=engine) as grid:
+        return grid.submit(function, *arguments).result(DEADLINE_S)
+
+
+def test_an_edited_module_runs_in_a_separate_process_in_the_workers_directory(worker, home, caplog):
+    assert call(worker, load("lab_model", MODEL.format(1)).read) == (1, worker.pid)
+    assert not caplog.text
+    (home / "elsewhere").mkdir()
+    worker.submit(os.chdir, home / "elsewhere").result(DEADLINE_S)
+    model = load("lab_model", MODEL.format(100))
+    (rate, pid), directory = call(worker, lambda: (model.read(), Path.cwd()))
+    assert (rate, directory) == (100, home / "elsewhere")
+    assert pid != worker.pid
+    assert caplog.text.count(f"{SEPARATE} lab_model") == 1
+    assert call(worker, os.getpid) == worker.pid, "a call that does not reach the module has moved"
+    assert call(worker, load("lab_model", MODEL.format(1)).read) == (1, worker.pid)
+
+
+def test_a_module_that_only_calls_import_is_compared_with_its_file(worker, caplog):
+    write("lab_model", MODEL.format(1))
+    write("lab_first", "import lab_model")
+    write("lab_second", "import lab_model")
+    assert call(worker, eval, "__import__('lab_first').lab_model.read()") == (1, worker.pid)
+    write("lab_model", MODEL.format(100))
+    assert call(worker, os.getpid) == worker.pid
+    assert call(worker, eval, "__import__('lab_second').lab_model.read()")[0] == 100
+    assert f"{SEPARATE} lab_model" in caplog.text
+
+
+def test_a_workers_own_copy_of_a_module_is_compared_before_its_import(worker, home):
+    (home / "copy").mkdir()
+    write("copy/lab_model", MODEL.format(1))
+    worker.submit(exec, f"import sys; sys.path.insert(0, {str(home / 'copy')!r})").result(DEADLINE_S)
+    assert call(worker, load("lab_model", MODEL.format(100)).read)[0] == 100
+
+
+def test_a_module_that_the_worker_has_reloaded_is_used_there(worker):
+    text = MODEL + "def name():\n    return {!r}, RATE\n"
+    model = load("lab_model", text.format(1, "old"))
+    model.RATE = 5
+    assert call(worker, model.name) == ("old", 5)
+    model = load("lab_model", text.format(2, "newer"))
+    worker.submit(exec, "import importlib, lab_model; importlib.reload(lab_model)").result(DEADLINE_S)
+    assert call(worker, model.name) == ("newer", 2)
+    assert call(worker, model.read) == (2, worker.pid)
+
+
+def test_a_module_that_another_task_has_imported_first_is_compared_as_far_as_possible(worker, caplog):
+    time.sleep(1.1)  # a process's start time is known to a second
+    for name in "lab_model", "lab_other":
+        write(name, MODEL.format(1))
+    worker.submit(exec, "import lab_model, lab_other").result(DEADLINE_S)
+    edited = load("lab_other", MODEL.format(1).replace("return RATE", "return -RATE"))
+    assert call(worker, edited.read)[0] == -1
+    assert call(worker, load("lab_model", MODEL.format(1)).read) == (1, worker.pid)
+    assert "another task has imported your module lab_model" in caplog.text
+    assert call(worker, load("lab_model", MODEL.format(100)).read)[0] == 100
+
+
+@pytest.mark.parametrize("is_uploaded", [False, True])
+def test_a_file_vouches_for_an_earlier_import_if_it_is_old_or_uploaded(is_uploaded, monkeypatch):
+    load("lab_model", MODEL.format(1))
+    monkeypatch.setattr(loaded_modules.import_records, "find_source_digest", lambda _: "")
+    monkeypatch.setattr(loaded_modules, "is_uploaded", lambda _: is_uploaded)
+    monkeypatch.setattr("psutil.Process.create_time", lambda _: 0 if is_uploaded else time.time() + 1)
+    digests = {"lab_model": loaded_modules.digest_bytes(MODEL.format(1).encode())}
+    assert loaded_modules.find_mismatches(digests, ()) == {}
+
+
+def test_other_tasks_see_the_workers_own_values(worker):
+    model = load("lab_model", MODEL.format(1))
+    model.RATE = 2
+    with decimal.localcontext(prec=5), zlb.Grid(engine=worker) as grid:
+        for _ in range(2):
+            assert grid.submit(model.read).result(DEADLINE_S) == (2, worker.pid)
+            assert worker.submit(model.read).result(DEADLINE_S) == (1, worker.pid)
+        assert worker.submit(decimal.getcontext).result(DEADLINE_S).prec == 28
+
+
+def test_what_a_call_assigns_lasts_for_the_next_one(worker):
+    model = load("lab_model", "CALLS = 0\ndef count():\n    global CALLS\n    CALLS += 1\n    return CALLS")
+    model.CALLS = 10
+    with zlb.Grid(engine=worker) as grid:
+        assert [grid.submit(model.count).result(DEADLINE_S) for _ in range(2)] == [11, 12]
+
+
+@contextmanager
+def digits(count):
+    before = sys.get_int_max_str_digits()
+    sys.set_int_max_str_digits(count)
+    yield
+    sys.set_int_max_str_digits(before)
+
+
+def test_equal_settings_overlap_and_others_wait_for_their_turn():
+    shared, seen, leave = SharedSettings(), [], threading.Event()
+    settings = {}
+    for count, precision in (5000, 5), (5000, 6), (6000, 5):
+        with digits(count), decimal.localcontext(prec=precision):
+            settings[count, precision] = capture_settings()
+
+    def run(key):
+        with shared.use("program", settings[key], ({}, ())):
+            seen.append((sys.get_int_max_str_digits(), decimal.getcontext().prec))
+            assert leave.wait(DEADLINE_S)
+            assert sys.get_int_max_str_digits() == key[0]
+        return decimal.getcontext().prec
+
+    order = [(5000, 5), (5000, 6), (6000, 5), (5000, 5)]
+    with ThreadPoolExecutor(4) as threads:
+        futures = []
+        for key in order:
+            futures.append(threads.submit(run, key))
+            wait_until(lambda: len(seen) + len(shared._waiting) == len(futures))
+        began_together = list(seen)
+        leave.set()
+        assert [future.result() for future in futures] == [28] * 4
+    assert (began_together, seen) == (order[:2], order)
+    assert sys.get_int_max_str_digits() == sys.int_info.default_max_str_digits
+
+
+class ThreadedWorker:
+    """Has two threads in one other process, and starts calls in pairs."""
+
+    _max_workers = 2
+
+    def __init__(self, pool):
+        self._pool, self._held = pool, []
+
+    def submit(self, *task):
+        self._held.append((Future(), task))
+        future = self._held[-1][0]
+        if len(self._held) == 2:
+            futures, tasks = zip(*self._held, strict=True)
+            self._held = []
+            both = self._pool.submit(run_in_two_threads, tasks)
+            both.add_done_callback(lambda _: list(map(Future.set_result, futures, both.result())))
+        return future
+
+
+def run_in_two_threads(tasks):
+    thread_calls.count_threads = lambda: 2
+    with ThreadPoolExecutor(2) as threads:
+        return list(threads.map(lambda task: task[0](*task[1:]), tasks))
+
+
+def test_a_sweep_gives_each_thread_its_own_values(worker, caplog):
+    model = load("lab_model", "import time\nRATE = 0\ndef read():\n    time.sleep(0.2)\n    return RATE")
+
+    class Config:
+        rate = 0
+
+    def read_class():
+        time.sleep(0.2)
+        return Config.rate, Config()
+
+    with zlb.Grid(engine=ThreadedWorker(worker)) as grid:
+        of_module = [grid.submit(model.read) for model.RATE in (1, 2, 3, 4)]
+        of_class = [grid.submit(read_class) for Config.rate in (1, 2, 3, 4)]
+        assert [future.result(DEADLINE_S) for future in of_module] == [1, 2, 3, 4]
+        assert [future.result(DEADLINE_S)[0] for future in of_class] == [1, 2, 3, 4]
+        assert all(type(future.result()[1]) is Config for future in of_class)
+    assert caplog.text.count("2 calls at once share one process") == 1
+
+
+def test_another_directory_is_named_once(worker, home, caplog):
+    (home / "work").mkdir()
+    with chdir("work"):
+        assert [call(worker, os.getcwd) for _ in range(2)] == [str(home)] * 2
+    assert caplog.text.count(f"calls run in {home}, so relative paths lead there") == 1
+    assert "project=True" in caplog.text
+
+
+def test_threads_of_the_program_are_named_if_calls_reach_its_modules(caplog):
+    with ThreadPoolExecutor(1) as threads:
+        assert call(threads, abs, -1) == 1
+        assert not caplog.text
+        assert call(threads, load("lab_model", MODEL.format(1)).read) == (1, os.getpid())
+    assert "calls run in threads of this program" in caplog.text
+
+
+def test_a_variable_that_a_worker_cannot_load_is_named(worker, caplog):
+    model = load("lab_model", MODEL.format(1))
+
+    class Unloadable:
+        def __reduce__(self):
+            return int, ("no number",)
+
+    model.RATE = Unloadable()
+    assert call(worker, model.read)[0] == 1
+    assert "lab_model.RATE keeps its value from the import" in caplog.text
+
+
+def test_a_repeated_call_may_still_run_on_a_retired_worker(caplog):
+    class RetiringEngine(ThreadPoolExecutor):
+        def submit(self, *task):
+            self.submit = super().submit
+            future = Future()
+            future.set_exception(EngineWorkerDied())
+            return future
+
+    with RetiringEngine(1) as engine:
+        assert call(engine, abs, -1) == 1
+    assert engine_runner.MAY_RUN_ON in caplog.text
+
+
+def test_a_programs_own_client_is_only_warned_about(monkeypatch, caplog):
+    answered = threading.Event()
+
+    class Client:
+        def nthreads(self):
+            assert answered.wait(DEADLINE_S)
+            return {}
+
+        def run_on_scheduler(self, _):
+            return False
+
+    monkeypatch.setitem(sys.modules, "distributed", SimpleNamespace(Client=Client))
+    monkeypatch.setattr(connection, "SILENCE_S", 1)
+    cluster = connection.open_engine(Client())
+    with ThreadPoolExecutor(1) as thread:
+        slots = thread.submit(cluster.count_slots)
+        try:
+            wait_until(lambda: "the Dask cluster has not answered for 1 s" in caplog.text)
+        finally:
+            answered.set()
+        assert slots.result() == cluster.count_slots() == 0
+    assert caplog.text.count("the Dask cluster has no workers") == 1
+
+
+def test_a_grid_says_that_it_ignores_the_engine_variable(monkeypatch, caplog):
+    monkeypatch.setenv("ZLB_ENGINE", "dask:tcp://127.0.0.1:1")
+    zlb.Grid(1).shutdown()
+    assert not caplog.text
+    zlb.Grid().shutdown()
+    assert "Grid ignores ZLB_ENGINE" in caplog.text

@@ -1,0 +1,154 @@
+"""Runs calls without files in the engine's own worker, where programs can use `get_worker()` and its directory.
+
+Such a process is not zlb's. It outlives the program, and may run several tasks at once. `loaded_modules.py` and
+`shared_settings.py` keep that from changing a result, and the user is told what calls still share.
+"""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
+from typing import Any, NamedTuple
+
+from zlb.calls.engines.engine_worker import count_threads, identify_directory, identify_process
+from zlb.calls.engines.loaded_modules import Match, find_mismatches
+from zlb.calls.engines.shared_settings import SharedSettings
+from zlb.calls.exchange.results import describe_error, pack_values
+from zlb.calls.exchange.unpickling import IS_MAP
+from zlb.calls.packing.pickled_calls import NO_MODULE_ON_ENGINE, was_sent
+from zlb.calls.program.common.module_variables import ModuleChanges
+from zlb.calls.program.common.numeric_settings import apply_settings
+from zlb.calls.worker.loading import CallLoader
+from zlb.workspace.notices import DISCARDED_TOPIC
+
+Warnings = list[tuple[str, str]]
+"""Topics and texts."""
+TO_ISOLATE = "To give each call its own process and a copy of your directory, pass project=True to Grid"
+
+_settings = SharedSettings()
+_thread = threading.local()
+"""Has the `loader` of one thread of the engine."""
+
+
+class Submitter(NamedTuple):
+    """What a worker compares itself with. It travels as a plain tuple, which a worker of any release can load."""
+
+    run: str = ""
+    """Empty before release 0.10.0, which tells at most its `process`."""
+    process: object = None
+    directory: object = None
+    digests: tuple[tuple[str, str], ...] = ()
+    """Of the sources of its modules that calls can reach, by name."""
+
+
+class OutdatedModule(NamedTuple):
+    """The answer of a worker that has not run a batch, because it has another version of a module."""
+
+    name: str
+    host: str
+
+
+class ThreadBatch(NamedTuple):
+    """A batch in the engine's worker. The last three fields are those of `Batch.flatten`."""
+
+    submitter: Submitter
+    numeric: bytes
+    changes: ModuleChanges
+    function: bytes
+    calls: bytes
+    buffers: Sequence[bytes]
+
+
+def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedModule:
+    """Return the packed results, the time that the calls took, and warnings for the submitter."""
+    submitter = batch.submitter
+    is_in_submitter = submitter.process == identify_process()
+    warnings = _list_shared(submitter, is_in_submitter)
+    if submitter.run and not is_in_submitter:
+        mismatches = find_mismatches(dict(submitter.digests), (batch.function, batch.calls))
+        if Match.OTHER in mismatches:
+            return OutdatedModule(mismatches[Match.OTHER], socket.gethostname())
+        if Match.UNKNOWN in mismatches:
+            warnings.append(_explain_doubt(mismatches[Match.UNKNOWN]))
+    began = time.perf_counter_ns()
+    with ExitStack() as settings:
+        try:
+            if is_in_submitter:  # its threads have its modules themselves
+                apply_settings(batch.numeric)
+            else:
+                program = submitter.run, submitter.digests
+                warnings += settings.enter_context(_settings.use(program, batch.numeric, batch.changes))
+            loader = _open_loader(is_in_submitter or not submitter.run)
+            # A function that is pickled by name must be looked up again after its module was reloaded.
+            loader.load_function(hash((batch.function, submitter.digests)) & ~IS_MAP, [batch.function])
+            began = time.perf_counter_ns()
+            call, rows, keywords = loader.load_calls(((), batch.calls, batch.buffers))
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - raised in the submitter
+            packed = pack_values([], {-1: _describe_failure(error, is_in_submitter)}, takes_notices=False)
+        else:
+            packed = _call_each(call, rows, keywords, is_in_submitter)
+    return packed, time.perf_counter_ns() - began, warnings
+
+
+def _open_loader(shares_classes: bool) -> CallLoader:
+    if not hasattr(_thread, "loader"):
+        _thread.loader = CallLoader(owns_process=False, is_original=was_sent)
+    loader: CallLoader = _thread.loader
+    loader.class_suffix = "" if shares_classes or count_threads() == 1 else str(threading.get_ident())
+    return loader
+
+
+def _call_each(
+    call: Any, rows: Sequence[Sequence[Any]], keywords: dict[str, Any], is_in_submitter: bool
+) -> bytes:
+    values: list[Any] = []
+    errors: dict[int, tuple[bytes, str]] = {}
+    for row in rows:
+        try:
+            values.append(call(*row, **keywords))
+        except BaseException as error:  # raised in the submitter; `SystemExit` would end the engine's worker
+            if isinstance(error, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
+                raise  # a signal: this is how Ray cancels a task
+            errors[len(values)] = _describe_failure(error, is_in_submitter)
+            values.append(None)
+    return pack_values(values, errors, takes_notices=False)
+
+
+def _describe_failure(error: BaseException, is_in_submitter: bool) -> tuple[bytes, str]:
+    if type(error) is ModuleNotFoundError and not is_in_submitter:
+        error.add_note(f"raised on {socket.gethostname()}{NO_MODULE_ON_ENGINE}")
+    return describe_error(error)
+
+
+def _list_shared(submitter: Submitter, is_in_submitter: bool) -> Warnings:
+    """Return the one warning about what calls share here, if they share more than in a process pool."""
+    if is_in_submitter:
+        text = (
+            "calls run in threads of this program, so they see your modules' later changes, and each other's"
+        )
+        return [("engine threads", f"{text}. {TO_ISOLATE}")] if submitter.digests else []
+    facts = []
+    if (threads := count_threads()) > 1:
+        facts.append(
+            f"{threads} calls at once share one process, with its modules, variables and random generators"
+        )
+    directory = identify_directory()
+    is_elsewhere = directory != submitter.directory
+    if is_elsewhere:
+        facts.append(f"calls run in {directory[0]}, so relative paths lead there, and their files stay there")
+    if not facts:
+        return []
+    topic = f"{DISCARDED_TOPIC}: engine" if is_elsewhere else "engine threads"
+    return [(topic, f"on the engine's worker {socket.gethostname()}, {', and '.join(facts)}. {TO_ISOLATE}")]
+
+
+def _explain_doubt(module: str) -> tuple[str, str]:
+    text = (
+        f"another task has imported your module {module} on the engine's worker {socket.gethostname()}, and its file "
+        f"has changed since that worker started, so calls may get its former values. Restart the workers, or pass "
+        "project=True to Grid"
+    )
+    return f"{DISCARDED_TOPIC}: module {module}", text
