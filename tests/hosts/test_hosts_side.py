@@ -262,6 +262,15 @@ def test_the_gpu_extra_is_installed_as_long_as_the_peer_hashes_on_devices(tmp_pa
         assert installer.call_args.args[-1] == packages
 
 
+def test_a_new_list_of_packages_names_those_that_it_drops(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(bootstrap, "HostInstaller", Mock(return_value=Mock(install=lambda: tmp_path)))
+    monkeypatch.setattr(subprocess, "call", lambda _: 0)
+    for packages in (["apples", "Red_Pears>=1"], None, ["red-pears==2", "plums"]):
+        assert "no longer has" not in capsys.readouterr().out
+        assert bootstrap.HostFolder(tmp_path, {"packages": packages, "install_dir": None}).add()
+    assert 'no longer has apples"' in capsys.readouterr().out
+
+
 def test_an_install_dir_that_others_can_change_is_refused(tmp_path):
     root = tmp_path / f"zlb-hosts-{os.getuid()}"
     root.mkdir()

@@ -75,6 +75,10 @@ def test_killed_run_keeps_its_journal_and_a_later_run_supersedes_failures(desk, 
     desk("run", *words)
     assert desk("logs", "night.db", "--failed").out == ""
     assert "corrupt" in desk("logs", record.job, "--failed").out
+    assert (
+        f"other jobs have failed items. To see those, name one of: {record.job}"
+        in desk("logs", "--failed").err
+    )
     items = desk("logs", "night.db", "--json").events
     assert [(item["item"], item["status"], len(item["earlier"])) for item in items] == [
         ("1", "succeeded", 1),
