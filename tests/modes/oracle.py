@@ -101,6 +101,9 @@ class Oracle(Player):
             reasons += ("both machines may write",)
         if self.work.own_path == "hidden":
             reasons += (r"\.settings differs from yours",)
+        if self.scenario.mode.engine and self.scenario.mode.peer == "far" and isinstance(self.work, Commands):
+            # An engine's workers cannot be asked beforehand whether they share the directory.
+            reasons += ("further commands run on this machine",) * self.work.needs_directory
         if self.scenario.may_miss_program:
             reasons += (r"\bshout\b",)
         return reasons
