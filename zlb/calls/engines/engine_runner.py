@@ -45,7 +45,7 @@ from zlb.calls.program.common.source_reports import digest_bytes
 from zlb.core.capacity import Needs
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.grid_errors import JobFailed
-from zlb.core.limits import PREFETCHED_CALL_NS_MAX
+from zlb.core.limits import PREFETCHED_CALL_NS_MAX, SECOND
 from zlb.wire.call_batches import Died, NotRun
 from zlb.workspace.warned import warn_on_stderr, warn_once
 
@@ -54,6 +54,8 @@ KERNELS_MAX = 32
 ADAPTIVE_BACKLOG_MIN = 100
 """Batches that may wait in an adaptive cluster, or one per slot if that is more. It grows only for tasks that it has,
 but later calls of higher priority cannot overtake these."""
+PREFETCHED_PROJECT_NS_MAX = SECOND
+"""A project's calls travel one by one, and a slot would otherwise idle for the engine's round trip of 20 ms."""
 LEAVING_S = 1.0
 """A batch whose worker has left is repeated after this time, in which a retired worker notices and ends it."""
 OLDER_WORKERS = "the engine has workers with a zlb before 0.10.0"
@@ -88,6 +90,7 @@ class EngineRunner(Runner):
         self._feed = feed
         self._on_output = on_output
         self._limit = slots
+        self._prefetched_ns = PREFETCHED_PROJECT_NS_MAX if has_project else PREFETCHED_CALL_NS_MAX
         self._run = uuid.uuid4().hex
         self._needs_own_process = needs_own_process
         self._courier = (
@@ -157,7 +160,7 @@ class EngineRunner(Runner):
                 free = wanted - len(self._running)
                 if free + ahead <= 0:
                     return
-                batch = self._feed(0 if free > 0 else PREFETCHED_CALL_NS_MAX)
+                batch = self._feed(0 if free > 0 else self._prefetched_ns)
                 if not batch:
                     return
                 self._running[batch], batch.started = None, True
