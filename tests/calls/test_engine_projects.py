@@ -1,5 +1,6 @@
 """Projects and common files on an engine. Each worker is a process with a store of its own."""
 
+import decimal
 import os
 import pickle
 import sys
@@ -20,6 +21,7 @@ import zlb
 from tests.modes.private_packages import find_site, install_public
 from zlb.calls.engines import connection, engine_runner, engine_worker, hosted_batches, stored_files
 from zlb.calls.engines.adapters import Cluster, EngineWorkerDied
+from zlb.calls.program.submitter import program_tracker
 from zlb.cli.main import zlb as command_line
 from zlb.core import limits
 
@@ -108,6 +110,39 @@ def test_common_files_reach_each_worker_once(cluster, options, monkeypatch):
             assert {future.result(DEADLINE_S) for future in futures} == {read_table()}
     assert cluster.uploaded == SIZE
     assert all(SIZE < cluster.received[name] < 2 * SIZE for name in cluster.pools)
+
+
+def test_a_large_project_arrives_in_parts_at_the_worker_that_then_runs_the_call(cluster, monkeypatch):
+    monkeypatch.setattr(stored_files, "DELIVERY_BYTES", 3 << 20)
+    for name in "ab":
+        Path(name).write_bytes(os.urandom(2 << 20))
+    cluster.load = Mock(wraps=cluster.load)
+    with zlb.Grid(engine=cluster, project=True) as grid:
+        assert grid.submit(os.path.getsize, "b").result(DEADLINE_S) == 2 << 20
+    assert cluster.load.call_count == 2
+    assert list(cluster.tasks) == ["lab1"]
+
+
+def test_a_host_keeps_its_files_and_its_process_when_a_setting_changes(cluster, monkeypatch):
+    monkeypatch.setattr(hosted_batches, "IDLE_S", DEADLINE_S)
+    monkeypatch.setattr(hosted_batches, "_idle", {})
+    with ThreadPoolExecutor(1) as engine, zlb.Grid(engine=engine, project=True) as grid:
+        seen = []
+        for precision in 5, 6:
+            with decimal.localcontext(prec=precision):
+                pid = grid.submit(os.getpid).result(DEADLINE_S)
+            [[host]] = hosted_batches._idle.values()
+            seen.append((pid, [host._program.blobs[number] for number in host._setup.files]))
+    host.close()
+    assert seen[0] == seen[1]
+
+
+def test_calls_name_a_package_that_has_another_version(cluster, monkeypatch, caplog):
+    monkeypatch.setattr(program_tracker, "list_packages", lambda: {"msgpack": ("0.1", "")})
+    with zlb.Grid(engine=cluster, project=True) as grid:
+        grid.submit(exec, "import msgpack").result(DEADLINE_S)
+    assert "and 0.1 here, so results may differ" in caplog.text
+    assert "install them on the cluster's workers" in caplog.text
 
 
 def test_a_file_that_many_calls_name_is_not_sent_with_each(cluster):

@@ -20,6 +20,7 @@ from zlb.calls.engines import connection, engine_runner, loaded_modules, thread_
 from zlb.calls.engines.adapters import EngineWorkerDied
 from zlb.calls.engines.shared_settings import SharedSettings
 from zlb.calls.program.common.numeric_settings import capture_settings
+from zlb.calls.program.submitter import watched_modules
 
 pytestmark = pytest.mark.slow
 
@@ -75,6 +76,15 @@ def test_an_edited_module_runs_in_a_separate_process_in_the_workers_directory(wo
     assert caplog.text.count(f"{SEPARATE} lab_model") == 1
     assert call(worker, os.getpid) == worker.pid, "a call that does not reach the module has moved"
     assert call(worker, load("lab_model", MODEL.format(1)).read) == (1, worker.pid)
+
+
+def test_a_module_whose_functions_were_replaced_in_place_is_compared_too(worker, monkeypatch):
+    """IPython's autoreload does that."""
+    monkeypatch.setattr(
+        watched_modules, "read_imported", lambda spec, _: (Path(spec.origin).read_bytes(), None)
+    )
+    for rate in 1, 100:
+        assert call(worker, load("lab_model", MODEL.format(rate)).read)[0] == rate
 
 
 def test_a_module_that_only_calls_import_is_compared_with_its_file(worker, caplog):

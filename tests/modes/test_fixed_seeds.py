@@ -22,12 +22,14 @@ SEEDS = {
     "last release": ("scenarios --release", 393),
     "searches": ("searches --without hash_on", 22),
     "OpenCL searches": ("searches", 8, 68, 78),
+    "Dask": ("engines", 7, 10, 15, 16, 18, 34, 56),
+    "Ray": ("engines --mode ray", 1, 2, 3, 4, 10),
     "job commands": ("jobs", 2),
     "library examples": ("examples", 1, 2),
 }
 """The seeds of a group share one grid, because starting it costs more than they do."""
-NIGHTLY = {"job commands", "OpenCL searches", "upgrades", "last release"}
-"""`tests/jobs`, `tests/compat` and `tests/cli/test_hash_on.py` try their subjects for every commit."""
+NIGHTLY = {"job commands", "OpenCL searches", "upgrades", "last release", "Dask", "Ray"}
+"""`tests/jobs`, `tests/compat`, `tests/calls` and `tests/cli/test_hash_on.py` try their subjects for every commit."""
 
 
 def run_compare(root, *arguments, code=0):
