@@ -78,13 +78,28 @@ def test_an_edited_module_runs_in_a_separate_process_in_the_workers_directory(wo
     assert call(worker, load("lab_model", MODEL.format(1)).read) == (1, worker.pid)
 
 
-def test_a_module_whose_functions_were_replaced_in_place_is_compared_too(worker, monkeypatch):
-    """IPython's autoreload does that."""
-    monkeypatch.setattr(
-        watched_modules, "read_imported", lambda spec, _: (Path(spec.origin).read_bytes(), None)
-    )
-    for rate in 1, 100:
-        assert call(worker, load("lab_model", MODEL.format(rate)).read)[0] == rate
+def test_a_new_comment_does_not_move_calls(worker):
+    for comment in "", "# a remark\n":
+        assert call(worker, load("lab_model", comment + MODEL.format(1)).read) == (1, worker.pid)
+
+
+def test_a_value_that_an_earlier_import_has_read_from_a_file_is_named(worker, caplog):
+    for rate in "1", "22":
+        assert not caplog.text
+        Path("rate").write_text(rate)
+        sys.modules.pop("lab_model", None)
+        model = load("lab_model", "import pathlib\n" + MODEL.format("pathlib.Path('rate').read_text()"))
+        assert call(worker, model.read) == ("1", worker.pid)
+    assert "lab_model.RATE has another value in the workers" in caplog.text
+    assert "restart the workers" in caplog.text
+
+
+def test_calls_that_read_argv_get_the_programs(worker, monkeypatch):
+    model = load("lab_model", "import sys\ndef read():\n    return list(sys.argv)")
+    own = worker.submit(model.read).result(DEADLINE_S)
+    monkeypatch.setattr(sys, "argv", ["program", "--fast"])
+    assert call(worker, model.read) == call(worker, lambda: sys.argv[:]) == ["program", "--fast"]
+    assert worker.submit(model.read).result(DEADLINE_S) == own
 
 
 def test_a_module_that_only_calls_import_is_compared_with_its_file(worker, caplog):
@@ -98,7 +113,14 @@ def test_a_module_that_only_calls_import_is_compared_with_its_file(worker, caplo
     assert f"{SEPARATE} lab_model" in caplog.text
 
 
-def test_a_workers_own_copy_of_a_module_is_compared_before_its_import(worker, home):
+@pytest.mark.parametrize("is_autoreloaded", [False, True])
+def test_a_workers_own_copy_of_a_module_is_compared_before_its_import(
+    worker, home, is_autoreloaded, monkeypatch
+):
+    if is_autoreloaded:  # its functions are then not those that its file compiles to
+        monkeypatch.setattr(
+            watched_modules, "read_imported", lambda spec, _: (Path(spec.origin).read_bytes(), None)
+        )
     (home / "copy").mkdir()
     write("copy/lab_model", MODEL.format(1))
     worker.submit(exec, f"import sys; sys.path.insert(0, {str(home / 'copy')!r})").result(DEADLINE_S)
@@ -131,10 +153,10 @@ def test_a_module_that_another_task_has_imported_first_is_compared_as_far_as_pos
 @pytest.mark.parametrize("is_uploaded", [False, True])
 def test_a_file_vouches_for_an_earlier_import_if_it_is_old_or_uploaded(is_uploaded, monkeypatch):
     load("lab_model", MODEL.format(1))
-    monkeypatch.setattr(loaded_modules.import_records, "find_source_digest", lambda _: "")
+    monkeypatch.setattr(loaded_modules.import_records, "find_source", lambda _: None)
     monkeypatch.setattr(loaded_modules, "is_uploaded", lambda _: is_uploaded)
     monkeypatch.setattr("psutil.Process.create_time", lambda _: 0 if is_uploaded else time.time() + 1)
-    digests = {"lab_model": loaded_modules.digest_bytes(MODEL.format(1).encode())}
+    digests = {"lab_model": loaded_modules.digest_source(MODEL.format(1).encode())}
     assert loaded_modules.find_mismatches(digests, ()) == {}
 
 

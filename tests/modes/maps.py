@@ -192,6 +192,7 @@ SWEEPS = {
     "variable": Feature("swept.read()", "import swept", "RATE = 0\ndef read():\n    return RATE", "swept.py"),
     "class": Feature("Config.rate", "class Config:\n    rate = 0"),
     "global": Feature("LEVEL", "LEVEL = 0"),
+    "argv": Feature("sys.argv[0]"),
     "digits": Feature("sys.get_int_max_str_digits()"),
 }
 """What a program changes before each `submit`, with the statement in `SWEEP_STEPS`. The calls overlap."""
@@ -199,6 +200,7 @@ SWEEP_STEPS = {
     "variable": "swept.RATE = number",
     "class": "Config.rate = number",
     "global": "LEVEL = number",
+    "argv": "sys.argv[0] = str(number)",
     "digits": "sys.set_int_max_str_digits(5000 + number)",
 }
 EFFECTS = {

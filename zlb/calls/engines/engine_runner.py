@@ -28,8 +28,9 @@ from zlb.calls.engines.adapters import Cluster, EngineWorkerDied, describe_engin
 from zlb.calls.engines.engine_size import count_workers, follow_size
 from zlb.calls.engines.engine_worker import identify_directory, identify_process
 from zlb.calls.engines.hosted_batches import WORKER_LEFT, HostedBatch, HostedEnd, HostedReply, run_hosted
+from zlb.calls.engines.loaded_modules import digest_source
 from zlb.calls.engines.stored_files import Delivered, FileCourier, Lacking
-from zlb.calls.engines.thread_calls import OutdatedModule, Submitter, ThreadBatch, Warnings, run_in_thread
+from zlb.calls.engines.thread_calls import READS_ARGV, OutdatedModule, Submitter, ThreadBatch, run_in_thread
 from zlb.calls.packing.call_batch import (
     INTERRUPTED_END,
     Batch,
@@ -39,9 +40,9 @@ from zlb.calls.packing.call_batch import (
     Program,
     Returned,
 )
+from zlb.calls.packing.pickled_calls import relay_notices
 from zlb.calls.program.common.imports import IMPORTED
 from zlb.calls.program.common.module_variables import ModuleChanges
-from zlb.calls.program.common.source_reports import digest_bytes
 from zlb.core.capacity import Needs
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.grid_errors import JobFailed
@@ -171,6 +172,7 @@ class EngineRunner(Runner):
         is_hosted = self._needs_own_process or bool(batch.files or batch.program.setup.files)
         keeps_directory = not is_hosted and batch.program.setup.generation in self._outdated
         is_legacy = self._has_older_workers
+        sent_at = time.monotonic_ns()
         options: dict[str, object] = {"worker": worker} if worker else {}
         if batch.gpus:
             options["gpus"] = batch.gpus / WHOLE_DEVICE
@@ -183,7 +185,9 @@ class EngineRunner(Runner):
         except Exception as error:  # noqa: BLE001 - any error of any engine
             self._end(batch, NotRun(describe_engine_error(error)))
             return False
-        self._await(batch, future, partial(self._on_failed, batch, is_hosted or keeps_directory, is_legacy))
+        self._await(
+            batch, future, partial(self._on_failed, batch, is_hosted or keeps_directory, is_legacy, sent_at)
+        )
         return True
 
     def _plan_hosted(self, batch: Batch, keeps_directory: bool, is_legacy: bool) -> tuple[Any, ...]:
@@ -210,7 +214,16 @@ class EngineRunner(Runner):
         settings = state["numeric"]
         if state["variables"][1]:  # else the call suits a cluster with an older zlb, too
             settings = settings, identify_process(), state["variables"]
-        submitter = Submitter(self._run, identify_process(), identify_directory(), _digest_modules(program))
+        sources = _read_sources(program)
+        submitter = Submitter(
+            self._run,
+            identify_process(),
+            identify_directory(),
+            tuple((name, digest_source(source) if source else "") for name, source in sources.items()),
+            state["report_to"],
+            state["argv"],
+            any(map(READS_ARGV.search, sources.values())),
+        )
         return settings, tuple(submitter)
 
     def _await(self, batch: Batch, future: Any, on_failed: Callable[[BaseException], None]) -> None:
@@ -260,18 +273,22 @@ class EngineRunner(Runner):
                 for stream, data in output:
                     batch.keep_output(data)
                     self._on_output(stream, data)
-                _show_warnings(warnings)
+                relay_notices(warnings, "", warns=True)
                 self._finish_hosted(batch, ended)
             case HostedEnd():
                 self._finish_hosted(batch, answer)
             case (results, busy_ns):
                 self._finish(batch, Returned(results, busy_ns, interrupted=False))
             case (results, busy_ns, warnings):
-                _show_warnings(warnings)
+                relay_notices(warnings, "", warns=True)
                 self._finish(batch, Returned(results, busy_ns, interrupted=False))
 
-    def _on_failed(self, batch: Batch, is_hosted: bool, is_legacy: bool, error: BaseException) -> None:
+    def _on_failed(
+        self, batch: Batch, is_hosted: bool, is_legacy: bool, sent_at: int, error: BaseException
+    ) -> None:
         """A call's own exception is among its results, so this one is the engine's or zlb's."""
+        if isinstance(error, EngineWorkerDied):
+            batch.ran_ns = time.monotonic_ns() - sent_at  # at most, as an engine does not say when it starts
         if isinstance(error, TypeError) and "positional argument" in str(error) and not is_legacy:
             warn_once(OLDER_WORKERS, f"{OLDER_WORKERS}, which may run outdated modules and mix up settings")
             self._has_older_workers = True
@@ -311,30 +328,23 @@ class EngineRunner(Runner):
         batch.end(end)
 
 
-def _digest_modules(program: Program) -> tuple[tuple[str, str], ...]:
-    """A module that was edited after the program had imported it has no source, and so equals no worker's."""
+def _read_sources(program: Program) -> dict[str, bytes]:
+    """That of a module which was edited after the program had imported it is empty, and equals no worker's."""
     from zipfile import ZipFile
 
-    sources: dict[str, object] = {}
+    imported: dict[str, object] = {}
     for number in program.setup.modules:  # without a project, there is no other archive
         with ZipFile(io.BytesIO(program.blobs[number].view())) as archive:
-            sources = marshal.loads(archive.read(IMPORTED))
-    return tuple(
-        (name, digest_bytes(code) if isinstance(code, bytes) else "") for name, code in sources.items()
-    )
+            imported = marshal.loads(archive.read(IMPORTED))
+    return {name: code if isinstance(code, bytes) else b"" for name, code in imported.items()}
 
 
 def _announce_outdated(module: OutdatedModule) -> None:
     text = (
         f"the engine's worker {module.host} has another version of your module {module.name}, so calls run in separate "
-        "processes there. To use the workers themselves, update the module and restart them"
+        "processes there. To use the workers themselves, as get_worker() needs, restart them with your version"
     )
     warn_once(f"engine module {module.name}", text)
-
-
-def _show_warnings(warnings: Warnings) -> None:
-    for topic, text in warnings:
-        warn_once(topic, text)
 
 
 def search_slice(

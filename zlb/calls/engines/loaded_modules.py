@@ -5,12 +5,13 @@ checkpoint would store the results as those of the new. Reloading is no remedy, 
 So a batch that could meet another version is not run in this process.
 
 The submitter sends a digest of each module that it has imported and that calls can reach. A module that only calls
-import is compared with its file here. `import_records` has the digest of each import since that of zlb. For an earlier
+import is compared with its file here. `import_records` has the source of each import since that of zlb. For an earlier
 one, such as a plain Dask task's, the file tells only if it has not changed since this process started.
 """
 
 from __future__ import annotations
 
+import ast
 import os
 import sys
 from collections.abc import Iterator, Mapping
@@ -68,6 +69,15 @@ def find_mismatches(digests: Mapping[str, str], pickles: tuple[bytes, ...]) -> d
     return mismatches
 
 
+@lru_cache(DIGESTS_MAX)
+def digest_source(source: bytes) -> str:
+    """Comments and layout do not count."""
+    try:
+        return digest_bytes(ascii(ast.dump(ast.parse(source))).encode())
+    except (SyntaxError, ValueError, RecursionError):  # then every byte counts
+        return digest_bytes(source)
+
+
 def _list_loaded() -> list[str]:
     return [name for members in list_own_imported().values() for _, name in members]
 
@@ -90,8 +100,8 @@ def _compare(name: str, wanted: str | None) -> Match:
 
 def _identify_loaded(name: str, spec: ModuleSpec) -> _Version:
     """Raise `OSError`."""
-    if digest := import_records.find_source_digest(name):
-        return _Version(digest)
+    if (source := import_records.find_source(name)) is not None:
+        return _Version(digest_source(source))
     if name not in _earlier_imports or _earlier_imports[name][0] is not spec:
         _earlier_imports[name] = spec, _examine_earlier_import(name, spec)
     return _earlier_imports[name][1]
@@ -103,9 +113,9 @@ def _examine_earlier_import(name: str, spec: ModuleSpec) -> _Version:
     assert spec.origin is not None
     source = Path(spec.origin).read_bytes()
     if is_uploaded(spec.origin) or os.stat(spec.origin).st_ctime < psutil.Process().create_time():
-        return _Version(digest_bytes(source))
+        return _Version(digest_source(source))
     if has_functions_of(source, spec.origin, read_variables(name)):
-        return _Version(digest_bytes(source), is_certain=False)
+        return _Version(digest_source(source), is_certain=False)
     return _Version(None)
 
 
@@ -115,7 +125,7 @@ def _digest_file(path: str) -> str:
 
 @lru_cache(DIGESTS_MAX)
 def _digest_version(path: str, _signature: object) -> str:
-    return digest_bytes(Path(path).read_bytes())
+    return digest_source(Path(path).read_bytes())
 
 
 def _find_source(name: str) -> ModuleSpec | None:

@@ -6,27 +6,35 @@ Such a process is not zlb's. It outlives the program, and may run several tasks 
 
 from __future__ import annotations
 
+import re
 import socket
+import sys
 import threading
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from zlb.calls.engines.engine_worker import count_threads, identify_directory, identify_process
 from zlb.calls.engines.loaded_modules import Match, find_mismatches
 from zlb.calls.engines.shared_settings import SharedSettings
-from zlb.calls.exchange.results import describe_error, pack_values
+from zlb.calls.exchange.results import REPORT_MARK, describe_error, pack_values
 from zlb.calls.exchange.unpickling import IS_MAP
+from zlb.calls.packing.own_modules import CODE_BYTES
 from zlb.calls.packing.pickled_calls import NO_MODULE_ON_ENGINE, was_sent
+from zlb.calls.program.common.import_records import import_records
+from zlb.calls.program.common.module_digests import list_entries
 from zlb.calls.program.common.module_variables import ModuleChanges
 from zlb.calls.program.common.numeric_settings import apply_settings
 from zlb.calls.worker.loading import CallLoader
 from zlb.workspace.notices import DISCARDED_TOPIC
 
 Warnings = list[tuple[str, str]]
-"""Topics and texts."""
+"""Topics and texts, for `relay_notices`."""
 TO_ISOLATE = "To give each call its own process and a copy of your directory, pass project=True to Grid"
+READS_ARGV = re.compile(rb"argv|parse_(?:known_|intermixed_)*args")
+"""Only such code gets the program's `sys.argv`, because programs with different ones have to take turns."""
 
 _settings = SharedSettings()
 _thread = threading.local()
@@ -42,6 +50,11 @@ class Submitter(NamedTuple):
     directory: object = None
     digests: tuple[tuple[str, str], ...] = ()
     """Of the sources of its modules that calls can reach, by name."""
+    report_to: str = ""
+    """See `Settings`."""
+    argv: tuple[str, ...] = ()
+    is_argv_in_modules: bool = False
+    """Whether those sources match `READS_ARGV`."""
 
 
 class OutdatedModule(NamedTuple):
@@ -80,7 +93,9 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
                 apply_settings(batch.numeric)
             else:
                 program = submitter.run, submitter.digests
-                warnings += settings.enter_context(_settings.use(program, batch.numeric, batch.changes))
+                reads_argv = submitter.is_argv_in_modules or READS_ARGV.search(batch.function, 0, CODE_BYTES)
+                argv = submitter.argv if reads_argv else ()
+                warnings += settings.enter_context(_settings.use(program, batch.numeric, batch.changes, argv))
             loader = _open_loader(is_in_submitter or not submitter.run)
             # A function that is pickled by name must be looked up again after its module was reloaded.
             loader.load_function(hash((batch.function, submitter.digests)) & ~IS_MAP, [batch.function])
@@ -90,7 +105,29 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
             packed = pack_values([], {-1: _describe_failure(error, is_in_submitter)}, takes_notices=False)
         else:
             packed = _call_each(call, rows, keywords, is_in_submitter)
-    return packed, time.perf_counter_ns() - began, warnings
+    busy_ns = time.perf_counter_ns() - began
+    if not is_in_submitter:
+        warnings += _report_imports(submitter)
+    return packed, busy_ns, warnings
+
+
+def _report_imports(submitter: Submitter) -> Warnings:
+    """Let the submitter compare what its modules have computed here, perhaps from a file that has changed since."""
+    reported = _list_reported(submitter.run, submitter.digests)
+    entries: dict[str, str] = {}
+    for module, _ in submitter.digests:
+        if module in sys.modules and module not in reported:
+            reported.add(module)
+            for variable, summary in (import_records.find(module) or {}).items():
+                entries |= list_entries(variable, summary)
+    words = [f"{name}={digest}" for name, digest in entries.items()]
+    return [("", " ".join([REPORT_MARK, submitter.report_to, *words]))] if words else []
+
+
+@lru_cache
+def _list_reported(_run: str, _digests: object) -> set[str]:
+    """Return the set of the modules that this program has been told about, for the caller to add to."""
+    return set()
 
 
 def _open_loader(shares_classes: bool) -> CallLoader:

@@ -24,7 +24,6 @@ from zlb.calls.program.common.module_digests import (
 )
 from zlb.calls.program.common.module_variables import Variable, read_variable
 from zlb.calls.program.common.snapshots import UNDEFINED, take_fingerprint
-from zlb.calls.program.common.source_reports import digest_bytes
 from zlb.private_interfaces import require
 
 TOO_LARGE = "too large"
@@ -56,8 +55,8 @@ class ImportRecords:
     def __init__(self) -> None:
         self._records: dict[str, tuple[object, ModuleSummary]] = {}
         """By name: the spec of a module's latest import, and its summary."""
-        self._sources: dict[str, tuple[object, str]] = {}
-        """By name: the same spec, and a digest of its file when the import began."""
+        self._sources: dict[str, tuple[object, bytes]] = {}
+        """By name: the same spec, and its source when the import began."""
         self._recorded_late: set[str] = set()
         self._homes = _LiveHomes()
         self.earlier_modules: list[str] = []
@@ -69,14 +68,13 @@ class ImportRecords:
     def recording(self, module: ModuleType, is_limited: bool = False) -> Iterator[None]:
         """Surrounds a module's code. `is_limited` spares a program the time for large values that no call needs."""
         leftovers = dict(object.__getattribute__(module, "__dict__"))
-        if (path := str(leftovers.get("__file__"))).endswith(".py"):
+        name = leftovers.get("__name__", "")
+        path = str(leftovers.get("__file__"))
+        if path.endswith(".py"):
             with suppress(OSError), open(path, "rb") as file:  # it may be in a ZIP file
-                self._sources[leftovers.get("__name__", "")] = (
-                    leftovers.get("__spec__"),
-                    digest_bytes(file.read()),
-                )
+                self._sources[name] = leftovers.get("__spec__"), file.read()
         yield
-        self._record(leftovers.get("__name__", ""), module, leftovers, is_limited)
+        self._record(name, module, leftovers, is_limited)
 
     def record_earlier(self, modules: dict[str, ModuleType]) -> None:
         """Record modules whose imports began before zlb's: at once if they have ended, and otherwise when they end."""
@@ -125,10 +123,10 @@ class ImportRecords:
         spec, summary = self._records.get(module, (UNDEFINED, None))
         return summary if module in sys.modules and read_variables(module).get("__spec__") is spec else None
 
-    def find_source_digest(self, module: str) -> str:
-        """Return nothing if the latest import of this imported module began before zlb's, or it is installed."""
-        spec, digest = self._sources.get(module, (UNDEFINED, ""))
-        return digest if read_variables(module).get("__spec__") is spec else ""
+    def find_source(self, module: str) -> bytes | None:
+        """Return None if the latest import of this imported module began before zlb's, or it is installed."""
+        spec, source = self._sources.get(module, (UNDEFINED, None))
+        return source if read_variables(module).get("__spec__") is spec else None
 
     def find_variable(self, variable: Variable) -> Summary | None:
         """Without a record of its module, return the variable as it is now."""

@@ -81,7 +81,7 @@ class ModuleWatcher:
         self._doubts = Doubts(self.modules.keys, reports)
         self._offers = Offers(self.modules, recipients, reports.env, self._doubts)
         self._packer = ChangePacker(self._doubts)
-        self._reports = VariableReports(self.modules, self._offers, self._doubts)
+        self._reports = VariableReports(self.modules, self._offers, self._doubts, reports.has_lasting_workers)
         reports.on_variable = self._reports.compare
 
         self._comparisons: dict[Variable, Comparison] = {}

@@ -348,6 +348,7 @@ class ProgramTracker:
         if isinstance(self._watcher, NoModules) and list_own_imported():
             from zlb.calls.program.submitter.module_state import ModuleWatcher
 
+            self.reports.has_lasting_workers = self.uses_engine and not self.project
             self._watcher = ModuleWatcher(
                 self.reports, not (self._is_remote or self.uses_engine), self.stays_here
             )

@@ -27,6 +27,7 @@ from zlb.calls.program.submitter.watched_modules import WatchedModule
 from zlb.calls.program.submitter.worker_reports import (
     VARIABLES_MAX,
     ExpectedVariable,
+    explain_lasting_variable,
     explain_lost_setting,
     explain_variable,
 )
@@ -35,7 +36,14 @@ from zlb.calls.program.submitter.worker_reports import (
 class VariableReports:
     """What the workers of one grid should report. `compare` runs in any thread that unpacks results."""
 
-    def __init__(self, modules: Mapping[str, WatchedModule], offers: Offers, doubts: Doubts) -> None:
+    def __init__(
+        self,
+        modules: Mapping[str, WatchedModule],
+        offers: Offers,
+        doubts: Doubts,
+        has_lasting_workers: bool = False,
+    ) -> None:
+        self._has_lasting_workers = has_lasting_workers
         self._modules = modules
         self._offers = offers
         self._doubts = doubts
@@ -97,6 +105,8 @@ class VariableReports:
             return
         is_fatal = self._is_difference_fatal(known)
         explain = explain_lost_setting if is_fatal else explain_variable
+        if self._has_lasting_workers and not expected.is_sent:
+            explain = explain_lasting_variable
         text = explain(expected, where)
         doubt = Doubt(expected.name, text, may_differ=not expected.is_sent, is_fatal=is_fatal)
         self._doubts.add(known.variable, doubt)

@@ -41,6 +41,8 @@ class WorkerReports:
         """What the program's `PathComparison` has warned of."""
         self.refusal = ""
         """Why no further result counts: a worker may lack one of the program's settings. See `early_settings.py`."""
+        self.has_lasting_workers = False
+        """Whether an earlier program may have made them import its modules, as on an engine without a project."""
         self.env = env
         report_receivers[self.address] = self
 
@@ -160,6 +162,13 @@ def explain_lost_setting(variable: ExpectedVariable, where: str) -> str:
 
 def _describe_difference(variable: ExpectedVariable, where: str) -> str:
     return f"{variable.name} has another value {f'on {shorten(where)}' if where else 'in the workers'}"
+
+
+def explain_lasting_variable(variable: ExpectedVariable, where: str) -> str:
+    return (
+        f"{_describe_difference(variable, where)}, and calls use that. An engine's worker keeps what its first import "
+        "has computed. To use yours, pass it as an argument, restart the workers, or pass project=True to Grid."
+    )
 
 
 def explain_variable(variable: ExpectedVariable, where: str) -> str:
