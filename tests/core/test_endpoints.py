@@ -44,6 +44,19 @@ def test_people_may_leave_out_the_transport_and_put_commas_between_several() -> 
     ]
 
 
+def test_another_machine_gets_the_default_port() -> None:
+    written = "lab", "tcp://10.0.0.2", "[2001:db8::1]", "lab:1"
+    assert [read(text, 7401) for text in written] == [
+        "tcp://lab:7401",
+        "tcp://10.0.0.2:7401",
+        "tcp://[2001:db8::1]:7401",
+        "tcp://lab:1",
+    ]
+    for text, port in (("lab", None), ("7001", 7401), ("localhost", 7401), ("*", 7401), ("a/b", 7401)):
+        with pytest.raises(ValueError, match="not a valid endpoint"):
+            read(text, port)
+
+
 @given(st.text(max_size=30))
 @pytest.mark.slow
 def test_any_text_parses_or_raises_a_value_error(text: str) -> None:

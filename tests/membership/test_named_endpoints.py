@@ -11,13 +11,14 @@ import zmq
 from msgspec.structs import replace
 
 from tests.support.sample_messages import SAMPLES
-from zlb.core.endpoints import with_key
+from zlb.core.endpoints import parse, with_key
 from zlb.core.errors import ZlbError
 from zlb.drivers import dns
 from zlb.drivers.curve import KEYED, PLAIN
+from zlb.drivers.link_setup import Setup
 from zlb.drivers.running_nodes import NodeEntry
 from zlb.files.connection import FileConnection, NoFileServer
-from zlb.membership import catch_up, connections, member_names, named_endpoints, open_ports
+from zlb.membership import catch_up, connections, member_names, name_holders, named_endpoints, open_ports
 from zlb.membership.addresses import store_address
 from zlb.membership.grid_membership import join_grid
 from zlb.membership.member_list import change_members
@@ -50,11 +51,16 @@ class Desk:
         self.greetings = 0
         self.asked = []
         self.problems = []
+        self.warnings = []
+        self.listeners = {}
+        """The member that answers at each address."""
         self.answer = lambda name: member_names.answer_name(offline.owner.state_dir, name)
         monkeypatch.setattr(dns, "_look_up", lambda host: self.dns.get(host, []))
         monkeypatch.setattr(member_names, "is_any_listening", lambda *_: offline.is_up)
         monkeypatch.setattr(member_names, "link_briefly", self._greet)
         monkeypatch.setattr(member_names, "call_peers", self._call)
+        monkeypatch.setattr(name_holders, "fetch_certificate", self._fetch_certificate)
+        monkeypatch.setattr(named_endpoints, "log_once", self.warnings.append)
         monkeypatch.setattr(named_endpoints, "RETRY_S_MIN", 0)
         for module in (named_endpoints, connections):
             monkeypatch.setattr(module, "threading", SimpleNamespace(Thread=run_at_once))
@@ -66,6 +72,19 @@ class Desk:
     def _call(self, curve, peers, question, *_, **__):
         self.asked.append(question[-1].name)
         return {peers[0]: self.answer(question[-1].name)}
+
+    def _fetch_certificate(self, curve, own, endpoint):
+        listener = self.listeners.get(parse(dns.resolve_now(endpoint)).host)
+        if listener is None:
+            return Setup.CLOSED_PORT, None
+        if listener.curve.public != parse(endpoint).key:
+            return Setup.WRONG_KEY, None
+        return Setup.DONE, listener.record.certificate
+
+    def place(self, member):
+        """Give it the address that DNS has for `store`, and let us meet its peer there."""
+        self.listeners["192.0.2.7"] = member
+        meet_peer(self.grid, member, "192.0.2.7")
 
     def start(self, endpoint=STORE, *more):
         names = NamedEndpoints(self.grid.state_dir, self.problems.append)
@@ -98,10 +117,106 @@ def test_a_name_is_asked_once_and_works_while_the_owner_is_off(offline, desk):
     assert (desk.dial(), desk.problems) == (at(store), [])
 
 
-def test_a_known_key_at_the_address_from_dns_comes_first(offline, desk):
+def test_a_trusted_member_comes_before_the_key_at_its_address(offline, desk):
+    store = offline.join("store")
+    desk.place(offline.join("nas"))
+    names = desk.start()
+    assert (names.is_member(STORE), desk.problems) == (True, [])
+    assert names.complete(STORE) is None  # this dial has found the other key
+    assert desk.problems == [
+        "the machine at 192.0.2.7 does not have the key of the member store: check its address in DNS or /etc/hosts"
+    ]
+    desk.place(store)
+    assert (names.complete(STORE), desk.warnings) == (at(store), [])
+
+
+@pytest.mark.parametrize("role", [GridRole.SUBMITTER, GridRole.WORKER])
+def test_only_a_trusted_successor_replaces_a_member_whose_key_has_failed(offline, desk, role):
+    store = offline.join("store")
+    successor = offline.join("store-2", offline.invite(role))
+    desk.place(successor)
+    desk.place(store)
+    assert (desk.dial(), desk.warnings) == (at(store), [])
+    desk.place(successor)
+    if role is GridRole.WORKER:
+        assert desk.dial() is None
+    else:
+        assert desk.dial() == at(successor, "192.0.2.7")
+        assert "leads to the member store-2" in desk.warnings[0]
+
+
+def test_a_volunteer_cannot_take_the_dns_name_of_a_trusted_host(offline, desk):
+    volunteer = offline.join("store", offline.invite(GridRole.WORKER))
+    nas = offline.join("nas")
+    desk.place(nas)
+    assert desk.dial() == at(nas, "192.0.2.7")
+    assert desk.warnings[0] == "the name store leads to the member nas"
+    desk.place(offline.join("other", offline.invite(GridRole.WORKER)))
+    assert desk.dial() is None
+    desk.place(volunteer)
+    assert desk.dial() == at(volunteer, "192.0.2.7")
+
+
+def test_without_the_owner_the_machine_at_the_address_shows_its_name(offline, desk):
+    store, volunteer = offline.join("store"), offline.join("vol", offline.invite(GridRole.WORKER))
+    offline.is_up = False
+    desk.place(volunteer)
+    assert desk.dial() is None
+    assert "leads to the volunteer vol" in desk.problems[0]
+    desk.dns["vol.example"] = desk.dns["store"]
+    assert desk.dial("tcp://vol.example:7201") == at(volunteer, "192.0.2.7")
+    desk.place(store)
+    assert (desk.dial(), desk.warnings) == (at(store), [])
+    desk.place(offline.owner)
+    assert desk.dial() is None  # the name was remembered
+
+
+def test_an_alias_is_not_dialled_unchecked_and_outlasts_a_restart(offline, desk):
+    nas = offline.join("nas")
+    desk.place(nas)
+    desk.listeners.clear()
+    names = desk.start()
+    assert (names.complete(STORE), desk.problems) == (None, [])
+    desk.place(nas)
+    assert names.complete(STORE) == at(nas, "192.0.2.7")
+    desk.listeners.clear()
+    assert names.complete(STORE) == at(nas, "192.0.2.7")
+    desk.place(nas)
+    desk.grid.save_revocation(offline.revoke("nas"))
+    assert names.complete(STORE) is None
+
+
+def test_loopback_is_this_machine_unless_a_trusted_member_has_the_name(offline, desk):
+    desk.dns["store"] = ["127.0.1.1"]
+    desk.listeners["127.0.1.1"] = desk.grid
+    assert (desk.dial(), desk.warnings) == (STORE, [])
+    store = offline.join("store")
+    offline.is_up = False
+    assert (desk.dial(), desk.warnings[0]) == (STORE, "the name store leads to the member desk")
+    offline.is_up = True
+    meet_peer(offline.owner, store, "192.0.2.7")
+    assert desk.dial() == at(store, "192.0.2.7")
+    desk.listeners["127.0.1.1"] = store  # another account on this host
+    assert desk.dial() == at(store)
+
+
+def test_machines_that_share_a_home_follow_dns(desk):
+    desk.dns["desk"] = ["192.0.2.8"]
+    assert desk.dial("tcp://desk:7201") == at(desk.grid, "desk")
+
+
+def test_an_address_needs_no_lookup(offline, desk):
+    desk.place(offline.join("vol", offline.invite(GridRole.WORKER)))
+    assert (desk.dial("tcp://192.0.2.7:7201"), desk.asked) == ("tcp://192.0.2.7:7201", [])
+
+
+def test_one_usable_endpoint_is_enough(offline, desk):
     offline.join("store")
-    meet_peer(desk.grid, offline.join("nas"), "192.0.2.7")
-    assert (desk.dial(), desk.asked, desk.problems) == (STORE, [], [])
+    desk.dns["gone"] = ["192.0.2.9"]
+    names = NamedEndpoints(desk.grid.state_dir, desk.problems.append)
+    names.require(["tcp://gone:7201", STORE])
+    (problem,) = desk.problems
+    assert "no member called gone" in problem
 
 
 def test_without_dns_the_address_is_that_of_the_peer_and_follows_it(offline, desk):
@@ -121,7 +236,7 @@ def test_a_volunteer_is_found_only_where_dns_says(offline, desk):
     meet_peer(offline.owner, volunteer, "192.0.2.66")
     assert desk.dial() == at(volunteer)
     desk.dns.clear()
-    assert desk.dial() == STORE
+    assert desk.dial() is None
     assert "is a volunteer" in desk.problems[0]
 
 
@@ -130,7 +245,7 @@ def test_claimed_host_names_and_similar_names_do_not_count(offline, desk, monkey
     monkeypatch.setattr("zlb.membership.grid_membership.read_host_name", lambda: "store")
     meet_peer(desk.grid, offline.join("store-2"), "store")
     assert desk.answer("store") == NameReply(None)
-    assert desk.dial() == STORE
+    assert desk.dial() is None
     (problem,) = desk.problems
     assert problem.startswith("the name store is unknown to DNS, and the grid has no member called store")
 
@@ -139,7 +254,7 @@ def test_a_certificate_with_another_name_or_a_wrong_signature_is_ignored(offline
     unsigned = replace(offline.join("store").record.certificate, signature=bytes(64))
     for certificate in (unsigned, offline.join("other").record.certificate):
         desk.answer = Mock(return_value=NameReply(certificate))
-        assert desk.dial() == STORE
+        assert desk.dial() is None
 
 
 def test_a_revoked_key_is_dropped_and_its_successor_is_found(offline, desk):
@@ -147,7 +262,7 @@ def test_a_revoked_key_is_dropped_and_its_successor_is_found(offline, desk):
     names = desk.start()
     desk.grid.save_revocation(offline.revoke("store"))
     assert desk.answer("store") == NameReply(None)
-    assert names.complete(STORE) == STORE
+    assert names.complete(STORE) is None
     change_members(offline.owner.state_dir, lambda owner: owner.release_name("store", owner.members[-1].host))
     successor = join_grid(offline.invite(), offline.folder / "reinstalled", "store")
     assert names.complete(STORE) == at(successor)
@@ -158,14 +273,14 @@ def test_an_expired_certificate_is_neither_sent_nor_used(offline, desk):
     desk.start()
     offline.now_s += MEMBERSHIP_S
     assert desk.answer("store") == NameReply(None)
-    assert desk.dial() == STORE
+    assert desk.dial() is None
 
 
 def test_a_founder_is_awaited_until_it_has_joined_with_the_right_role(offline, desk):
     listed = "tcp://192.0.2.7:7201"
     names = desk.start(listed, "lab2", Operation.REPLICATE)
     offline.join("lab2")
-    assert names.complete(listed) == names.complete(listed) == listed
+    assert names.complete(listed) is names.complete(listed) is None
     lab2 = offline.join("lab2", offline.invite(GridRole.TRACKER))
     assert names.complete(listed) == at(lab2, "192.0.2.7")
     assert desk.greetings == 1
@@ -246,7 +361,7 @@ def test_only_services_wait_for_a_suspended_peer(desk, monkeypatch, is_suspended
     monkeypatch.setattr(catch_up, "USUAL_S", 0.1 if is_skipped else 60)
     monkeypatch.setattr(catch_up, "CONNECT_S", 60)
     monkeypatch.setattr(catch_up, "find_listening", open_ports.find_listening)
-    monkeypatch.setattr(catch_up, "link_briefly", ask := Mock())
+    monkeypatch.setattr(catch_up, "link_briefly", ask := Mock(return_value=[]))
     with (
         socket.create_server(("127.0.0.1", 0)) as suspended,
         zmq.Context() as context,

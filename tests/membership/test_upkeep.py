@@ -3,6 +3,7 @@
 import os
 import random
 import re
+import signal
 import time
 
 import pytest
@@ -170,6 +171,46 @@ def test_a_file_server_on_another_machine_follows_roles_and_revocations(spawn, z
     assert find_grid(server.state_dir).record.revocation == find_grid(tmp_path / "owner").record.revocation
     with FileClient(address, state_dir=tmp_path / "owner") as client:
         assert [entry.name for entry in client.list("")] == [b"allowed"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_running", [True, False])
+def test_a_server_that_was_revoked_without_a_link_learns_it_and_serves_only_its_own_machine(
+    spawn, zlb, tmp_path, is_running
+):
+    (port,), shared = free_ports(1), tmp_path / "shared"
+    shared.mkdir()
+
+    def start(machine, *words):
+        return spawn(Peer, "zlb.cli.main", *words, "--state-dir", str(tmp_path / machine))
+
+    def serve():
+        serving = start("server", "files", "serve", str(shared), "--writable", "--listen", "tcp://*:*")
+        return serving, serving.wait_for(r"zlb://\S+:(\d+)/")[1]
+
+    where = "--listen", f"tcp://*:{port}", "--advertise", f"127.0.0.1:{port}", "--slots", "1"
+    owner = start("owner", "grid", "create", *where)
+    owner.wait_for("listening on")
+    line = invite(find_grid(tmp_path / "owner"), GridRole.SUBMITTER, 2, 3600 * limits.SECOND)
+    server, desk = (join_grid(line, tmp_path / name, name) for name in ("server", "desk"))
+    desk.change(lambda record: setattr(record, "peers", ()))  # so it never hears of the revocation
+    owner.end(signal.SIGTERM)
+    if is_running:
+        serving, files_port = serve()
+    assert zlb("grid", "revoke", "server", "--state-dir", str(tmp_path / "owner")).code == 0
+    start("owner", "peer", "--slots", "1").wait_for("listening on")
+    if is_running:
+        serving.wait_for("this machine was removed")
+    else:
+        serving, files_port = serve()
+    address = re.sub("^tcp", "zlb", with_key(f"tcp://127.0.0.1:{files_port}", server.curve.public))
+    refusal = pytest.raises(OSError, match="the machine at the other end was removed")
+    with FileClient(address, state_dir=desk.state_dir) as client, refusal:
+        wait_until(lambda: not succeeds(lambda: client.stat("")))  # each bus of the server has its own timer
+        client.make_directory("theirs")
+    with FileClient(address, state_dir=server.state_dir) as client:
+        client.make_directory("own")
+    assert os.listdir(shared) == ["own"]
 
 
 def test_a_running_process_renews_when_it_is_due_unless_it_was_revoked(offline):

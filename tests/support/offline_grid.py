@@ -21,14 +21,16 @@ DAY_S = 86_400
 class OfflineGrid:
     """Questions to the owner go straight to its list of members, while it `is_up`."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, is_open: bool = False) -> None:
+    def __init__(
+        self, folder: Path, monkeypatch: pytest.MonkeyPatch, is_open: bool = False, address: str = "10.0.0.1"
+    ) -> None:
         self.folder, self.is_up, self.asked = folder, True, 0
         self.now_s = float(int(time.time()))
         monkeypatch.setattr(time, "time", lambda: self.now_s)
         monkeypatch.setattr(keyed_call, "call_peers", self._call)
         monkeypatch.setattr(renewal, "call_peers", self._call)
         monkeypatch.setattr(catch_up, "find_listening", lambda *_, **__: [])
-        self.owner = create_grid(folder / "owner", "tcp://*:7401", "tcp://10.0.0.1:7401", "owner", is_open)
+        self.owner = create_grid(folder / "owner", "tcp://*:7401", f"tcp://{address}:7401", "owner", is_open)
 
     def invite(self, role: GridRole = GridRole.SUBMITTER, is_own: bool = False) -> str:
         return invite(self.owner, role, 1, DAY_S * SECOND, is_own)

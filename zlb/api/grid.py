@@ -106,7 +106,7 @@ class Grid(Executor):
             raise TypeError(f"max_workers must be an integer, not {max_workers!r}")
         if max_workers is not None and max_workers <= 0:
             raise ValueError(f"max_workers must be greater than 0, not {max_workers}")
-        endpoints = tuple(map(parse_endpoint, where))
+        endpoints = tuple(parse_endpoint(one, is_peer=True) for one in where)
         self._machines = GridMachines(FUNCTIONS, endpoints, state_dir, max_workers, volunteers)
         variables = NamedVariables(env, has_volunteers=volunteers)
         self._project = open_project(project, files, self._machines, engine is not None)

@@ -11,7 +11,9 @@ from typing import NamedTuple
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ENDPOINT_BYTES_MAX
 
-DEFAULT_TRACKER = Endpoint("tcp://127.0.0.1:7101")
+PEER_PORT, TRACKER_PORT = 7401, 7101
+"""Where the members of a grid listen by default."""
+DEFAULT_TRACKER = Endpoint(f"tcp://127.0.0.1:{TRACKER_PORT}")
 ENDPOINTS_CACHED = 1_024
 """Answers of `is_local` that are remembered: a node of a feed asks at each poll."""
 _TCP = re.compile(
@@ -61,15 +63,23 @@ def parse(endpoint: str) -> Parts:
     return Parts(transport, f"{found['host']}:{port}", found["host"], port, key)
 
 
-def read(text: str) -> Endpoint:
+def read(text: str, port: int | None = None) -> Endpoint:
     """Return the endpoint that a person has written: `HOST:PORT` is short for `tcp://HOST:PORT`.
 
-    Raise `ValueError` with one line that says what is wrong.
+    Another machine's name or address alone gets `port`. Raise `ValueError` with one line that says what is wrong.
     """
+    if port is not None and _is_remote_host(host := text.removeprefix("tcp://")):
+        text = f"{host}:{port}"
     if re.fullmatch(r"[^/]+:(\d+|\*)", text):
         text = f"tcp://{text}"
     parse(text)
     return Endpoint(text)
+
+
+def _is_remote_host(text: str) -> bool:
+    """A number alone is probably a port. Local peers have another default port, unless they are in a grid."""
+    is_host = _TCP.match(f"{text}:1") is not None and text != "*" and not text.isdigit()
+    return is_host and not is_local(f"tcp://{text}:1")
 
 
 def is_relayed(endpoint: str) -> bool:

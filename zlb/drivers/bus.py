@@ -40,6 +40,7 @@ from zlb.drivers.bus_sockets import LINGER_MS, PolledSockets, bind_socket
 from zlb.drivers.dns import Resolver
 from zlb.drivers.frames import COPIED_BYTES, DONTWAIT, MORE, is_readable, send_part, take_content
 from zlb.drivers.link_guard import Guard, Keys, Route, Socket, Tunnelled, Visitor
+from zlb.drivers.link_setup import Setup, await_setups
 from zlb.drivers.log_once import log_once
 from zlb.drivers.publications import Publications
 from zlb.drivers.socket_poller import SocketPoller
@@ -257,6 +258,17 @@ class Bus:
         return message
 
     # -- links
+
+    def connect(self, dialled: Iterable[Endpoint]) -> list[Endpoint]:
+        """Dial them, and wait for the first handshake: see `link_setup`. Return those that have another key."""
+        watches = {endpoint: watch for endpoint in dialled if (watch := self._dealers.dial_watched(endpoint))}
+        for endpoint in watches:  # or the listener would cut a connection that the node does not use
+            self._introduce(self._dealers.at[endpoint])
+        await_setups(watches.values())
+        wrong = [endpoint for endpoint, watch in watches.items() if watch.state is Setup.WRONG_KEY]
+        for endpoint in wrong:
+            self.hang_up(endpoint)
+        return wrong
 
     def link(self, node: NodeId, connection: Address, publish: str) -> None:
         """Perform the effect `Link`."""
@@ -493,6 +505,9 @@ class Bus:
             self._transmit(route, codec.encode_keyed(answer))
         elif isinstance(message, Revoked):
             yield from self._roles.on_revoked(self.keys, message)
+        elif isinstance(message, Credential):
+            for revocation in self.guard.list_proofs(route, message.certificate):
+                self._transmit(route, codec.encode_keyed(Revoked(revocation)))
 
     def _refuse(self, route: Route, frame: codec.Frame, error: RemoteProtocolError) -> None:
         self.counts[error.code.name] += 1

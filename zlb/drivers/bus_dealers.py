@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
+from collections.abc import Callable
 
 import zmq
 
@@ -13,6 +14,7 @@ from zlb.drivers.bus_circuits import BusCircuits
 from zlb.drivers.bus_sockets import LINGER_MS, PolledSockets, add_source
 from zlb.drivers.dns import Resolver
 from zlb.drivers.link_guard import Guard, Route, Socket
+from zlb.drivers.link_setup import SetupWatch
 from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 
 
@@ -52,8 +54,22 @@ class Dealers:
         """Return whether to use plain text at `endpoint`, wherever it is. One that names a key is never downgraded."""
         return self._insecure and not endpoints.parse(endpoint).key
 
-    def dial(self, endpoint: Endpoint) -> Socket | None:
-        """Return a new DEALER; None if the endpoint cannot be dialled now."""
+    def dial_watched(self, endpoint: Endpoint) -> SetupWatch | None:
+        """Dial an endpoint; None if that is not possible now, or its connection would have no keys."""
+        watches: list[SetupWatch] = []
+        dealer = self.dial(endpoint, lambda new: watches.append(SetupWatch(new)))
+        if dealer is not None and self._guard.is_keyed(dealer):
+            return watches[0]
+        for watch in watches:
+            watch.close()
+        if dealer is not None:  # the node may still ask for its account to be checked
+            self.close(dealer)
+        return None
+
+    def dial(
+        self, endpoint: Endpoint, prepare: Callable[[Socket], None] = lambda dealer: None
+    ) -> Socket | None:
+        """Return a new DEALER; None if the endpoint cannot be dialled now. `prepare` gets it before it connects."""
         try:
             if len(self.at) >= limits.SOCKETS_MAX:
                 raise ValueError("too many endpoints")
@@ -75,6 +91,7 @@ class Dealers:
             if endpoints.is_relayed(where):
                 where = self._circuits.open_entrance(dealer, where)
             dealer.ipv6 = "[" in where
+            prepare(dealer)
             dealer.connect(add_source(where))
         except (OSError, zmq.ZMQError):
             self._counts["undialled"] += 1
@@ -91,7 +108,9 @@ class Dealers:
             return endpoint if self._circuits.can_relay(relay) else None, key
         keys = self._guard.keys
         if keys is not None and keys.names is not None:
-            endpoint = keys.names.complete(endpoint)
+            if (completed := keys.names.complete(endpoint)) is None:
+                return None, b""
+            endpoint = completed
         where = self._resolver.resolve(Endpoint(endpoints.shown(endpoint)))
         if where is None or self.waives_key(endpoint):
             return where, b""

@@ -44,6 +44,12 @@ def resolve_now(endpoint: Endpoint) -> Endpoint | None:
     return Endpoint(f"tcp://{hosts[0]}:{parts.port}") if hosts else None
 
 
+def list_addresses(endpoint: Endpoint) -> list[str] | None:
+    """Return the numeric addresses of the endpoint's host name, IPv4 first; None if it has no host name."""
+    parts = endpoints.parse(endpoint)
+    return _look_up(parts.host) if _has_name(parts) else None
+
+
 class Resolver:
     """Finds numeric addresses of endpoints to dial, in threads."""
 

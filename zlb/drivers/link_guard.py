@@ -21,7 +21,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -103,6 +103,8 @@ class Rules(Protocol):
 
     def is_revoked(self, key: bytes) -> bool: ...
 
+    def is_void(self, certificate: SignedByGrid) -> bool: ...
+
     def is_signer_revoked(self, signing: bytes) -> bool: ...
 
     def is_owners_signer(self, signing: bytes, now_s: int) -> bool: ...
@@ -125,11 +127,15 @@ class Rules(Protocol):
 class Names(Protocol):
     """What the users of a bus need of `membership.named_endpoints.NamedEndpoints`, which documents it."""
 
-    def add(
-        self, endpoint: Endpoint, name: str = "", offers: Operation | None = None, requires_key: bool = False
-    ) -> None: ...
+    def add(self, endpoint: Endpoint, name: str = "", offers: Operation | None = None) -> None: ...
 
-    def complete(self, endpoint: Endpoint) -> Endpoint: ...
+    def require(self, dialled: Collection[Endpoint]) -> None: ...
+
+    def complete(self, endpoint: Endpoint) -> Endpoint | None: ...
+
+    def is_member(self, endpoint: Endpoint) -> bool: ...
+
+    def on_wrong_key(self, endpoint: Endpoint) -> None: ...
 
 
 def _refuse_to_join(key: bytes, request: JoinRequest) -> JoinReply | str:
@@ -156,7 +162,9 @@ class Keys(NamedTuple):
     on_name: Callable[[str], NameReply | str] = lambda name: "only the owner's peer knows the members' names"
     """Answers who has a name, or says why not."""
     names: Names | None = None
-    """Completes the endpoints that name a member, where DNS and `hosts` are not enough."""
+    """Completes the endpoints that name a member."""
+    on_refused: Callable[[], None] = lambda: None
+    """Called when a listener has refused our key, which may mean that it was revoked."""
 
 
 @dataclass(slots=True, eq=False)
@@ -178,6 +186,8 @@ class Visitor:
     """It has sent so many messages and bytes since then."""
     hellos: int = 0
     """How many we have sent it before there was a link."""
+    has_asked: bool = False
+    """See `Guard.list_proofs`."""
 
     @property
     def holder(self) -> str:
@@ -294,7 +304,10 @@ class Guard:
         connection first, and libzmq keeps reconnecting. So a DEALER whose HELLOs stay unanswered is looked at too.
         """
         is_unanswered = dealer in self._visitors and self._visitors[dealer].hellos == UNANSWERED_HELLOS
-        if not is_unanswered and int(dealer.getsockopt(zmq.EVENTS)) & zmq.POLLOUT:
+        has_given_up = not int(dealer.getsockopt(zmq.EVENTS)) & zmq.POLLOUT
+        if has_given_up and self.keys is not None and dealer not in self._linked_routes:
+            self.keys.on_refused()
+        if not is_unanswered and not has_given_up:
             return ""
         return self.probe_mismatch(dealer, endpoint)
 
@@ -408,6 +421,9 @@ class Guard:
     def _is_revoked(self, key: bytes) -> bool:
         return self.keys is not None and key != self.keys.own.public and self.keys.rules.is_revoked(key)
 
+    def _is_removed(self) -> bool:
+        return self.keys is not None and self.keys.rules.is_revoked(self.keys.own.public)
+
     # -- roles
 
     def role_of(self, node: NodeId) -> Role:
@@ -475,7 +491,12 @@ class Guard:
         assert self.keys is not None
         rules, now_s = self.keys.rules, int(time.time())
         is_own = visitor.key == self.keys.own.public
-        visitor.role = LocalRole.SELF if is_own else rules.find_role(visitor.key, now_s)
+        if is_own:
+            visitor.role = LocalRole.SELF
+        elif self._is_removed():  # others may not know yet, and must not entrust anything to us
+            visitor.role = GridRole.STRANGER
+        else:
+            visitor.role = rules.find_role(visitor.key, now_s)
         if (expiry_s := rules.find_expiry_s(visitor.key)) > now_s:
             self._review_at_s = min(self._review_at_s, expiry_s)
         if visitor.watched is not None and self._probation is not None:
@@ -545,6 +566,17 @@ class Guard:
             return None if is_reached is None else ReachReply(message.port, host, is_reached)
         return None
 
+    def list_proofs(self, route: Route, certificate: SignedByGrid) -> tuple[SignedByGrid, ...]:
+        """Return the revocation lists if `certificate` is revoked; once for each connection.
+
+        Its holder is refused at the handshake, which proves nothing. So it asks with a key that it has made up.
+        """
+        visitor = self._visitors[route]
+        if self.keys is None or visitor.role not in (GridRole.STRANGER, GridRole.GUEST) or visitor.has_asked:
+            return ()
+        visitor.has_asked = True
+        return self.keys.rules.revocations if self.keys.rules.is_void(certificate) else ()
+
     def _on_credential(self, rules: Rules, visitor: Visitor, certificate: SignedByGrid) -> None:
         """Grant a higher role at once. A lower one is left to `review`, which also ends what the old one began."""
         if rules.on_credential(visitor.key, certificate):
@@ -559,7 +591,11 @@ class Guard:
         if type(message) not in UNRESTRICTED[visitor.role] and (
             why := explain_refusal(visitor.role, message)
         ):
-            self._deny(visitor, message, f"this machine {REMOVED}" if self._is_revoked(visitor.key) else why)
+            if self._is_revoked(visitor.key):
+                why = f"this machine {REMOVED}"
+            elif visitor.key and self._is_removed():
+                why = f"the machine at the other end {REMOVED}"
+            self._deny(visitor, message, why)
 
     def _check_name(self, visitor: Visitor, message: Hello | Welcome) -> None:
         """A node id belongs to one key, and while it is linked, to the proof with which it was linked."""

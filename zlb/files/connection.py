@@ -223,7 +223,7 @@ class FileConnection:
             return NoFileServer(errno.EPROTO, f"{endpoint} refused: {mismatch}")
         why = f"no file server answers at {show_address(endpoint)}: is zlb files serve running there?"
         names = self._bus.keys.names if self._bus.keys else None
-        if names is not None and names.complete(endpoint) != endpoint:
+        if names is not None and names.is_member(endpoint):
             why += " If so, that machine may have another name in the grid: use the URL that it has printed"
         if PEER_STATE_VARIABLE in os.environ and is_local(endpoint):
             why += " In a call on a peer, that address is the peer's own"

@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from zlb.core.ids import Endpoint
 from zlb.core.message import Message
+from zlb.drivers.curve import new_curve_key
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.running_nodes import list_running
 from zlb.membership.addresses import USUAL_S, list_all_endpoints, list_owner_endpoints, list_remote_endpoints
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.host_routes import find_routes
-from zlb.membership.keyed_call import call_peers
+from zlb.membership.keyed_call import REFUSED, call_peers
 from zlb.membership.open_ports import find_listening
 from zlb.wire.membership_messages import Credential, Revoked
-from zlb.wire.messages import ErrorReply, Goodbye, Hello, Welcome
+from zlb.wire.messages import ErrorReply, Goodbye, Hello, KeepAlive, Welcome
 
 CONNECT_S = 1.0
 """Machines that are switched off delay the start of a service by this."""
@@ -36,8 +38,28 @@ def catch_up(grid: GridMembership, is_client: bool = False) -> None:
     patience_s = USUAL_S if is_client else CONNECT_S
     listening = find_listening(list_all_endpoints(grid.record), patience_s, must_greet=is_client)
     peers = listening[: len(list_remote_endpoints(grid.record))]
-    if peers:
-        link_briefly(grid, peers, [], (Welcome, ErrorReply))
+    if peers and REFUSED in link_briefly(grid, peers, [], (Welcome, ErrorReply)):
+        _ask_why_refused(grid, peers)
+
+
+def _ask_why_refused(grid: GridMembership, peers: list[Endpoint]) -> None:
+    """Store the signed list that revokes this machine, if there is one. Anybody could have sent a refusal."""
+    if grid.record.certificate is not None and not _is_revoked(grid):
+        question = [Credential(grid.record.certificate), KeepAlive()]
+        detour = find_routes(grid).find_detour
+        store = partial(_store, grid)
+        call_peers(
+            new_curve_key(), peers, question, (ErrorReply,), ANSWER_S, on_other=store, find_detour=detour
+        )
+
+
+def _is_revoked(grid: GridMembership) -> bool:
+    return grid.make_keys().rules.is_revoked(grid.curve.public)
+
+
+def _store(grid: GridMembership, message: Message) -> None:
+    if isinstance(message, Revoked) and message.revocation not in grid.record.revocations:
+        grid.save_revocation(message.revocation)
 
 
 def catch_up_service(grid: GridMembership) -> None:
@@ -65,11 +87,6 @@ def link_briefly(
     is_one_enough: bool = False,
 ) -> list[Message]:
     """Greet the peers, store their revocations, and return their answers to `question`. See `call_peers`."""
-
-    def store(message: Message) -> None:
-        if isinstance(message, Revoked) and message.revocation not in grid.record.revocations:
-            grid.save_revocation(message.revocation)
-
     hello = Hello(grid.name_node(draw_node_id("k")), time.time_ns(), "", "", "")
     certificate = grid.record.certificate
     greeting = [Credential(certificate), hello] if certificate else [hello]
@@ -81,7 +98,7 @@ def link_briefly(
         answers,
         ANSWER_S,
         is_one_enough,
-        store,
+        partial(_store, grid),
         Goodbye("stopped"),
         find_routes(grid).find_detour,
     )

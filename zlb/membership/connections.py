@@ -23,6 +23,7 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.curve import KEYED, find_mechanism
 from zlb.drivers.dns import resolve_all, resolve_now
 from zlb.drivers.link_guard import Keys
+from zlb.drivers.link_setup import WATCHES_MAX
 from zlb.drivers.log_once import log_once
 from zlb.drivers.random_names import draw_node_id
 from zlb.membership.grid_files import GRID_FILE
@@ -77,13 +78,25 @@ def open_bus(
                 expected = _await_hosts(grid, dialled)
             if not is_tracker:
                 me = grid.name_node(me)
-        return Bus(
-            me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure, expected
-        )
+        bus = Bus(me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure, expected)
+        if listen is None and keys is not None:
+            _connect_first(bus, keys, dialled)
+        return bus
     except ZlbError:
         if context is not None:
             context.term()
         raise
+
+
+def _connect_first(bus: Bus, keys: Keys, dialled: tuple[Endpoint, ...]) -> None:
+    """Keep handshakes out of a client's time limits. One that also dials a local node or a tunnel starts at once."""
+    if keys.names is None or any(endpoints.is_local(one) or keys.find_detour(one) for one in dialled):
+        return
+    wrong = bus.connect(dialled[:WATCHES_MAX])
+    for endpoint in wrong:
+        keys.names.on_wrong_key(endpoint)
+    if len(wrong) == len(dialled):
+        bus.connect(wrong)
 
 
 def _choose_grid(
@@ -145,14 +158,14 @@ def _list_keyed(dialled: tuple[Endpoint, ...]) -> list[Endpoint]:
 
 
 def require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
-    """Look up the keys that are missing. Raise `ZlbError` (USAGE) for an endpoint that the bus could never dial."""
-    for endpoint in _list_keyed(dialled):
-        if keys is None:
-            if endpoints.parse(endpoint).key:
-                why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"
-                raise ZlbError(why, ExitCode.USAGE)
-        elif keys.names is not None:
-            keys.names.add(endpoint, requires_key=True)
+    """Look up the keys that are missing. Raise `ZlbError` (USAGE) if the bus could never dial these endpoints."""
+    keyed = _list_keyed(dialled)
+    if keys is not None and keys.names is not None:
+        keys.names.require(dialled)
+    for endpoint in keyed if keys is None else ():
+        if endpoints.parse(endpoint).key:
+            why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"
+            raise ZlbError(why, ExitCode.USAGE)
 
 
 def expand_trackers(bus: Bus, trackers: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
@@ -160,7 +173,7 @@ def expand_trackers(bus: Bus, trackers: Iterable[Endpoint]) -> tuple[Endpoint, .
     names = bus.keys.names if bus.keys else None
     expanded: list[Endpoint] = []
     for tracker in trackers:
-        if names is not None and names.complete(tracker) != tracker:
+        if names is not None and names.is_member(tracker):
             expanded.append(tracker)
         else:
             expanded += resolve_all([tracker])

@@ -94,13 +94,14 @@ def _read_variable(name: str) -> tuple[Endpoint, ...]:
         return ()
     from zlb.core import endpoints
 
-    return tuple(map(endpoints.read, endpoints.split(os.environ[name])))
+    port = endpoints.TRACKER_PORT if name == "ZLB_TRACKERS" else endpoints.PEER_PORT
+    return tuple(endpoints.read(text, port) for text in endpoints.split(os.environ[name]))
 
 
-def parse_endpoint(text: object) -> Endpoint:
+def parse_endpoint(text: object, is_peer: bool = False) -> Endpoint:
     """Return an endpoint; raise `ValueError` if it is none."""
     from zlb.core import endpoints
 
     if not isinstance(text, str):
         raise ValueError(f"a peer must be an endpoint like tcp://host:7001, not {text!r}")
-    return endpoints.read(text)
+    return endpoints.read(text, endpoints.PEER_PORT if is_peer else None)

@@ -17,13 +17,17 @@ from zlb.core.message import Message
 from zlb.drivers.bus_sockets import add_source
 from zlb.drivers.curve import CurveKey
 from zlb.drivers.dns import resolve_now
+from zlb.drivers.link_setup import WATCHES_MAX, Setup, SetupWatch, await_setups
 from zlb.protocols.membership.certificate_authority import REMOVED
 from zlb.wire import codec
-from zlb.wire.messages import ErrorReply
+from zlb.wire.membership_messages import Credential, SignedByGrid
+from zlb.wire.messages import ErrorReply, KeepAlive
 
 REFUSED = ErrorReply(ErrorCode.DENIED, REMOVED)
 LAST_MESSAGE_MS = 200
 """How long the message `last` may take to leave."""
+BUSY_S = 3.0
+"""How long a node that has accepted a connection may take to show its certificate."""
 REPEAT_S = 1.0
 """The time after which a question is repeated, as it or its answer may be lost."""
 
@@ -54,6 +58,30 @@ def proves_key(curve: CurveKey, peer: Endpoint, patience_s: float) -> bool:
         raise OSError(error.errno, error.strerror) from None
 
 
+def fetch_certificate(
+    curve: CurveKey, own: SignedByGrid | None, node: Endpoint
+) -> tuple[Setup, SignedByGrid | None]:
+    """Return how the handshake with a node of any kind ends, and the certificate that it shows.
+
+    Nodes answer a KEEP_ALIVE without a link with an error, and show their certificate first. They log nothing.
+    """
+    where = resolve_now(Endpoint(endpoints.shown(node)))
+    if where is None:
+        return Setup.CLOSED_PORT, None
+    with zmq.Context() as context, _open_dealer(context, curve, node, where) as socket:
+        watch = SetupWatch(socket)
+        socket.connect(add_source(where))
+        with suppress(zmq.Again):  # it has refused our key already
+            for message in (*([Credential(own)] if own else []), KeepAlive()):
+                socket.send(codec.encode_keyed(message), zmq.DONTWAIT)
+        await_setups([watch], BUSY_S)
+        if watch.state is Setup.DONE and socket.poll(int(1_000 * BUSY_S)):
+            with suppress(RemoteProtocolError):
+                if isinstance(answer := codec.decode(socket.recv()), Credential):
+                    return watch.state, answer.certificate
+        return watch.state, None
+
+
 def call_peers(
     curve: CurveKey,
     peers: Collection[Endpoint],
@@ -67,21 +95,26 @@ def call_peers(
 ) -> dict[Endpoint, Message]:
     """Send all messages of `question` to all `peers`. Return the first answer of each whose type is in `answers`.
 
-    Return when all have answered, or with `is_one_enough` the first, and at the latest after `patience_s`.
-    Messages that are no answers go to `on_other`. Those who have answered are sent `last` at the end.
+    Return when all have answered, or with `is_one_enough` the first, and at the latest `patience_s` after the first
+    handshake. Messages that are no answers go to `on_other`. Those who have answered are sent `last` at the end.
     """
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     poller, sockets = zmq.Poller(), dict[zmq.Socket[bytes], Endpoint]()
+    began, watches = time.monotonic(), list[SetupWatch]()
     for peer in peers:
         where = find_detour(peer) or resolve_now(Endpoint(endpoints.shown(peer)))
         if where is None:
             continue
         socket = _open_dealer(context, curve, peer, where)
+        if len(watches) < WATCHES_MAX:
+            watches.append(SetupWatch(socket))
         socket.connect(add_source(where))
         poller.register(socket, zmq.POLLIN)
         sockets[socket] = peer
+    if await_setups(watches):
+        began = time.monotonic()
     found: dict[Endpoint, Message] = {}
-    by, repeat_at = time.monotonic() + patience_s, 0.0
+    by, repeat_at = began + patience_s, 0.0
     wanted = min(len(sockets), 1) if is_one_enough else len(sockets)
     while len(found) < wanted and (now := time.monotonic()) < by:
         if now >= repeat_at:

@@ -31,7 +31,14 @@ from zlb.protocols.membership.admission import read_payload, read_revocations
 from zlb.protocols.membership.certificate_authority import CertificateAuthority
 from zlb.protocols.membership.permissions import Operation, explain_denial
 from zlb.wire.capabilities import Capability
-from zlb.wire.membership_messages import Credential, GridName, Membership, NameReply, NameRequest
+from zlb.wire.membership_messages import (
+    Credential,
+    GridName,
+    Membership,
+    NameReply,
+    NameRequest,
+    SignedByGrid,
+)
 from zlb.wire.messages import ErrorReply, Welcome
 
 log = logging.getLogger(__name__)
@@ -39,6 +46,10 @@ log = logging.getLogger(__name__)
 
 class NameUnresolved(Exception):
     """The error raised when a name leads to no usable member. Its text says why."""
+
+
+class NoSuchMember(NameUnresolved):
+    """The error raised when it is certain that no member has the name."""
 
 
 class NamedMember(NamedTuple):
@@ -67,17 +78,24 @@ def recall_name(grid: GridMembership, name: str) -> NamedMember | None:
     return _read_reply(grid, name, reply, [*list_all_endpoints(grid.record), reply.peer])
 
 
-def _read_reply(grid: GridMembership, name: str, reply: NameReply, peers: list[str]) -> NamedMember | None:
-    """Return None unless it has a valid certificate for `name`. Of `peers`, the first with its key gives the host."""
-    if reply.certificate is None:
-        return None
-    member = read_payload(reply.certificate, Membership, grid.record.grid, is_signed)
-    if member is None or member.name != name:
-        return None
-    if time.time() >= member.expires_s:
+def remember_name(grid: GridMembership, name: str, reply: NameReply) -> None:
+    if grid.record.names.get(name) != reply:
+        grid.change(lambda record: record.names.update({name: reply}))
+
+
+def read_certificate(grid: GridMembership, signed: SignedByGrid) -> Membership | None:
+    """Return its content, unless it is forged, revoked or has expired."""
+    member = read_payload(signed, Membership, grid.record.grid, is_signed)
+    if member is None or time.time() >= member.expires_s:
         return None
     revoked = read_revocations(grid.record.revocations, grid.record.grid, is_signed)
-    if revoked.has_machine(member.curve, member.signing):
+    return None if revoked.has_machine(member.curve, member.signing) else member
+
+
+def _read_reply(grid: GridMembership, name: str, reply: NameReply, peers: list[str]) -> NamedMember | None:
+    """Return None unless it has a valid certificate for `name`. Of `peers`, the first with its key gives the host."""
+    member = None if reply.certificate is None else read_certificate(grid, reply.certificate)
+    if member is None or member.name != name:
         return None
     if member.curve == grid.curve.public:
         return NamedMember(member, "127.0.0.1")
@@ -109,11 +127,10 @@ class NameClient:
             raise NameUnresolved(reply)
         member = _read_reply(grid, name, reply, [reply.peer, *list_all_endpoints(grid.record)])
         if member is None:
-            raise NameUnresolved(
+            raise NoSuchMember(
                 f"the grid has no member called {name} (its owner sees them in zlb grid members)"
             )
-        if grid.record.names.get(name) != reply:
-            grid.change(lambda record: record.names.update({name: reply}))
+        remember_name(grid, name, reply)
         return member
 
     def _ask(self, grid: GridMembership, name: str) -> NameReply:

@@ -1,11 +1,7 @@
 """Completes an endpoint such as `store:7201` with the key, and if need be the address, of the member called `store`.
 
-1. If DNS has the host, and a key is known for it, the endpoint needs nothing.
-2. Otherwise the key is that in the certificate with exactly this name (`member_names`).
-3. The address comes from DNS, or else is that of the member's peer.
-
-Whoever joins chooses its own name, so a volunteer could call itself `store`. Step 3 therefore never uses the address of
-a volunteer's peer, and at the address that DNS gives, another machine's key only makes the connection fail.
+Endpoints with a key, `localhost` and added hosts need nothing, nor does an address at which a key is known. If DNS has
+the host, `name_holders` decides. Otherwise the address is that of the member's peer, but never a volunteer's.
 
 The first lookup blocks the thread that opens the bus. A bus dials again only when nobody answers, so each later dial
 may start a thread that repeats the lookup: the member may have joined, moved or been replaced meanwhile.
@@ -16,7 +12,8 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -24,11 +21,20 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.timers import Backoff
-from zlb.drivers.dns import resolve_now
+from zlb.drivers.dns import list_addresses
+from zlb.drivers.log_once import log_once
 from zlb.membership.grid_membership import GridMembership, require_grid
 from zlb.membership.host_routes import find_routes
-from zlb.membership.member_names import NameClient, NamedMember, NameUnresolved, is_member_name, recall_name
-from zlb.protocols.membership.permissions import GridRole, Operation, explain_denial, read_role
+from zlb.membership.member_names import (
+    NameClient,
+    NamedMember,
+    NameUnresolved,
+    NoSuchMember,
+    is_member_name,
+    recall_name,
+)
+from zlb.membership.name_holders import CHECK_DNS, Holder, NobodyThere, Place, is_trusted
+from zlb.protocols.membership.permissions import Operation, explain_denial, read_role
 
 RETRY_S_MIN, RETRY_S_MAX = 0.5, 8.0
 """The least time between two lookups of an endpoint doubles from the first to the second."""
@@ -45,10 +51,12 @@ class _NamedEndpoint:
     given: Endpoint
     name: str
     offers: Operation | None
-    completed: Endpoint
-    """The same as `given` if that needs nothing, or if the last lookup has failed."""
-    problem: str = ""
-    """What was reported last."""
+    completed: Endpoint | None = None
+    """The same as `given` if that needs nothing; None if it must not be dialled."""
+    is_member: bool = False
+    """Whether it leads to the member `name`, and not just to whoever has the address."""
+    problem: NameUnresolved | ZlbError | None = None
+    """Of the last lookup."""
     retry_at: float = math.inf
     """Monotonic seconds. It is infinite during a lookup, whose thread alone may change the fields."""
     backoff: Backoff[float] = field(default_factory=lambda: Backoff(RETRY_S_MIN, RETRY_S_MAX))
@@ -66,73 +74,107 @@ class NamedEndpoints:
         self._client = NameClient()
         self._entries: dict[Endpoint, _NamedEndpoint] = {}
 
-    def add(
-        self, endpoint: Endpoint, name: str = "", offers: Operation | None = None, requires_key: bool = False
-    ) -> None:
-        """Look up the member `name`, by default the endpoint's host. Its role has to permit what it `offers`.
+    def add(self, endpoint: Endpoint, name: str = "", offers: Operation | None = None) -> None:
+        """Look up the member `name`, by default the endpoint's host. Its role has to permit what it `offers`."""
+        if problem := self._add(endpoint, name, offers):
+            self._report(str(problem))
 
-        If it `requires_key`, a missing one raises `ZlbError` (USAGE). A host without an address may get one later.
-        """
-        parts = endpoints.parse(endpoint)
-        if parts.key or endpoints.is_local(endpoint) or endpoint in self._entries:
-            return
-        entry = _NamedEndpoint(endpoint, name or parts.host.lower(), offers, completed=endpoint)
-        self._update(entry, requires_key=requires_key)
-        self._entries[endpoint] = entry
+    def require(self, dialled: Collection[Endpoint]) -> None:
+        """Add them. Raise `ZlbError` (USAGE) if all lack a key. A host without an address may get one later."""
+        problems = [self._add(endpoint) for endpoint in dialled]
+        if problems and all(isinstance(problem, KeyUnknown) for problem in problems):
+            raise ZlbError(str(problems[0]), ExitCode.USAGE)
+        for problem in filter(None, problems):
+            self._report(str(problem))
 
-    def complete(self, endpoint: Endpoint) -> Endpoint:
-        """Return what to dial for any endpoint. This never waits."""
+    def complete(self, endpoint: Endpoint) -> Endpoint | None:
+        """Return what to dial for any endpoint; None if nothing, for now. This never waits."""
         entry = self._entries.get(endpoint)
         if entry is None:
             return endpoint
         if time.monotonic() >= entry.retry_at:
             entry.retry_at = math.inf
-            threading.Thread(target=self._update, args=(entry, True), name="member name", daemon=True).start()
+            threading.Thread(target=self._retry, args=(entry,), name="member name", daemon=True).start()
         return entry.completed
 
-    def _update(self, entry: _NamedEndpoint, is_retry: bool = False, requires_key: bool = False) -> None:
+    def is_member(self, endpoint: Endpoint) -> bool:
+        """Return whether its host stands for one member, however many addresses it has."""
+        return endpoint in self._entries and self._entries[endpoint].is_member
+
+    def on_wrong_key(self, endpoint: Endpoint) -> None:
+        """Look it up again, and wait for that."""
+        entry = self._entries.get(endpoint)
+        if entry is not None and entry.retry_at < math.inf:
+            self._retry(entry)
+
+    def _add(self, endpoint: Endpoint, name: str = "", offers: Operation | None = None) -> Exception | None:
+        parts = endpoints.parse(endpoint)
+        if parts.key or endpoints.is_local(endpoint) or endpoint in self._entries:
+            return None
+        entry = self._entries[endpoint] = _NamedEndpoint(endpoint, name or parts.host.lower(), offers)
+        self._update(entry, is_retry=False)
+        return entry.problem
+
+    def _retry(self, entry: _NamedEndpoint) -> None:
+        reported = str(entry.problem)
+        self._update(entry, is_retry=True)
+        if entry.problem is not None and str(entry.problem) != reported:
+            self._report(str(entry.problem))
+
+    def _update(self, entry: _NamedEndpoint, is_retry: bool) -> None:
         try:
-            entry.completed = self._resolve(require_grid(self._state_dir), entry, is_retry)
-            entry.problem = ""
+            holder = self._resolve(require_grid(self._state_dir), entry, is_retry)
+            entry.completed, entry.is_member, entry.problem = holder.endpoint, holder.name == entry.name, None
+        except NobodyThere:  # it may be restarting
+            entry.problem = None
         except (NameUnresolved, ZlbError) as error:
-            if requires_key and isinstance(error, KeyUnknown):
-                raise ZlbError(str(error), ExitCode.USAGE) from None
-            entry.completed = entry.given
-            if str(error) != entry.problem:
-                entry.problem = str(error)
-                self._report(entry.problem)
+            entry.completed, entry.problem = None, error
         finally:
             entry.retry_at = time.monotonic() + entry.backoff.take()
 
-    def _resolve(self, grid: GridMembership, entry: _NamedEndpoint, is_retry: bool) -> Endpoint:
+    def _resolve(self, grid: GridMembership, entry: _NamedEndpoint, is_retry: bool) -> Holder:
         parts = endpoints.parse(entry.given)
         added_hosts = find_routes(grid).list_host_keys()
         if parts.host in added_hosts:  # its name may resolve only behind a jump host
-            return entry.given
-        where = resolve_now(entry.given)
-        if where is not None:
-            known = added_hosts | grid.list_host_keys()
-            if endpoints.is_local(where) or known.keys() & {parts.host, endpoints.parse(where).host}:
-                return entry.given
-        has_address = where is not None
+            return Holder(entry.given, "")
+        hosts = list_addresses(entry.given)
+        if hosts is None and parts.host in grid.list_host_keys():
+            return Holder(entry.given, "")
+        has_address = hosts != []
         try:
             member = self._find_member(grid, entry, has_address, is_retry)
         except NameUnresolved as error:
             if not has_address:
                 raise NameUnresolved(f"the name {parts.host} is unknown to DNS, and {error}") from None
+            if hosts and (resident := _find_resident(grid, entry, hosts, error)):
+                return resident
             remedy = f"Without a lookup, write KEY@{parts.address}, with the key that zlb doctor prints on that machine"
             raise KeyUnknown(f"the public key of {parts.host} is unknown: {error}. {remedy}") from None
+        if hosts and not is_trusted(member):
+            with suppress(NameUnresolved):  # then only the volunteer's key can succeed
+                if resident := _find_resident(grid, entry, hosts):
+                    return resident
         if why := _explain_unusable(entry, member, has_address):
             raise NameUnresolved(why)
-        host = parts.host if has_address else member.host
-        return endpoints.with_key(f"tcp://{host}:{parts.port}", member.certificate.curve)
+        if not hosts:
+            host = parts.host if has_address else member.host
+            return Holder(
+                endpoints.with_key(f"tcp://{host}:{parts.port}", member.certificate.curve), entry.name
+            )
+        place = Place(grid, entry.given, hosts)
+        holder = place.check_member(member) if is_retry else place.hold(member)
+        if holder.name != entry.name:
+            log_once(
+                f"the name {parts.host} leads to the member {holder.name}, which has replaced {entry.name} there"
+            )
+        return holder
 
     def _find_member(
         self, grid: GridMembership, entry: _NamedEndpoint, has_address: bool, is_retry: bool
     ) -> NamedMember:
         """Ask the owner only if what we remember is not enough, or has led to no answer."""
         if not is_member_name(entry.name):
-            raise NameUnresolved("only a member's name in the grid can be looked up")
+            raise NoSuchMember("only a member's name in the grid can be looked up")
         remembered = recall_name(grid, entry.name)
         if remembered is not None:
             is_enough = not _explain_unusable(entry, remembered, has_address)
@@ -147,6 +189,23 @@ class NamedEndpoints:
             return remembered
 
 
+def _find_resident(
+    grid: GridMembership, entry: _NamedEndpoint, hosts: list[str], lookup_error: Exception | None = None
+) -> Holder | None:
+    """Return the known machine at these addresses, if it may answer for the name. Raise `NameUnresolved`."""
+    host = endpoints.parse(entry.given).host
+    place = Place(grid, entry.given, hosts)
+    resident = place.find_resident()
+    if resident is None or resident.name in (entry.name, host.lower().partition(".")[0]):
+        return resident
+    if not resident.is_trusted:
+        raise NameUnresolved(f"the name {host} leads to the volunteer {resident.name}: {CHECK_DNS}")
+    is_own_alias = resident.name == grid.record.name and isinstance(lookup_error, NoSuchMember)
+    if not is_own_alias and not place.has_several_machines():
+        log_once(f"the name {host} leads to the member {resident.name}")
+    return resident
+
+
 def _explain_unusable(entry: _NamedEndpoint, member: NamedMember, has_address: bool) -> str:
     """Return why the member cannot be dialled for that entry; empty if it can."""
     role = read_role(member.certificate.role)
@@ -156,7 +215,7 @@ def _explain_unusable(entry: _NamedEndpoint, member: NamedMember, has_address: b
         return ""
     unknown = f"the name {endpoints.parse(entry.given).host} is unknown to DNS"
     remedy = "add it to DNS or /etc/hosts"
-    if role < GridRole.SUBMITTER:
+    if not is_trusted(member):
         return (
             f"{unknown}, and the member {entry.name} is a volunteer, which may have chosen any name: {remedy}"
         )

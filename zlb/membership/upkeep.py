@@ -32,6 +32,7 @@ from zlb.drivers.reactor import Reactor
 from zlb.drivers.state_dir import is_peer_id
 from zlb.membership.added_hosts import warn_of_expiry
 from zlb.membership.addresses import AddressBook, list_all_endpoints, list_remote_endpoints
+from zlb.membership.catch_up import catch_up
 from zlb.membership.grid_files import GRID_FILE, GridRecord, read_record
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.host_routes import find_routes
@@ -50,6 +51,8 @@ CONTACT_DELAY_S = 0.9
 """A command that is done sooner needs no contact."""
 CONTACT_IDLE_S = 10.0
 """The contact ends when no bus has asked for it for this long: they are closed, or their programs do not use them."""
+ASK_S = 10.0
+"""The least time between two questions why this machine is refused."""
 
 OpenBus = Callable[[list[Endpoint]], Bus]
 
@@ -70,6 +73,7 @@ class Upkeep:
         dials_peers = not set(dialled).isdisjoint((*grid.peers, *list_all_endpoints(grid.record)))
         is_informed = dials_peers or grid.role == GridRole.OWNER  # revocations begin at the owner
         self._contact_at = math.inf if is_informed else time.monotonic() + CONTACT_DELAY_S
+        self._ask_at = 0.0
         self._addresses = AddressBook()
         self._is_owner = grid.is_owner
         self._member = grid.read_membership()
@@ -80,6 +84,7 @@ class Upkeep:
             hosts=self._hosts,
             refresh=self.refresh,
             on_greeting=self._on_greeting,
+            on_refused=self._on_refused,
             find_detour=find_routes(grid).find_detour,
         )
         if self._is_owner:
@@ -133,6 +138,18 @@ class Upkeep:
         if self._member is not None and is_current and not self._rules.is_revoked(self._grid.curve.public):
             self._renewal.check(self._grid, self._member.expires_s, may_wait)
 
+    def _on_refused(self) -> None:
+        """A machine that had no link when it was revoked gets none afterwards, so it has to ask."""
+        if time.monotonic() >= self._ask_at and not self._rules.is_revoked(self._grid.curve.public):
+            self._ask_at = time.monotonic() + ASK_S
+            threading.Thread(target=self._catch_up, name="revocations", daemon=True).start()
+
+    def _catch_up(self) -> None:
+        try:
+            catch_up(self._grid)
+        except ZlbError as error:
+            log.warning("this process cannot learn of revocations: %s", error)
+
     def _on_greeting(self, key: bytes, greeting: Hello | Welcome) -> None:
         """Remember where a member's peer listens. Other services listen too, but name no further members."""
         self._recall_member(key)
@@ -157,7 +174,9 @@ class Upkeep:
 @cache  # once per process, however many buses it opens
 def _report_removal(_key: bytes) -> None:
     """Without this, a follower or a dashboard would only fall silent, and jobs would only get slower."""
-    log.warning("this machine was removed from the grid: other members refuse its connections")
+    log.warning(
+        "this machine was removed from the grid: other members refuse its connections, and it refuses theirs"
+    )
 
 
 class _Contact:

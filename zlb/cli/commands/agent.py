@@ -27,7 +27,7 @@ Examples:
 @shared.command("agent", variables="ZLB_AGENT", epilog=EPILOG)
 @click.argument("server", type=types.AddressType(), metavar="HOST:PORT")
 @shared.peer_option(
-    "Where", "Gossip endpoint of any gateway; the others are discovered. Repeatable.", envvar=None
+    "Where", "Gossip endpoint of any gateway; the others are discovered. Repeatable.", envvar=None, port=None
 )
 @shared.tracker_option("Where", "A tracker through which to discover gateways; repeatable.", envvar=None)
 @shared.keys_option("Where")

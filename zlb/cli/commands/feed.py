@@ -71,7 +71,7 @@ def _place_options(
     listen_help: str, peer_help: str, listen_default: str
 ) -> Callable[[shared.Function], shared.Function]:
     """What publishers and followers have in common."""
-    peer = shared.peer_option(WHERE, peer_help, envvar="ZLB_FEED_PEERS")
+    peer = shared.peer_option(WHERE, peer_help, envvar="ZLB_FEED_PEERS", port=None)
     listen = shared.listen_options(WHERE, listen_help, show_default=listen_default)
     state = shared.state_dir_option(
         WHERE, "Directory with this machine's keys and the endpoints of its publishers."

@@ -86,6 +86,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     WHERE,
     "Gossip endpoint of any other gateway with the same backends. Repeatable.",
     envvar=None,
+    port=None,
 )
 @shared.tracker_option(
     WHERE,

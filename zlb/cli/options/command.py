@@ -21,7 +21,7 @@ from zlb import __version__
 from zlb.cli.options import types
 from zlb.cli.options.invocation import suggest
 from zlb.cli.options.typed_words import read_typed
-from zlb.core import humanize
+from zlb.core import endpoints, humanize
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.drivers.system.errors import is_closed_pipe
@@ -231,17 +231,21 @@ def listen_options(heading: str, help_text: str, **attrs: Any) -> Callable[[Func
 
 
 def peer_option(
-    heading: str, help_text: str, envvar: str | None = "ZLB_PEERS", **attrs: Any
+    heading: str,
+    help_text: str,
+    envvar: str | None = "ZLB_PEERS",
+    port: int | None = endpoints.PEER_PORT,
+    **attrs: Any,
 ) -> Callable[[Function], Function]:
     """`--peer`, one node or several of those that the command turns to."""
-    return _endpoints_option("--peer", types.EndpointType(), heading, help_text, envvar, **attrs)
+    return _endpoints_option("--peer", types.EndpointType(port=port), heading, help_text, envvar, **attrs)
 
 
 def tracker_option(
     heading: str, help_text: str, envvar: str | None = "ZLB_TRACKERS", **attrs: Any
 ) -> Callable[[Function], Function]:
     """`--tracker`, which all commands take that talk to one."""
-    kind = types.EndpointType(usual=types.DEFAULT_TRACKER)
+    kind = types.EndpointType(usual=types.DEFAULT_TRACKER, port=endpoints.TRACKER_PORT)
     return _endpoints_option("--tracker", kind, heading, help_text, envvar, **attrs)
 
 
@@ -368,8 +372,6 @@ def _explain_endpoints(ctx: click.Context, error: ZlbError) -> str:
 
 def _is_usual_port_open() -> bool:
     import socket
-
-    from zlb.core import endpoints
 
     parts = endpoints.parse(types.DEFAULT_PEER)
     try:

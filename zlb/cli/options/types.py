@@ -23,7 +23,7 @@ EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 EXISTING_DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 FILE, DIRECTORY = click.Path(dir_okay=False, path_type=Path), click.Path(file_okay=False, path_type=Path)
 DEFAULT_PEER = "tcp://127.0.0.1:7001"
-DEFAULT_OPEN_PEER = "tcp://*:7401"
+DEFAULT_OPEN_PEER = f"tcp://*:{endpoints.PEER_PORT}"
 """Of one that other machines of its grid reach."""
 DEFAULT_TRACKER = endpoints.DEFAULT_TRACKER
 
@@ -130,17 +130,17 @@ class NumberType(TextType[int]):
 class EndpointType(TextType[Endpoint]):
     """`tcp://HOST:PORT`, `ipc://PATH` or `inproc://NAME`; `*` for host or port only where one listens.
 
-    `HOST:PORT` means `tcp://HOST:PORT`.
+    `HOST:PORT` means `tcp://HOST:PORT`. With a default `port`, another machine's `HOST` is enough.
     """
 
     name = "endpoint"
 
-    def __init__(self, listening: bool = False, usual: str = DEFAULT_PEER) -> None:
-        self.listening, self.usual = listening, usual
+    def __init__(self, listening: bool = False, usual: str = DEFAULT_PEER, port: int | None = None) -> None:
+        self.listening, self.usual, self.port = listening, usual, port
 
     def parse(self, text: str) -> Endpoint:
         """The endpoint as it was written."""
-        endpoint = endpoints.read(text)
+        endpoint = endpoints.read(text, self.port)
         parts = endpoints.parse(endpoint)
         if parts.transport == "ipc":
             require_posix("ipc://")
@@ -190,7 +190,7 @@ class MembersType(TextType[dict[NodeId, Endpoint]]):
             node = NodeNameType().parse(name)
             if node in members:
                 raise ValueError(f"{name} is named twice: give each member its own id")
-            members[node] = EndpointType().parse(endpoint)
+            members[node] = EndpointType(port=endpoints.TRACKER_PORT).parse(endpoint)
         if not members:
             raise ValueError("the list is empty: write ID=ENDPOINT, separated by commas")
         if len(set(members.values())) < len(members):

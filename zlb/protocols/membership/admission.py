@@ -98,6 +98,11 @@ class Admission:
         member = self.find_member(key)
         return key in self._revoked.curves or (member is not None and self.is_signer_revoked(member.signing))
 
+    def is_void(self, certificate: SignedByGrid) -> bool:
+        """Return whether the grid has issued that certificate, and has revoked it."""
+        member = read_payload(certificate, Membership, self.grid, self._verify)
+        return member is not None and self._revoked.has_machine(member.curve, member.signing)
+
     def is_signer_revoked(self, signing: bytes) -> bool:
         """Return whether the machine with that Ed25519 key was removed, so that nothing it has signed counts."""
         return signing in self._revoked.signing_keys

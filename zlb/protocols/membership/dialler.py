@@ -31,6 +31,8 @@ from zlb.wire.messages import Hello
 
 HELLO_NS_MIN = 50 * MS
 """First wait before HELLO is said again; doubles up to `hello_ns_max`. Shorter: faster start, more noise."""
+HANDSHAKE_NS = 5_000 * MS
+"""Setting up a connection and the first answer take almost six round trips, and a satellite's is 0.7 s."""
 EXPLORE_TRIES = 8
 """HELLOs to an endpoint that another node named, before it is given up: about ten seconds."""
 DIRECT_HEAD_START_NS = 100 * MS
@@ -83,6 +85,8 @@ class DialState(Struct):
     """Whether it is dialled rarely, because another link does as well."""
     was_full: bool = False
     """Whether it has sent us elsewhere for lack of room since its last WELCOME."""
+    redial_at: int = 0
+    """Until then, a connection that has brought no answer is kept."""
     welcomed_at: int = 0
     said: Hello | None = None
     """Our last HELLO; None if the listener may have forgotten it, so that a KEEP_ALIVE would not do."""
@@ -234,8 +238,11 @@ class Dialler(Subcore):
 
     def _say_hello(self, now: int, endpoint: Endpoint, call: DialState) -> None:
         longest_ns, call.is_put_off = self.config.hello_ns_max, False
-        if call.node is None and call.tries and call.wait_ns >= longest_ns:
+        if call.node is None and call.tries and call.wait_ns >= longest_ns and now >= call.redial_at:
             self._out.append(HangUp(endpoint))  # dial anew: addresses change, and HELLOs are not to pile up
+            call.redial_at = now + HANDSHAKE_NS
+        elif not call.tries:
+            call.redial_at = now + HANDSHAKE_NS
         self._send_hello(now, endpoint, call.node is not None)
         call.hello_at = now + call.wait_ns + self._rng.randrange(call.wait_ns)
         reaches_longest_wait = call.wait_ns < longest_ns <= 2 * call.wait_ns
