@@ -138,8 +138,9 @@ def test_a_finished_dask_task_is_released_before_its_start_mark_is_cleared(monke
     """Otherwise Dask would run it again if the worker with its result died."""
     distributed, client, steps = Mock(KilledWorker=OSError), Mock(), SimpleQueue()
     monkeypatch.setitem(sys.modules, "distributed", distributed)
+    monkeypatch.setitem(sys.modules, "distributed.client", Mock())
     task = client.submit.return_value
-    task.add_done_callback = lambda callback: callback(task)
+    client.loop.add_callback = lambda _, done, callback: callback(done)
     task.release = lambda: steps.put("released")
     distributed.Event().clear = lambda: steps.put("cleared")
     assert DaskEngine(client).submit(abs, -1).result(DEADLINE_S) is task.result()

@@ -51,8 +51,10 @@ class Cluster(ABC):
         return 0
 
     @abstractmethod
-    def submit(self, function: Callable[..., object], *arguments: object, **options: Any) -> Future[Any]:
-        """Run it at most once. The options are `gpus`, and the `name_worker` of a preferred `worker`."""
+    def submit(
+        self, function: Callable[..., object], *arguments: object, gpus: float = 0, worker: str = ""
+    ) -> Future[Any]:
+        """Run it at most once. `worker` is the `name_worker` of a preferred one."""
 
     def store(self, data: bytes, worker: str) -> Future[Any]:
         """Put data into the object store, near a worker. The result is a handle, which keeps it there."""
@@ -118,13 +120,16 @@ class DaskEngine(Cluster):
     def submit(
         self, function: Callable[..., object], *arguments: object, gpus: float = 0, worker: str = ""
     ) -> Future[Any]:
+        from distributed.client import done_callback
+
         key = f"zlb-{uuid.uuid4().hex}"  # unique, or Dask would return an equal call's result
         # Packed, so that the scheduler imports nothing of ours.
         packed = cloudpickle.dumps(CallOnLoad(_run_once, key.encode(), function, *arguments))
         resources = {"GPU": gpus} if gpus else None
         task = self._client.submit(pickle.loads, packed, key=key, resources=resources, **_prefer_dask(worker))
         future = make_future(task.release)  # `cancel` would wait for the scheduler
-        _call_when_done(task, partial(self._on_done, future))
+        # `add_done_callback` goes through a thread pool, which fails with a traceback once Python exits.
+        self._client.loop.add_callback(done_callback, task, _in_thread(partial(self._on_done, future)))
         return future
 
     def store(self, data: bytes, worker: str) -> Future[Any]:
@@ -201,7 +206,7 @@ class RayEngine(Cluster):
             call = call.options(scheduling_strategy=strategy)
         reference = call.remote(function, *arguments)
         future = make_future(lambda: self._ray.is_initialized() and self._ray.cancel(reference))
-        _call_when_done(reference.future(), partial(self._on_done, future))
+        reference.future().add_done_callback(_in_thread(partial(self._on_done, future)))
         return future
 
     def store(self, data: bytes, worker: str) -> Future[Any]:
@@ -242,14 +247,14 @@ def call_in_thread(function: Callable[[], T]) -> Future[T]:
     return future
 
 
-def _call_when_done(task: Any, callback: Callable[[Any], None]) -> None:
-    """Call it with the finished task, in a thread of its own, because it may wait for the cluster.
+def _in_thread(callback: Callable[[Any], None]) -> Callable[[Any], None]:
+    """Give the callback of a finished task a thread of its own, because it may wait for the cluster.
 
-    Ray's client runs callbacks in the thread that receives answers, so submitting the next task there would deadlock.
-    Python waits at exit for Dask's callback thread, which would wait for a scheduler that is silent.
+    Both engines call it in the thread that receives answers, so submitting the next task there would deadlock.
     """
-    thread = threading.Thread(target=callback, args=(task,), name="zlb-engine-result", daemon=True)
-    task.add_done_callback(lambda _: thread.start())
+    return lambda task: threading.Thread(
+        target=callback, args=(task,), name="zlb-engine-result", daemon=True
+    ).start()
 
 
 def _copy_outcome(future: Future[Any], deaths: tuple[type[Exception], ...], task: Any) -> None:

@@ -53,7 +53,7 @@ def has_functions_of(source: bytes, path: str, variables: Mapping[str, Any]) -> 
 
 
 def _list_live_code(variables: Mapping[str, Any], path: str) -> list[CodeType]:
-    members = []
+    members: list[object] = []
     for value in list(variables.values()):
         members += vars(value).values() if issubclass(type(value), type) else [value]
     codes = (member.__code__ for member in members if type(member) is FunctionType)
