@@ -29,6 +29,8 @@ from tests.modes.scenario import KINDS, Scenario
 from tests.modes.searcher import Searcher
 from tests.modes.searches import Search, draw_search
 from tests.modes.trial import Verdict, shrink, try_against_release, try_scenario
+from tests.modes.volunteer_grid import VolunteerGrid
+from tests.modes.volunteer_runs import VolunteerRun, draw_volunteer_run
 
 Check = Callable[[], Verdict]
 """It prints a report if there are differences."""
@@ -42,7 +44,7 @@ def parse_arguments() -> argparse.Namespace:
         nargs="?",
         choices=SUBJECTS,
         default="scenarios",
-        help="commands and maps (default), projects, searches, gateways, the job commands, or libraries' examples",
+        help="commands and maps (default), projects, searches, volunteers, gateways, the job commands, or examples",
     )
     add("--first", type=int, default=0, metavar="N", help="the first seed")
     add("--seeds", type=int, default=20, metavar="N", help="how many seeds to run")
@@ -53,7 +55,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--patience", type=float, default=120, metavar="SECONDS", help="when a step counts as hung")
     add("-v", "--verbose", action="count", default=0, help="print each seed; twice: each command too")
 
-    add = parser.add_argument_group("for scenarios, projects, searches and gateways").add_argument
+    add = parser.add_argument_group("for scenarios, projects, searches, volunteers and gateways").add_argument
     add("--replay", action="append", metavar="JSON", help="run a scenario that was printed; repeatable")
     add(
         "--release",
@@ -70,7 +72,7 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--release is only for scenarios and projects")
     if options.subject == "projects" and not set(options.mode or ()) <= set(PROJECT_MODES):
         parser.error("release 0.4.0 has no projects")
-    if options.subject in ("searches", "gateways") and (options.mode or options.work):
+    if options.subject in ("searches", "volunteers", "gateways") and (options.mode or options.work):
         parser.error(f"{options.subject} have no --mode or --work: use --having")
     options.seed = options.seed or range(options.first, options.first + options.seeds)
     return options
@@ -134,6 +136,14 @@ def list_searches(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, 
     searcher.stop_servers()
 
 
+def list_volunteer_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    lab.is_lean = True
+    draw = partial(draw_volunteer_run, without=options.without)
+    grid = VolunteerGrid(lab)
+    yield from list_trials(options, choose_scenarios(options, draw, VolunteerRun.from_json), grid.try_run)
+    grid.stop()
+
+
 def list_gateways(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
     def check(name: str, setup: GatewaySetup) -> Verdict:
         faults, said = play_setup(setup, options.checkout.resolve())
@@ -193,6 +203,7 @@ SUBJECTS = {
     "scenarios": list_scenarios,
     "projects": list_scenarios,
     "searches": list_searches,
+    "volunteers": list_volunteer_runs,
     "gateways": list_gateways,
     "jobs": list_job_commands,
     "examples": list_examples,
