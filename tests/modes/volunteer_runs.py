@@ -138,12 +138,7 @@ class VolunteerRun:
     def list_reasons(self) -> list[str]:
         """Return a pattern for each true reason why zlb may let results differ from the local ones."""
         variables = self.variables
-        reasons = []
-        for name in variables:
-            if not self.passes_variables:
-                reasons.append(rf"(?=.*\b{name}\b).*(--env|env=)")
-            elif self.client == "python" and name == "TZ":
-                reasons.append("TZ is read when a process starts")
+        reasons = [rf"(?=.*\b{name}\b).*(--env|env=)" for name in variables if not self.passes_variables]
         used = [self.language, *(variables.values() if self.passes_variables else ())]
         if self.oddity == "no locales" and set(used) & set(LOCALES):
             reasons.append("the locale .* is missing there")

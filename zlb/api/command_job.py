@@ -63,6 +63,7 @@ class CommandJob:
         options = run.options
         self._machines = GridMachines(COMMANDS, (), target.state_dir, options.jobs, options.volunteers)
         self._machines.early_worker = early_worker
+        self._machines.list_withheld = run.plan.list_withheld
         if target.engine is not None:
             self._machines.use_engine(target.engine)
         variables = NamedVariables(

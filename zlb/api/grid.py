@@ -103,6 +103,7 @@ class Grid(Executor):
         endpoints = tuple(map(parse_endpoint, where))
         self._machines = GridMachines(FUNCTIONS, endpoints, state_dir, max_workers, volunteers)
         variables = NamedVariables(env, has_volunteers=volunteers)
+        self._machines.list_withheld = variables.list_withheld
         self._project = open_project(project, files, self._machines, engine is not None)
         if engine is not None:
             if where or volunteers:

@@ -82,6 +82,7 @@ class ShellCommand:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Raise `CommandNotFound` if no item could run here. They then go to other peers, and lose no attempt."""
+        notices.are_for_commands = True
         self._code = CommandCode(*state["code"])
         self._settings = CommandSettings(**state["settings"])
         self._submitter_path = state.get("path", "")

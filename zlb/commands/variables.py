@@ -7,23 +7,22 @@ it names.
 
 from __future__ import annotations
 
-import locale
 import os
-import sys
 from collections.abc import Mapping
 
 from zlb.calls.exchange.host_variables import LABELS_VARIABLE
+from zlb.calls.exchange.regional_settings import choose_language, report_settings
 from zlb.commands.settings import IMPLIED_VARIABLES, CommandSettings
 from zlb.drivers.system.gpus import list_assigned_variables
 from zlb.workspace.directory.git_ceilings import CEILINGS_VARIABLE, add_ceilings
-from zlb.workspace.notices import notices
+from zlb.workspace.notices import notices, result_format
 
 
 def choose_additions(settings: CommandSettings) -> dict[str, str]:
     """Return the variables to set on top of this machine's."""
     present = {*os.environ, *list_assigned_variables()}
     lacking = {name: value for name, value in settings.list_offered().items() if name not in present}
-    additions = _choose_language(settings.language) | lacking | dict(settings.forced_variables)
+    additions = choose_language(settings.language) | lacking | dict(settings.forced_variables)
     if CEILINGS_VARIABLE in additions:
         additions[CEILINGS_VARIABLE] = add_ceilings(additions[CEILINGS_VARIABLE])
     return additions
@@ -59,6 +58,9 @@ def resolve_search_path(variables: Mapping[str, str], directory: str) -> str:
 
 def report_differences(settings: CommandSettings, used: Mapping[str, str]) -> None:
     """Warn of each variable that a command names, and that has another value than on the submitter."""
+    if result_format.has_volunteers:
+        language = {"LANG": settings.language} if settings.language else {}
+        report_settings(language | dict(settings.forced_variables))
     assigned = *list_assigned_variables(), LABELS_VARIABLE
     implied = [pair for pair in settings.machine_variables if pair[0] in IMPLIED_VARIABLES]
     for name, value in (*settings.named_variables, *implied):
@@ -70,19 +72,3 @@ def report_differences(settings: CommandSettings, used: Mapping[str, str]) -> No
                 notices.add_on_failure(f"{text}: {remedy}", f"variable {name}")
             else:
                 notices.add(f"{text}: pass --env {shown} to use yours", f"variable {name}")
-
-
-def _choose_language(name: str) -> dict[str, str]:
-    """Use the submitter's locale if it is installed. Otherwise this machine's is better than a fallback to ASCII."""
-    if name in ("", os.environ.get("LANG")):
-        return {}
-    if sys.platform != "win32":  # whose commands have other locales than Python
-        former = locale.setlocale(locale.LC_COLLATE)
-        try:
-            locale.setlocale(locale.LC_COLLATE, name)
-        except locale.Error:
-            remedy = "install it, or pass --env LANG=C.UTF-8"
-            notices.add(f"the locale {name} is missing there, so sort and others may differ: {remedy}")
-            return {}
-        locale.setlocale(locale.LC_COLLATE, former)
-    return {"LANG": name}

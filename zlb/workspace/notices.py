@@ -72,6 +72,8 @@ class Notices:
 class ResultFormat:
     is_data = False
     """See `plain_data.py`."""
+    has_volunteers = False
+    """Whether the run uses volunteers. It then has no project, and sends few variables."""
     notices_max = 0
     """How many notices the submitter reads with such results."""
     to_home: PathReplacer | None = None
@@ -83,9 +85,11 @@ notices, result_format = Notices(), ResultFormat()
 
 def report_discarded(name: str) -> None:
     if notices.are_for_commands:
-        writers, option = "commands", "--return, or pass --project"
+        writers, option, project = "commands", "--return", "--project"
     else:
-        writers, option = "calls", "the option outputs=, or pass project=True"
+        writers, option, project = "calls", "the option outputs=", "project=True"
+    if not result_format.has_volunteers:
+        option += f", or pass {project}"
     text = f"files that {writers} write, such as {name}, are discarded: name them in {option}"
     notices.add(text, DISCARDED_TOPIC)
 

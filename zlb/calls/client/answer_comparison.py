@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from zlb.calls.exchange.command_errors import CommandFailed
 from zlb.calls.exchange.plain_data import DataWriter
+from zlb.calls.exchange.regional_settings import ZONE_DIFFERS, ZONE_REPORT, read_difference
 from zlb.calls.exchange.results import IN_PROJECT_REPORT
 from zlb.calls.packing.pickled_calls import note_origin, pass_on_report
 from zlb.calls.packing.volunteer_results import DataResults, decode_results
@@ -44,6 +45,8 @@ class PeerAnswer(NamedTuple):
     files: Mapping[str, bytes] = MappingProxyType({})
     """The digest of each output file. They are still in `container`."""
     container: bytes | Blob = b""
+    difference: str = ""
+    """A setting in which the worker says that its machine differs. It says so only with its first results."""
 
     @property
     def is_aborted(self) -> bool:
@@ -71,14 +74,19 @@ def read_answer(where: str, results: DataResults, calls: int, busy_ns: int, take
     except (OSError, ValueError, MemoryError) as error:
         why = f"the result from {humanize.shorten(where)} is not valid data: {error}"
         return make_failure(where, calls, JobFailed(why))
+    difference = ""
     for text in notices:
+        if setting := read_difference(text):
+            difference = setting
+            if text.startswith(ZONE_REPORT):
+                warn_once(ZONE_DIFFERS, f"{humanize.shorten(where)}: {ZONE_DIFFERS}")
         if not pass_on_report(text, where) and _notice_counts[where] < WARNINGS_MAX:
             _notice_counts[where] += 1
             warn_once(text, f"{humanize.shorten(where)}: {text}" if where else text)
     for raised in set(errors.values()) if where else ():
         note_origin(raised, where, IN_PROJECT_REPORT in notices)
     size = len(packed) if isinstance(packed, bytes) else packed.size
-    answer = PeerAnswer(where, values, errors, size, busy_ns)
+    answer = PeerAnswer(where, values, errors, size, busy_ns, difference=difference)
     # The files of failed commands, such as logs, are delivered, but may differ between honest machines.
     return answer._replace(files={} if errors else files, container=packed) if files else answer
 

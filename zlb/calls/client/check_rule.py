@@ -14,6 +14,8 @@ class CheckRule(NamedTuple):
 
     copies: int = 1
     share: float = 0.0
+    withheld: tuple[str, ...] = ()
+    """The submitter's variables that may explain a disagreement, because other machines do not get them."""
 
     @property
     def is_active(self) -> bool:
@@ -34,4 +36,4 @@ class CheckRule(NamedTuple):
         if referee is None or not self.is_active:
             return None
         queue.open_output_writer()
-        return Check(referee, self.copies, self.share)
+        return Check(referee, self.copies, self.share, self.withheld)

@@ -496,7 +496,10 @@ class Call(ABC):
         from zlb.calls.packing.volunteer_results import DataResults
 
         data = batch.data or DataResults(end.results)
-        return read_answer(batch.where, data, self.count, end.busy_ns, self._takes_files)
+        answer = read_answer(batch.where, data, self.count, end.busy_ns, self._takes_files)
+        if answer.difference and (referee := self._queue.find_referee()):
+            referee.note_difference(answer.where, answer.difference)
+        return answer
 
     def _read_data(self, batch: Batch, end: Returned) -> None:
         answer = self._read_answer(batch, end)

@@ -9,6 +9,7 @@ import logging
 import shlex
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from ipaddress import IPv6Address, ip_address
@@ -22,6 +23,11 @@ from zlb.drivers.state_dir import State
 from zlb.membership.bans import Ban, list_bans, save_ban
 from zlb.protocols.search.verification.trust import PROBATION, STRANGER, Trust, read_standing
 
+PROGRAM_PROBATION = 2
+"""Batches of each volunteer that every program checks, because it may need software that earlier ones did not."""
+RECORD_PREFIX = "calls "
+"""Keeps a peer's record of calls apart from that of its searches in `trust.json`. No node id has a blank."""
+
 log = logging.getLogger("zlb")
 
 
@@ -34,9 +40,14 @@ class Referee:
         self._state, self._machine, self._expel = state, find_machine(me), expel
         self.is_volunteer = is_volunteer
         self._trust = {standing.node: read_standing(standing) for standing in state.standings()}
+        """By `_name_record`."""
         self._changed: set[NodeId] = set()
+        self._passes: Counter[str] = Counter()
+        """For each peer, the checks in a row that it has passed in this program."""
+        self._differences: dict[str, str] = {}
+        """For each machine, a setting in which it differs from this one."""
         self.banned = frozenset(list_bans(state.path)) - {self._machine}
-        """Machines, as `find_machine` names them."""
+        """Machines, as `find_machine` names them. They include those that only this program has excluded."""
         self.save_ban: Callable[[Ban], None] = partial(save_ban, state.path)
         """May raise `ZlbError`. A keeper replaces it, because its bans are those of the job's submitter."""
         self._guests: dict[str, str] = {}
@@ -50,7 +61,14 @@ class Referee:
         return find_machine(node) in self.banned
 
     def is_on_probation(self, node: str) -> bool:
-        return self._trust.get(NodeId(node), STRANGER).in_a_row < PROBATION
+        record = self._trust.get(_name_record(node), STRANGER)
+        return record.in_a_row < PROBATION or self._passes[node] < PROGRAM_PROBATION
+
+    def note_difference(self, node: str, setting: str) -> None:
+        self._differences[find_machine(node)] = setting
+
+    def find_difference(self, node: str) -> str:
+        return self._differences.get(find_machine(node), "")
 
     def note_guest(self, node: str, endpoint: str) -> None:
         """Note where we have reached a guest."""
@@ -70,7 +88,9 @@ class Referee:
 
     def credit(self, node: str) -> None:
         """Count an answer that was right."""
-        self._change_trust(node, Trust.add_success)
+        with self.lock:
+            self._passes[node] += 1
+            self._change_trust(node, Trust.add_success)
 
     def doubt(self, node: str) -> None:
         """Put a peer on probation again."""
@@ -78,21 +98,31 @@ class Referee:
 
     def ban(self, node: str, why: str) -> None:
         """Stop using a machine, in this program and in later ones."""
-        machine = find_machine(node)
-        with self.lock:
-            if machine in self.banned or machine == self._machine:
-                return
-            self.banned |= {machine}
         remedy = f"If the result depends on the machine, lift the ban: zlb grid unban {shlex.quote(node)}"
-        log.warning("%s is banned: %s. %s", humanize.shorten(node), why, remedy)
-        self._expel(machine)
-        for watcher in self._watchers:
-            if on_ban := watcher():
-                on_ban(machine)
+        if not self._stop_using(node, f"is banned: {why}. {remedy}"):
+            return
         try:
             self.save_ban(Ban(node, why, int(time.time())))
         except ZlbError as error:
             log.warning("the ban ends with this program: %s", error)
+
+    def exclude(self, node: str, why: str) -> None:
+        """Stop using a machine in this program only."""
+        self._stop_using(node, f"is excluded from this run: {why}")
+
+    def _stop_using(self, node: str, news: str) -> bool:
+        """Return False if that changes nothing."""
+        machine = find_machine(node)
+        with self.lock:
+            if machine in self.banned or machine == self._machine:
+                return False
+            self.banned |= {machine}
+        log.warning("%s %s", humanize.shorten(node), news)
+        self._expel(machine)
+        for watcher in self._watchers:
+            if on_ban := watcher():
+                on_ban(machine)
+        return True
 
     def close(self) -> None:
         with self._state, self.lock:
@@ -101,9 +131,14 @@ class Referee:
                 self._changed.clear()
 
     def _change_trust(self, node: str, change: Callable[[Trust], Trust]) -> None:
+        name = _name_record(node)
         with self.lock:
-            self._trust[NodeId(node)] = change(self._trust.get(NodeId(node), STRANGER))
-            self._changed.add(NodeId(node))
+            self._trust[name] = change(self._trust.get(name, STRANGER))
+            self._changed.add(name)
+
+
+def _name_record(node: str) -> NodeId:
+    return NodeId(RECORD_PREFIX + node)
 
 
 def _find_address(endpoint: str) -> str:

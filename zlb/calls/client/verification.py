@@ -6,7 +6,8 @@ doubles the latency of a call but costs no more work, and needs no cancelling of
 
 A difference between two answers proves nothing, since the call may measure time or draw random numbers. So a dispute
 goes to arbitration: the call runs on a trusted peer, or else on this machine, and that answer counts. If a volunteer
-has contradicted it, the call runs there once more. Only two equal trusted runs get the volunteer banned.
+has contradicted it, the call runs there once more. Only two equal trusted runs get the volunteer banned. If zlb has
+warned of a setting that differs between the machines, the volunteer may be honest, and only leaves this program.
 
 Verified results must be equal, because a tolerance would let a forger choose the last digits.
 """
@@ -44,6 +45,8 @@ class Check:
     referee: Referee
     copies: int
     share: float
+    withheld: tuple[str, ...] = ()
+    """See `CheckRule`."""
     is_deterministic: bool = True
     """Until two trusted runs have differed. After that, two equal ones may be chance."""
 
@@ -140,7 +143,15 @@ class Poll(ABC):
                 why = "two trusted runs agree on another result"
                 if self._check.share:
                     why += ", and its results that were already delivered may be wrong"
-                self._referee.ban(answer.where, why)
+                if settings := self._list_differences(answer, answers):
+                    self._referee.exclude(answer.where, f"{why}. The cause may be {' or '.join(settings)}")
+                else:
+                    self._referee.ban(answer.where, why)
+
+    def _list_differences(self, suspect: PeerAnswer, answers: list[PeerAnswer]) -> list[str]:
+        """Return the settings that may differ between its machine and the trusted ones."""
+        found = (self._referee.find_difference(one.where) for one in (suspect, *self._list_trusted(answers)))
+        return list(dict.fromkeys([*self._check.withheld, *filter(None, found)]))
 
 
 class Quorum(Poll):

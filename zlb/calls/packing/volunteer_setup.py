@@ -28,6 +28,7 @@ def ask_for_data(program: Program, for_volunteers: bool = False) -> Program:
     variants, key = _variants.setdefault(original, {}), (program.setup, for_volunteers)
     if key not in variants:
         fields = pickle.loads(original.view()) | {"returns_data": True, "notices_max": DATA_NOTICES_MAX}
+        fields["has_volunteers"] = for_volunteers
         if for_volunteers and (argv := fields["argv"]):
             fields["argv"] = (os.path.basename(argv[0]), *[WITHHELD] * (len(argv) > 1))
         settings = intern(pickle.dumps(fields))

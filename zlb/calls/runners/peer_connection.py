@@ -250,7 +250,7 @@ class PeerConnection(SchedulerDriver):
     def _is_volunteer(self, node: str) -> bool:
         return node in self.node.calls.peers.volunteers
 
-    def _expel(self, machine: str, why: str = "it is banned") -> None:
+    def _expel(self, machine: str, why: str = "it has failed a check") -> None:
         def step(now: int) -> list[Effect]:
             self.node.calls.expel(now, machine, why)
             return self.node.dispatch(now)

@@ -108,6 +108,7 @@ class WorkerProgram:
         if settings is None:
             return
         result_format.is_data = settings.returns_data
+        result_format.has_volunteers = settings.has_volunteers
         result_format.notices_max = settings.notices_max
         has_directory = self._is_same_machine(settings) and os.access(settings.directory, os.X_OK)
         if running.project:
@@ -135,6 +136,11 @@ class WorkerProgram:
         sys.argv[:] = settings.argv
         sys.setrecursionlimit(settings.recursion_limit)
         apply_settings(settings.numeric)
+        if settings.regional_variables is not None:
+            from zlb.calls.exchange.regional_settings import choose_language, report_settings
+
+            report_settings(settings.regional_variables)
+            os.environ.update(choose_language(settings.regional_variables.get("LANG", "")))
         self._log_levels = settings.log_levels
         self._plots.wanted = settings.plots
         self._configure_libraries()

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from zlb.calls.exchange.regional_settings import list_withheld
 from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.commands.command_call import CommandCall, CommandCode
 from zlb.commands.display import RunDisplay
@@ -284,10 +285,11 @@ class CommandPlan:
     def make_function(
         self, settings: CommandSettings, shares_variables: bool = True, is_remote: bool = False
     ) -> ShellCommand:
-        """Add the shell and the variables to `settings`. Without `shares_variables`, only those of --env travel."""
+        """Add the shell and the variables to `settings`. Without `shares_variables`, only LANG and --env travel."""
         named, of_machine = self._divide_variables()
         if not shares_variables:
-            if withheld := [name for name, value in named if value is not None]:
+            self.transfers.may_suggest_project = False
+            if withheld := self.list_withheld():
                 log.warning(
                     "with --volunteers, variables are not sent: name %s in --env", ", ".join(withheld)
                 )
@@ -296,7 +298,7 @@ class CommandPlan:
         settings = settings._replace(
             shell=self.shell,
             umask=self._umask,
-            language=os.environ.get("LANG", "") if shares_variables and "LANG" not in self._forced else "",
+            language=os.environ.get("LANG", "") if "LANG" not in self._forced else "",
             named_variables=tuple(named),
             machine_variables=tuple(of_machine),
             forced_variables=tuple(self._forced.items()),
@@ -309,6 +311,11 @@ class CommandPlan:
         if shares_variables and self.may_use_directory:
             path = resolve_search_path(self.environment, self.directory)
         return ShellCommand.create(self.command.text, code, program, settings, path)
+
+    def list_withheld(self) -> list[str]:
+        """Return the variables that commands use here, and that a run with volunteers does not send."""
+        named = [name for name, value in self._divide_variables()[0] if value is not None and name != "LANG"]
+        return list(dict.fromkeys(named + list_withheld(self.environment, self._forced)))
 
     def _find_needed_program(self) -> str:
         """Return the program without which a peer passes its items on. In all else the shell decides."""

@@ -38,6 +38,7 @@ class Transfers:
         self._parts = find_parts(project) if project else None
         self.returns, self._syntax = tuple(returns), syntax
         self.is_used = bool(sends or returns)
+        self.may_suggest_project = True
         if not all(sends) or not all(text and place_path(text) for text in returns):
             raise ValueError("--send and --return need the name of a file")
         pattern = syntax.compile()
@@ -125,7 +126,9 @@ class Transfers:
             options = " ".join(f"--send {shlex.quote(word)}" for word in unsent[:UNSENT_NAMED_MAX])
             if len(unsent) > UNSENT_NAMED_MAX:
                 options += f" and {len(unsent) - UNSENT_NAMED_MAX} more"
-            text = "the command or its script names files that are not sent: if it reads them, pass --project, or %s"
+            if self.may_suggest_project:
+                options = f"--project, or {options}"
+            text = "the command or its script names files that are not sent: if it reads them, pass %s"
             log.warning(text, escape_controls(options))
 
     def place_text(self, text: str) -> str:

@@ -19,7 +19,7 @@ from zlb.commands.variables import (
     resolve_search_path,
 )
 from zlb.workspace.directory.running_call import running
-from zlb.workspace.notices import notices
+from zlb.workspace.notices import notices, result_format
 
 if TYPE_CHECKING:
     from zlb.commands.worker.missing_programs import ProgramWatch
@@ -128,7 +128,9 @@ class Launcher:
 
 def find_program(name: str, path: str | None = None) -> str:
     if (found := shutil.which(name, path=path)) is None:
-        if name.startswith("python") and not (running.project or is_at_home()):
+        if name.startswith("python") and not (
+            running.project or is_at_home() or result_format.has_volunteers
+        ):
             notices.add(FAILED_WITHOUT_PROJECT)
         raise decline(f"{name}: command not found", is_unmet_need=False)
     return os.path.abspath(found)

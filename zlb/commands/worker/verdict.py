@@ -16,11 +16,10 @@ from zlb.commands.worker.capture import Output
 from zlb.commands.worker.launch import FAILED_WITHOUT_PROJECT
 from zlb.commands.worker.preparation import PreparedCommand, Workplace
 from zlb.workspace.directory.running_call import list_discarded, running
-from zlb.workspace.notices import notices, report_discarded
+from zlb.workspace.notices import notices, report_discarded, result_format
 
 FAILED_WITHOUT_FILES = (
-    "a command has failed in an empty directory: "
-    "if it needs your files, pass --project or --workdir ., or name them in --send"
+    "a command has failed in an empty directory: if it needs your files, {}name them in --send"
 )
 
 
@@ -70,13 +69,14 @@ def _report_missed_paths(command: PreparedCommand, attempt: CommandAttempt) -> N
 def _suggest_sending_files(command: PreparedCommand, stderr: bytes) -> None:
     # With `keeps_files`, the user has not asked for the empty directory.
     if command.workplace is Workplace.EMPTY and command.settings.keeps_files:
-        notices.add(FAILED_WITHOUT_FILES)
+        other_remedies = "" if result_format.has_volunteers else "pass --project or --workdir ., or "
+        notices.add(FAILED_WITHOUT_FILES.format(other_remedies))
     elif _may_lack_project(stderr):
         notices.add(FAILED_WITHOUT_PROJECT)
 
 
 def _may_lack_project(stderr: bytes) -> bool:
-    if running.project:
+    if running.project or result_format.has_volunteers:
         return False
     if b"No module named" in stderr and not is_at_home():
         return True

@@ -108,6 +108,8 @@ class RunRules(Record):
     keeps_retried: bool = False
     """Whether the submitter reads `KeptResults.is_retried`."""
     numbers_slots: bool = False
+    withheld: tuple[str, ...] = ()
+    """Of the `CheckRule`."""
 
     @classmethod
     def describe(cls, plan: MapPlan, uses_volunteers: bool, check: CheckRule) -> RunRules:
@@ -120,6 +122,7 @@ class RunRules(Record):
             halt=plan.halt,
             keeps_retried=True,
             numbers_slots=plan.numbers_slots,
+            withheld=check.withheld,
         )
 
     def make_plan(self, kind: WorkKind) -> MapPlan:
@@ -136,7 +139,7 @@ class RunRules(Record):
 
     @property
     def check_rule(self) -> CheckRule:
-        return CheckRule(self.copies, self.spot_share)
+        return CheckRule(self.copies, self.spot_share, self.withheld)
 
 
 class StoredPlan(Record):

@@ -46,3 +46,6 @@ class Settings(NamedTuple):
     """What the user is told when a call runs on another machine."""
     report_paths_to: str = ""
     """The address for `PathFact`s. Empty unless the calls are Python functions with a project."""
+    has_volunteers: bool = False
+    regional_variables: Mapping[str, str] | None = None
+    """For Python functions with volunteers: `LANG`, and those of `env=`. See `exchange/regional_settings.py`."""

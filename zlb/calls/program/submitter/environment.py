@@ -1,4 +1,7 @@
-"""The environment variables of `Grid(env=...)`. No others travel to peers, because they may hold secrets."""
+"""The environment variables of `Grid(env=...)`. No others travel to peers, because they may hold secrets.
+
+The exception is `LANG` in a program with volunteers, whose results are compared.
+"""
 
 from __future__ import annotations
 
@@ -41,14 +44,39 @@ class NamedVariables:
     def read(self) -> Values:
         return {name: os.environ.get(name) for name in self.names} | self._given
 
+    @property
+    def sets_zone(self) -> bool:
+        """Whether the calls themselves get this process's `TZ`, as the remedy for a withheld one promises."""
+        return self.has_volunteers and "TZ" in os.environ and self.read().get("TZ") == os.environ["TZ"]
+
     def list_differing(self) -> list[str]:
         return [name for name, value in self._given.items() if value != os.environ.get(name)]
+
+    def list_withheld(self) -> list[str]:
+        """Return the locale and time zone variables of this process that other machines do not get."""
+        from zlb.calls.exchange.regional_settings import list_withheld
+
+        variables = {name: value for name, value in (os.environ | self.read()).items() if value is not None}
+        return list_withheld(variables, self.names)
+
+    def offer_regional(self) -> dict[str, str]:
+        """Return `Settings.regional_variables`, and warn of those that are withheld."""
+        from zlb.calls.exchange.regional_settings import REGIONAL_VARIABLES
+        from zlb.workspace.warned import warn_once
+
+        if withheld := self.list_withheld():
+            text = f"with volunteers, variables are not sent, so results may differ: pass env={withheld}"
+            warn_once(text, text)
+        values = {"LANG": os.environ.get("LANG")} | self.read()
+        return {name: value for name, value in values.items() if value and name in REGIONAL_VARIABLES}
 
     def warn_if_too_late(self, is_remote: bool) -> None:
         """Local workers inherit this process's variables."""
         from zlb.workspace.warned import warn_once  # `Grid()` must not load it
 
         for name, value in self.read().items():
+            if name == "TZ" and self.sets_zone:
+                continue
             is_read_at_start = name.startswith(_START_PREFIXES) or name in _START_NAMES
             if is_read_at_start and (is_remote or value != os.environ.get(name)):
                 warn_once(

@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from operator import getitem, methodcaller
+from operator import call, getitem, methodcaller
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, cast
 
@@ -171,8 +171,10 @@ class ProgramTracker:
             if state != self._state:
                 self._state = machine, directory, argv, limit, numeric, variables, log_levels, plots = state
                 settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX)
+                if self.env.has_volunteers and self.env.has_user_objects and is_remote:
+                    settings = settings._replace(regional_variables=self.env.offer_regional())
                 settings = settings._replace(
-                    numeric=_prepend_variables(self._env_values, numeric),
+                    numeric=_prepend_variables(self._env_values, self.env.sets_zone, numeric),
                     variables=variables,
                     report_to=self.reports.address,
                     report_paths_to=self._paths_address,
@@ -373,7 +375,7 @@ def _join_starts(*pickles: Blob) -> bytes:
     return b" ".join(blob.view()[:CODE_BYTES] for blob in pickles)
 
 
-def _prepend_variables(values: Values, numeric: bytes) -> bytes:
+def _prepend_variables(values: Values, sets_zone: bool, numeric: bytes) -> bytes:
     """Return pickled numeric settings that set these variables when they are loaded.
 
     Workers of every release load those settings before they import anything of the program. Older ones would
@@ -389,4 +391,6 @@ def _prepend_variables(values: Values, numeric: bytes) -> bytes:
         )
         for name, value in values.items()
     ]
+    if sets_zone:  # Windows has no such function
+        steps.append(CallOnLoad(call, CallOnLoad(getattr, CallOnLoad(resolve_name, "time"), "tzset", int)))
     return pickle.dumps(CallOnLoad(getitem, (steps, pickle.loads(numeric) if numeric else {}), 1), 5)
