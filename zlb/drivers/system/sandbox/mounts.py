@@ -33,10 +33,12 @@ SYSTEM = (
     *("/etc/mime.types", "/etc/protocols", "/etc/services", "/etc/python3", "/etc/python3.[0-9]*"),
     *("/etc/java", "/etc/java-[0-9]*-openjdk", "/etc/maven/m2.conf", "/etc/ImageMagick-[0-9]"),
     *("/etc/fonts", "/etc/ghostscript", "/var/lib/ghostscript", "/etc/papersize", "/etc/X11/rgb.txt"),
+    *("/etc/R/Renviron", "/etc/R/ldpaths", "/etc/R/Makeconf", "/etc/R/repositories"),
+    *("/etc/groff", "/etc/matplotlibrc"),
     *("/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/etc/pki/ca-trust", "/etc/pki/java"),
     *("/etc/ca-certificates", "/etc/crypto-policies"),
 )
-"""Programs and their settings. A wildcard stands only for a version number."""
+"""Programs and their settings. A wildcard stands only for a version number. R's `*.site` files may hold secrets."""
 NETWORK = "/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf"
 KEY_LISTS = "/proc/keys", "/proc/key-users"
 """No namespace hides the names in the owner's keyring."""
