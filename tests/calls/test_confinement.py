@@ -102,7 +102,7 @@ def run_in_pool(confinement, function):
             group, [Batch(NO_PROGRAM, pack_function(function), arguments, lambda _, end: ends.put(end))]
         )
         end = ends.get(timeout=DEADLINE_S)
-        return SimpleNamespace(end=end, pids=pool.pids())
+        return SimpleNamespace(end=end, pids=pool.list_descendants())
 
 
 @pytest.mark.slow

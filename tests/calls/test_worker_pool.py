@@ -141,7 +141,7 @@ def test_a_pause_freezes_what_calls_have_left_behind_and_nothing_else(pool):
 @pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
 def test_frozen_strays_continue_when_their_peer_is_killed():
     script = f"import os, sys, {StrayProcesses.__module__} as module\n"
-    script += "(strays := module.StrayProcesses()).update({}, (sys.argv[1],)); input()"
+    script += "(strays := module.StrayProcesses(sys.argv[1])).update({}, (sys.argv[1],)); input()"
     mark = f"test {os.getpid()}"
     with (
         subprocess.Popen(["sleep", "100"], env=os.environ | {MARK_VARIABLE: mark}) as stray,

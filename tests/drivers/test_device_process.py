@@ -11,6 +11,7 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
+from tests.support.opencl import find_drivers
 from tests.support.waiting import ENOUGH_S, wait_until
 from zlb.core.errors import ZlbError
 from zlb.core.limits import MS
@@ -201,9 +202,9 @@ def ask(workers, work):
 def test_a_process_lasts_from_the_first_run_until_the_release(pocl, caplog):
     with closing(Workers(1, LendingPolicy(nice=0), devices=[pocl])) as workers:
         for _ in range(2):
-            assert workers.children() == []
+            assert not find_drivers(os.getpid())
             assert ask(workers, SHORT._replace(device=pocl.name)).stopped_at == SHORT.stop
-            (pid,) = workers.children()
+            (pid,) = (driver.pid for driver in find_drivers(os.getpid()))
             assert os.readlink(f"/proc/{pid}/fd/0") == os.devnull, "on Windows, NumPy would hang on a pipe"
             assert isinstance(ask(workers, ReleaseDevice(pocl.name)), DeviceReleased)
             wait_until(lambda pid=pid: not psutil.pid_exists(pid))

@@ -66,8 +66,8 @@ def test_no_processor_use_is_told(tmp_path: Path, text: str | None) -> None:
 
 def test_a_process_is_told_with_its_ended_children_whatever_its_name(tmp_path: Path) -> None:
     write(tmp_path / "42/stat", PROCESS.format(1, 20, 300, 4000))
-    assert read_process_ticks(tmp_path, 42) == 4321
-    assert read_process_ticks(tmp_path, "self") == 0
+    assert read_process_ticks(tmp_path, 42) == (21, 4300)
+    assert read_process_ticks(tmp_path, "self") is None
 
 
 def test_the_terminal_used_last_counts(tmp_path: Path) -> None:

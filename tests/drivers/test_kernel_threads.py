@@ -197,7 +197,6 @@ class FakeMeasurement:
 
     def __init__(self, work: Measure, on_done: Callable[[Outcome], None], nice: int) -> None:
         self.work, self.on_done, self.nice = work, on_done, nice
-        self.pid: int | None = 4711
         self.stopped = False
         FakeMeasurement.made.append(self)
 
@@ -221,9 +220,7 @@ MEASURE: Any = Measure("k", b"\x80", 1, 100)
 def test_a_rate_is_that_of_the_share(make: Make, measurements: list[FakeMeasurement]) -> None:
     pool = make(0.25)
     pool.workers.run(RunId(1), MEASURE)
-    assert pool.workers.children() == [4711] and measurements[0].nice == 10
-    measurements[0].pid = None
-    assert pool.workers.children() == []
+    assert measurements[0].nice == 10
     measurements[0].on_done(Measured(1000.0))
     assert pool.outcome() == (1, Measured(250.0))
     pool.workers.stop(RunId(1))

@@ -62,11 +62,6 @@ class RateMeasurement:
         self._thread = threading.Thread(target=self._wait, args=(on_done,), name="measurement", daemon=True)
         self._thread.start()
 
-    @property
-    def pid(self) -> int | None:
-        """The child's process id; None once it has ended."""
-        return self._child.pid if self._child.returncode is None else None
-
     def stop(self) -> None:
         """End the child. The outcome is then a failure, unless the child had finished."""
         self._is_stopped = True

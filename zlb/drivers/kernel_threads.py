@@ -156,12 +156,6 @@ class Workers(RunExecutor):
         for run_id, work in held.items():
             self.run(run_id, work)
 
-    def children(self) -> list[int]:
-        """The ids of processes that measure now, or drive a device."""
-        measuring = [measurement.pid for measurement in list(self._measurements.values())]
-        driving = [device.pid for device in self._devices.values()]
-        return [pid for pid in measuring + driving if pid is not None]
-
     def close(self) -> None:
         """Stop all runs and end the threads. Leave those whose kernel does not look at its stop flag."""
         for run_id in list(self._put_off or {}):

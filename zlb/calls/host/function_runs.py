@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pickle
 from functools import partial
 
@@ -20,6 +21,7 @@ from zlb.core.work import TASK_FAMILY, Outcome, Searched, SearchRange, Work, Wor
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.run_executor import RunExecutor
+from zlb.drivers.system.process_usage import list_processes
 from zlb.wire.call_batches import NotRun, Recalled
 
 
@@ -81,8 +83,11 @@ class FunctionRuns(RunExecutor):
             self._pool.pause(is_paused)
 
     def children(self) -> list[int]:
-        """The ids of all child processes."""
-        return self.kernels.children() + ([] if self._pool is None else self._pool.pids())
+        """Return the processes that work for this one: its descendants, and the orphans of calls."""
+        descendants = list_processes(os.getpid())[0][1:]
+        if self._pool is not None:
+            descendants += self._pool.list_descendants()
+        return descendants
 
     def close(self) -> None:
         """Stop all runs, and wait for their end."""

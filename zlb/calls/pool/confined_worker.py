@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -142,10 +142,7 @@ class ConfinedWorker(WorkerHandle):
         return process
 
     def find_interpreter(self) -> int:
-        return self.list_pids()[: LAUNCHERS + 1][-1]  # a launcher if it has exited
-
-    def list_pids(self) -> list[int]:
-        return list_processes(self.pid)[0]
+        return list_processes(self.pid)[0][: LAUNCHERS + 1][-1]  # a launcher if it has exited
 
     def count_threads(self) -> int:
         """Begin a poll, which `measure_memory` completes."""
@@ -163,13 +160,6 @@ class ConfinedWorker(WorkerHandle):
     def lower_sessions(self) -> bool:
         """Lower its session, and those that calls have begun. Return False if the kernel wants that repeated."""
         return not self._nice or all(lower_autogroup(pid, self._nice) for pid in self._processes)
-
-    def freeze(self, is_frozen: bool) -> None:
-        super().freeze(is_frozen)
-        if sys.platform == "linux":
-            for pid in self.list_pids()[LAUNCHERS:]:  # some may have left the process group
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
 
     def reap(self) -> tuple[str, int]:
         self._confinement.forget(self)

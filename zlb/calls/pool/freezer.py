@@ -1,15 +1,16 @@
 """The only owner of stopping and continuing worker processes. There are three reasons to stop one:
 
-* `--max-cpu` stops all workers for a part of each `DUTY_NS`. That must be cheap, so it signals only process groups.
+* `--max-cpu` stops all workers for a part of each `DUTY_NS`.
 * A suspended run has lent its slots, or its peer pauses.
 * A paused peer also stops idle workers, whose calls may have left background processes behind.
 
-For the last two a worker is *held*, with all its descendants. A worker that is being interrupted is never stopped.
+For the last two a worker is *held*. It always stops with all its descendants, in a sandbox or not. A worker that is
+being interrupted is never stopped.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_handle import WorkerHandle
@@ -31,26 +32,28 @@ class Freezer:
         self.is_paused = False
         self._share = share
         self._held: set[WorkerHandle] = set()
+        self._frozen: set[WorkerHandle] = set()
         self._marks: tuple[str, ...] = ()
-        self._strays = StrayProcesses()
+        """These two are what `_strays` was last told."""
+        self._strays = StrayProcesses(make_mark(""))
         self._evict_at = 0
 
     def update(self, now: int, workers: Mapping[WorkerHandle, WorkerGroup]) -> int:
         """Stop and continue processes. Return when to call again."""
-        held = {
+        self._held = {
             worker
             for worker, group in workers.items()
             if (group.suspended_at or (self.is_paused and not worker.batches)) and worker.kill_at == NEVER
         }
         phase = now % DUTY_NS
         on_ns = int(self._share * DUTY_NS)
-        is_limited = self._share < 1 and any(worker.batches for worker in workers if worker not in held)
+        is_limited = self._share < 1 and self._has_running(workers)
         is_off = is_limited and phase >= on_ns
-        frozen = {worker for worker in workers if is_off and worker.kill_at == NEVER} | held
+        frozen = {worker for worker in workers if is_off and worker.kill_at == NEVER} | self._held
         # Parents stop first and continue last, so that a shell does not see its child stopped.
         for worker in frozen:
             worker.set_frozen(True)
-        self._update_strays(workers, held)
+        self._update_strays(workers, frozen, is_off)
         for worker in workers.keys() - frozen:
             worker.set_frozen(False)
         return now - phase + (DUTY_NS if is_off else on_ns) if is_limited else NEVER
@@ -64,16 +67,28 @@ class Freezer:
             return None
         return min(self._held, key=lambda worker: (bool(worker.batches), -worker.since))
 
+    def list_pids(self, workers: Iterable[WorkerHandle]) -> list[int]:
+        """Return the workers, and all that they and former ones have started."""
+        return self._strays.list_pids({worker.pid for worker in workers})
+
     def close(self) -> None:
         self.is_paused = False
-        self._update_strays({}, set())
+        self._strays.close()
 
-    def _update_strays(self, workers: Mapping[WorkerHandle, WorkerGroup], held: set[WorkerHandle]) -> None:
-        if self.is_paused:
+    def _has_running(self, workers: Mapping[WorkerHandle, WorkerGroup]) -> bool:
+        """Return whether anything may use the CPU. Even a run that has ended may have left a process behind."""
+        if workers.keys() - self._held:
+            return True
+        return not self.is_paused and bool(self.list_pids(workers))
+
+    def _update_strays(
+        self, workers: Mapping[WorkerHandle, WorkerGroup], frozen: set[WorkerHandle], is_off: bool
+    ) -> None:
+        if self.is_paused or is_off:
             marks: tuple[str, ...] = (make_mark(""),)  # including those of runs that have ended
         else:
-            marks = tuple(sorted({make_mark(workers[worker].scratch) for worker in held}))
-        if held != self._held or marks != self._marks:
-            self._held = held
+            marks = tuple(sorted({make_mark(workers[worker].scratch) for worker in frozen}))
+        if frozen != self._frozen or marks != self._marks:
+            self._frozen = frozen
             self._marks = marks
-            self._strays.update({worker.pid: worker in held for worker in workers}, marks)
+            self._strays.update({worker.pid: worker in frozen for worker in workers}, marks)

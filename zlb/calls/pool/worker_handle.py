@@ -353,10 +353,6 @@ class WorkerHandle(WorkerProcess):
         """Return the process that runs the calls."""
         return self.pid
 
-    def list_pids(self) -> list[int]:
-        """Return the processes whose CPU time is this worker's."""
-        return [self.pid]
-
     def read_output(self, stream: int) -> bytes | None:
         """Like `read`, but never split a UTF-8 character."""
         data = self.read(stream)

@@ -226,7 +226,12 @@ class WorkerPool:
 
     def pids(self) -> list[int]:
         with self._lock:
-            return [pid for worker in self._workers for pid in worker.list_pids()]
+            return [worker.pid for worker in self._workers]
+
+    def list_descendants(self) -> list[int]:
+        """Return its workers and all that they have started, also what has outlived them."""
+        with self._lock:
+            return self._freezer.list_pids(self._workers)
 
     def close(self) -> None:
         """Close all groups and wait for that."""

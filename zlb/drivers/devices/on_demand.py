@@ -23,11 +23,6 @@ class OnDemandDevice:
         self._nice = nice
         self._process: DeviceProcess | None = None
 
-    @property
-    def pid(self) -> int | None:
-        process = self._process  # the idle monitor asks from its own thread
-        return None if process is None else process.pid
-
     def run(self, run_id: RunId, work: SearchRange | Measure) -> None:
         if self._process is None:
             try:

@@ -35,6 +35,13 @@ class CpuTicks(NamedTuple):
     total: int
 
 
+class ProcessTicks(NamedTuple):
+    """The CPU time of a process, and that of the ended children for which it has waited."""
+
+    own: int = 0
+    reaped: int = 0
+
+
 class Reading(NamedTuple):
     """One reading; None: unknown. Others use `cpu_share` of all cores. The last input was `input_ns` ago."""
 
@@ -58,13 +65,14 @@ def read_cpu_ticks(proc: Path) -> CpuTicks | None:
     return CpuTicks(busy, busy + idle + iowait)
 
 
-def read_process_ticks(proc: Path, process: int | str) -> int:
-    """Return the CPU time of a process and its ended children; 0 if there is no such process."""
+def read_process_ticks(proc: Path, process: int | str) -> ProcessTicks | None:
+    """Return None if there is no such process."""
     try:
         words = (proc / str(process) / "stat").read_text(errors="replace").rpartition(")")[2].split()
-        return sum(int(word) for word in words[11:15])  # utime, stime, cutime, cstime: fields 14 to 17
+        utime, stime, cutime, cstime = map(int, words[11:15])  # fields 14 to 17
     except (OSError, ValueError):
-        return 0
+        return None
+    return ProcessTicks(utime + stime, cutime + cstime)
 
 
 def find_terminal_use(dev: Path) -> float | None:
@@ -129,6 +137,30 @@ class Meter:
         return min(1.0, max(0.0, others / passed))
 
 
+class TickTotal:
+    """The CPU time that a changing set of processes has used.
+
+    The time of one that ends is added to its parent's, unless it is an orphan or is killed with its parent. A plain sum
+    would then fall, and all the work of that process would look like that of other programs in the last second.
+    """
+
+    def __init__(self) -> None:
+        self._total = 0
+        self._last: dict[int | str, ProcessTicks] = {}
+
+    def add(self, reading: dict[int | str, ProcessTicks]) -> int:
+        """Take the ticks of the living processes. Return the total so far."""
+        last, self._last = self._last, reading
+        reaped = 0
+        for process, ticks in reading.items():
+            before = last.pop(process, ProcessTicks())
+            self._total += max(0, ticks.own - before.own)
+            reaped += max(0, ticks.reaped - before.reaped)
+        counted_already = sum(map(sum, last.values()))
+        self._total += max(0, reaped - counted_already)
+        return self._total
+
+
 class Machine:
     """Reads how busy this machine is. The work of our processes, this one and `children`, does not count."""
 
@@ -142,6 +174,7 @@ class Machine:
         self.proc, self.sys, self.dev = proc, sys, dev
         self._children = children
         self._meter = Meter()
+        self._ours = TickTotal()
         self._looks = 0
         self._counters: tuple[Path, ...] = ()
         self._counts: dict[Path, int] = {}
@@ -150,8 +183,10 @@ class Machine:
 
     def look(self, now: int, wall_s: float) -> Reading:
         """Read everything once. `now` is ns of a monotonic clock, `wall_s` seconds since 1970."""
-        ours = read_process_ticks(self.proc, "self")
-        ours += sum(read_process_ticks(self.proc, child) for child in self._children())
+        processes: list[int | str] = ["self", *dict.fromkeys(self._children())]
+        ours = self._ours.add(
+            {one: used for one in processes if (used := read_process_ticks(self.proc, one))}
+        )
         ticks = read_cpu_ticks(self.proc)
         share = self._meter.share(ticks, ours)
         return Reading(share, self._input_ns(now, wall_s), is_on_battery(self.sys), is_blind=ticks is None)

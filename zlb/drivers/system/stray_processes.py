@@ -1,19 +1,24 @@
-"""Stops and continues the processes that a signal to their worker's process group misses.
+"""Finds all processes that workers have started, and stops those that a signal to their worker's group misses.
 
-`timeout`, `setsid` and shells with job control start groups of their own. Such a *stray* is found through its ancestors
-or, if it is an orphan, by a variable that it has inherited from its worker. Windows has no groups to leave.
+`timeout`, `setsid` and shells with job control start process groups of their own. Such a *stray* is found through its
+ancestors or, if it is an orphan, by a variable that it has inherited from its worker. Windows has no groups to leave.
+
+`--max-cpu` stops strays ten times a second, and examining every process of the machine that often would cost several
+percent of a core. So each search examines only the new process ids. A descendant thus also stays known when its parent
+ends. Making the worker a subreaper would be simpler, but then `os.wait` in a call would return foreign children.
 """
 
 from __future__ import annotations
 
-import logging
 import os
 import subprocess
 import sys
-from collections.abc import Mapping
+import time
+from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from zlb.drivers.log_once import log_once
 from zlb.drivers.system.process_trees import start_detached
 
 if TYPE_CHECKING:
@@ -22,14 +27,41 @@ if TYPE_CHECKING:
 MARK_VARIABLE = "ZLB_WORKER_OF"
 ROUNDS_MAX = 10
 """A process may fork before it is stopped, so the search is repeated until it finds nothing new."""
-GUARD_SCRIPT = "pids=$(cat); kill -s CONT $pids"
+REUSE_S = 3.0
+"""After a longer time without a search, a process id may have passed to a new process."""
+GUARD_SCRIPT = "while read -r line; do pids=$line; done; kill -s CONT $pids"
 """Its input ends when this process dies, however that happens. So no stray stays stopped for ever."""
 
 
+class _Descendant(NamedTuple):
+    """A worker, or a process that stems from one."""
+
+    process: Process
+    worker: int
+    """0 if it was an orphan when it was found."""
+    mark: str
+    """Empty in a sandbox, which no process outlives."""
+
+
 class StrayProcesses:
-    def __init__(self) -> None:
-        self._stopped: set[Process] = set()
+    """The descendants of this process's workers, whose marks begin with `own_mark`."""
+
+    def __init__(self, own_mark: str) -> None:
+        self._own_mark = own_mark
+        self._known: dict[int, _Descendant] = {}
+        """Parents first."""
+        self._examined_once: set[int] = set()
+        """These seemed foreign. They get a second look, because the variables are unreadable during an `exec`."""
+        self._foreign: set[int] = set()
+        self._searched_at = -REUSE_S
+        self._stopped: dict[int, Process] = {}
         self._guard: subprocess.Popen[bytes] | None = None
+        self._guarded: set[int] = set()
+
+    def list_pids(self, workers: Collection[int]) -> list[int]:
+        """Return these workers, and all living processes that stem from them or from former ones."""
+        self._search(workers)
+        return list(self._known)
 
     def update(self, workers: Mapping[int, bool], marks: tuple[str, ...]) -> None:
         """Stop the strays of frozen workers, and orphans whose mark begins with one of `marks`. Continue all others.
@@ -38,61 +70,109 @@ class StrayProcesses:
         """
         import psutil
 
-        wanted: set[Process] = set()
+        wanted: dict[int, Process] = {}
         for _ in range(ROUNDS_MAX if marks or any(workers.values()) else 0):
-            wanted = _find_strays(workers, marks)
-            if not (new := wanted - self._stopped):
+            self._search(workers)
+            wanted = {
+                pid: known.process
+                for pid, known in self._known.items()
+                if workers.get(known.worker, known.mark.startswith(marks)) and _find_group(pid) not in workers
+            }
+            if not (new := {pid: process for pid, process in wanted.items() if pid not in self._stopped}):
                 break
-            self._tell_guard(new)
             self._stopped |= new
-            for process in new:
+            self._tell_guard()
+            for process in new.values():
                 with suppress(psutil.Error):  # it has ended, or has become another user's
                     process.suspend()
-        for process in self._stopped - wanted:
-            with suppress(psutil.Error):
-                process.resume()
+        for pid, process in reversed(self._stopped.items()):  # so that a shell does not see its child stopped
+            if pid not in wanted:
+                with suppress(psutil.Error):
+                    process.resume()
         self._stopped = wanted
-        if not wanted and self._guard is not None:
-            with self._guard:
-                self._guard.kill()
-            self._guard = None
+        if self._guarded.isdisjoint(self._known):
+            self._end_guard()
 
-    def _tell_guard(self, processes: set[Process]) -> None:
+    def close(self) -> None:
+        """Continue all strays."""
+        self.update({}, ())
+        self._end_guard()
+
+    def _search(self, workers: Collection[int]) -> None:
+        import psutil
+
+        if sys.platform == "win32":
+            return
+        now = time.monotonic()
+        if now - self._searched_at > REUSE_S:
+            self._foreign = set()
+            self._known = {pid: known for pid, known in self._known.items() if known.process.is_running()}
+        self._searched_at = now
+        living = set(psutil.pids())
+        self._known = {pid: known for pid, known in self._known.items() if pid in living}
+        self._foreign &= living
+        unexamined = living - self._foreign - self._known.keys()
+        suspects = set(unexamined)
+        while unexamined:
+            self._examine(unexamined.pop(), unexamined, workers)
+        suspects -= self._known.keys()
+        self._foreign |= suspects & self._examined_once
+        self._examined_once = suspects - self._foreign
+
+    def _examine(self, pid: int, unexamined: set[int], workers: Collection[int]) -> None:
+        """Add a process to `_known` if it is ours, after doing the same for its `unexamined` ancestors."""
+        import psutil
+
+        line = []
+        with suppress(psutil.Error):  # it has ended
+            while True:
+                process = psutil.Process(pid)
+                pid = process.ppid()
+                line.append((process, pid))
+                if pid not in unexamined:
+                    break
+                unexamined.remove(pid)
+        for process, parent_pid in reversed(line):
+            group = _find_group(process.pid)
+            if parent := self._known.get(parent_pid):
+                self._known[process.pid] = parent._replace(process=process)
+            elif group in workers:
+                self._known[process.pid] = _Descendant(process, group, _read_mark(process))
+            elif (mark := _read_mark(process)).startswith(self._own_mark):
+                self._known[process.pid] = _Descendant(process, 0, mark)
+
+    def _tell_guard(self) -> None:
+        if self._guarded.issuperset(self._stopped):
+            return
+        self._guarded = set(self._stopped)
         try:
             self._guard = self._guard or start_detached(
                 ["/bin/sh", "-c", GUARD_SCRIPT], stdin=subprocess.PIPE, stderr=subprocess.DEVNULL, bufsize=0
             )
             assert self._guard.stdin is not None
-            self._guard.stdin.write(b"".join(b"%d\n" % process.pid for process in processes))
+            self._guard.stdin.write(b" ".join(b"%d" % pid for pid in self._guarded) + b"\n")
         except OSError as error:
-            logging.getLogger("zlb").warning(
-                "frozen processes will stay so if this peer is killed: %s", error
-            )
+            log_once(f"frozen processes will stay so if this peer is killed: {error}")
+
+    def _end_guard(self) -> None:
+        self._guarded = set()
+        if self._guard is not None:
+            with self._guard:
+                self._guard.kill()
+            self._guard = None
 
 
-def _find_strays(workers: Mapping[int, bool], marks: tuple[str, ...]) -> set[Process]:
+def _find_group(pid: int) -> int:
+    """Return 0 if the process has ended."""
+    if sys.platform != "win32":
+        with suppress(OSError):
+            return os.getpgid(pid)
+    return 0
+
+
+def _read_mark(process: Process) -> str:
     import psutil
 
-    processes: dict[int, Process] = {}
-    parents: dict[int, int] = {}
-    verdicts: dict[int, bool] = {}  # for the members of the workers' groups: whether they are frozen
-    marked: set[int] = set()
-    if sys.platform != "win32":
-        for pid in psutil.pids():
-            with suppress(psutil.Error, OSError):  # it has ended, or is another user's
-                processes[pid] = process = psutil.Process(pid)
-                parents[pid] = process.ppid()
-                if (group := os.getpgid(pid)) in workers:
-                    verdicts[pid] = workers[group]
-                elif process.environ().get(MARK_VARIABLE, "").startswith(marks):
-                    marked.add(pid)
-
-    def must_stop(pid: int) -> bool:
-        """The nearest worker above it decides. Without one, any mark on the way does."""
-        line = set()
-        while pid in parents and pid not in verdicts and pid not in line:
-            line.add(pid)
-            pid = parents[pid]
-        return verdicts.get(pid, not marked.isdisjoint(line))
-
-    return {process for pid, process in processes.items() if pid not in verdicts and must_stop(pid)}
+    with suppress(psutil.Error, OSError):  # it has ended, or is another user's
+        return process.environ().get(MARK_VARIABLE, "")
+    return ""
