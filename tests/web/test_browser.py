@@ -18,6 +18,7 @@ from tests.support import bitcoind
 from tests.support.browsers import CHROMIUM, LAN_NAME, open_chromium
 from tests.support.ports import free_ports
 from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
+from tests.support.waiting import wait_until
 from tests.support.web import HOSTILE, WebServer, detach_failing_run
 from zlb import Grid
 from zlb.kernels import load_kernel
@@ -40,6 +41,10 @@ WebSocket.prototype.send = function (text) {
   if (result.passed) { %s }
   send.call(this, JSON.stringify(result));
 };
+"""
+SLOW_WORKERS = """
+const post = Worker.prototype.postMessage;
+Worker.prototype.postMessage = function (message) { setTimeout(() => post.call(this, message), 1000); };
 """
 
 
@@ -346,6 +351,35 @@ def test_a_tab_mines_only_if_the_page_says_so_and_is_paid(grid, spawn, visit, tm
         expect(page.locator("#verdict")).to_contain_text(address)
         expect(visit(server.url).get_by_role("table", name="Payouts")).to_contain_text(address)
         assert bystander.locator("#credit").inner_text() == "0"
+
+
+@pytest.mark.skipif(bitcoind.PROGRAM is None, reason=bitcoind.MISSING)
+def test_a_tab_that_is_slower_than_the_blocks_is_paid_in_a_coinbase(grid, spawn, visit, tmp_path):
+    native, _ = grid
+    server = WebServer(spawn, "--peer", native.endpoint, "--lend", "--offer", "mining")
+    with bitcoind.Bitcoind(tmp_path / "node", *free_ports(1)) as node:
+        operator, address = map(node.new_address, ["bech32", "bech32"])
+        options = "--address", operator, "--peer", native.endpoint, "--state-dir", str(tmp_path / "miner")
+        spawn(Peer, "zlb.cli.main", "mine", *node.options, *options)
+        wait_until(lambda: node("getblockcount"))
+        page = visit(server.lend_url, SLOW_WORKERS)
+        page.get_by_label("payout address").fill(address)
+        lend(page)
+
+        def has_credit():
+            node("generatetoaddress", 1, operator)  # which replaces the work before the tab has answered
+            page.wait_for_timeout(400)
+            return page.locator("#credit").inner_text() != "0"
+
+        def is_paid():
+            outputs = node("getblock", node("getbestblockhash"), 2)["tx"][0]["vout"]
+            return any(out["scriptPubKey"].get("address") == address and out["value"] for out in outputs)
+
+        wait_until(has_credit)
+        wait_until(is_paid)
+        dashboard = visit(server.url)
+        expect(dashboard.locator("#open-jobs")).to_have_text("1")
+        expect(dashboard.locator("#grid h2:visible").first).to_have_text("Mining")
 
 
 def test_only_a_current_page_searches_a_list_of_digests(grid, server, visit, environment):

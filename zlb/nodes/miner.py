@@ -46,6 +46,9 @@ class Miner(MonitoredNode):
         """Replaced by the owner every second, for observers."""
         self._local: deque[Message] = deque()
         """Messages between the jobs and our own worker."""
+        self._ended: list[Coordinator] = []
+        """Those of this step. Dashboards learn a browser's credit from them: a job may end between two polls."""
+        jobs.on_ended = self._ended.append
 
     def on_start(self, now: int) -> list[Effect]:
         if self.worker is not None:
@@ -69,7 +72,12 @@ class Miner(MonitoredNode):
         return self.switch(now, iter(()))
 
     def _list_coordinators(self) -> Iterable[Coordinator]:
-        return self.jobs.coordinators
+        return self.jobs.coordinators + self._ended
+
+    def flush(self) -> list[Effect]:
+        effects = super().flush()
+        self._ended.clear()
+        return effects
 
     def _describe(self, now: int) -> NodeStatus:
         status, credit = self.summary or MiningSummary({}, [])

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
+from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
@@ -76,7 +77,8 @@ class VolunteerSession:
 
     def __init__(self) -> None:
         self.slices: dict[RunId, tuple[WasmSearch, WasmSlice, float]] = {}
-        """Unanswered runs, with the time at which each was sent."""
+        """Unanswered runs in the order in which the browser starts them, with the time at which each was sent."""
+        self.cores = 0
         self.searches_lists = False
         self.outbox: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self.ended: asyncio.Future[dict[str, Any]] = asyncio.Future()
@@ -206,6 +208,7 @@ class VolunteerRuns(RunExecutor):
             self._loop.call_soon_threadsafe(self._loop.call_later, delay_s, self._dispatch_all)
 
     def _join(self, session: VolunteerSession, start: VolunteerStart) -> NodeId:
+        session.cores = start.cores
         session.searches_lists = start.lists
         payee = None
         if start.address:
@@ -240,8 +243,12 @@ class VolunteerRuns(RunExecutor):
         session.send("run", run=run_id, **prepared.fields)
 
     def _cancel(self, run_id: RunId) -> None:
+        """Take back a run that waits. A started one cannot be interrupted, so its result still counts.
+
+        Otherwise a browser that needs longer for one run than a mining job lasts would never finish any.
+        """
         for session in self._sessions.values():
-            if run_id in session.slices:
+            if run_id in session.slices and run_id not in islice(session.slices, session.cores):
                 _, prepared, _ = session.slices.pop(run_id)
                 session.send("cancel", run=run_id)
                 self._end(run_id, Searched(prepared.integers.start, (), 0))

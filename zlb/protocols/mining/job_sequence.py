@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from msgspec import Struct, field
@@ -73,6 +73,7 @@ class JobSequence(Core):
         self._adverts = itertools.count(1)
         self._upcoming: Iterator[MiningJob] = iter(())
         self._open: dict[str, _OpenJob] = {}
+        self.on_ended: Callable[[Coordinator], None] = lambda coordinator: None
         self._neighbours: dict[NodeId, None] = {}
         self._peers: dict[NodeId, _MiningPeer] = {}
         self._cheats: dict[NodeId, None] = {}
@@ -200,7 +201,9 @@ class JobSequence(Core):
                 case Emit(JobProgress()):
                     continue
                 case Emit(JobEnded(job, status, detail)):
-                    workers = self._open.pop(job).coordinator.supervisor.workers
+                    coordinator = self._open.pop(job).coordinator
+                    self.on_ended(coordinator)
+                    workers = coordinator.supervisor.workers
                     for node in self._neighbours:
                         if node not in workers:  # a resting peer would wait for the job to time out
                             self._send(node, JobClosed(job, status))

@@ -32,7 +32,7 @@ const DEVICE_STYLES = new Map([
   ["hashing", "busy"],
   ["failed", "dead"],
 ]);
-const TRUST_NOTE = "Trust starts at 0% and grows with each search result that passes a check.";
+const TRUST_NOTE = "Trust starts at 5% and grows with each search result that passes a check.";
 
 /**
  * @param {Snapshot} snapshot
@@ -51,7 +51,7 @@ export function draw(snapshot, canChange) {
 }
 
 /** @param {Snapshot} snapshot */
-function drawSummary({ peers, jobs, throughput, call_throughput }) {
+function drawSummary({ peers, jobs, mining, throughput, call_throughput }) {
   // Integers and calls have no common scale, so the chart shows whichever kind of work was done last.
   const isCalls = call_throughput.map(Boolean).lastIndexOf(true) > throughput.map(Boolean).lastIndexOf(true);
   const [speeds, describe] = isCalls ? [call_throughput, format.callRate] : [throughput, format.rate];
@@ -60,7 +60,7 @@ function drawSummary({ peers, jobs, throughput, call_throughput }) {
   show(find("#busy"), `${peers.filter((peer) => peer.state === "busy").length} of ${peers.length}`);
   show(find("#dead"), dead ? `${dead} dead` : "");
   show(find("#cores"), String(peers.reduce((sum, peer) => sum + (peer.slots ?? 0), 0)));
-  show(find("#open-jobs"), String(jobs.filter(isOpen).length));
+  show(find("#open-jobs"), String(jobs.filter(isOpen).length + mining.length));
   const period = format.duration(Math.max(30, speeds.length));
   show(find("#peak"), `Peak ${describe(Math.max(0, ...speeds))} in the last ${period}`);
   chart(find("#throughput"), speeds);
