@@ -104,6 +104,11 @@ class Observation(NamedTuple):
     def find_status(self, node: NodeId) -> NodeStatus | None:
         return self.nodes[node].status if node in self.nodes else None
 
+    def list_bans(self) -> dict[str, str]:
+        """Return the peers that open searches have banned, with the reasons."""
+        workers = (worker for report in self.jobs.values() for worker in report.status.workers)
+        return {worker.node: worker.banned for worker in workers if worker.banned}
+
     def find_usage(self, node: NodeId) -> MachineUsage | None:
         return self.nodes[node].status.usage if node in self.nodes else None
 

@@ -273,12 +273,7 @@ class SnapshotBuilder:
     ) -> list[Row]:
         stand_ins = [name_node(host.name, host.curve, DOWN_NODE) for host in down]
         rows = self._gather_peers(seen, tracked, stand_ins)
-        bans = {
-            worker.node: f"banned: {worker.banned}"
-            for report in seen.jobs.values()
-            for worker in report.status.workers
-            if worker.banned
-        }
+        bans = {node: f"banned: {why}" for node, why in seen.list_bans().items()}
         pythons = {
             peer.node: peer.software.python for peer in seen.peers if peer.software and peer.software.python
         }

@@ -16,8 +16,9 @@ from zlb.cli.options import command as shared
 from zlb.cli.options.command import option
 from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
-from zlb.core.ids import Endpoint
+from zlb.core.ids import Endpoint, find_machine
 from zlb.core.limits import SECOND
+from zlb.drivers.log_once import log_once
 from zlb.drivers.system.signals import around_suspension
 
 if TYPE_CHECKING:
@@ -119,6 +120,22 @@ def _add_untracked(jobs: list[JobLine], seen: Observation) -> list[JobLine]:
     return [line for line in (lines | {line.job: line for line in jobs}).values() if line.status in OPEN]
 
 
+def _find_bans(seen: Observation) -> dict[str, str]:
+    """Return why peers are banned: from this machine's jobs, or from an open search."""
+    from zlb.membership.bans import list_bans
+
+    try:
+        saved = {machine: ban.why for machine, ban in list_bans(shared.chosen_state_dir()).items()}
+    except ZlbError as error:
+        log_once(f"bans are not shown: {error}")
+        saved = {}
+    of_searches = seen.list_bans()
+    reasons = {
+        peer.node: saved.get(find_machine(peer.node)) or of_searches.get(peer.node) for peer in seen.peers
+    }
+    return {node: why for node, why in reasons.items() if why}
+
+
 def _list_reported(seen: Observation) -> frozenset[str]:
     from zlb.cli.output.top_view import choose_programs
 
@@ -147,19 +164,21 @@ def _print_lines(
         answer = jobs()
         seen = watch.observe()
         open_jobs = _add_untracked([] if isinstance(answer, ZlbError) else answer, seen)
+        bans = _find_bans(seen)
         if as_json:
             rows = [
                 peer_fields(peer)
                 | usage_fields(seen.find_usage(peer.node))
                 | host_fields(seen.find_status(peer.node))
                 | _version_fields(peer.software)
+                | {"banned": bans.get(peer.node)}
                 for peer in seen.peers
             ]
             rows += [*map(job_fields, open_jobs), *map(program_fields, top_view.choose_programs(seen))]
             lines = list(map(shared.as_json, rows))
         else:
             runs.follow(_list_reported(seen), wait=True)
-            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem, watch.describe_down())
+            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem, watch.describe_down(), bans)
         click.echo("\n".join(lines))
         if isinstance(answer, ZlbError):
             if once:
@@ -206,7 +225,15 @@ def _draw(watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event
             answer = answer if isinstance(answer, ZlbError) else _add_untracked(answer, seen)
             runs.follow(_list_reported(seen), wait=False)
             live.update(
-                draw(seen, answer, *console.size, runs.runs, runs.problem, watch.describe_down()),
+                draw(
+                    seen,
+                    answer,
+                    *console.size,
+                    runs.runs,
+                    runs.problem,
+                    watch.describe_down(),
+                    _find_bans(seen),
+                ),
                 refresh=True,
             )
             redraw_at = time.monotonic() + EVERY_S

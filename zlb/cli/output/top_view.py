@@ -52,6 +52,9 @@ Names = Mapping[str, str]
 """What the screen calls each peer."""
 Runs = Mapping[str, WatchedRun]
 NO_RUNS: Runs = MappingProxyType({})
+Bans = Mapping[str, str]
+"""Why each of the shown peers is banned, if it is."""
+NO_BANS: Bans = MappingProxyType({})
 
 
 def choose_programs(seen: Observation) -> list[ProgramJob]:
@@ -68,6 +71,7 @@ def as_lines(
     listed: Runs = NO_RUNS,
     problem: str = "",
     down: Sequence[str] = (),
+    bans: Bans = NO_BANS,
 ) -> list[str]:
     """`down` are lines about the added hosts that do not answer."""
     names = _name_peers(seen)
@@ -80,6 +84,7 @@ def as_lines(
         _summarize(seen),
         *humanize.table(*tables.drop_empty_columns(HEAD, rows)),
         *down,
+        *_list_bans(bans, names),
         *_list_devices(seen, names),
         *_list_functions(seen, names),
         *_list_versions(seen),
@@ -100,6 +105,7 @@ def draw(
     listed: Runs = NO_RUNS,
     problem: str = "",
     down: Sequence[str] = (),
+    bans: Bans = NO_BANS,
 ) -> RenderableType:
     """Draw a bar for the load of each peer, and one for each job. What does not fit into `height` lines is counted."""
     from rich.console import Group
@@ -107,6 +113,7 @@ def draw(
     names = _name_peers(seen)
     notes = [
         *down[: height // 4],
+        *_list_bans(bans, names)[: height // 6],
         *_list_devices(seen, names)[: height // 4],
         *_list_functions(seen, names)[: height // 6],
         *_list_versions(seen)[: height // 8],
@@ -151,6 +158,10 @@ def _name_hidden(seen: Observation, names: Names) -> list[str]:
     """Name the peers that cannot be dialled from here, in a line if there are any."""
     hidden = humanize.list_some([names[node] for node in seen.hidden], HIDDEN_SHOWN_MAX)
     return [f"peers not reached from here: {hidden}"] if hidden else []
+
+
+def _list_bans(bans: Bans, names: Names) -> list[str]:
+    return [f"{names[node]} is banned: {humanize.text(why)}" for node, why in bans.items()]
 
 
 def _list_devices(seen: Observation, names: Names) -> list[str]:
