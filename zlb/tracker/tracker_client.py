@@ -176,7 +176,7 @@ class Trackers:
 
     def _explain(self, why: Denied, asked: commands.TrackerCall) -> TrackersRefuse:
         """Return the error for a denial. For a missing job, ask whether it was evicted."""
-        if why is Denied.NO_SUCH_JOB:
+        if why is Denied.NO_SUCH_JOB and not isinstance(asked, queries.ListOwnCredit):  # volunteers may not
             for job in _list_jobs(asked):
                 query = queries.DescribeJob(job, reports_eviction=True)
                 if query.read(self._ask(AskKind.QUERY, commands.pack(query))) is Denied.EVICTED:

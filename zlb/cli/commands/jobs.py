@@ -377,9 +377,12 @@ def credit(
 ) -> None:
     """Show what each peer has contributed to some or all jobs, and what mining volunteers are owed and were paid.
 
+    On a volunteer's machine, it shows only the credit of that machine.
+
     --reward only calculates the amounts, and pays nobody. If a block leaves the operator too little to spend, that is
     added to the largest payout, whose receiver may then be owed a negative amount.
     """
+    from zlb.api.catalog.own_credit import NO_OWN_CREDIT, ask_own_credit, is_volunteer
     from zlb.cli.output import tables
     from zlb.cli.output.mining_credit import explain_mining_credit, mining_credit_lines
     from zlb.mining.store import read_reports, settle_pool
@@ -398,11 +401,16 @@ def credit(
     reports = [] if jobs else read_reports(shared.chosen_state_dir())
     mined = mining_credit_lines(reports, reward, json)
     searched = []
+    is_own = False
     if not mining:
         try:
             with open_catalog() as catalog:
-                trackers = catalog.trackers.connect(catalog.trackers.usual)
-                searched = trackers.ask(queries.ListCredit(tuple(catalog.find(job).job for job in jobs)))
+                if reward is None and is_volunteer(catalog.trackers, shared.chosen_state_dir()):
+                    is_own = True
+                    searched = ask_own_credit(catalog.trackers, jobs)
+                else:
+                    trackers = catalog.trackers.connect(catalog.trackers.usual)
+                    searched = trackers.ask(queries.ListCredit(tuple(catalog.find(job).job for job in jobs)))
             mined = [] if json else mined  # programs get objects of one kind
         except ZlbError as error:  # mining needs no tracker
             if (
@@ -411,7 +419,9 @@ def credit(
                 or tracker != (types.DEFAULT_TRACKER,)
             ):
                 raise
-    if searched:
+    if searched and is_own:
+        _echo(tables.own_credit_lines(searched, json))
+    elif searched:
         _echo(tables.credit_json(searched, reward) if json else tables.credit_lines(searched, reward))
     if mined:
         _echo(["", *mined] if searched else mined)
@@ -419,7 +429,7 @@ def credit(
             for note in explain_mining_credit(reports, reward):
                 click.echo(note, err=True)
     if not (searched or mined or json):
-        click.echo("no peer has contributed anything yet", err=True)
+        click.echo(NO_OWN_CREDIT if is_own else "no peer has contributed anything yet", err=True)
 
 
 def control(job: str | None, action: JobAction, json: bool) -> None:

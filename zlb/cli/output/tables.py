@@ -181,6 +181,15 @@ def credit_lines(lines: list[CreditLine], reward: int | None) -> list[str]:
     return humanize.table(CREDIT_HEAD, rows)
 
 
+def own_credit_lines(lines: list[CreditLine], is_json: bool) -> list[str]:
+    """Return a volunteer's table or objects. They have no part of a reward, which depends on the others' credit."""
+    if is_json:
+        fields = [{"event": "credit", "peer": line.node, "integers": str(line.integers)} for line in lines]
+        return [as_json(one | {"reward_ppm": None}) for one in fields]
+    rows = [(humanize.shorten(line.node), humanize.number(line.integers)) for line in lines]
+    return humanize.table(CREDIT_HEAD[:2], rows)
+
+
 def credit_json(lines: list[CreditLine], reward: int | None) -> list[str]:
     """An object per peer, as in the last line of a job."""
     credit = {NodeId(line.node): line.integers for line in lines}

@@ -75,6 +75,7 @@ class Operation(Enum):
 
     JOIN = "present an invitation or a certificate"
     SEARCH = "link, and work on jobs"
+    READ_OWN_CREDIT = "read its own credit"
     RELAY = "use relays"
     LOOK_UP = "look up members by name"
     RUN_TASKS = "run single tasks"
@@ -108,6 +109,7 @@ _Op = Operation
 LEAST_ROLE: dict[Operation, GridRole] = {
     _Op.JOIN: GridRole.STRANGER,
     _Op.SEARCH: GridRole.GUEST,
+    _Op.READ_OWN_CREDIT: GridRole.GUEST,
     _Op.RELAY: GridRole.WORKER,
     _Op.LOOK_UP: GridRole.WORKER,
     _Op.RUN_TASKS: GridRole.WORKER,
@@ -143,7 +145,7 @@ ALLOWED: dict[Role, frozenset[Operation]] = {
     LocalRole.INSECURE: frozenset(
         (
             *(_Op.JOIN, _Op.SEARCH, _Op.RUN_TASKS, _Op.WATCH, _Op.SUBMIT, _Op.COORDINATE, _Op.LEND),
-            *(_Op.REPLICATE, _Op.ADMINISTER),
+            *(_Op.READ_OWN_CREDIT, _Op.REPLICATE, _Op.ADMINISTER),
         )
     ),
 }
@@ -203,8 +205,9 @@ _KINDS: dict[Operation, tuple[type[Message], ...]] = {
     _Op.READ_FILES: (FileRequest,),
     _Op.SERVE_FILES: (FileReply,),
     _Op.FOLLOW_FEEDS: (feeds.FeedFind, feeds.FeedPoll, feeds.FeedSubscribe),
-    # A tracker checks each ask with `explain_ask_refusal`, so that it can answer the others.
-    _Op.WATCH: (StatusRequest, trackers.TrackerRequest),
+    # Any other request also needs WATCH. A tracker then checks each ask with `explain_ask_refusal`.
+    _Op.READ_OWN_CREDIT: (trackers.TrackerRequest,),
+    _Op.WATCH: (StatusRequest,),
     _Op.SUBMIT: (balancing.TasksMove, balancing.TasksCancel),
     _Op.COORDINATE: (
         *(messages.JobAdvert, messages.TaskTransfer, messages.TaskAck, messages.TaskCancel),
@@ -244,9 +247,10 @@ _BY_CONTENT: dict[type[Message], Callable[[Any], list[Operation]]] = {
     messages.JobAdvert: lambda advert: [find_kernel_operation(advert.kernel)],
     messages.TaskTransfer: lambda leases: [find_kernel_operation(leases.spec.kernel)] if leases.spec else [],
     balancing.TasksMove: lambda move: [find_kernel_operation(task.kernel) for task in move.tasks],
+    trackers.TrackerRequest: lambda request: [] if asks_own_credit(request) else [_Op.WATCH],
 }
 """What a message needs besides, depending on its content."""
-_CONTENT_OPERATIONS = frozenset((_Op.WRITE_FILES, _Op.SUBMIT, _Op.SUBMIT_TASKS))
+_CONTENT_OPERATIONS = frozenset((_Op.WRITE_FILES, _Op.SUBMIT, _Op.SUBMIT_TASKS, _Op.WATCH))
 """All that `_BY_CONTENT` can return."""
 
 UNRESTRICTED: dict[Role, frozenset[type[Message]]] = {
@@ -302,6 +306,16 @@ _UNRESTRICTED_CLIENTS = frozenset(
     role for role, allowed in ALLOWED.items() if allowed >= {*TRACKER_CALLS.values(), *_CONTENT_OPERATIONS}
 )
 """Roles whose asks need no decoding here. The tracker itself refuses those that it does not know."""
+
+
+def asks_own_credit(request: trackers.TrackerRequest) -> bool:
+    """Return whether it is a single `ListOwnCredit`. A batch would let a guest multiply the tracker's work."""
+    if len(request.asks) != 1 or request.asks[0].kind != AskKind.QUERY:
+        return False
+    try:
+        return _decode_call(request.asks[0].payload).name == "ListOwnCredit"
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return False
 
 
 def explain_ask_refusal(role: Role, ask: Ask, sender: str) -> str:

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from itertools import islice
-from typing import Generic, TypeVar, get_args
+from typing import Annotated, Generic, TypeVar, get_args
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from zlb.core.ids import JobId, NodeId
+from zlb.core.ids import JobId, NodeId, find_machine
 from zlb.core.interval_set import IntervalSet
-from zlb.core.limits import CREDITED_MAX, CREDITED_TOLD_MAX, HITS_PER_REPORT_MAX, ROWS_BYTES_MAX
+from zlb.core.limits import (
+    CREDITED_MAX,
+    CREDITED_TOLD_MAX,
+    HITS_PER_REPORT_MAX,
+    OPEN_JOBS_MAX,
+    ROWS_BYTES_MAX,
+)
 from zlb.core.message import Count, Name
 from zlb.core.work import StopRule, count_fitting
 from zlb.protocols.search.verification.coverage_rows import take_page
@@ -169,6 +175,12 @@ class ListCredit(Query[list[CreditLine]], frozen=True):
     jobs: tuple[Name, ...] = ()
 
 
+class ListOwnCredit(Query[list[CreditLine]], frozen=True):
+    """Like `ListCredit`, for the peers of the asking machine. Volunteers may ask it, in a request of its own."""
+
+    jobs: Annotated[tuple[Name, ...], Meta(max_length=OPEN_JOBS_MAX)] = ()
+
+
 class ListSinks(Query[tuple[Subscription, ...]], frozen=True):
     """Return the `Subscription`s of a pushed feed. Sinks without a server have left."""
 
@@ -177,6 +189,7 @@ class ListSinks(Query[tuple[Subscription, ...]], frozen=True):
 
 Queries = ListSinks | ListJobs | ListPeers | WatchJob | DescribeJob | ResumeJob | ReadEvidence | ListCredit
 _DECODER = msgspec.msgpack.Decoder(Queries)
+_OWN_CREDIT_DECODER = msgspec.msgpack.Decoder(ListOwnCredit)
 
 
 def answer(registry: Registry, query: bytes, time_ns: int = 0) -> bytes:
@@ -185,6 +198,18 @@ def answer(registry: Registry, query: bytes, time_ns: int = 0) -> bytes:
     if (known := unpack(_DECODER, query)) is None:
         return pack_result(Denied.MALFORMED)
     return pack_result(_find_answer(registry, known, time_ns))
+
+
+def answer_own_credit(registry: Registry, query: bytes, asker: NodeId) -> bytes:
+    """Return the encoded answer to `ListOwnCredit`. The link has proved the key in the id of `asker`."""
+    if (known := unpack(_OWN_CREDIT_DECODER, query)) is None:
+        return pack_result(Denied.MALFORMED)
+    jobs = set(map(JobId, known.jobs))
+    if not jobs <= registry.jobs.keys():
+        return pack_result(Denied.NO_SUCH_JOB)
+    accounts = [registry.jobs[job].credit for job in jobs] or [registry.credit]
+    nodes = registry.credited_nodes.get(find_machine(asker), ())
+    return pack_result(_rank({node: sum(credit.get(node, 0) for credit in accounts) for node in nodes}))
 
 
 def _find_answer(registry: Registry, query: Queries, time_ns: int) -> object:
@@ -269,6 +294,10 @@ def _credit(registry: Registry, jobs: Iterable[JobId]) -> list[CreditLine]:
     total = dict[NodeId, int]()
     for credit in [registry.jobs[job].credit for job in jobs] or [registry.credit]:
         add_changes(total, credit.items(), CREDITED_MAX)
+    return _rank(total)
+
+
+def _rank(total: dict[NodeId, int]) -> list[CreditLine]:
     ranked = sorted(total.items(), key=lambda pair: (-pair[1], pair[0]))
     lines = [CreditLine(node, count) for node, count in ranked if count > 0]
     rest = sum(line.integers for line in lines[CREDITED_TOLD_MAX:])

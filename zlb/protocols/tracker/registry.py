@@ -24,7 +24,7 @@ from msgspec import Struct
 
 from zlb.core import limits
 from zlb.core.formats import StoredFormat, Versioned
-from zlb.core.ids import Endpoint, JobId, NodeId
+from zlb.core.ids import Endpoint, JobId, NodeId, find_machine
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import StopRule
 from zlb.protocols.search.verification.coverage_rows import CoverageRows
@@ -169,6 +169,8 @@ class Registry:
         """The rows of jobs that will be certified, unless there were too many."""
         self.credit: dict[NodeId, int] = {}
         """The credit for all jobs there ever were."""
+        self.credited_nodes: dict[str, set[NodeId]] = {}
+        """An index of `credit` by machine."""
         self.feeds: dict[str, dict[str, Subscription]] = {}
         """The server of each sink, by feed and sink; the latest change last."""
         self.open_jobs: dict[JobId, JobEntry] = {}
@@ -242,8 +244,15 @@ class Registry:
         self.keys = state.keys
         self.evidence = {job: CoverageRows(map(row_of, rows)) for job, rows in state.evidence.items()}
         self.credit = dict(state.credit)
+        self.credited_nodes = {}
+        self._index_credit(self.credit)
         self.feeds = dict(state.feeds)
         self.open_jobs = {job: entry for job, entry in self.jobs.items() if entry.open}
+
+    def _index_credit(self, nodes: Iterable[NodeId]) -> None:
+        for node in nodes:
+            if node in self.credit:  # else there was no room for it
+                self.credited_nodes.setdefault(find_machine(node), set()).add(node)
 
     def begin_anew(self, history: str) -> None:
         """Continue as another cluster. The end of the log may be lost.
@@ -391,6 +400,7 @@ class Registry:
         entry.recomputed = max(entry.recomputed, checkpoint.recomputed)
         add_changes(entry.credit, checkpoint.credit, limits.CREDITED_PER_JOB_MAX)
         add_changes(self.credit, checkpoint.credit, limits.CREDITED_MAX)
+        self._index_credit(NodeId(node) for node, _ in checkpoint.credit)
         if JobId(checkpoint.job) in self.evidence:
             self._on_evidence(max(0, self.time_ns - entry.submitted_at), checkpoint, entry, wanted)
         return JobId(checkpoint.job) in self.evidence

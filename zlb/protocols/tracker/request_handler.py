@@ -15,7 +15,7 @@ from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
 from zlb.core.limits import ASKS_BYTES_MAX, ASKS_PER_MESSAGE_MAX, ASKS_WAITING_MAX
 from zlb.core.node import Core
-from zlb.protocols.membership.permissions import Role, explain_ask_refusal
+from zlb.protocols.membership.permissions import Role, asks_own_credit, explain_ask_refusal
 from zlb.protocols.raft.replica import Replica
 from zlb.protocols.raft.sessions import SessionRefusal
 from zlb.protocols.raft.state_machine import Refusal
@@ -77,6 +77,9 @@ class RequestHandler(Core):
 
     def on_tracker_request(self, now: int, src: NodeId, role: Role, request: TrackerRequest) -> list[Effect]:
         """Begin to handle what `src` asks, as far as its `role` allows."""
+        if asks_own_credit(request):
+            self._answer_own_credit(src, request.asks[0])
+            return self.flush()
         asked: list[Ask] = []
         for ask in request.asks:
             if why := explain_ask_refusal(role, ask, src):
@@ -94,6 +97,14 @@ class RequestHandler(Core):
         if asked:
             self._on_queries(now, src, asked)
         return self.flush()
+
+    def _answer_own_credit(self, src: NodeId, ask: Ask) -> None:
+        """Answer without confirming the leader, so that guests cannot fill the room of asks that wait."""
+        if self._replica.known_leader is None or not self._registry.history:
+            self.refuse(src, ask.number, Refusal.NOT_LEADER)
+        else:
+            answer = queries.answer_own_credit(self._registry, ask.payload, src)
+            self.reply(src, ask.number, AskOutcome.DONE, answer)
 
     def _on_command(self, now: int, src: NodeId, ask: Ask) -> None:
         placed = self._replica.propose(now, ask.payload)
