@@ -75,6 +75,10 @@ class NodeEntry:
     def takes_searches(self) -> bool:
         return self._node.takes_searches
 
+    def decline_searches(self) -> None:
+        """Takes effect at the next `publish`."""
+        self._node = self._node._replace(takes_searches=False)
+
     def publish(self, endpoint: Endpoint, grid: str | None = None, cluster: str = "") -> None:
         node = self._node._replace(endpoint=endpoint, grid=grid, cluster=cluster)
         try:

@@ -18,6 +18,7 @@ from msgspec import Struct
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.drivers.directory_versions import STATE_FORMAT, check_directory
+from zlb.drivers.lending import NO_LIMITS, PeerLimits
 from zlb.drivers.secret_files import MODE
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.locks import lock_folder
@@ -62,6 +63,8 @@ class GridRecord(Struct):
     """The signatures of the invitations used here. Empty if the machine joined before 0.3.0."""
     names: dict[str, NameReply] = msgspec.field(default_factory=dict)
     """The members that this machine has looked up: see `zlb.membership.member_names`."""
+    limits: PeerLimits = NO_LIMITS
+    """Those that `--save` or `--remember` has kept."""
 
     @property
     def revocations(self) -> tuple[SignedByGrid, ...]:

@@ -324,7 +324,7 @@ def _warn_of_lost_rights(former: Membership | None, grid: GridMembership) -> Non
 def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[GridRecord], None]:
     """Present an invitation to the owner. Return the change that its answer makes to our record."""
     from zlb.membership.keyed_call import call_peers
-    from zlb.protocols.membership.certificate_authority import REMOVED
+    from zlb.protocols.membership.certificate_authority import REMOVED, WITHDRAWN
     from zlb.wire.membership_messages import JoinReply
     from zlb.wire.messages import ErrorReply
 
@@ -343,7 +343,10 @@ def _ask_to_join(grid: GridMembership, invitation: InvitationText) -> Callable[[
         why = answer.detail if isinstance(answer, ErrorReply) else "its answer is not signed by the grid"
         if not invitation.is_open or why == REMOVED or grid.read_membership() is not None:
             raise ZlbError(f"the grid refused this machine: {why}", ExitCode.FAILED)
-        log.warning("this machine is only a guest of the open grid, and cannot submit jobs: %s", why)
+        if why == WITHDRAWN:  # that is how an open grid publishes an invitation for guests
+            log.warning("this machine joins the open grid as a guest: it computes, but cannot submit jobs")
+        else:
+            log.warning("this machine is only a guest of the open grid, and cannot submit jobs: %s", why)
 
     def change(record: GridRecord) -> None:
         record.peers = (endpoint, *(other for other in invitation.endpoints if other != endpoint))

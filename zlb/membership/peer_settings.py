@@ -8,6 +8,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
+from msgspec import structs
+
+from zlb.drivers.lending import NO_LIMITS, PeerLimits
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
 from zlb.protocols.membership.permissions import GridRole, Operation, permits
@@ -67,6 +70,17 @@ def remember_settings(grid: GridMembership, settings: PeerSettings, replace: boo
                 setattr(record, name, value)
         if settings.sandbox and not add:
             record.trust_owner = settings.trust_owner
+
+    grid.change(change, must_save=True)
+
+
+def remember_limits(grid: GridMembership, limits: PeerLimits, add: bool = False) -> None:
+    """Store them in place of the saved ones, or `add` them, including further quiet hours. Raise `ZlbError`."""
+
+    def change(record: GridRecord) -> None:
+        former = record.limits if add else NO_LIMITS
+        quiet_hours = tuple(dict.fromkeys(former.quiet_hours + limits.quiet_hours))
+        record.limits = structs.replace(limits.fill(former), quiet_hours=quiet_hours)
 
     grid.change(change, must_save=True)
 

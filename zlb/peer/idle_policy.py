@@ -13,10 +13,7 @@ from typing import NamedTuple
 
 from zlb.core.humanize import join_words
 from zlb.core.limits import SECOND
-from zlb.drivers.lending import (
-    DAY_MINUTES,
-    LendingPolicy,
-)
+from zlb.drivers.lending import DAY_MINUTES, LendingPolicy, format_minute
 from zlb.drivers.system.activity import ActivitySource
 from zlb.drivers.system.host_activity import Reading
 
@@ -172,11 +169,6 @@ def minute_of_day(wall_s: float) -> int:
         time.tzset()
     local = time.localtime(wall_s)
     return local.tm_hour * 60 + local.tm_min
-
-
-def format_minute(minute: int) -> str:
-    """Return a minute of the day as HH:MM."""
-    return f"{minute // 60:02}:{minute % 60:02}"
 
 
 def describe_idle_detection(machine: ActivitySource) -> str:

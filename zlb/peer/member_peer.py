@@ -40,7 +40,7 @@ def apply_settings(options: PeerOptions) -> PeerOptions:
         return options
     record = options.grid.record
     options = replace(
-        options,
+        options.with_limits(options.limits.fill(record.limits)),
         functions_from=options.functions_from or record.functions_from,
         beacon=options.beacon or record.beacon,
         sandbox=options.sandbox or record.sandbox,

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from msgspec import structs
+
 from zlb.core.ids import Endpoint
-from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
+from zlb.drivers.lending import DEFAULT_LENDING, NO_LIMITS, LendingPolicy, PeerLimits
 from zlb.drivers.system.gpus import Gpus
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.peer_settings import PeerSettings
@@ -61,6 +63,24 @@ class PeerOptions:
     """Whether another peer of this member has the public endpoint, and stays the one that commands dial."""
     hash_on: HashChoice | None = None
     """The devices on which it hashes; None for the CPU alone."""
+    limits: PeerLimits = NO_LIMITS
+    """The limits that the user has given, which win over saved ones. See `with_limits`."""
+
+    def with_limits(self, limits: PeerLimits) -> PeerOptions:
+        """Return the options with `slots` and `lending` set to the limits that are given."""
+        lending = structs.replace(
+            self.lending,
+            share=limits.max_cpu / 100 if limits.max_cpu else self.lending.share,
+            idle_only=limits.idle_only or self.lending.idle_only,
+            quiet=limits.quiet_hours or self.lending.quiet,
+        )
+        return replace(self, limits=limits, lending=lending, slots=limits.slots or self.slots)
+
+    def spell_saved_limits(self) -> str:
+        """Return the options of the saved limits that are in force."""
+        saved = self.grid.record.limits if self.grid else NO_LIMITS
+        in_force = self.limits.fill(saved).spell()
+        return " ".join(option for option in saved.spell() if option in in_force)
 
     @property
     def grid_id(self) -> str:

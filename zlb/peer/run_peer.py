@@ -44,6 +44,7 @@ from zlb.peer.local_nodes import NodeWatch
 from zlb.peer.member_peer import apply_settings, mention_known_peers
 from zlb.peer.peer_options import PeerOptions as PeerOptions
 from zlb.protocols.calls.host.driver import HostEvent
+from zlb.protocols.membership.permissions import Operation, permits
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.search.verification.trust import read_standing
 from zlb.search.local_worker import connect_devices
@@ -73,6 +74,10 @@ class WorkDone(NamedTuple):
 
 
 PeerEvent = Event | PeerStarted | WorkDone
+GUEST_NEEDS_PORT = (
+    "a guest gets no relay: behind NAT or a firewall, this peer works only on searches. "
+    "For commands and functions, open its port, or ask the grid's owner for a new invitation"
+)
 
 
 def run_peer(
@@ -89,6 +94,7 @@ def run_peer(
     """
     stop = stop or StopToken()
     options = apply_settings(options)
+    state.share = options.lending.share
     # A peer that cheats for a demonstration gets a throwaway name: this machine's own name is to stay trusted.
     me = new_identity() if os.environ.get(CHEAT_VARIABLE) else state.claim_identity()
     listened = _run_as(me, options, state, on_event, stop, drain, gives_way=True)
@@ -318,12 +324,16 @@ def _announce_functions(
     on_event: Callable[[PeerEvent], None],
 ) -> None:
     """Tell the user what this peer lends, and whose code runs here."""
+    if limits := options.spell_saved_limits():
+        on_event(Notice(f"this peer obeys the saved limits {limits}; to end them, start it with --remember"))
     if options.hash_on:
         on_event(Notice(f"this peer hashes on {options.hash_on.describe()}"))
     if config.gpus:
         on_event(Notice(f"this peer lends the GPUs {', '.join(config.gpus)}"))
     if sandbox is not None:
         on_event(Notice(f"the sandbox is on: {sandbox.describe()}"))
+        if options.grid is not None and not permits(options.grid.role, Operation.RELAY):
+            on_event(Notice(GUEST_NEEDS_PORT))
     if setup.functions:
         on_event(Notice(f"this peer runs {setup.functions}"))
 

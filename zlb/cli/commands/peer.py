@@ -42,7 +42,7 @@ from zlb.core.events import (
 from zlb.core.ids import Endpoint
 from zlb.core.labels import read_labels
 from zlb.drivers.free_ports import find_free_port
-from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, LendingPolicy
+from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, NO_LIMITS, LendingPolicy, PeerLimits
 from zlb.drivers.running_nodes import NodeEntry
 from zlb.drivers.state_dir import is_peer_id
 from zlb.drivers.system.gpus import Gpus, find_gpus
@@ -100,12 +100,12 @@ On SIGUSR1 it first lets running functions and commands finish.
     help="Join a grid with an invitation from zlb grid invite. Needed only once; it also saves the trust options.",
 )
 @option(
-    "--save", is_flag=True, help="On a grid member: add the settings given now to those that --join saves."
+    "--save", is_flag=True, help="On a grid member: add these trust options and limits to the saved ones."
 )
 @option(
     "--remember",
     is_flag=True,
-    help="On a grid member: replace all settings that --join saves by those given now.",
+    help="On a grid member: replace all saved trust options and limits by those given now.",
 )
 @option(
     "--name",
@@ -258,7 +258,7 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
     """
     from zlb.drivers.system.this_process import hide_argument
     from zlb.membership.grid_membership import find_grid
-    from zlb.membership.peer_settings import read_settings, remember_settings, replace_trust
+    from zlb.membership.peer_settings import read_settings, remember_limits, remember_settings, replace_trust
 
     state_dir = given["state_dir"]
     invitation = given["join"]
@@ -284,11 +284,14 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
     if grid is not None and is_service and options.settings.runs_others_code and not given["save"]:
         replace_trust(grid, options.settings)
     if grid is not None and (invitation or given["remember"] or given["save"]):
-        former = read_settings(grid)
+        former = read_settings(grid), grid.record.limits
         remember_settings(grid, options.settings, replace=given["remember"], add=given["save"])
-        if not is_service and (given["remember"] or given["save"]):
-            _warn_of_unsaved(ctx)
-        if not is_service and read_settings(grid) != former:
+        if given["remember"] or given["save"]:
+            remember_limits(grid, options.limits, add=given["save"])
+            options = replace(options, limits=grid.record.limits)
+            if not is_service:
+                _warn_of_unsaved(ctx)
+        if not is_service and (read_settings(grid), grid.record.limits) != former:
             _warn_of_running_peer(grid)
         options = replace(options, functions_from=(), allow_read=())  # the saved ones include them
     options = replace(options, grid=grid)
@@ -305,7 +308,7 @@ def _warn_of_unsaved(ctx: click.Context) -> None:
     flags = [
         parameter.opts[-1]
         for parameter in ctx.command.params
-        if parameter.name not in (*PeerSettings._fields, *about_this_start)
+        if parameter.name not in (*PeerSettings._fields, *PeerLimits.__struct_fields__, *about_this_start)
         and ctx.get_parameter_source(parameter.name or "") is ParameterSource.COMMANDLINE
     ]
     if flags:
@@ -375,14 +378,7 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         publish=given["publish"],
         peers=given["peer"],
         trackers=given["tracker"],
-        slots=given["slots"] or None,
-        lending=LendingPolicy(
-            share=given["max_cpu"] / 100,
-            nice=given["nice"],
-            idle_only=given["idle_only"],
-            quiet=tuple(dict.fromkeys(given["quiet_hours"])),
-            keeps_gpus=given["keep_gpus"],
-        ),
+        lending=LendingPolicy(nice=given["nice"], keeps_gpus=given["keep_gpus"]),
         rtt_ns_max=given["max_rtt"],
         idle_ns_max=given["exit_when_idle"],
         functions_from=given["functions_from"],
@@ -397,7 +393,17 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         hash_on=find_devices(given["hash_on"]),
     )
     open_sandbox(options, given["state_dir"])  # fail before an invitation is used up or a setting is saved
-    return options
+    return options.with_limits(_read_limits(given))
+
+
+def _read_limits(given: Mapping[str, Any]) -> PeerLimits:
+    has_max_cpu = click.get_current_context().get_parameter_source("max_cpu") is not ParameterSource.DEFAULT
+    return PeerLimits(
+        slots=given["slots"],
+        max_cpu=given["max_cpu"] if has_max_cpu else None,
+        idle_only=given["idle_only"],
+        quiet_hours=tuple(dict.fromkeys(given["quiet_hours"])),
+    )
 
 
 def _read_gpus(text: str | None) -> Gpus | None:
@@ -427,6 +433,9 @@ def serve(
     if options.grid:
         os.environ[PEER_STATE_VARIABLE] = str(state_dir.absolute())
     entry = entry or _list_peer(given)
+    saved = options.grid.record.limits if options.grid else NO_LIMITS
+    if entry and (saved.idle_only or saved.quiet_hours):
+        entry.decline_searches()  # as `_list_peer` does for the options
     options = replace(options, finds_local_nodes=not _is_wired_by_hand(given))
     is_alone = not (options.grid or options.peers or options.trackers or options.insecure)
     is_found = entry is not None and entry.takes_searches
@@ -434,7 +443,7 @@ def serve(
     with (
         PeerLog(given["json"], given["quiet"], given["verbose"], is_alone, is_found) as journal,
         shared.log_lines(journal.say, is_silent),
-        State(state_dir, options.trackers, options.lending.share) as state,
+        State(state_dir, options.trackers) as state,
         outlive_terminal() if _is_own_machine(options.grid) else nullcontext(False) as is_lasting,
         stop_on_signals() as stop,
         drain_on_signal() as drain,

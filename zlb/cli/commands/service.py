@@ -51,17 +51,19 @@ def install(ctx: click.Context, /, **given: Any) -> None:
     is 6.
     """
     from zlb.membership.grid_membership import find_grid
-    from zlb.membership.peer_settings import TRUST_OPTIONS, read_settings, remember_settings
+    from zlb.membership.peer_settings import TRUST_OPTIONS, read_settings, remember_limits, remember_settings
     from zlb.peer.member_peer import apply_settings
 
     if unusable := [word for word in _repeat_options(ctx) if not word.isprintable()]:
         raise click.UsageError(f"{unusable[0]!a} cannot be stored in a service definition")
     member = find_grid(given["state_dir"])
-    former = None if member is None else read_settings(member)
+    former = None if member is None else (read_settings(member), member.record.limits)
 
     def restore_settings() -> None:
         if member is not None and former is not None:
-            remember_settings(member, former, replace=True)
+            settings, limits = former
+            remember_settings(member, settings, replace=True)
+            remember_limits(member, limits)
 
     options = make_options(
         ctx, given, is_service=True
@@ -78,6 +80,8 @@ def install(ctx: click.Context, /, **given: Any) -> None:
     click.echo(f"installed and started the {login.kind} {login.path}")
     click.echo(f"at each login it runs: {suggest('peer', *arguments)}")
     _print_trust(settings, options.grid, given)
+    if limits := options.spell_saved_limits():
+        click.echo(f"it obeys the saved limits {limits}; to end them, install with --remember")
     click.echo(f"log: {login.log}")
     click.echo(f"to remove it: {suggest('service', 'remove')}")
     if warning := login.find_warning():

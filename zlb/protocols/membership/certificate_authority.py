@@ -37,6 +37,7 @@ WARNING_S = 30 * 86_400
 NOT_OURS = "this invitation was not issued by this machine"
 """Owners before 0.3.0 also answer this to a request for renewal."""
 EXPIRED = "the membership of this machine has expired: join with a new invitation from zlb grid invite"
+WITHDRAWN = "this invitation is withdrawn: ask for another one"
 REMOVED = (
     "this machine was removed from the grid. If its owner wants it back: run zlb grid leave, rename curve.key and "
     "key.pem in the state directory here, and join with a new invitation"
@@ -179,6 +180,8 @@ class CertificateAuthority:
         state = self.find_state(now_s, invitation)
         if state == "open":
             return ""
+        if state == "withdrawn":
+            return WITHDRAWN
         verb = "has" if state == "expired" else "is"
         return f"this invitation {verb} {state}: ask for another one"
 
