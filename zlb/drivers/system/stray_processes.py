@@ -11,6 +11,7 @@ ends. Making the worker a subreaper would be simpler, but then `os.wait` in a ca
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -54,12 +55,15 @@ class StrayProcesses:
         """These seemed foreign. They get a second look, because the variables are unreadable during an `exec`."""
         self._foreign: set[int] = set()
         self._searched_at = -REUSE_S
-        self._stopped: dict[int, Process] = {}
+        self._last_pids: tuple[bytes, ...] = ()
+        """Of the last two searches. If no process has started since, another search would find nothing."""
+        self._stopped: dict[int, None] = {}
         self._guard: subprocess.Popen[bytes] | None = None
         self._guarded: set[int] = set()
 
     def list_pids(self, workers: Collection[int]) -> list[int]:
-        """Return these workers, and all living processes that stem from them or from former ones."""
+        """Return these workers, and the processes that stem from them or from former ones."""
+        self._forget_reused()
         self._search(workers)
         return list(self._known)
 
@@ -68,28 +72,23 @@ class StrayProcesses:
 
         `workers` says for the id of each worker whether it is frozen.
         """
-        import psutil
-
-        wanted: dict[int, Process] = {}
+        self._forget_reused()
+        wanted: list[int] = []
         for _ in range(ROUNDS_MAX if marks or any(workers.values()) else 0):
-            self._search(workers)
-            wanted = {
-                pid: known.process
+            wanted = [
+                pid
                 for pid, known in self._known.items()
                 if workers.get(known.worker, known.mark.startswith(marks)) and _find_group(pid) not in workers
-            }
-            if not (new := {pid: process for pid, process in wanted.items() if pid not in self._stopped}):
+            ]
+            self._stop(wanted)
+            if not self._search(workers):
                 break
-            self._stopped |= new
-            self._tell_guard()
-            for process in new.values():
-                with suppress(psutil.Error):  # it has ended, or has become another user's
-                    process.suspend()
-        for pid, process in reversed(self._stopped.items()):  # so that a shell does not see its child stopped
-            if pid not in wanted:
-                with suppress(psutil.Error):
-                    process.resume()
-        self._stopped = wanted
+        staying = dict.fromkeys(wanted)
+        # Children first, so that a shell does not see its child stopped.
+        for pid in reversed(self._stopped):
+            if pid in self._known and pid not in staying:
+                _signal(pid, is_frozen=False)
+        self._stopped = staying
         if self._guarded.isdisjoint(self._known):
             self._end_guard()
 
@@ -98,26 +97,39 @@ class StrayProcesses:
         self.update({}, ())
         self._end_guard()
 
-    def _search(self, workers: Collection[int]) -> None:
+    def _stop(self, pids: list[int]) -> None:
+        new = [pid for pid in pids if pid not in self._stopped]
+        self._stopped |= dict.fromkeys(new)
+        self._tell_guard()
+        for pid in new:
+            _signal(pid, is_frozen=True)
+
+    def _forget_reused(self) -> None:
+        if time.monotonic() - self._searched_at > REUSE_S:
+            self._foreign = set()
+            self._last_pids = ()
+            self._known = {pid: known for pid, known in self._known.items() if known.process.is_running()}
+
+    def _search(self, workers: Collection[int]) -> bool:
+        """Update `_known`. Return whether it has new processes."""
+        self._searched_at = time.monotonic()
+        last_pid = _read_last_pid()
+        if sys.platform == "win32" or (last_pid and self._last_pids == (last_pid, last_pid)):
+            return False
         import psutil
 
-        if sys.platform == "win32":
-            return
-        now = time.monotonic()
-        if now - self._searched_at > REUSE_S:
-            self._foreign = set()
-            self._known = {pid: known for pid, known in self._known.items() if known.process.is_running()}
-        self._searched_at = now
+        self._last_pids = (*self._last_pids[-1:], last_pid)
         living = set(psutil.pids())
         self._known = {pid: known for pid, known in self._known.items() if pid in living}
         self._foreign &= living
-        unexamined = living - self._foreign - self._known.keys()
-        suspects = set(unexamined)
+        new = living - self._foreign - self._known.keys()
+        unexamined = set(new)
         while unexamined:
             self._examine(unexamined.pop(), unexamined, workers)
-        suspects -= self._known.keys()
-        self._foreign |= suspects & self._examined_once
-        self._examined_once = suspects - self._foreign
+        others = new - self._known.keys()
+        self._foreign |= others & self._examined_once
+        self._examined_once = others - self._foreign
+        return others != new
 
     def _examine(self, pid: int, unexamined: set[int], workers: Collection[int]) -> None:
         """Add a process to `_known` if it is ours, after doing the same for its `unexamined` ancestors."""
@@ -160,6 +172,19 @@ class StrayProcesses:
             with self._guard:
                 self._guard.kill()
             self._guard = None
+
+
+def _read_last_pid() -> bytes:
+    """Return the id that Linux has given out last; nothing if that is unknown."""
+    with suppress(OSError), open("/proc/sys/kernel/ns_last_pid", "rb", buffering=0) as file:
+        return file.read(32)
+    return b""
+
+
+def _signal(pid: int, is_frozen: bool) -> None:
+    if sys.platform != "win32":
+        with suppress(ProcessLookupError, PermissionError):  # it has ended, or has become another user's
+            os.kill(pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
 
 
 def _find_group(pid: int) -> int:
