@@ -3,7 +3,8 @@
 Real peers run with keys, each in a network namespace of its own, and bytes are counted on its interface, TCP and IP
 included. Larger grids are simulated with the topology of an invitation and production's timers and limits.
 
-The volunteers take about two hours at their default size, so they run only with `--only volunteers`.
+The volunteers take about two hours at their default size, so they run only with `--only volunteers`. So
+does `--only certificate`.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from zlb.core.limits import SECOND
 from zlb.protocols.membership.load_gossip import AWAKE_NS
 from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.scenarios.churn import IN_MINUTES
-from zlb.sim.scenarios.tracked_volunteers import TrackedVolunteers
+from zlb.sim.scenarios.tracked_volunteers import TRACKERS, TrackedVolunteers
 from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 
 PORT = 7401
@@ -253,7 +254,29 @@ def measure_volunteers(count: int, members: int, slots: int, job_s: float, seed:
     )
 
 
-PARTS = "hub", "volunteers", "search", "mesh", "program", "queue", "data"
+def measure_certificate(count: int, members: int, slots: int, job_s: float, seed: int) -> Rows:
+    """Simulate a certified job on `count` volunteers behind hubs, and count the rows that a tracker keeps of it."""
+    fleet = Fleet(
+        count + members,
+        seed,
+        slots=slots,
+        verify=SearchOptions().verify,
+        topology=Topology.INVITATION,
+        reachable=members,
+        settle_ns=LINKS_SETTLE_NS,
+    )
+    grid = TrackedVolunteers(fleet, max(HITS, fleet.estimate_tests(hours=job_s / 3600)), [])
+    grid.is_certified = True
+    run = grid.run(int((3 * job_s + 60) * SECOND))
+    (evidence,) = grid.world.machines[next(iter(TRACKERS))].node.registry.evidence.values()
+    rows = evidence.rows()
+    yield (
+        f"certificate of {job_s} s on {count} volunteers, seed {seed} (simulated)",
+        f"{run.status}: {len(rows)} rows, {len({row.worker for row in rows})} names, {evidence.size / 1e6:.2f} MB",
+    )
+
+
+PARTS = "hub", "volunteers", "certificate", "search", "mesh", "program", "queue", "data"
 
 
 @click.command(help=__doc__)
@@ -280,13 +303,14 @@ def main(
     parts: dict[str, Callable[[], Rows]] = {
         "hub": lambda: measure_hub(sizes["workers"], seconds),
         "volunteers": lambda: (row for seed in seeds for row in measure_volunteers(*fleet, seed)),
+        "certificate": lambda: (row for seed in seeds for row in measure_certificate(*fleet, seed)),
         "search": lambda: measure_search(sizes["peers"], seconds),
         "mesh": lambda: measure_mesh(sizes["peers"], seconds),
         "program": lambda: measure_program(sizes["peers"], seconds),
         "data": lambda: (row for nat in (False, True) for row in measure_uploads(nat)),
         "queue": lambda: measure_queue(sizes["jobs"]),
     }
-    names = only or [name for name in PARTS if name != "volunteers"]
+    names = only or [name for name in PARTS if name not in ("volunteers", "certificate")]
     rows = [row for name in names for _ in range(rounds) for row in parts[name]()]
     common.print_table(("Measurement", "Result"), rows)
     if save:

@@ -46,6 +46,7 @@ PARTS = {
     "gateway_policies": ("--gateways", "1", "--servers", "4", "--seconds", "0.2"),
     "gpu_feed": ("host", "--seconds", "1"),
     "mining": ("--cores", "1", *NO_TIME),
+    "lending": NO_TIME,
     "ledger": ("--seconds", "0.02"),
     "kernel": ("--only", "by sse2"),
     "jobs": ("--items", "4", "--many", "40", "--waiting", "1", *NO_TIME),
@@ -56,6 +57,8 @@ PARTS = {
         "hub",
         "--only",
         "volunteers",
+        "--only",
+        "certificate",
         "--workers",
         "2",
         "--volunteers",
@@ -89,7 +92,7 @@ def list_results() -> list[Path]:
 def test_benchmark_runs_and_leaves_the_results_alone(name, request, tmp_path, monkeypatch) -> None:
     for variable in ("XDG_STATE_HOME", "ZLB_STATE_DIR"):
         monkeypatch.setenv(variable, str(tmp_path / "user"))
-    if name == "sandbox":
+    if name in ("sandbox", "lending"):
         request.getfixturevalue("working_sandbox")
     if name == "gateway_mix" and not (shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")):
         pytest.skip("needs haproxy")

@@ -39,6 +39,7 @@ POLL_NS = 500 * MS
 class TrackedVolunteers(Volunteers):
     """The fleet must be invited. `found` lists the hits that the submitter has received."""
 
+    is_certified = False
     _done = 0
     _submission = 0
     """The number of the ask that submits the job."""
@@ -84,6 +85,7 @@ class TrackedVolunteers(Volunteers):
             job.rule,
             job.hits_wanted,
             verify=self.fleet.verify,
+            certified=self.is_certified,
         )
         self._submission = client.tracker_client.ask(now, AskKind.COMMAND, commands.pack(submit))
         return []

@@ -33,6 +33,7 @@ from zlb.protocols.search.coordinator.lease_server import LeaseServer
 from zlb.protocols.search.coordinator.ledger import Lease, Ledger, LedgerUpdate
 from zlb.protocols.search.coordinator.machine_bans import MachineBans
 from zlb.protocols.search.coordinator.quorum_ledger import QuorumLedger
+from zlb.protocols.search.coordinator.row_names import RowNames
 from zlb.protocols.search.coordinator.spot_checks import SpotCheckResult, SpotChecks
 from zlb.protocols.search.coordinator.voting_ledger import VotingLedger
 from zlb.protocols.search.coordinator.worker_records import WorkerRecord
@@ -95,6 +96,7 @@ class WorkerSupervisor(LeaseServer):
         )
         self.coverage = CoverageRows() if config.rows else None
         """The rows of a certificate."""
+        self._row_names = RowNames(epoch)
         if config.rows and checkpoints is not None:
             thin = make_thinner(lambda: ledger.done.measure, share, oracle.word)
             self.coverage = checkpoints.coverage = CoverageRows(thin=thin)
@@ -435,10 +437,7 @@ class WorkerSupervisor(LeaseServer):
         part: LeaseReport,
         elapsed_ns: int,
     ) -> None:
-        """Credit integers to the author that searched them first, and take them from one that lied about them.
-
-        The rows of a certificate name the worker that reported them, so that those of a hub can be merged.
-        """
+        """Credit integers to the author that searched them first, and take them from one that lied about them."""
         for node, span in update.discredited:
             liar = self.workers.find_author(node)
             if liar is not None:
@@ -449,7 +448,8 @@ class WorkerSupervisor(LeaseServer):
         if self.coverage is not None:
             share = None if lease is None else lease.sample_request.share
             shares = part.samples[0] if share is not None and part.samples else ()
-            self.coverage.add(record.node, share, update.first, shares, elapsed_ns)
+            name = self._row_names.choose(record.node, author.node, update.first)
+            self.coverage.add(name, share, update.first, shares, elapsed_ns)
 
     # -- workers that fail
 
