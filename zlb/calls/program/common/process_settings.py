@@ -49,3 +49,5 @@ class Settings(NamedTuple):
     has_volunteers: bool = False
     regional_variables: Mapping[str, str] | None = None
     """For Python functions with volunteers: `LANG`, and those of `env=`. See `exchange/regional_settings.py`."""
+    is_on_engine: bool = False
+    """Whether packages are the cluster's own, which changes the advice about them."""
