@@ -232,6 +232,43 @@ def test_a_contradiction_without_proof_puts_a_volunteer_on_probation_again(refer
     assert referee.is_on_probation("eve")
 
 
+def test_searches_and_calls_have_separate_records(tmp_path):
+    searcher = STRANGER._replace(in_a_row=100).to_standing("eve")
+    with State(tmp_path) as state:
+        state.save([searcher])
+    referee = Referee(State(tmp_path), ME, bool, print)
+    for _ in range(PROBATION):
+        assert referee.is_on_probation("eve")
+        referee.credit("eve")
+    referee.close()
+    assert searcher in State(tmp_path).standings()
+
+
+def test_each_program_checks_the_first_two_batches_of_a_proven_volunteer(referee, tmp_path):
+    for _ in range(PROBATION):
+        referee.credit("eve")
+    referee.close()
+    later = Referee(State(tmp_path), ME, bool, print)
+    for _ in range(2):
+        assert later.is_on_probation("eve")
+        later.credit("eve")
+    assert not later.is_on_probation("eve")
+
+
+@pytest.mark.parametrize(
+    ("withheld", "unlike", "is_banned"),
+    [(("TZ",), "", False), ((), "eve", False), ((), "lab", False), ((), "ann", True)],
+)
+def test_a_setting_that_differs_excludes_a_volunteer_from_one_run_only(
+    referee, tmp_path, withheld, unlike, is_banned
+):
+    referee.note_difference(unlike, "the locale")
+    poll = Check(referee, 2, 0, withheld).open_poll()
+    *_, verdict = map(poll.add, (say("eve", 0), say("ann", 1), say("lab", 1), say("lab", 1)))
+    assert verdict.values == [1] and referee.banned == {"eve"}
+    assert Referee(State(tmp_path), ME, bool, print).is_banned("eve") == is_banned
+
+
 def test_the_order_in_which_a_set_was_sent_does_not_show():
     sent = [{0, 8}, {8, 0}]
     assert list(sent[0]) != list(sent[1])

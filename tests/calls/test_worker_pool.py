@@ -139,6 +139,41 @@ def test_a_pause_freezes_what_calls_have_left_behind_and_nothing_else(pool):
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
+def test_a_cpu_share_limits_all_descendants_even_after_their_run():
+    with closing(WorkerPool(1, LendingPolicy(share=0.5))) as pool:
+        sleepers = run(pool, group := WorkerGroup(), leave_sleepers)
+        try:
+            assert set(sleepers) < set(pool.list_descendants())
+            for is_stopped in (True, False):
+                wait_for_status(sleepers, is_stopped)
+            pool.close_group(group)
+            wait_until(lambda: not pool.pids())
+            for is_stopped in (False, True, False, True):
+                wait_for_status(sleepers[1:], is_stopped)
+            pool.close()
+            wait_for_status(sleepers[1:], is_stopped=False)
+        finally:
+            for pid in sleepers[1:]:
+                os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
+def test_a_stray_is_found_after_searches_that_found_nothing_and_foreign_ones_are_not():
+    mark = f"test {os.getpid()}"
+    strays = StrayProcesses(mark)
+    assert [strays.list_pids(()) for _ in range(3)] == [[]] * 3
+    ours, foreign = (
+        subprocess.Popen(["sleep", "100"], env={MARK_VARIABLE: value}) for value in (mark, "another peer")
+    )
+    with ours, foreign:
+        try:
+            wait_until(lambda: strays.list_pids(()) == [ours.pid])
+        finally:
+            ours.kill()
+            foreign.kill()
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
 def test_frozen_strays_continue_when_their_peer_is_killed():
     script = f"import os, sys, {StrayProcesses.__module__} as module\n"
     script += "(strays := module.StrayProcesses(sys.argv[1])).update({}, (sys.argv[1],)); input()"

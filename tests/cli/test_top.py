@@ -21,6 +21,7 @@ from tests.support.programs import TRACEBACK, list_jobs, make_status, observe, o
 from zlb.api.catalog.listing import CatalogEntry, JobListing
 from zlb.api.catalog.run_watch import RunWatch, WatchedRun
 from zlb.cli.commands import top
+from zlb.cli.commands.top import _find_bans
 from zlb.cli.output.top_view import as_lines, draw
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import NodeId
@@ -28,6 +29,7 @@ from zlb.core.job_summary import Attempt
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
 from zlb.membership import watch_grid
+from zlb.membership.bans import Ban, save_ban
 from zlb.nodes.dashboard import DeadPeer, Observation
 from zlb.nodes.observer import PeerWatched
 from zlb.wire.status_messages import NodeStatus
@@ -126,6 +128,17 @@ def test_what_does_not_fit_on_the_screen_is_counted() -> None:
     lines = out.getvalue().splitlines()
     assert len(lines) <= 20 and "p-49" in lines[3]
     assert lines[-1] == f"… and {50 - (len(lines) - 4)} less busy ones"
+
+
+def test_a_banned_peer_is_marked(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("zlb.cli.options.command.chosen_state_dir", lambda: tmp_path)
+    save_ban(tmp_path, Ban(f"eve.{'a' * 16}.p-1", "it lied\x1b[2J"))
+    nodes = f"eve.{'a' * 16}.p-2", f"ann.{'b' * 16}.p-1"
+    seen = observe([PeerWatched(NodeId(node), "", Load(0, 1.0, 0, 1)) for node in nodes])
+    out = io.StringIO()
+    Console(file=out, width=90).print(draw(seen, [], 90, 20, bans=_find_bans(seen)))
+    for text in (out.getvalue(), "\n".join(as_lines(seen, [], bans=_find_bans(seen)))):
+        assert "eve is banned: it lied" in text and text.count("banned") == 1 and "\x1b" not in text
 
 
 def test_on_a_narrow_terminal_bars_give_way_and_figures_stay() -> None:

@@ -13,6 +13,8 @@ from zlb.drivers.system.host_activity import (
     CpuTicks,
     Machine,
     Meter,
+    ProcessTicks,
+    TickTotal,
     find_terminal_use,
     is_on_battery,
     list_input_counters,
@@ -171,6 +173,13 @@ def test_children_are_ours_too(tmp_path: Path) -> None:
         write(tmp_path / "7/stat", PROCESS.format(0, childs, 0, 0))
         reading = machine.look(0, 0.0)
     assert reading.cpu_share == 0.25
+
+
+def test_the_time_of_a_process_that_ends_counts_once_whoever_reaps_it() -> None:
+    total = TickTotal()
+    assert total.add({1: ProcessTicks(10, 0), 2: ProcessTicks(500, 0), 3: ProcessTicks(90, 0)}) == 600
+    assert total.add({1: ProcessTicks(11, 0), 3: ProcessTicks(95, 0)}) == 606  # 2 was an orphan
+    assert total.add({1: ProcessTicks(11, 100)}) == 611  # 1 has waited for 3
 
 
 def test_a_key_is_noticed_on_terminals_and_on_keyboards(tmp_path: Path) -> None:

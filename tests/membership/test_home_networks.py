@@ -98,6 +98,25 @@ def test_a_tracker_relays_when_every_peer_is_behind_nat(machines: GridMachines, 
     assert (set(credit), sum(credit.values())) == ({"east", "west"}, 500)
 
 
+def test_a_volunteer_behind_nat_reads_its_own_credit_and_nothing_else(
+    machines: GridMachines, start: Start
+) -> None:
+    hub = machines.add("hub", GridRole.TRACKER)
+    home = machines.add("home", GridRole.WORKER, peers=(hub.endpoint(7401),), nat=True)
+    with pytest.raises(AssertionError, match="keeps no credit"):
+        home.run("-m", "zlb", "credit")
+    tracker = "--tracker", hub.endpoint(7101)
+    start(hub, "tracker", "--data", str(hub.state_dir / "log"), "--bootstrap", "--listen", "tcp://*:7101")
+    start(hub, "peer", "--slots", "1", "--listen", "tcp://*:7401", *tracker, until="enrolled")
+    start(home, "peer", "--slots", "1", until="integers a second")
+    credit = sum_by_machine(json.loads(hub.run(*SEARCH, *tracker).splitlines()[-1])["credit"])
+
+    own = [json.loads(line) for line in home.run("-m", "zlb", "credit", "--json").splitlines()]
+    assert sum_by_machine(own) == {"home": credit["home"]} and credit["hub"]
+    with pytest.raises(AssertionError, match="a worker may not read the status"):
+        home.run("-m", "zlb", "credit", "--reward", "100")
+
+
 def test_a_file_crosses_256_kbit_in_both_directions(
     machines: GridMachines, start: Start, tmp_path: Path
 ) -> None:

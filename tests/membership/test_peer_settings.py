@@ -1,5 +1,7 @@
 """What a member remembers for its peers, whichever command starts them, and options that cannot take effect."""
 
+import json
+
 import pytest
 from click.testing import CliRunner
 
@@ -55,6 +57,38 @@ def test_settings_outlive_the_join_line_and_change_only_on_request(offline, star
     assert settings(start("peer")) == saved
     start("peer", "--remember", "--functions-from", OTHER_KEY)
     assert settings(start("peer")) == ((OTHER_KEY,), None, False)
+
+
+def limits(result):
+    lending = result.options.lending
+    return result.options.slots, lending.share, lending.idle_only, lending.quiet
+
+
+def test_only_save_and_remember_keep_limits_and_given_ones_win(offline, start, caplog):
+    night, noon = (22 * 60, 7 * 60), (12 * 60, 13 * 60)
+    given = "--slots", "2", "--max-cpu", "30", "--idle-only", "--quiet-hours", "22:00-07:00"
+    assert limits(start("peer", "--join", offline.invite(), *given)) == (2, 0.3, True, (night,))
+    assert limits(start("peer")) == (None, 1, False, ())
+    start("peer", "--save", *given)
+    plain = start("peer")
+    assert limits(plain) == (2, 0.3, True, (night,)) and "not saved" not in caplog.text
+    assert plain.options.spell_saved_limits() == " ".join(given)
+    overridden = start("peer", "--slots", "cores", "--max-cpu", "100", "--quiet-hours", "12:00-13:00")
+    assert limits(overridden) == (None, 1, True, (noon,))
+    assert overridden.options.spell_saved_limits() == "--idle-only"
+    added = start("peer", "--save", "--max-cpu", "50", "--quiet-hours", "12:00-13:00")
+    assert limits(added) == limits(start("peer", "--join", offline.invite())) == (2, 0.5, True, (night, noon))
+    start("peer", "--remember", "--slots", "1")
+    assert limits(start("peer")) == (1, 1, False, ())
+
+
+@pytest.mark.parametrize("saved", ['{"max_cpu":0}', '{"slots":-1}', '{"quiet_hours":[[0,2000]]}'])
+def test_invalid_saved_limits_are_refused(offline, start, tmp_path, saved):
+    start("peer", "--join", offline.invite())
+    path = tmp_path / "lab/grid.json"
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"limits": json.loads(saved)}))
+    result = start("peer")
+    assert result.exit_code == 2 and "is damaged" in result.stderr
 
 
 def test_save_names_the_options_that_it_does_not_save(offline, start, caplog):

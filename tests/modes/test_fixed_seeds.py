@@ -22,11 +22,13 @@ SEEDS = {
     "last release": ("scenarios --release", 393),
     "searches": ("searches --without hash_on", 22),
     "OpenCL searches": ("searches", 8, 68, 78),
+    "volunteers": ("volunteers", 46, 68),
+    "more volunteers": ("volunteers", 0, 1, 2, 3, 4, 5, 13, 29, 59),
     "job commands": ("jobs", 2),
     "library examples": ("examples", 1, 2),
 }
 """The seeds of a group share one grid, because starting it costs more than they do."""
-NIGHTLY = {"job commands", "OpenCL searches", "upgrades", "last release"}
+NIGHTLY = {"more volunteers", "job commands", "OpenCL searches", "upgrades", "last release"}
 """`tests/jobs`, `tests/compat` and `tests/cli/test_hash_on.py` try their subjects for every commit."""
 
 

@@ -5,6 +5,7 @@ import pytest
 from tests.support.hub_grids import HubGrid
 from zlb.core.config import Method
 from zlb.protocols.membership.permissions import LocalRole
+from zlb.protocols.search.verification.coverage_rows import CoverageRows
 from zlb.sim.scenarios.cheaters import SimulatedCheat
 from zlb.sim.studies.cheats import LIES
 
@@ -36,6 +37,18 @@ def test_a_stalled_volunteer_neither_hangs_the_search_nor_gets_its_hub_banned(la
     grid = HubGrid(layout, method, {2: stalls, 3: stalls})
     assert grid.finish() == ([], "complete", True)
     assert not grid.list_notices("p0 is banned") + grid.list_notices("p1 is banned")
+
+
+def test_a_certificate_names_the_volunteers_behind_a_hub():
+    grid = HubGrid("one hub", Method.SHARES, {})
+
+    def keep_rows(grid):
+        supervisor = grid.submitter.coordinator.supervisor
+        supervisor.coverage = supervisor.coverage or CoverageRows()
+
+    assert grid.finish(keep_rows) == ([], "complete", True)
+    rows = grid.submitter.coordinator.supervisor.coverage.rows()
+    assert {row.worker for row in rows} == {f"p{number}" for number in range(5)}
 
 
 def test_an_untrusted_hub_answers_for_all_that_it_passes_on():
