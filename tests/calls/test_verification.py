@@ -100,7 +100,7 @@ def test_a_spot_check_repeats_first_results_and_errors_and_holds_later_ones(refe
 
 def test_a_map_recomputes_the_undelivered_results_of_a_cheating_peer(referee, monkeypatch):
     def start(machines, queue, wait_s, feed, on_output):
-        return Mock(is_remote=False, slots=1, referee=referee, take=feed)
+        return Mock(is_remote=False, is_engine=False, slots=1, referee=referee, take=feed)
 
     def answer(batch, where, value):
         batch.where, batch.data = where, DataResults(encode_results([value], {}, [], None))

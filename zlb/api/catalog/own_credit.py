@@ -14,7 +14,7 @@ from zlb.protocols.tracker.queries import CreditLine, ListOwnCredit
 NO_OWN_CREDIT = "this machine has no credit yet: only searches that the grid's trackers keep earn it"
 NO_TRACKER = (
     "this grid keeps no credit that this machine can read: trackers keep it, and this machine's peer has met none. "
-    "The grid's owner can start one with zlb tracker"
+    "The grid's owner can start one that volunteers reach with zlb tracker --listen 'tcp://*:7101'"
 )
 OLD_TRACKER = "Trackers before zlb 0.10.0 show volunteers no credit"
 

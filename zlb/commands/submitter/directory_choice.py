@@ -28,6 +28,7 @@ UNRETURNED = (
     "commands write into %r, which means the peer's own. Unless peers share it, name the files in --return"
 )
 PATHS_NAMED_MAX = 5
+TO_USE_VOLUNTEERS = "To use any machine, name the files in --send and --return, or pass --workdir ..."
 TO_RUN_ANYWHERE = (
     "To use any machine, pass --project, name the files in --send and --return, or pass --workdir ..."
 )
@@ -175,7 +176,7 @@ class DirectoryChoice:
 
     def _announce(self, access: DirectoryAccess, directory: str, reason: str) -> None:
         subject = "further commands" if self._has_isolated_items else "commands"
-        log.warning("%s %s", subject, describe_access(access, directory, reason))
+        log.warning("%s %s", subject, describe_access(access, directory, reason, self._has_volunteers))
 
     def _enter_directory(self, access: DirectoryAccess, reason: str) -> None:
         self._is_in_directory = True
@@ -191,8 +192,11 @@ class DirectoryChoice:
             self.environment = Shared({name: os.environ[name] for name in names})
 
 
-def describe_access(access: DirectoryAccess, directory: str, reason: str) -> str:
+def describe_access(
+    access: DirectoryAccess, directory: str, reason: str, has_volunteers: bool = False
+) -> str:
     """Return a sentence about commands, without its subject."""
     where = f"machines that share {directory}" if access.proof else "this machine"
     limitation = access.limitation and f" ({access.limitation})"
-    return f"run on {where}, because {reason}{limitation}. {TO_RUN_ANYWHERE}"
+    remedy = TO_USE_VOLUNTEERS if has_volunteers else TO_RUN_ANYWHERE
+    return f"run on {where}, because {reason}{limitation}. {remedy}"
