@@ -48,7 +48,9 @@ def open_grid(volunteers, tmp_path, monkeypatch):
 
     def open_grid(*names, slots=None, **options):
         where = [volunteers.endpoints[name] for name in names]
-        grid = zlb.Grid(*where, state_dir=volunteers.state_dir, **{"volunteers": True} | options)
+        grid = zlb.Grid(
+            *where, state_dir=volunteers.state_dir, **{"volunteers": True, "env": ["TZ"]} | options
+        )
         if grid._machines.uses_volunteers:
             wait_until(lambda: grid.count_slots() == (slots or len(names)))
         return grid
@@ -148,6 +150,14 @@ def test_a_map_under_quorum_is_exact_and_the_forger_is_banned(open_grid, volunte
     with open_grid("ann", "eve", slots=1) as grid:
         assert list(grid.map(forge_square, range(3001), checkpoint="db")) == [n * n for n in range(3001)]
         wait_until(lambda: "see zlb grid bans" in caplog.text)
+
+
+def test_a_variable_that_calls_read_but_do_not_get_bans_nobody(open_grid, volunteers, monkeypatch, caplog):
+    monkeypatch.setenv("RATE", "2")
+    with open_grid("ann") as grid:
+        assert grid.options(verify="spot:1").submit(lambda: os.environ.get("RATE")).result() == "2"
+    assert "ann is excluded from this run" in caplog.text and "The cause may be RATE" in caplog.text
+    assert not list_distrusted(volunteers)
 
 
 def test_only_agreed_files_are_written_and_an_error_is_only_a_vote(open_grid, volunteers):

@@ -225,6 +225,7 @@ def test_ctrl_z_restores_the_terminal(
 ) -> None:
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("FORCE_COLOR", "1")
+    monkeypatch.setattr(top, "_find_bans", lambda seen: {})
     is_over, written = threading.Event(), list[str]()
     monkeypatch.setattr(signal, "raise_signal", lambda _stop: written.append(capsys.readouterr().out))
 

@@ -6,15 +6,15 @@ from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.commands.old_peers import translate
 from zlb.commands.settings import CommandSettings
 from zlb.commands.variables import adopt_environment
+from zlb.workspace.notices import Notices
 
 
 def test_a_peer_that_lacks_the_submitters_locale_keeps_its_own(monkeypatch):
-    notices = set()
-    monkeypatch.setattr("zlb.commands.variables.notices", notices)
+    monkeypatch.setattr("zlb.calls.exchange.regional_settings.notices", notices := Notices())
     monkeypatch.setenv("LANG", "C")
     monkeypatch.delenv("TZ")
     assert adopt_environment(CommandSettings(language="xx_XX"), {"LANG": "xx_XX"})["LANG"] == "C"
-    assert "xx_XX is missing" in notices.pop()
+    assert "xx_XX is missing" in notices.take()[0][1]
 
 
 def test_a_named_variable_that_the_submitter_lacks_is_the_peers(monkeypatch):

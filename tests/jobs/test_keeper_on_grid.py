@@ -251,7 +251,7 @@ def test_ban_by_a_detached_job_belongs_to_its_submitter(lab):
     lie = f"test $(hostname) = liar-host && touch {gate} && echo forged {{}}"
     command = f"{lie}; until test -e {gate}; do sleep 0.1; done"
     options = "--detach", "--keeper", "keeper", "--workdir", "...", "--volunteers", "--verify", "spot:0.5"
-    job = lab.zlb("laptop", "run", *options, command, ":::", *"abcdefghijklmnop").out.strip()
+    job = lab.zlb("laptop", "run", *options, "--env=TZ", command, ":::", *"abcdefghijklmnop").out.strip()
     assert MapReader(lab.kept(job).path, 2).plan.rules.banned == ("cheat",)
     assert lab.zlb("laptop", "wait", job).out == ""
     (ban,) = read_bans(lab.machines["laptop"].state_dir).values()

@@ -237,4 +237,4 @@ def test_a_second_list_of_revocations_raises_the_format(offline, tmp_path):
 
 def test_a_new_stored_field_is_checked_for_whether_it_restricts_access():
     """If it does, raise the format in `grid_files`. Then update the count here."""
-    assert [len(kind.__struct_fields__) for kind in (GridRecord, MembersRecord, Member)] == [20, 5, 12]
+    assert [len(kind.__struct_fields__) for kind in (GridRecord, MembersRecord, Member)] == [21, 5, 12]

@@ -69,6 +69,9 @@ def list_messages() -> Iterator[tuple[object, set[Operation]]]:
     """Yield a message of each kind, in each variant that matters, and what its sender needs."""
     yield FileRequest("c", 1, 0, Lookup(b"a")), {Operation.READ_FILES}
     yield FileRequest("c", 1, 0, RemoveName(b"a", False)), {Operation.WRITE_FILES}
+    own_credit = Ask(1, int(AskKind.QUERY), commands.pack(queries.ListOwnCredit()))
+    yield TrackerRequest((own_credit,)), {Operation.READ_OWN_CREDIT}
+    yield TrackerRequest((own_credit, own_credit)), {Operation.WATCH}
     for kernel, needed in KERNELS.items():
         yield JobAdvert("n", 1, 1, "j", kernel, 1), {Operation.COORDINATE, needed}
         yield TaskTransfer("j", 1, (), JobSpec(kernel, b"", 0)), {Operation.COORDINATE, needed}
@@ -169,7 +172,7 @@ def test_a_service_gets_exactly_the_messages_that_the_role_allows(services, serv
             )
             is_denied, arrived = service.try_sending(socket, message)
             assert is_denied != is_allowed, message
-            assert (kind in arrived) == (is_allowed and kind not in NOT_FOR_NODES), message
+            assert (kind in arrived) == (is_allowed and kind not in (*NOT_FOR_NODES, TrackerRequest)), message
 
 
 @pytest.mark.parametrize("caller", CALLERS.values(), ids=CALLERS)

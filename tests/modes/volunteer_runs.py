@@ -79,7 +79,7 @@ class VolunteerRun:
         needs = [
             (self.tool == "hidden", self.verify),  # nothing else could notice it
             (self.tool == "named", not is_python and (self.verify != "quorum:2" or self.volunteers > 1)),
-            (self.body == "variable", not is_python),  # zlb does not read a function's text
+            (self.body == "variable", not is_python),  # only a subprocess of the call would read it
             (self.passes_variables, self.exported or self.body == "variable"),
         ]
         return all(is_met for applies, is_met in needs if applies)

@@ -216,14 +216,14 @@ ROW_SHARES_MAX = 1_024
 SHARES_PER_JOB = 8_192
 """Shares in the certificate of a job at trackers, on average: that a fifteenth was skipped shows. The log keeps as
 many, some 74 KB, for each doubling of what is done."""
-ROWS_BYTES_PER_JOB_MAX = 8 << 20
+ROWS_BYTES_PER_JOB_MAX = 12 << 20
 ROWS_BYTES_PER_TRACKER_MAX = 64 << 20
 """Rows that a tracker keeps of a job and of all jobs, in every snapshot, too. Of a job with more there is no
 certificate, nor of the oldest ones if all together have more."""
 TRACKED_SUBWORKER_ROWS_MAX = 1 << 15
 SUBWORKER_ROWS_MAX = 1 << 18
-"""Rows of a certificate that name peers behind hubs, with and without trackers: half of `ROWS_BYTES_PER_JOB_MAX`, and
-a fifth of the largest file. Further work through hubs is listed under one name."""
+"""Rows of a certificate that name peers behind hubs, with and without trackers. Each may also split another row, so
+they take up to 8 MiB at a tracker, or two fifths of the largest file. Further work through hubs gets one name."""
 
 # Python calls.
 

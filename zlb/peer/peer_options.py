@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from msgspec import structs
@@ -63,7 +63,7 @@ class PeerOptions:
     """Whether another peer of this member has the public endpoint, and stays the one that commands dial."""
     hash_on: HashChoice | None = None
     """The devices on which it hashes; None for the CPU alone."""
-    limits: PeerLimits = NO_LIMITS
+    limits: PeerLimits = field(default=NO_LIMITS, compare=False)
     """The limits that the user has given, which win over saved ones. See `with_limits`."""
 
     def with_limits(self, limits: PeerLimits) -> PeerOptions:

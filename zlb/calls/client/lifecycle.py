@@ -497,8 +497,10 @@ class Call(ABC):
 
         data = batch.data or DataResults(end.results)
         answer = read_answer(batch.where, data, self.count, end.busy_ns, self._takes_files)
-        if answer.difference and (referee := self._queue.find_referee()):
-            referee.note_difference(answer.where, answer.difference)
+        reports = self._queue.reports
+        difference = answer.difference or (reports and reports.withheld.get(answer.where))
+        if difference and (referee := self._queue.find_referee()):
+            referee.note_difference(answer.where, difference)
         return answer
 
     def _read_data(self, batch: Batch, end: Returned) -> None:

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 from typing import NamedTuple
 
+from zlb.calls.exchange.host_variables import belongs_to_host
 from zlb.calls.packing.pickled_calls import report_receivers
 from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.calls.program.common.module_variables import Variable
@@ -29,6 +30,8 @@ class WorkerReports:
         """A digest of each variable that calls have read. If workers disagree, it is one that differs from ours."""
         self.agreeing: dict[str, str | None] = {}
         """Those that had our value, with that value. The program may still change it."""
+        self.withheld: dict[str, str] = {}
+        """For each peer, a variable of this process that calls have read there without getting its value."""
         self.differing: dict[str, Variable] = {}
         """The module variables that calls can reach, and that workers may not share, by their names in warnings."""
         self.on_variable: Callable[[str, str, str], None] = lambda name, digest, where: None
@@ -74,6 +77,8 @@ class WorkerReports:
             self.agreeing[name] = os.environ.get(name)
         else:
             self.environment[name] = digest
+            if name in os.environ and not belongs_to_host(name):
+                self.withheld[where] = name
             _warn(name, where)
 
     def _is_ours(self, name: str, digest: str) -> bool:
