@@ -20,6 +20,7 @@ LOOP = ["sh", "-c", "while :; do :; done"]
 KINDS = {
     "no limit": (),
     "--max-cpu 30": ("--max-cpu", "30"),
+    "--sandbox": ("--sandbox",),
     "--max-cpu 30 --sandbox": ("--max-cpu", "30", "--sandbox"),
 }
 SECONDS_MIN = 0.2
@@ -37,7 +38,8 @@ def find_loop() -> psutil.Process:
     raise click.ClickException("the command has not started")
 
 
-def measure(options: tuple[str, ...], seconds: float) -> dict[str, float]:
+def measure(kind: str, seconds: float) -> dict[str, float]:
+    options = KINDS[kind]
     with tempfile.TemporaryDirectory() as of_peer, tempfile.TemporaryDirectory() as of_stranger:
         os.environ["ZLB_STATE_DIR"] = of_peer
         with start_peer("--slots", "1", "--listen", "tcp://127.0.0.1:*", *options) as endpoint:
@@ -54,13 +56,13 @@ def measure(options: tuple[str, ...], seconds: float) -> dict[str, float]:
                     used = {name: common.read_cpu_s(pid) - before[name] for name, pid in pids.items()}
                 finally:
                     run.terminate()
-    return {name: 100 * used_s / elapsed_s for name, used_s in used.items()}
+    return {f"{kind}: {name}": 100 * used_s / elapsed_s for name, used_s in used.items()}
 
 
 @click.command(help=__doc__)
 @common.options(rounds=3, seconds=10.0, of="The length of each measurement.")
 def main(rounds: int, seconds: float, save: bool) -> None:
-    measured = {kind: [measure(options, seconds) for _ in range(rounds)] for kind, options in KINDS.items()}
+    measured = {kind: [measure(kind, seconds) for _ in range(rounds)] for kind in KINDS}
     common.print_figures(measured)
     if save:
         common.record("lending", {"seconds": seconds}, measured)

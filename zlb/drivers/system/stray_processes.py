@@ -135,23 +135,19 @@ class StrayProcesses:
         """Add a process to `_known` if it is ours, after doing the same for its `unexamined` ancestors."""
         import psutil
 
-        line = []
-        with suppress(psutil.Error):  # it has ended
-            while True:
-                process = psutil.Process(pid)
-                pid = process.ppid()
-                line.append((process, pid))
-                if pid not in unexamined:
-                    break
-                unexamined.remove(pid)
-        for process, parent_pid in reversed(line):
-            group = _find_group(process.pid)
-            if parent := self._known.get(parent_pid):
-                self._known[process.pid] = parent._replace(process=process)
-            elif group in workers:
-                self._known[process.pid] = _Descendant(process, group, _read_mark(process))
-            elif (mark := _read_mark(process)).startswith(self._own_mark):
-                self._known[process.pid] = _Descendant(process, 0, mark)
+        line = [(pid, _read_parent(pid))]
+        while (parent := line[-1][1]) in unexamined:
+            unexamined.remove(parent)
+            line.append((parent, _read_parent(parent)))
+        for child, parent in reversed(line):
+            if known := self._known.get(parent):
+                worker, mark = known.worker, known.mark
+            else:
+                group = _find_group(child)
+                worker, mark = group if group in workers else 0, _read_mark(child)
+            if worker or mark.startswith(self._own_mark):
+                with suppress(psutil.Error):  # it has ended
+                    self._known[child] = _Descendant(psutil.Process(child), worker, mark)
 
     def _tell_guard(self) -> None:
         if self._guarded.issuperset(self._stopped):
@@ -195,9 +191,25 @@ def _find_group(pid: int) -> int:
     return 0
 
 
-def _read_mark(process: Process) -> str:
+def _read_parent(pid: int) -> int:
+    """Return 0 if the process has ended. On Linux this and `_read_mark` avoid psutil, which takes much longer."""
+    import psutil
+
+    with suppress(psutil.Error, OSError, IndexError):
+        if sys.platform != "linux":
+            return psutil.Process(pid).ppid()
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            return int(file.read().rpartition(b")")[2].split()[1])
+    return 0
+
+
+def _read_mark(pid: int) -> str:
     import psutil
 
     with suppress(psutil.Error, OSError):  # it has ended, or is another user's
-        return process.environ().get(MARK_VARIABLE, "")
+        if sys.platform != "linux":
+            return psutil.Process(pid).environ().get(MARK_VARIABLE, "")
+        with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
+            rest = (b"\0" + file.read()).partition(f"\0{MARK_VARIABLE}=".encode())[2]
+        return os.fsdecode(rest.partition(b"\0")[0])
     return ""
