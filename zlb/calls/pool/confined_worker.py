@@ -83,6 +83,8 @@ class ConfinedWorker(WorkerHandle):
         self._takes_files = bool(setup.settings)
         self._processes: list[int] = []
         """As of the last poll."""
+        self._interpreter = 0
+        """Kept once it is ready, because `--max-cpu` makes the pool ask twenty times a second."""
         self._peak = 0
         self._abort_cause = ""
         self._result: Blob | None = None
@@ -142,7 +144,12 @@ class ConfinedWorker(WorkerHandle):
         return process
 
     def find_interpreter(self) -> int:
-        return list_processes(self.pid)[0][: LAUNCHERS + 1][-1]  # a launcher if it has exited
+        pid = (
+            self._interpreter or list_processes(self.pid)[0][: LAUNCHERS + 1][-1]
+        )  # a launcher if it has exited
+        if self.is_ready:
+            self._interpreter = pid
+        return pid
 
     def count_threads(self) -> int:
         """Begin a poll, which `measure_memory` completes."""
