@@ -25,6 +25,7 @@ from tests.support.grid_machines import GridMachines, Machine
 from tests.support.internet import Internet
 from zlb.core.config import SearchOptions
 from zlb.core.limits import SECOND
+from zlb.nodes.tracker import Tracker
 from zlb.protocols.membership.load_gossip import AWAKE_NS
 from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.scenarios.churn import IN_MINUTES
@@ -268,7 +269,9 @@ def measure_certificate(count: int, members: int, slots: int, job_s: float, seed
     grid = TrackedVolunteers(fleet, max(HITS, fleet.estimate_tests(hours=job_s / 3600)), [])
     grid.is_certified = True
     run = grid.run(int((3 * job_s + 60) * SECOND))
-    (evidence,) = grid.world.machines[next(iter(TRACKERS))].node.registry.evidence.values()
+    tracker = grid.world.machines[next(iter(TRACKERS))].node
+    assert isinstance(tracker, Tracker)
+    (evidence,) = tracker.registry.evidence.values()
     rows = evidence.rows()
     yield (
         f"certificate of {job_s} s on {count} volunteers, seed {seed} (simulated)",

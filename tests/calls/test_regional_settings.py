@@ -5,13 +5,13 @@ import sys
 import time
 
 import pytest
-from zlb.maps.plan import MapPlan
 
 from zlb.calls.client.check_rule import CheckRule
 from zlb.calls.exchange import regional_settings
 from zlb.calls.exchange.regional_settings import list_withheld, read_difference, report_settings
 from zlb.calls.program.submitter.environment import NamedVariables
 from zlb.jobs.stored.formats import RunRules
+from zlb.maps.plan import MapPlan
 from zlb.workspace.notices import Notices
 
 ENGLISH = {"LANG": "en_US.UTF-8"}
