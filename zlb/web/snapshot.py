@@ -273,7 +273,7 @@ class SnapshotBuilder:
     ) -> list[Row]:
         stand_ins = [name_node(host.name, host.curve, DOWN_NODE) for host in down]
         rows = self._gather_peers(seen, tracked, stand_ins)
-        bans = {node: f"banned: {why}" for node, why in seen.list_bans().items()}
+        bans = seen.list_bans()
         pythons = {
             peer.node: peer.software.python for peer in seen.peers if peer.software and peer.software.python
         }
@@ -296,7 +296,9 @@ class SnapshotBuilder:
                 state = row["state"]
                 reason = ""
                 if state != "busy":
-                    reason = bans.get(node) or (report.status.idle_reason if report else "")
+                    reason = report.status.idle_reason if report else ""
+                    if node in bans:
+                        reason = f"banned: {bans[node]}"
                 socket_name = (row["endpoint"] or "").partition("ipc://")[2]
                 self._names[node] = socket_name.rpartition("/")[2]
             if is_sample:
@@ -305,6 +307,7 @@ class SnapshotBuilder:
                 "name": self._name(node),
                 "state": state,
                 "idle_reason": reason,
+                "banned": bans.get(node),
                 "speed": trend.measure(report.at, report.status.tested) if report else None,
                 "trust": self._trust.get(node),
                 "version": seen.releases.get(NodeId(node)),

@@ -204,8 +204,8 @@ def answer_own_credit(registry: Registry, query: bytes, asker: NodeId) -> bytes:
     """Return the encoded answer to `ListOwnCredit`. The link has proved the key in the id of `asker`."""
     if (known := unpack(_OWN_CREDIT_DECODER, query)) is None:
         return pack_result(Denied.MALFORMED)
-    jobs = set(map(JobId, known.jobs))
-    if not jobs <= registry.jobs.keys():
+    jobs = dict.fromkeys(map(JobId, known.jobs))
+    if not jobs.keys() <= registry.jobs.keys():
         return pack_result(Denied.NO_SUCH_JOB)
     accounts = [registry.jobs[job].credit for job in jobs] or [registry.credit]
     nodes = registry.credited_nodes.get(find_machine(asker), ())
