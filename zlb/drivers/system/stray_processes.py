@@ -1,19 +1,25 @@
-"""Stops and continues the processes that a signal to their worker's process group misses.
+"""Finds all processes that workers have started, and stops those that a signal to their worker's group misses.
 
-`timeout`, `setsid` and shells with job control start groups of their own. Such a *stray* is found through its ancestors
-or, if it is an orphan, by a variable that it has inherited from its worker. Windows has no groups to leave.
+`timeout`, `setsid` and shells with job control start process groups of their own. Such a *stray* is found through its
+ancestors or, if it is an orphan, by a variable that it has inherited from its worker. Windows has no groups to leave.
+
+`--max-cpu` stops strays ten times a second, and examining every process of the machine that often would cost several
+percent of a core. So each search examines only the new process ids. A descendant thus also stays known when its parent
+ends. Making the worker a subreaper would be simpler, but then `os.wait` in a call would return foreign children.
 """
 
 from __future__ import annotations
 
-import logging
 import os
+import signal
 import subprocess
 import sys
-from collections.abc import Mapping
+import time
+from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from zlb.drivers.log_once import log_once
 from zlb.drivers.system.process_trees import start_detached
 
 if TYPE_CHECKING:
@@ -22,77 +28,188 @@ if TYPE_CHECKING:
 MARK_VARIABLE = "ZLB_WORKER_OF"
 ROUNDS_MAX = 10
 """A process may fork before it is stopped, so the search is repeated until it finds nothing new."""
-GUARD_SCRIPT = "pids=$(cat); kill -s CONT $pids"
+REUSE_S = 3.0
+"""After a longer time without a search, a process id may have passed to a new process."""
+GUARD_SCRIPT = "while read -r line; do pids=$line; done; kill -s CONT $pids"
 """Its input ends when this process dies, however that happens. So no stray stays stopped for ever."""
 
 
+class _Descendant(NamedTuple):
+    """A worker, or a process that stems from one."""
+
+    process: Process
+    worker: int
+    """0 if it was an orphan when it was found."""
+    mark: str
+    """Empty in a sandbox, which no process outlives."""
+
+
 class StrayProcesses:
-    def __init__(self) -> None:
-        self._stopped: set[Process] = set()
+    """The descendants of this process's workers, whose marks begin with `own_mark`."""
+
+    def __init__(self, own_mark: str) -> None:
+        self._own_mark = own_mark
+        self._known: dict[int, _Descendant] = {}
+        """Parents first."""
+        self._examined_once: set[int] = set()
+        """These seemed foreign. They get a second look, because the variables are unreadable during an `exec`."""
+        self._foreign: set[int] = set()
+        self._searched_at = -REUSE_S
+        self._last_pids: tuple[bytes, ...] = ()
+        """Of the last two searches. If no process has started since, another search would find nothing."""
+        self._stopped: dict[int, None] = {}
         self._guard: subprocess.Popen[bytes] | None = None
+        self._guarded: set[int] = set()
+
+    def list_pids(self, workers: Collection[int]) -> list[int]:
+        """Return these workers, and the processes that stem from them or from former ones."""
+        self._forget_reused()
+        self._search(workers)
+        return list(self._known)
 
     def update(self, workers: Mapping[int, bool], marks: tuple[str, ...]) -> None:
         """Stop the strays of frozen workers, and orphans whose mark begins with one of `marks`. Continue all others.
 
         `workers` says for the id of each worker whether it is frozen.
         """
+        self._forget_reused()
+        wanted: list[int] = []
+        for _ in range(ROUNDS_MAX if marks or any(workers.values()) else 0):
+            wanted = [
+                pid
+                for pid, known in self._known.items()
+                if workers.get(known.worker, known.mark.startswith(marks)) and _find_group(pid) not in workers
+            ]
+            self._stop(wanted)
+            if not self._search(workers):
+                break
+        staying = dict.fromkeys(wanted)
+        # Children first, so that a shell does not see its child stopped.
+        for pid in reversed(self._stopped):
+            if pid in self._known and pid not in staying:
+                _signal(pid, is_frozen=False)
+        self._stopped = staying
+        if self._guarded.isdisjoint(self._known):
+            self._end_guard()
+
+    def close(self) -> None:
+        """Continue all strays."""
+        self.update({}, ())
+        self._end_guard()
+
+    def _stop(self, pids: list[int]) -> None:
+        new = [pid for pid in pids if pid not in self._stopped]
+        self._stopped |= dict.fromkeys(new)
+        self._tell_guard()
+        for pid in new:
+            _signal(pid, is_frozen=True)
+
+    def _forget_reused(self) -> None:
+        if time.monotonic() - self._searched_at > REUSE_S:
+            self._foreign = set()
+            self._last_pids = ()
+            self._known = {pid: known for pid, known in self._known.items() if known.process.is_running()}
+
+    def _search(self, workers: Collection[int]) -> bool:
+        """Update `_known`. Return whether it has new processes."""
+        self._searched_at = time.monotonic()
+        last_pid = _read_last_pid()
+        if sys.platform == "win32" or (last_pid and self._last_pids == (last_pid, last_pid)):
+            return False
         import psutil
 
-        wanted: set[Process] = set()
-        for _ in range(ROUNDS_MAX if marks or any(workers.values()) else 0):
-            wanted = _find_strays(workers, marks)
-            if not (new := wanted - self._stopped):
-                break
-            self._tell_guard(new)
-            self._stopped |= new
-            for process in new:
-                with suppress(psutil.Error):  # it has ended, or has become another user's
-                    process.suspend()
-        for process in self._stopped - wanted:
-            with suppress(psutil.Error):
-                process.resume()
-        self._stopped = wanted
-        if not wanted and self._guard is not None:
-            with self._guard:
-                self._guard.kill()
-            self._guard = None
+        self._last_pids = (*self._last_pids[-1:], last_pid)
+        living = set(psutil.pids())
+        self._known = {pid: known for pid, known in self._known.items() if pid in living}
+        self._foreign &= living
+        new = living - self._foreign - self._known.keys()
+        unexamined = set(new)
+        while unexamined:
+            self._examine(unexamined.pop(), unexamined, workers)
+        others = new - self._known.keys()
+        self._foreign |= others & self._examined_once
+        self._examined_once = others - self._foreign
+        return others != new
 
-    def _tell_guard(self, processes: set[Process]) -> None:
+    def _examine(self, pid: int, unexamined: set[int], workers: Collection[int]) -> None:
+        """Add a process to `_known` if it is ours, after doing the same for its `unexamined` ancestors."""
+        import psutil
+
+        line = [(pid, _read_parent(pid))]
+        while (parent := line[-1][1]) in unexamined:
+            unexamined.remove(parent)
+            line.append((parent, _read_parent(parent)))
+        for child, parent in reversed(line):
+            if known := self._known.get(parent):
+                worker, mark = known.worker, known.mark
+            else:
+                group = _find_group(child)
+                worker, mark = group if group in workers else 0, _read_mark(child)
+            if worker or mark.startswith(self._own_mark):
+                with suppress(psutil.Error):  # it has ended
+                    self._known[child] = _Descendant(psutil.Process(child), worker, mark)
+
+    def _tell_guard(self) -> None:
+        if self._guarded.issuperset(self._stopped):
+            return
+        self._guarded = set(self._stopped)
         try:
             self._guard = self._guard or start_detached(
                 ["/bin/sh", "-c", GUARD_SCRIPT], stdin=subprocess.PIPE, stderr=subprocess.DEVNULL, bufsize=0
             )
             assert self._guard.stdin is not None
-            self._guard.stdin.write(b"".join(b"%d\n" % process.pid for process in processes))
+            self._guard.stdin.write(b" ".join(b"%d" % pid for pid in self._guarded) + b"\n")
         except OSError as error:
-            logging.getLogger("zlb").warning(
-                "frozen processes will stay so if this peer is killed: %s", error
-            )
+            log_once(f"frozen processes will stay so if this peer is killed: {error}")
+
+    def _end_guard(self) -> None:
+        self._guarded = set()
+        if self._guard is not None:
+            with self._guard:
+                self._guard.kill()
+            self._guard = None
 
 
-def _find_strays(workers: Mapping[int, bool], marks: tuple[str, ...]) -> set[Process]:
+def _read_last_pid() -> bytes:
+    """Return the id that Linux has given out last; nothing if that is unknown."""
+    with suppress(OSError), open("/proc/sys/kernel/ns_last_pid", "rb", buffering=0) as file:
+        return file.read(32)
+    return b""
+
+
+def _signal(pid: int, is_frozen: bool) -> None:
+    if sys.platform != "win32":
+        with suppress(ProcessLookupError, PermissionError):  # it has ended, or has become another user's
+            os.kill(pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
+
+
+def _find_group(pid: int) -> int:
+    """Return 0 if the process has ended."""
+    if sys.platform != "win32":
+        with suppress(OSError):
+            return os.getpgid(pid)
+    return 0
+
+
+def _read_parent(pid: int) -> int:
+    """Return 0 if the process has ended. On Linux this and `_read_mark` avoid psutil, which takes much longer."""
     import psutil
 
-    processes: dict[int, Process] = {}
-    parents: dict[int, int] = {}
-    verdicts: dict[int, bool] = {}  # for the members of the workers' groups: whether they are frozen
-    marked: set[int] = set()
-    if sys.platform != "win32":
-        for pid in psutil.pids():
-            with suppress(psutil.Error, OSError):  # it has ended, or is another user's
-                processes[pid] = process = psutil.Process(pid)
-                parents[pid] = process.ppid()
-                if (group := os.getpgid(pid)) in workers:
-                    verdicts[pid] = workers[group]
-                elif process.environ().get(MARK_VARIABLE, "").startswith(marks):
-                    marked.add(pid)
+    with suppress(psutil.Error, OSError, IndexError):
+        if sys.platform != "linux":
+            return psutil.Process(pid).ppid()
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            return int(file.read().rpartition(b")")[2].split()[1])
+    return 0
 
-    def must_stop(pid: int) -> bool:
-        """The nearest worker above it decides. Without one, any mark on the way does."""
-        line = set()
-        while pid in parents and pid not in verdicts and pid not in line:
-            line.add(pid)
-            pid = parents[pid]
-        return verdicts.get(pid, not marked.isdisjoint(line))
 
-    return {process for pid, process in processes.items() if pid not in verdicts and must_stop(pid)}
+def _read_mark(pid: int) -> str:
+    import psutil
+
+    with suppress(psutil.Error, OSError):  # it has ended, or is another user's
+        if sys.platform != "linux":
+            return psutil.Process(pid).environ().get(MARK_VARIABLE, "")
+        with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
+            rest = (b"\0" + file.read()).partition(f"\0{MARK_VARIABLE}=".encode())[2]
+        return os.fsdecode(rest.partition(b"\0")[0])
+    return ""
