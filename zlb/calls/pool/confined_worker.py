@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -83,6 +83,8 @@ class ConfinedWorker(WorkerHandle):
         self._takes_files = bool(setup.settings)
         self._processes: list[int] = []
         """As of the last poll."""
+        self._interpreter = 0
+        """Kept once it is ready, because `--max-cpu` makes the pool ask twenty times a second."""
         self._peak = 0
         self._abort_cause = ""
         self._result: Blob | None = None
@@ -142,10 +144,12 @@ class ConfinedWorker(WorkerHandle):
         return process
 
     def find_interpreter(self) -> int:
-        return self.list_pids()[: LAUNCHERS + 1][-1]  # a launcher if it has exited
-
-    def list_pids(self) -> list[int]:
-        return list_processes(self.pid)[0]
+        pid = (
+            self._interpreter or list_processes(self.pid)[0][: LAUNCHERS + 1][-1]
+        )  # a launcher if it has exited
+        if self.is_ready:
+            self._interpreter = pid
+        return pid
 
     def count_threads(self) -> int:
         """Begin a poll, which `measure_memory` completes."""
@@ -163,13 +167,6 @@ class ConfinedWorker(WorkerHandle):
     def lower_sessions(self) -> bool:
         """Lower its session, and those that calls have begun. Return False if the kernel wants that repeated."""
         return not self._nice or all(lower_autogroup(pid, self._nice) for pid in self._processes)
-
-    def freeze(self, is_frozen: bool) -> None:
-        super().freeze(is_frozen)
-        if sys.platform == "linux":
-            for pid in self.list_pids()[LAUNCHERS:]:  # some may have left the process group
-                with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
 
     def reap(self) -> tuple[str, int]:
         self._confinement.forget(self)
