@@ -214,7 +214,7 @@ def test_two_first_calls_at_once(first_calls: list[subprocess.Popen[str]], clone
     said = err_1 + err_2
     assert said.count("making .venv (first call only)") == said.count("ready after") == 1
     assert said.count("\n") <= 4
-    assert not (clone / ".venv.old").exists()
+    assert not list(clone.glob(".venv.[od]*"))
 
 
 def test_installing_one_extra_keeps_the_others_that_are_up_to_date(root: Path, tmp_path: Path) -> None:
