@@ -63,6 +63,15 @@ def test_regular_expressions_and_masks_get_a_hint(submit, caplog, encoding, hint
     assert ("no special meaning" in said) == bool(hint) and hint in said
 
 
+@pytest.mark.parametrize(
+    ("mask", "unused"),
+    [("?l?d,?d?d?d", "?l?d,"), ("ab,cd,?d", "ab,cd,"), ("?l?d,?1?d", ""), ("?d?d,", ""), ("?d??1", "")],
+)
+def test_an_unused_custom_set_gets_a_warning(submit, caplog, mask, unused):
+    said = submit("-d", "1", "--mask", mask, "--dry-run").stderr + caplog.text
+    assert ("warning" in said and f"so {unused} " in said) if unused else "?1 to ?4" not in said
+
+
 def test_a_checkpoint_of_the_former_default_range_is_continued_to_the_end_of_the_key_space(tmp_path):
     def open_checkpoint(stop):
         job = SearchJob("j-1", "md5", values.pack(PARAMS), ((0, stop),), StopRule.FIRST, 1)

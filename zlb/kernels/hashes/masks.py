@@ -25,6 +25,7 @@ _SETS = {
 }
 _CUSTOM = ("?1", "?2", "?3", "?4")
 _TOKEN = re.compile(r"\??.", re.DOTALL)
+_SEPARATOR = re.compile(r"(?<!\\),")
 
 
 def read_mask(text: str) -> list[bytes]:
@@ -38,7 +39,7 @@ def read_mask(text: str) -> list[bytes]:
     known = dict(_SETS)
     used = set(_TOKEN.findall(text))
     if not used.isdisjoint(_CUSTOM):
-        *definitions, text = (part.replace("\\,", ",") for part in re.split(r"(?<!\\),", text))
+        *definitions, text = (part.replace("\\,", ",") for part in _SEPARATOR.split(text))
         for number, definition in enumerate(definitions, 1):
             name = f"?{number}"
             if name not in used or name not in _CUSTOM:
@@ -55,10 +56,14 @@ def read_mask(text: str) -> list[bytes]:
 
 
 def describe_foreign_mask(text: str) -> str:
-    """Return a hint if a valid mask seems to contain a regular expression or a range; otherwise nothing."""
+    """Return a hint if a valid mask seems to contain a regular expression, a range or an unused set; else nothing."""
     literals = re.sub(r"\?.", " ", text)
     if found := re.search(r"\[\S+\]|\{\d+(,\d+)?\}|\\[dw]|(a-[b-z]|A-[B-Z]|[01]-[2-9])(?=.*,)", literals):
         return f"{found[0]} has no special meaning in a mask: write a set for each position, as in abc,?1?1?d"
+    *definitions, rest = _SEPARATOR.split(text)
+    if definitions and rest and set(_TOKEN.findall(text)).isdisjoint(_CUSTOM):
+        unused = text.removesuffix(rest)
+        return f"the mask uses none of ?1 to ?4, so {unused} is part of it and defines no custom set"
     return ""
 
 
