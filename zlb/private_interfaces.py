@@ -42,8 +42,9 @@ The rest could change silently, so tests use the real library. Unless named, the
     scikit-learn's private names      compare vectorizers and settings                library_values.py,
                                                                                       numeric_settings.py
     Ray's _worker_logs_enabled        keeps Ray's notices out of stdout               engines/connection.py
-    modules on the call stack         recognise fsspec's rsync and mount, pyarrow     files/callers.py
-                                      and Dask (test_links, test_mount, test_data_sets)
+    modules on the call stack         recognise fsspec's rsync, mount and mappers,    files/callers.py
+                                      pyarrow, Dask and zarr (test_links, test_mount,
+                                      test_data_sets, test_patterns)
     a frame of get_fs_token_paths     shows a list of URLs (test_two_servers)         files/own_addresses.py
     fsspec's _intrans and _fs_token   share a transaction (test_two_servers)          files/filesystem.py
     uv's error messages               tell a missing package from a missing index     software/uv.py, gathering.py,

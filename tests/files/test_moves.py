@@ -217,8 +217,13 @@ def test_a_missing_name_that_matches_others_is_reported(remote, exported, caplog
     remote.cat(["r[12]/*", "r?/a"])
     remote.cat(["r[34]/a", "r1/a"])
     assert not caplog.messages
-    remote.get_mapper("r[12]").clear()
-    assert caplog.messages == ["nothing is called '/r[12]', so it is a pattern for '/r1' (2 in all)"]
+    remote.cat("/r[12]/a")
+    remote.rm("/r[12]", recursive=True)
+    assert caplog.messages == [
+        "nothing is called '/r[12]/a', so it is a pattern for '/r1/a' (2 in all)",
+        "nothing is called '/r[12]', so it is a pattern that deletes '/r1' (2 in all)",
+    ]
+    assert not contents(exported)
 
 
 def test_an_index_is_literal_below_a_wildcard_too(remote, exported):

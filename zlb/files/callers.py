@@ -6,6 +6,7 @@ No rule about paths or arguments can replace this, because the same call needs o
 * `find(path, withdirs=True, detail=True)` must call a link a file for pyarrow, but `rsync` would then delete it.
 * `find(path)` must get past a venv's `bin/python`, but for Dask such a link may be a partition.
 * `info(url)` must refuse another server's URL, but with a configured server, those of `rsync` may have any host.
+* `rm("run[12]")` must take a pattern, but zarr and mappers remove such a name before they create it.
 
 Any other client, or one that has renamed its module, gets the ordinary behaviour. Tests run each of the real ones.
 """
@@ -15,10 +16,14 @@ from __future__ import annotations
 import inspect
 import sys
 import traceback
+from collections.abc import Callable
+from typing import Any
 
+MAPPER = frozenset({"fsspec.mapping"})
 MOUNT = frozenset({"fsspec.fuse"})
 RSYNC = frozenset({"fsspec.generic"})
 TABLE_READERS = frozenset({"pyarrow.fs", "dask.dataframe.io.parquet.arrow"})
+ZARR = frozenset({"zarr.storage._fsspec"})
 
 
 def is_called_by(modules: frozenset[str]) -> bool:
@@ -27,3 +32,18 @@ def is_called_by(modules: frozenset[str]) -> bool:
         return False
     frames = traceback.walk_stack(inspect.currentframe())
     return any(frame.f_globals.get("__name__") in modules for frame, _ in frames)
+
+
+class MethodWithZarrVariant:
+    """A method that is `variant` if zarr looks it up, and otherwise `ordinary`.
+
+    zarr looks up all methods when it opens a store. It calls them later in other threads, whose stacks never show it.
+    """
+
+    def __init__(self, ordinary: Callable[..., Any], variant: Callable[..., Any]) -> None:
+        self._ordinary = ordinary
+        self._variant = variant
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        function = self._variant if is_called_by(ZARR) else self._ordinary
+        return function.__get__(instance, owner)

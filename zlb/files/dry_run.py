@@ -19,7 +19,7 @@ from zlb.drivers.system.errors import os_error
 from zlb.files.client import link_error
 from zlb.files.listings import Info, Listings
 from zlb.files.moves import Pair, list_parents, normalize
-from zlb.files.patterns import expand, find_pattern
+from zlb.files.patterns import Use, expand, find_pattern
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +35,7 @@ class DryRun(Listings):
         self.connect(origin.client, origin.addresses)
         self.follows_links = follows_links
         self.needs_whole_trees = follows_links  # only copies follow them
+        self.needs_wildcard = origin.needs_wildcard
         self.pairs: list[Pair] = []
         """All that would be copied, in order."""
         self.files: list[Pair] = []
@@ -72,7 +73,7 @@ class DryRun(Listings):
 
     def warn_of_listed(self, sources: list[Any], reports_missing: bool) -> None:
         """Say where fsspec's recursive copy of a list differs from `cp -r`, which users would not notice."""
-        paths = [self._normalize(source) for source in sources if not find_pattern(self, source)]
+        paths = [self._normalize(source) for source in sources if not find_pattern(self, source, Use.READ)]
         if directory := next(filter(self.isdir, paths), None):
             text = "%r is a directory in a list, so its files are copied without their directories: copy it alone"
             log.warning(text, directory)
@@ -87,7 +88,7 @@ class DryRun(Listings):
             check_lengths(sources, target)
             return list(map(Pair, self._strip_protocol(sources), self._strip_protocol(target)))
         if maxdepth is not None:
-            self.copy(*pair_copies(self, sources, self, target, recursive, maxdepth))
+            self.copy(*pair_copies(self, sources, self, target, recursive, maxdepth, Use.MOVE))
             return self.files
         directory = self._normalize(target)
         if isinstance(sources, list):
@@ -103,7 +104,7 @@ class DryRun(Listings):
     def _match(self, source: Any, recursive: bool) -> list[str]:
         """Return the outermost matches of a pattern. Directories match only if `recursive`."""
         name = self._normalize(source)
-        pattern = find_pattern(self, f"{name}/" if os.fspath(source).endswith("/") else name)
+        pattern = find_pattern(self, f"{name}/" if os.fspath(source).endswith("/") else name, Use.MOVE)
         if pattern is None:
             return [name]
         matches = set(self.glob(pattern)) - set(list_parents(name))  # `d/**` matches `d` too
@@ -132,25 +133,26 @@ def pair_copies(
     target: Any,
     recursive: bool,
     maxdepth: int | None,
+    use: Use = Use.READ,
 ) -> tuple[list[Any], list[Any]]:
     """Return the single sources and targets of a copy. These are fsspec's rules, except for what a pattern is."""
     if isinstance(source, list) and isinstance(target, list):
         check_lengths(source, target)
         return source, target
-    paths = expand(reader, source, recursive, maxdepth)
+    paths = expand(reader, source, use, recursive, maxdepth)
     is_single = isinstance(source, str)
     if is_single and (not recursive or maxdepth is not None):
         paths = list(filterfalse(reader.isdir, paths))
     if not paths:
         return [], []
     if not isinstance(target, str):
-        return pair_copies(reader, paths, writer, list(target), recursive, maxdepth)
+        return pair_copies(reader, paths, writer, list(target), recursive, maxdepth, use)
     if isinstance(source, os.PathLike) and recursive and reader.isdir(source):
         log.warning("the files of %r are copied without their directories: pass a str", source)
     layout = paths
     if not is_single:
         keeps_name = True
-    elif pattern := find_pattern(reader, source):
+    elif pattern := find_pattern(reader, source, use):
         if trailing_sep(pattern):  # fsspec also matches files, and names the copies from the parent of all
             layout = [*paths, *filterfalse(reader.isdir, reader.glob(pattern[:-1], maxdepth=maxdepth))]
         keeps_name = len(layout) == 1

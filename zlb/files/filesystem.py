@@ -25,7 +25,7 @@ from zlb.core.files import Attributes, FileKind
 from zlb.drivers.file_names import encode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import SCHEME, show_address
-from zlb.files.callers import MOUNT, is_called_by
+from zlb.files.callers import MOUNT, MethodWithZarrVariant, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import PATIENCE_NS
 from zlb.files.copying import MODES_LOST, find_replaceable, is_special
@@ -34,7 +34,7 @@ from zlb.files.fsspec_file import CompressedWriter, MountedWriter, ZlbFile
 from zlb.files.listings import Listings
 from zlb.files.moves import MovePlan, Pair, check_distinct_targets, check_sources_survive, choose_target
 from zlb.files.own_addresses import OwnAddresses, find_list_head, read_address
-from zlb.files.patterns import find_pattern
+from zlb.files.patterns import Use, expand, find_pattern
 from zlb.files.permissions import ALL_BITS, directory_mode
 from zlb.files.transfers import CopySource, OnProgress, download, open_local, retry_if_replaced, stage
 from zlb.files.trees import RemoteTree
@@ -86,6 +86,8 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         self._shared: dict[str, Any] = {}
         super().__init__(**options)
         self.auto_mkdir = auto_mkdir
+        # zarr asks for this option, which means nothing else here. It survives pickling, unlike a looked-up method.
+        self.needs_wildcard = bool(options.get("asynchronous"))
         address = f"{SCHEME}{host}:{port}" if port else f"{SCHEME}{host}"
         client = FileClient(address, int(patience_s * 1e9), state_dir)
         self.connect(client, OwnAddresses(client, is_port_an_option=PORT_IN_URL not in options))
@@ -144,11 +146,18 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
                 raise link_error(path) from None
             raise
 
-    def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+    def _remove(
+        self, path: Any, recursive: bool = False, maxdepth: int | None = None, *, assume_literal: bool = False
+    ) -> None:
         """Remove files or trees. A link is removed itself, and its target stays."""
-        names = DryRun(self, follows_links=False)
-        for name in reversed(names.expand_path(path, recursive=recursive, maxdepth=maxdepth)):
+        plan = DryRun(self, follows_links=False)
+        for name in reversed(expand(plan, path, Use.DELETE, recursive, maxdepth, assume_literal)):
             self.rm_file(name)
+
+    def _remove_names(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+        self._remove(path, recursive, maxdepth, assume_literal=True)
+
+    rm = MethodWithZarrVariant(_remove, variant=_remove_names)
 
     def copy(
         self,
@@ -307,7 +316,7 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
     ) -> None:
         """Move files or directories by renaming them. Nothing is moved if that would lose one of them."""
         has_list = isinstance(path1, list) or isinstance(path2, list)
-        if has_list or maxdepth is not None or find_pattern(self, path1):
+        if has_list or maxdepth is not None or find_pattern(self, path1, Use.MOVE):
             pairs = DryRun(self, follows_links=False).pair_moves(path1, path2, recursive, maxdepth)
             plan = MovePlan(self.client, pairs, merges=True)
             if not self._may_create(path2) and not any(self.isdir(pair.source) for pair in pairs):

@@ -26,7 +26,7 @@ from zlb.files.client import FileClient, link_error
 from zlb.files.connection import NoFileServer
 from zlb.files.moves import check_dots
 from zlb.files.own_addresses import OwnAddresses
-from zlb.files.patterns import expand
+from zlb.files.patterns import Use, expand
 
 log = logging.getLogger(__name__)
 
@@ -47,6 +47,8 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
     """Whether a link stands for its target, as for readers, or for itself, as when a tree is removed."""
     needs_whole_trees = False
     """Whether an unreadable directory is an error, as it is for a copy."""
+    needs_wildcard = False
+    """Whether only a path with `*` or `?` can be a pattern."""
 
     def connect(self, client: FileClient, addresses: OwnAddresses) -> None:
         """Use this client. From now on, the instance's `_strip_protocol` refuses the URLs of other servers."""
@@ -179,9 +181,7 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         **options: Any,
     ) -> Any:
         """Return the paths that names and patterns stand for. See `patterns.py`."""
-        if assume_literal:
-            return super().expand_path(path, recursive, maxdepth, assume_literal=True, **options)
-        return expand(self, path, recursive, maxdepth, **options)
+        return expand(self, path, Use.READ, recursive, maxdepth, assume_literal, **options)
 
     def _report_unlisted(self, error: OSError, directory: str, root: str, pattern: str) -> None:
         """Warn about a directory that cannot be listed, or raise if the caller needs what is in it."""

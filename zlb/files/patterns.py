@@ -2,6 +2,8 @@
 
 To fsspec, `run[12]` is always a pattern, which matches `run1`. Here it is one only if no file has that name. The rule
 also holds for the local sources of an upload, so these functions take any file system. `glob` always takes a pattern.
+
+zarr and mappers never mean a pattern. `callers.py` recognizes them.
 """
 
 from __future__ import annotations
@@ -10,24 +12,53 @@ import errno
 import logging
 import os
 import re
+from collections.abc import Callable
+from enum import Enum, auto
 from glob import escape, has_magic
 from typing import Any
 
 from fsspec import AbstractFileSystem
 
 from zlb.drivers.system.errors import os_error
+from zlb.files.callers import MAPPER, is_called_by
 
 log = logging.getLogger(__name__)
 INDEX = re.compile(r"\[\w\]")
-"""Brackets that offer no choice make no pattern. zarr and mappers remove such a name before they create it."""
+"""Brackets that offer no choice make no pattern, except for a read that finds nothing otherwise."""
+WILDCARD = re.compile("[*?]")
 
 
-def find_pattern(files: AbstractFileSystem, path: Any) -> str | None:
+class Use(Enum):
+    """What an operation does with the files that a path stands for."""
+
+    READ = auto()
+    """This includes the sources of a copy."""
+    MOVE = auto()
+    DELETE = auto()
+
+
+def find_pattern(files: AbstractFileSystem, path: Any, use: Use) -> str | None:
     """Return `path` as a pattern for `glob`, or None if it is a name."""
+    name = files._strip_protocol(path)
+    if not has_magic(name) or is_called_by(MAPPER):
+        return None
+    if getattr(files, "needs_wildcard", False) and not WILDCARD.search(name):
+        return None
+    pattern = _escape_existing(files, path, _has_choice)
+    if use is not Use.READ or not INDEX.search(name):
+        return pattern
+    wider = _escape_existing(files, path, has_magic)
+    if wider == pattern or (pattern and files.glob(pattern, on_error="omit")):
+        return pattern
+    return wider if files.glob(wider, on_error="omit") else pattern
+
+
+def _escape_existing(files: AbstractFileSystem, path: Any, is_pattern: Callable[[str], bool]) -> str | None:
+    """Return a pattern in which only missing parts that satisfy `is_pattern` are special, or None without any."""
     names = files._strip_protocol(path).split("/")
     for depth, name in enumerate(names):
-        if _has_wildcards(name) and not files.lexists("/".join(names[: depth + 1])):
-            rest = [part if _has_wildcards(part) else escape(part) for part in names[depth:]]
+        if is_pattern(name) and not files.lexists("/".join(names[: depth + 1])):
+            rest = [part if is_pattern(part) else escape(part) for part in names[depth:]]
             pattern = "/".join([*map(escape, names[:depth]), *rest])
             if os.fspath(path).endswith("/"):  # it matches only directories
                 pattern += "/"
@@ -35,12 +66,18 @@ def find_pattern(files: AbstractFileSystem, path: Any) -> str | None:
     return None
 
 
-def _has_wildcards(name: str) -> bool:
+def _has_choice(name: str) -> bool:
     return has_magic(INDEX.sub("", name))
 
 
 def expand(
-    files: AbstractFileSystem, paths: Any, recursive: bool, maxdepth: int | None, **options: Any
+    files: AbstractFileSystem,
+    paths: Any,
+    use: Use,
+    recursive: bool,
+    maxdepth: int | None,
+    assume_literal: bool = False,
+    **options: Any,
 ) -> list[str]:
     """Return what fsspec's `expand_path` would, if it knew the rule."""
     if maxdepth is not None and maxdepth < 1:
@@ -51,13 +88,14 @@ def expand(
     for path in paths:
         tops = [files._strip_protocol(path)]
         depth = maxdepth
-        if pattern := find_pattern(files, path):
+        if not assume_literal and (pattern := find_pattern(files, path, use)):
             tops = files.glob(pattern, maxdepth=maxdepth, **options)
             if recursive and not tops:
                 raise os_error(errno.ENOENT, path)
-            if tops and not re.search("[*?]", pattern):  # zarr and mappers mean it as a new name
-                text = "nothing is called %r, so it is a pattern for %r (%d in all)"
-                log.warning(text, path, tops[0], len(tops))
+            if tops and not WILDCARD.search(pattern):  # it may have been meant as a name
+                text = "nothing is called %r, so it is a pattern %s %r (%d in all)"
+                effect = "that deletes" if use is Use.DELETE else "for"
+                log.warning(text, path, effect, tops[0], len(tops))
             if depth is not None:
                 depth -= 1
         elif recursive and not files.exists(path):
