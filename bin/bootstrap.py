@@ -46,7 +46,7 @@ BUILDING = VENV / "zlb-building"
 PLACE = VENV / "zlb-place"
 CONSTRAINTS = "constraints.txt"
 """Relative to ROOT, where commands run: uv splits such a path at spaces."""
-PIP = [PYTHON, "-I", "-m", "pip", "--disable-pip-version-check", "--no-input"]
+PIP: list[str | Path] = [PYTHON, "-I", "-m", "pip", "--disable-pip-version-check", "--no-input"]
 PIP_INSTALL = [*PIP, "install", "--quiet", "--no-compile", "--prefer-binary"]
 NEUTRAL_SETTINGS = {
     "break-system-packages", "cache-dir", "config-file", "default-timeout", "disable-pip-version-check",
@@ -111,7 +111,7 @@ def is_whole(venv: Path) -> bool:
     if has_moved or (venv / BUILDING.name).exists():
         return False
     python = venv / PYTHON.relative_to(VENV)
-    probe = [python, "-I", "-c", "import pip, sys; sys.exit(sys.version_info < (3, 11))"]
+    probe: list[str | Path] = [python, "-I", "-c", "import pip, sys; sys.exit(sys.version_info < (3, 11))"]
     return python.exists() and subprocess.run(probe, check=False, capture_output=True).returncode == 0
 
 
@@ -239,7 +239,7 @@ def compile_bytecode() -> None:
     """
     sources = list_sources()
     count = min(os.cpu_count() or 1, COMPILERS_MAX)
-    command = [PYTHON, "-I", "-X", "utf8", "-m", "compileall", "-qq", "-i", "-"]
+    command: list[str | Path] = [PYTHON, "-I", "-X", "utf8", "-m", "compileall", "-qq", "-i", "-"]
     compilers = []
     for number in range(count):
         with tempfile.TemporaryFile() as share:
@@ -258,7 +258,7 @@ def list_sources() -> list[Path]:
     sources = []
     for folder in (ROOT / "zlb", *find_site_packages()):
         for path in folder.rglob("*.py"):
-            is_test = "tests" in path.relative_to(folder).parts  # much of numba and NumPy, and never imported
+            is_test = "tests" in path.relative_to(folder).parts  # much of numba and NumPy; zlb needs none
             if path.is_file() and not is_test:
                 sources.append(path)
     return sorted(sources, key=os.path.getsize, reverse=True)

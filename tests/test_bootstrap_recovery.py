@@ -137,3 +137,11 @@ def test_what_a_kill_leaves_between_two_steps_is_removed(clone):
     (clone / ".venv.discarded/lib").mkdir(parents=True)
     install(clone)
     assert list_packages(clone) == {".venv": ["zlb"]}
+
+
+def test_a_working_environment_is_not_exchanged_for_a_kept_one(clone):
+    install(clone)
+    shutil.copytree(clone / ".venv", clone / ".venv.old-1")
+    install(clone, "mine")
+    install(clone)
+    assert list_packages(clone) == {".venv": ["mine", "zlb"], ".venv.old-1": ["zlb"]}
