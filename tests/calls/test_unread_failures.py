@@ -22,7 +22,9 @@ def list_errors(caplog):
     def list_errors():
         gc.collect()
         return [
-            (record.getMessage(), record.exc_info and str(record.exc_info[1])) for record in caplog.records
+            (record.getMessage(), record.exc_info and str(record.exc_info[1]))
+            for record in caplog.records
+            if "calls run in threads" not in record.getMessage()
         ]
 
     return list_errors

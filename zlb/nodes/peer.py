@@ -85,6 +85,7 @@ from zlb.wire.balancing_messages import (
     TasksWanted,
 )
 from zlb.wire.call_messages import CALL_MESSAGES, CallFrame
+from zlb.wire.capabilities import Capability
 from zlb.wire.feed_messages import FeedFind, FeedOffer
 from zlb.wire.function_messages import (
     DataAsk,
@@ -204,6 +205,10 @@ class Peer(MonitoredNode):
         for part in (self.worker.subleasing, self.coordinators):
             part.is_trusted_hub = self._is_trusted_hub
             part.runs_puzzles = self._runs_puzzles
+        self.coordinators.may_name_subworkers = lambda: all(
+            self.neighbours.supports(tracker, Capability.LARGE_CERTIFICATES)
+            for tracker in self.trackers.client.trackers
+        )
 
     def _list_parts(self) -> tuple[TimedCore, ...]:
         working = self.worker, self.tasks, self.data, self.calls, self.keeper

@@ -31,6 +31,7 @@ class Capability(StrEnum):
     FEED_NAMES = "feed-names"
     JOBS = "jobs"
     KEEP_ALIVE = "keep-alive"
+    LARGE_CERTIFICATES = "large-certificates"
     MEMBER_LIST = "member-list"
     MEMBER_NAMES = "member-names"
     PROGRESS = "progress"

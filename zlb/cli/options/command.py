@@ -268,7 +268,7 @@ def engine_option(heading: str) -> Callable[[Function], Function]:
         type=types.EngineType(),
         envvar="ZLB_ENGINE",
         show_envvar=True,
-        help="Use a Dask or Ray cluster instead of peers: dask:tcp://HOST:8786, dask:FILE, ray:HOST:6379 or ray:auto.",
+        help="Run on Dask or Ray: dask:tcp://HOST:8786, dask:FILE, ray:HOST:6379 or ray:auto.",
     )
 
 

@@ -19,5 +19,11 @@ def test_subworkers_are_named_until_the_budget_is_spent(epoch, budget):
     assert names.choose("bob", "bob", [(6000, 6001)]) == "bob"
 
 
+def test_an_old_tracker_gets_the_rows_that_it_has_room_for():
+    names = RowNames(1)
+    names.may_name_subworkers = lambda: False
+    assert names.choose("hub", "ann", [(0, 1)]) == "hub"
+
+
 def test_named_subworkers_leave_four_mebibytes_at_a_tracker_to_other_rows():
     assert 2 * limits.TRACKED_SUBWORKER_ROWS_MAX * ROW_BYTES + (4 << 20) <= limits.ROWS_BYTES_PER_JOB_MAX

@@ -93,6 +93,8 @@ class AssignedJobs(Core):
         """See `LeaseServer.is_trusted_hub`."""
         self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
         """See `LeaseServer.runs_puzzles`."""
+        self.may_name_subworkers: Callable[[], bool] = lambda: True
+        """See `RowNames.may_name_subworkers`."""
         self._checker = checker
         self._rng = rng
         self._trust = {} if trust is None else trust
@@ -316,6 +318,7 @@ class AssignedJobs(Core):
         )
         coordinator.supervisor.is_trusted_hub = self.is_trusted_hub
         coordinator.supervisor.runs_puzzles = self.runs_puzzles
+        coordinator.supervisor.row_names.may_name_subworkers = self.may_name_subworkers
         for accusation in resumed.accused:
             coordinator.supervisor.bans.add(NodeId(accusation.node), accusation.is_browser)
         assigned.coordinator = coordinator

@@ -7,7 +7,7 @@ named up to a budget. After that, all that hubs report goes into common rows.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from zlb.core.ids import NodeId, Span
 from zlb.core.limits import SUBWORKER_ROWS_MAX, TRACKED_SUBWORKER_ROWS_MAX
@@ -20,6 +20,8 @@ class RowNames:
     def __init__(self, epoch: int) -> None:
         # Each successor gets half as much, so that all of them together stay within the bound.
         self._rows_left = TRACKED_SUBWORKER_ROWS_MAX >> epoch if epoch else SUBWORKER_ROWS_MAX
+        self.may_name_subworkers: Callable[[], bool] = lambda: True
+        """False while a tracker is too old to keep the further rows."""
         self._hubs: set[NodeId] = set()
         self._stops: dict[NodeId, int] = {}
         """Where each subworker's last row ends. A span that begins there only lengthens it."""
@@ -27,6 +29,8 @@ class RowNames:
     def choose(self, sender: NodeId, author: NodeId, spans: Sequence[Span]) -> NodeId:
         """Return the name for these new spans, which `sender` has reported."""
         if author != sender:
+            if not self.may_name_subworkers():
+                return sender
             self._hubs.add(sender)
         if self._rows_left <= 0:
             return OTHERS if sender in self._hubs else author

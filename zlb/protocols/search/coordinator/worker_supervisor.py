@@ -96,7 +96,7 @@ class WorkerSupervisor(LeaseServer):
         )
         self.coverage = CoverageRows() if config.rows else None
         """The rows of a certificate."""
-        self._row_names = RowNames(epoch)
+        self.row_names = RowNames(epoch)
         if config.rows and checkpoints is not None:
             thin = make_thinner(lambda: ledger.done.measure, share, oracle.word)
             self.coverage = checkpoints.coverage = CoverageRows(thin=thin)
@@ -448,7 +448,7 @@ class WorkerSupervisor(LeaseServer):
         if self.coverage is not None:
             share = None if lease is None else lease.sample_request.share
             shares = part.samples[0] if share is not None and part.samples else ()
-            name = self._row_names.choose(record.node, author.node, update.first)
+            name = self.row_names.choose(record.node, author.node, update.first)
             self.coverage.add(name, share, update.first, shares, elapsed_ns)
 
     # -- workers that fail
