@@ -85,6 +85,7 @@ from zlb.wire.balancing_messages import (
     TasksWanted,
 )
 from zlb.wire.call_messages import CALL_MESSAGES, CallFrame
+from zlb.wire.capabilities import Capability
 from zlb.wire.feed_messages import FeedFind, FeedOffer
 from zlb.wire.function_messages import (
     DataAsk,
