@@ -171,7 +171,7 @@ def read_readme() -> list[Step]:
     text = text.replace("; wait", f"; {AWAIT_SERVERS}; wait")  # a bare wait discards the exit codes
     steps = list(parse_page(text))
     tracked = steps[find_step(steps, "through the tracker")]
-    tracked.expected.extend(["…found 2 peers and a tracker on this machine", "828028\t…"])
+    tracked.expected.extend(["…found 2 peers and a tracker on this machine", "45111918\t…"])
     return steps
 
 
