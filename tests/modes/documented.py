@@ -404,9 +404,8 @@ class EngineHasItsOwnPackages(Documented):
         return scenario.mode.engine and scenario.work.package
 
     def do_first_round(self):
-        return Outcome(
-            None, must_say=(self.work.package.replace("_", ".") + ".*cluster",), may_say=(ANYTHING,)
-        )
+        named = self.work.package.replace("_", ".") + ".*cluster"
+        return Outcome(None, must_say=(named,), may_say=(ANYTHING,), may_raise=True)
 
 
 def _allow_repeats(outcome: Outcome, times: int) -> Outcome:

@@ -229,6 +229,8 @@ SHOW = """\
 def show(result):
     if isinstance(result, TimeoutError):
         print("failed: too slow")
+    elif isinstance(result, ModuleNotFoundError):
+        print(result, *getattr(result, "__notes__", ()), file=sys.stderr)
     elif isinstance(result, Exception):
         print("failed:", result, isinstance(result, Rejected))
     else:

@@ -22,8 +22,6 @@ def fits_engine(scenario: Scenario) -> bool:
         return False
     if work.package and (work.package == INSTALLED or scenario.morning.again or scenario.fault.kind):
         return False  # the run ends with the name of the missing package
-    if work.package and isinstance(work, Map) and work.sweep:
-        return False  # there the program prints the exception, without the note that has the remedy
     if isinstance(work, Commands):
         return work.harmless != "--line-buffer"
     return work.has_project or _fits_without_project(scenario)
