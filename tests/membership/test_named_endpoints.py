@@ -200,6 +200,12 @@ def test_loopback_is_this_machine_unless_a_trusted_member_has_the_name(offline, 
     assert desk.dial() == at(store)
 
 
+def test_a_volunteer_in_another_account_of_this_host_is_reached(offline, desk):
+    desk.dns["store"] = ["127.0.1.1"]
+    volunteer = desk.listeners["127.0.1.1"] = offline.join("store", offline.invite(GridRole.WORKER))
+    assert (desk.dial(), desk.warnings) == (at(volunteer), [])
+
+
 def test_machines_that_share_a_home_follow_dns(desk):
     desk.dns["desk"] = ["192.0.2.8"]
     assert desk.dial("tcp://desk:7201") == at(desk.grid, "desk")

@@ -24,7 +24,7 @@ from zlb.membership.host_routes import find_routes
 from zlb.membership.keyed_call import fetch_certificate
 from zlb.membership.member_names import NamedMember, NameUnresolved, read_certificate, remember_name
 from zlb.protocols.membership.permissions import GridRole, read_role
-from zlb.wire.membership_messages import NameReply, SignedByGrid
+from zlb.wire.membership_messages import Membership, NameReply, SignedByGrid
 
 CHECK_DNS = "check its address in DNS or /etc/hosts"
 
@@ -41,8 +41,8 @@ class Holder(NamedTuple):
     is_trusted: bool = True
 
 
-def is_trusted(member: NamedMember) -> bool:
-    return read_role(member.certificate.role) >= GridRole.SUBMITTER
+def is_trusted(member: Membership) -> bool:
+    return read_role(member.role) >= GridRole.SUBMITTER
 
 
 class Place:
@@ -63,7 +63,9 @@ class Place:
     def hold(self, member: NamedMember) -> Holder:
         """Return the member at this place, without trying whether it answers."""
         certificate = member.certificate
-        return Holder(self._at(self._parts.host, certificate.curve), certificate.name, is_trusted(member))
+        return Holder(
+            self._at(self._parts.host, certificate.curve), certificate.name, is_trusted(certificate)
+        )
 
     def check_member(self, member: NamedMember) -> Holder:
         """Like `hold`, for a member that has not answered. Raise `NameUnresolved` if another machine is here."""
@@ -86,32 +88,31 @@ class Place:
         return next(self._meet(), None)
 
     def _meet(self, skipped: bytes = b"") -> Iterator[Holder]:
+        """Try each known key. `skipped` has failed here already."""
         is_open = False
         for endpoint in self._known:
             key = endpoints.parse(endpoint).key
-            if key == self._grid.curve.public:
-                if key != skipped:
-                    # Without a key, the bus may also reach a local node that is outside the grid.
-                    yield Holder(self._given if self._is_loopback else endpoint, self._grid.record.name)
-                return
             setup, signed = (Setup.WRONG_KEY, None) if key == skipped else self._fetch_certificate(endpoint)
             is_open |= setup not in (Setup.PENDING, Setup.CLOSED_PORT)
-            if setup is Setup.REFUSED:
+            if key == self._grid.curve.public and setup is not Setup.WRONG_KEY:
+                # Without a key, the bus may also reach a local node that is outside the grid.
+                yield Holder(self._given if self._is_loopback else endpoint, self._grid.record.name)
+            elif setup is Setup.REFUSED:
                 raise NameUnresolved(f"{self._parts.address} refuses this machine's key: see zlb doctor")
-            if (
-                signed is not None
-                and (member := read_certificate(self._grid, signed))
-                and member.curve == key
-            ):
-                if member.name == self._parts.host.lower():
-                    remember_name(self._grid, member.name, NameReply(signed))
-                yield Holder(endpoint, member.name, read_role(member.role) >= GridRole.SUBMITTER)
             elif signed is not None:
-                raise NameUnresolved(
-                    f"the machine at {self._parts.address} was removed, or its membership expired"
-                )
+                yield self._identify(endpoint, signed)
         if self._known and not is_open:
             raise NobodyThere
+
+    def _identify(self, endpoint: Endpoint, signed: SignedByGrid) -> Holder:
+        member = read_certificate(self._grid, signed)
+        if member is None or member.curve != endpoints.parse(endpoint).key:
+            raise NameUnresolved(
+                f"the machine at {self._parts.address} was removed, or its membership expired"
+            )
+        if member.name == self._parts.host.lower():
+            remember_name(self._grid, member.name, NameReply(signed))
+        return Holder(endpoint, member.name, is_trusted(member))
 
     def _fetch_certificate(self, endpoint: Endpoint) -> tuple[Setup, SignedByGrid | None]:
         return fetch_certificate(self._grid.curve, self._grid.record.certificate, endpoint)

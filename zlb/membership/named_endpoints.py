@@ -150,7 +150,7 @@ class NamedEndpoints:
                 return resident
             remedy = f"Without a lookup, write KEY@{parts.address}, with the key that zlb doctor prints on that machine"
             raise KeyUnknown(f"the public key of {parts.host} is unknown: {error}. {remedy}") from None
-        if hosts and not is_trusted(member):
+        if hosts and not is_trusted(member.certificate):
             with suppress(NameUnresolved):  # then only the volunteer's key can succeed
                 if resident := _find_resident(grid, entry, hosts):
                     return resident
@@ -215,7 +215,7 @@ def _explain_unusable(entry: _NamedEndpoint, member: NamedMember, has_address: b
         return ""
     unknown = f"the name {endpoints.parse(entry.given).host} is unknown to DNS"
     remedy = "add it to DNS or /etc/hosts"
-    if not is_trusted(member):
+    if not is_trusted(member.certificate):
         return (
             f"{unknown}, and the member {entry.name} is a volunteer, which may have chosen any name: {remedy}"
         )
