@@ -158,6 +158,24 @@ def test_a_cpu_share_limits_all_descendants_even_after_their_run():
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
+def test_a_shell_with_job_control_never_sees_its_job_stopped():
+    mark = f"test {os.getpid()}"
+    command = ["bash", "-c", "set -m; sh -c 'echo; exec cat'; exit $?"]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with (
+        subprocess.Popen(
+            command, env=os.environ | {MARK_VARIABLE: mark}, start_new_session=True, **pipes
+        ) as shell,
+        closing(StrayProcesses(mark)) as strays,
+    ):
+        shell.stdout.readline()
+        for marks in [(mark,), ()] * 400:
+            strays.update({}, marks)
+            time.sleep(0.001)
+    assert shell.returncode == 0
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
 def test_a_stray_is_found_after_searches_that_found_nothing_and_foreign_ones_are_not():
     mark = f"test {os.getpid()}"
     strays = StrayProcesses(mark)

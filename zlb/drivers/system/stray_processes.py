@@ -30,6 +30,8 @@ ROUNDS_MAX = 10
 """A process may fork before it is stopped, so the search is repeated until it finds nothing new."""
 REUSE_S = 3.0
 """After a longer time without a search, a process id may have passed to a new process."""
+PARENTS_WAIT_S = 0.25
+"""How long parents get to stop. Only one that is starved of CPU time needs more than a few milliseconds."""
 GUARD_SCRIPT = "while read -r line; do pids=$line; done; kill -s CONT $pids"
 """Its input ends when this process dies, however that happens. So no stray stays stopped for ever."""
 
@@ -101,8 +103,24 @@ class StrayProcesses:
         new = [pid for pid in pids if pid not in self._stopped]
         self._stopped |= dict.fromkeys(new)
         self._tell_guard()
+        deadline = time.monotonic() + PARENTS_WAIT_S
         for pid in new:
+            self._wait_for_parent(pid, deadline)
             _signal(pid, is_frozen=True)
+
+    def _wait_for_parent(self, pid: int, deadline: float) -> None:
+        """A signal takes effect only when its process runs, so the child could stop first.
+
+        A shell with job control would see that, and go on as if the child had ended.
+        """
+        import psutil
+
+        parent = self._known.get(_read_parent(pid))
+        if parent is None or _find_group(parent.process.pid) == _find_group(pid):
+            return
+        with suppress(psutil.Error):  # it has ended
+            while parent.process.status() == psutil.STATUS_RUNNING and time.monotonic() < deadline:
+                time.sleep(0.001)
 
     def _forget_reused(self) -> None:
         if time.monotonic() - self._searched_at > REUSE_S:
