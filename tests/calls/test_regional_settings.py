@@ -57,6 +57,7 @@ def set_variables(monkeypatch):
     ("own", "sent", "differences"),
     [
         ({}, {}, set()),
+        ({"LANG": "C"}, {"LANG": "xx_XX.UTF-8", "LC_ALL": "C"}, set()),
         ({"TZ": "JST-9"}, {}, {"the time zone"}),
         ({"TZ": "JST-9"}, {"TZ": "EST5"}, set()),
         ({}, {"TZ": "Nowhere/City"}, {"the time zone"}),

@@ -56,7 +56,7 @@ def test_the_child_ends_with_a_killed_parent():
     script = """
 from zlb.drivers.benchmark import Measure, RateMeasurement, values
 work = Measure("sha256", values.pack({"difficulty": 200}), 1, 3600 * 10**9)
-print(RateMeasurement(work, print, 0).pid, flush=True)
+print(RateMeasurement(work, print, 0)._child.pid, flush=True)
 input()
 """
     pipe = subprocess.PIPE

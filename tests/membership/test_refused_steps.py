@@ -177,6 +177,7 @@ def ask_over(link, monkeypatch, is_readable):
     library.Context().socket.return_value = link
     library.Poller().poll.return_value = ready
     monkeypatch.setattr(keyed_call, "zmq", library)
+    monkeypatch.setattr(keyed_call, "await_setups", lambda watches: True)
     question = ErrorReply(keyed_call.REFUSED.code, "any message")
     return list(
         keyed_call.call_peers((b"", b""), ["tcp://127.0.0.1:7401"], [question], (ErrorReply,), 60).values()

@@ -22,7 +22,8 @@ def choose_additions(settings: CommandSettings) -> dict[str, str]:
     """Return the variables to set on top of this machine's."""
     present = {*os.environ, *list_assigned_variables()}
     lacking = {name: value for name, value in settings.list_offered().items() if name not in present}
-    additions = choose_language(settings.language) | lacking | dict(settings.forced_variables)
+    forced = dict(settings.forced_variables)
+    additions = choose_language(settings.language, forced) | lacking | forced
     if CEILINGS_VARIABLE in additions:
         additions[CEILINGS_VARIABLE] = add_ceilings(additions[CEILINGS_VARIABLE])
     return additions

@@ -19,7 +19,7 @@ from zlb.core.limits import (
 )
 from zlb.core.timers import NEVER
 from zlb.protocols.membership.cluster_identity import ClusterIdentity
-from zlb.protocols.membership.dialler import Reason
+from zlb.protocols.membership.dialler import HANDSHAKE_NS, Reason
 from zlb.protocols.membership.links import Links
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, LoadUpdate, TaskAck, Welcome
@@ -122,12 +122,12 @@ def test_a_linked_peer_is_not_called_silent_before_its_link_ends() -> None:
         assert not events(core.on_tick(now))
 
 
-def test_who_does_not_answer_for_long_is_dialled_anew_each_time() -> None:
+def test_who_does_not_answer_for_long_is_dialled_anew_once_a_handshake_has_had_time() -> None:
     core = links(AT)
     wait(core, 0, 20 * SECOND)
     effects = wait(core, 20 * SECOND, 60 * SECOND)
     # so that HELLOs do not pile up, and names are asked anew
-    assert len(called(effects)) == len(hung_up(effects)) > 5
+    assert len(called(effects)) / 3 <= len(hung_up(effects)) <= 40 * SECOND / HANDSHAKE_NS
 
 
 def test_welcome_ends_the_calls() -> None:

@@ -65,15 +65,16 @@ def _normalize(name: str) -> str:
 # -- in a worker
 
 
-def choose_language(name: str) -> dict[str, str]:
+def choose_language(name: str, sent: Mapping[str, str]) -> dict[str, str]:
     """Use the submitter's `LANG` if it is installed. Otherwise this machine's is better than a fallback to ASCII."""
-    if name in ("", os.environ.get("LANG")) or not _check_installed("LANG", name):
+    is_overridden = bool(sent.get("LC_ALL"))
+    if name in ("", os.environ.get("LANG")) or not _check_installed("LANG", name, is_overridden):
         return {}
     return {"LANG": name}
 
 
-def _check_installed(variable: str, name: str) -> bool:
-    """Return whether this machine has a locale, and add a notice if not."""
+def _check_installed(variable: str, name: str, is_overridden: bool) -> bool:
+    """Return whether this machine has a locale, and add a notice if its lack matters."""
     if sys.platform == "win32":  # whose commands have other locales than Python
         return True
     former = locale.setlocale(locale.LC_COLLATE)
@@ -81,7 +82,8 @@ def _check_installed(variable: str, name: str) -> bool:
         locale.setlocale(locale.LC_COLLATE, name)
     except locale.Error:
         remedy = f"install it, or {_advise_setting(variable, DEFAULT_LOCALE)}"
-        notices.add(f"{LOCALE_NOTICE}{name} is missing there, so sort and others may differ: {remedy}")
+        if not is_overridden:
+            notices.add(f"{LOCALE_NOTICE}{name} is missing there, so sort and others may differ: {remedy}")
         return False
     locale.setlocale(locale.LC_COLLATE, former)
     return True
@@ -91,12 +93,13 @@ def report_settings(sent: Mapping[str, str]) -> None:
     """Tell the submitter how this machine may differ, although it gets these variables."""
     if is_at_home():
         return
+    has_all = bool(sent.get("LC_ALL"))
     for name in LOCALE_VARIABLES:
         if sent.get(name):
-            _check_installed(name, sent[name])
+            _check_installed(name, sent[name], has_all and name != "LC_ALL")
     language = sent.get("LANG") or DEFAULT_LOCALE
     own = _list_overriding({**os.environ, **sent, "LANG": language}, sent)
-    if _normalize(os.environ.get("LANG") or language) != _normalize(language):
+    if not has_all and _normalize(os.environ.get("LANG") or language) != _normalize(language):
         own.append("LANG")
     for name in own:
         if name not in sent:

@@ -140,8 +140,9 @@ class WorkerProgram:
         if settings.regional_variables is not None:
             from zlb.calls.exchange.regional_settings import choose_language, report_settings
 
-            report_settings(settings.regional_variables)
-            os.environ.update(choose_language(settings.regional_variables.get("LANG", "")))
+            sent = settings.regional_variables
+            report_settings(sent)
+            os.environ.update(choose_language(sent.get("LANG", ""), sent))
         self._log_levels = settings.log_levels
         self._plots.wanted = settings.plots
         self._configure_libraries()
