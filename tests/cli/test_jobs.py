@@ -322,7 +322,7 @@ def test_no_tracker_answers(call: Call, tracked: Any, command: str) -> None:
         ("priority j-1 10", "'10' is not a number from 0 to 9"),
         ("priority j-1 high", "'high' is not a number from 0 to 9"),
         ("wait j-1 --timeout soon", "'soon' is not a duration"),
-        ("jobs --tracker nonsense", "is not a valid endpoint"),
+        ("jobs --tracker non/sense", "is not a valid endpoint"),
         ("jobs j-1", "unexpected extra argument"),
     ],
 )

@@ -209,7 +209,7 @@ def test_snapshot(call: Call, tracked: Any) -> None:
     [
         ("add", "Missing argument 'ID=ENDPOINT'"),
         ("add d", "'d' is not ID=ENDPOINT"),
-        ("add d=nonsense", "is not a valid endpoint"),
+        ("add d=non/sense", "is not a valid endpoint"),
         ("add d=ipc://d,e=ipc://e", "one at a time"),
         ("remove", "Missing argument 'ID'"),
         ("transfer a=b", "'a=b' is not a valid name"),

@@ -486,8 +486,8 @@ def test_where_it_runs(
 
 
 def test_a_bad_endpoint_in_the_environment_is_named(submit: Call) -> None:
-    why = "Invalid value for ZLB_PEERS: 'nonsense' is not a valid endpoint"
-    assert refused(submit("-d", "9", env={"ZLB_PEERS": "nonsense"})).startswith(why)
+    why = "Invalid value for ZLB_PEERS: 'non/sense' is not a valid endpoint"
+    assert refused(submit("-d", "9", env={"ZLB_PEERS": "non/sense"})).startswith(why)
     assert refused(submit(env={"ZLB_DIFFICULTY": "x"})).startswith("Invalid value for ZLB_DIFFICULTY: ")
     assert refused(submit("-d", "9", "--peer", "x")).startswith("Invalid value for '--peer': ")
 

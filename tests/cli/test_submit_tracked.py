@@ -235,7 +235,7 @@ def test_the_plan_as_json(call: Call, tracked: Any) -> None:
         ("--tracker ipc://t --name \x1b[31m", "contains characters that cannot be printed"),
         ("--tracker ipc://t -e u64le -r 0:2^64 -d 0", "needs fewer than 2**64 integers"),
         ("--tracker ipc://t --checkpoint c", "--checkpoint and --tracker cannot be combined"),
-        ("--tracker nonsense", "is not a valid endpoint"),
+        ("--tracker non/sense", "is not a valid endpoint"),
     ],
 )
 def test_usage_errors(call: Call, tracked: Any, arguments: str, error: str) -> None:

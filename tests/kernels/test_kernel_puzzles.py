@@ -111,7 +111,7 @@ def test_ripemd160_hashes_several_blocks():
 def test_a_mask_counts_from_its_right_end(mask, count, first, last):
     encoding = read_encoding(f"mask:{mask}")
     assert (encoding.capacity, encoding.spell(0), encoding.spell(count - 1)) == (count, first, last)
-    assert not describe_foreign_syntax(encoding.name)
+    assert bool(describe_foreign_syntax(encoding.name)) == (mask == "??1,?h")  # it looks like an unused set
 
 
 @pytest.mark.parametrize(
