@@ -164,7 +164,7 @@ def test_nobody_there_is_told():
     with zlb.Grid("tcp://127.0.0.1:1") as grid, pytest.raises(zlb.Unreachable, match=r"tcp://127\.0\.0\.1:1"):
         grid.submit(abs, -1)
     with pytest.raises(ValueError, match="not a valid endpoint"):
-        zlb.Grid("lab")
+        zlb.Grid("lab/one")
 
 
 def test_large_arguments_travel_once_and_large_results_come_back(start_peer):

@@ -124,7 +124,7 @@ def test_loads_nothing_heavy(root: Path) -> None:
         f"zlb-submit --header {'00' * 80} -d 9 --roll-version 4 -r :2^33": 2,
         "zlb-submit -d 20 -r 5:3": 2,
         "zlb-submit -d 20 -a nonsense": 2,
-        "zlb-submit -d 20 --peer nonsense": 2,
+        "zlb-submit -d 20 --peer non/sense": 2,
         "zlb-submit -d 20 -e u32le -r :2^40": 2,
         "zlb-peer --help": 0,
         "zlb-peer --listen nonsense": 2,

@@ -489,7 +489,7 @@ def test_a_bad_endpoint_in_the_environment_is_named(submit: Call) -> None:
     why = "Invalid value for ZLB_PEERS: 'non/sense' is not a valid endpoint"
     assert refused(submit("-d", "9", env={"ZLB_PEERS": "non/sense"})).startswith(why)
     assert refused(submit(env={"ZLB_DIFFICULTY": "x"})).startswith("Invalid value for ZLB_DIFFICULTY: ")
-    assert refused(submit("-d", "9", "--peer", "x")).startswith("Invalid value for '--peer': ")
+    assert refused(submit("-d", "9", "--peer", "x/y")).startswith("Invalid value for '--peer': ")
 
 
 def test_every_option_has_a_variable(submit: Call, grid: Any) -> None:
