@@ -20,7 +20,7 @@ from zlb.drivers.running_nodes import NodeEntry
 from zlb.files.connection import FileConnection, NoFileServer
 from zlb.membership import catch_up, connections, member_names, name_holders, named_endpoints, open_ports
 from zlb.membership.addresses import store_address
-from zlb.membership.grid_membership import join_grid
+from zlb.membership.grid_membership import join_grid, name_own_address
 from zlb.membership.member_list import change_members
 from zlb.membership.named_endpoints import NamedEndpoints
 from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S
@@ -61,6 +61,7 @@ class Desk:
         monkeypatch.setattr(member_names, "call_peers", self._call)
         monkeypatch.setattr(name_holders, "fetch_certificate", self._fetch_certificate)
         monkeypatch.setattr(named_endpoints, "log_once", self.warnings.append)
+        monkeypatch.setattr(named_endpoints, "ALIAS_S", 0)
         monkeypatch.setattr(named_endpoints, "RETRY_S_MIN", 0)
         for module in (named_endpoints, connections):
             monkeypatch.setattr(module, "threading", SimpleNamespace(Thread=run_at_once))
@@ -184,6 +185,38 @@ def test_an_alias_is_not_dialled_unchecked_and_outlasts_a_restart(offline, desk)
     desk.place(nas)
     desk.grid.save_revocation(offline.revoke("nas"))
     assert names.complete(STORE) is None
+
+
+def test_a_process_asks_for_an_alias_only_once_in_a_while(offline, desk, monkeypatch):
+    monkeypatch.setattr(named_endpoints, "ALIAS_S", 3600)
+    desk.place(offline.join("nas"))
+    desk.start()
+    desk.start()
+    assert desk.asked == ["store"]
+    desk.listeners["192.0.2.7"] = offline.join("store")
+    assert desk.start().is_member(STORE)
+
+
+def test_a_service_gives_its_name_only_if_dns_agrees(desk):
+    listen = "tcp://192.0.2.9:7201"
+    for addresses in ([], ["127.0.1.1"]):
+        desk.dns["desk"] = addresses
+        assert name_own_address(desk.grid.state_dir, listen) == "desk:7201"
+    desk.dns["desk"] = ["192.0.2.8"]
+    assert f"tcp://{name_own_address(desk.grid.state_dir, listen)}" == at(desk.grid, "192.0.2.9")
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_a_client_waits_for_handshakes_unless_a_local_node_runs(is_running):
+    bus, keys = Mock(), Mock(find_detour=lambda _: None)
+    bus.connect.side_effect = lambda dialled: dialled
+    with socket.create_server(("127.0.0.1", 0)) as local:
+        port = local.getsockname()[1]
+        if not is_running:
+            local.close()
+        connections._connect_first(bus, keys, (f"tcp://127.0.0.1:{port}", STORE))
+    assert [call.args for call in bus.connect.call_args_list] == ([] if is_running else [([STORE],)] * 2)
+    assert keys.names.on_wrong_key.called != is_running
 
 
 def test_loopback_is_this_machine_unless_a_trusted_member_has_the_name(offline, desk):

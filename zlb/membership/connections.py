@@ -23,11 +23,12 @@ from zlb.drivers.bus import Bus
 from zlb.drivers.curve import KEYED, find_mechanism
 from zlb.drivers.dns import resolve_all, resolve_now
 from zlb.drivers.link_guard import Keys
-from zlb.drivers.link_setup import WATCHES_MAX
+from zlb.drivers.link_setup import CONNECT_S, WATCHES_MAX
 from zlb.drivers.log_once import log_once
 from zlb.drivers.random_names import draw_node_id
 from zlb.membership.grid_files import GRID_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
+from zlb.membership.open_ports import is_any_listening
 from zlb.protocols.membership.permissions import Operation, explain_denial
 
 log = logging.getLogger(__name__)
@@ -89,13 +90,17 @@ def open_bus(
 
 
 def _connect_first(bus: Bus, keys: Keys, dialled: tuple[Endpoint, ...]) -> None:
-    """Keep handshakes out of a client's time limits. One that also dials a local node or a tunnel starts at once."""
-    if keys.names is None or any(endpoints.is_local(one) or keys.find_detour(one) for one in dialled):
+    """Keep handshakes out of a client's time limits. One that has a local node or a tunnel starts at once."""
+    local = [endpoint for endpoint in dialled if endpoints.is_local(endpoint)]
+    remote = [endpoint for endpoint in dialled if endpoint not in local]
+    if keys.names is None or not remote or any(map(keys.find_detour, remote)):
         return
-    wrong = bus.connect(dialled[:WATCHES_MAX])
+    if is_any_listening(local, CONNECT_S):
+        return
+    wrong = bus.connect(remote[:WATCHES_MAX])
     for endpoint in wrong:
         keys.names.on_wrong_key(endpoint)
-    if len(wrong) == len(dialled):
+    if len(wrong) == len(remote):
         bus.connect(wrong)
 
 

@@ -15,7 +15,7 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ADDRESSES_KEPT_MAX
-from zlb.drivers.dns import list_own_addresses
+from zlb.drivers.dns import list_own_addresses, resolve_now, show_own
 from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record, read_record
@@ -210,11 +210,18 @@ def require_grid(state_dir: Path) -> GridMembership:
 
 
 def name_own_address(state_dir: Path, listen: Endpoint) -> str:
-    """Return NAME:PORT, by which other members reach a service of this machine; empty if they cannot."""
+    """Return NAME:PORT, by which other members reach a service of this machine; empty if they cannot.
+
+    It is KEY@ADDRESS:PORT if DNS has the name elsewhere, as for a machine that shares another's home.
+    """
     grid = None if endpoints.is_local(listen) else find_grid(state_dir)
     if grid is None:
         return ""
-    return f"{grid.record.name}:{endpoints.parse(listen).port}"
+    named = f"{grid.record.name}:{endpoints.parse(listen).port}"
+    where = resolve_now(Endpoint(f"tcp://{named}"))
+    if where is None or endpoints.is_local(where) or endpoints.parse(where).host in list_own_addresses():
+        return named
+    return endpoints.with_key(show_own(listen), grid.curve.public).removeprefix("tcp://")
 
 
 def join_grid(

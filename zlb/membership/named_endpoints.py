@@ -38,6 +38,10 @@ from zlb.protocols.membership.permissions import Operation, explain_denial, read
 
 RETRY_S_MIN, RETRY_S_MAX = 0.5, 8.0
 """The least time between two lookups of an endpoint doubles from the first to the second."""
+ALIAS_S = 60.0
+"""For this long, a process does not ask the owner again for a name that has led to the machine at its address. Each of
+its threads may open a bus, and a silent owner costs a second."""
+_failed_lookups: dict[tuple[Path, str], tuple[float, NameUnresolved]] = {}
 
 
 class KeyUnknown(NameUnresolved):
@@ -141,12 +145,18 @@ class NamedEndpoints:
         if hosts is None and parts.host in grid.list_host_keys():
             return Holder(entry.given, "")
         has_address = hosts != []
+        alias = self._state_dir, entry.name
+        failed_at, failure = _failed_lookups.get(alias, (-math.inf, None))
+        is_known_alias = not is_retry and time.monotonic() < failed_at + ALIAS_S
+        if hosts and is_known_alias and (resident := _find_resident(grid, entry, hosts, failure)):
+            return resident
         try:
             member = self._find_member(grid, entry, has_address, is_retry)
         except NameUnresolved as error:
             if not has_address:
                 raise NameUnresolved(f"the name {parts.host} is unknown to DNS, and {error}") from None
             if hosts and (resident := _find_resident(grid, entry, hosts, error)):
+                _failed_lookups[alias] = time.monotonic(), type(error)()
                 return resident
             remedy = f"Without a lookup, write KEY@{parts.address}, with the key that zlb doctor prints on that machine"
             raise KeyUnknown(f"the public key of {parts.host} is unknown: {error}. {remedy}") from None

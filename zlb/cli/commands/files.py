@@ -297,7 +297,7 @@ def _show_serving(
             click.echo(started.format(show_address(show_own(event.endpoint))))
             if named := name_own_address(shared.chosen_state_dir(), event.endpoint):
                 keyed = with_key(show_own(event.endpoint), own_curve_key(shared.chosen_state_dir()).public)
-                urls = f"{show_address(named)}, or without DNS as {show_address(keyed)}"
+                urls = ", or without DNS as ".join(dict.fromkeys(map(show_address, (named, keyed))))
                 click.echo(f"members of the grid reach it as {urls}", err=True)
         elif isinstance(event, NeighbourRefused):
             refused.append(f"{show_address(event.where)} {event.detail}")
