@@ -20,7 +20,7 @@ from zlb.core.files import Content, Lookup
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.core.message import Message
-from zlb.drivers import link_guard
+from zlb.drivers import link_guard, link_setup
 from zlb.drivers.bus import ABOUT_LANES, Bus
 from zlb.drivers.curve import new_curve_key
 from zlb.drivers.link_guard import Keys
@@ -226,6 +226,34 @@ def test_a_removed_machine_that_asks_to_join_again_is_told_why_nobody_answers(
         asked = pool.submit(call_peers, curve, [listener.listen], [ReachRequest(1)], (ErrorReply,), WITHIN_S)
         run_until(lambda *_: False, listener, until=asked.done)
         assert asked.result() == {listener.listen: keyed_call.REFUSED}
+
+
+@pytest.mark.parametrize("is_revoked", [True, False])
+def test_only_a_revoked_certificate_gets_the_list_without_a_link_and_only_once(grid, is_revoked):
+    curve = new_curve_key()
+    removed = sign_payload(Revocation(1, ((curve if is_revoked else new_curve_key()).public,)), grid.key.sign)
+    shown, sent = Credential(grid.certify("heron", GridRole.WORKER, curve)), []
+    with (
+        closing(grid.machine("otter", GridRole.OWNER, listens=True, revocation=removed)) as listener,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        question = [shown, shown, ReachRequest(1)]
+        arguments = new_curve_key(), [listener.listen], question, (ErrorReply,), WITHIN_S
+        asked = pool.submit(call_peers, *arguments, on_other=sent.append)
+        run_until(lambda *_: False, listener, until=asked.done)
+    assert sent == [Revoked(removed)] * is_revoked
+
+
+def test_a_client_that_connects_first_learns_which_listener_has_another_key(grid):
+    with (
+        closing(grid.machine("otter", GridRole.OWNER, listens=True)) as listener,
+        closing(grid.machine("heron", GridRole.WORKER)) as dialler,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setattr(link_setup, "CONNECT_S", WITHIN_S)
+        patch.setattr(link_setup, "ROUND_TRIPS", 10**6)
+        wrong = with_key(listener.listen, new_curve_key().public)
+        assert dialler.connect([wrong]) == [wrong]
 
 
 def test_what_a_stranger_signs_revokes_nobody(grid: Grid) -> None:

@@ -239,6 +239,23 @@ def test_a_volunteer_in_another_account_of_this_host_is_reached(offline, desk):
     assert (desk.dial(), desk.warnings) == (at(volunteer), [])
 
 
+@pytest.mark.parametrize(
+    ("role", "address"), [(GridRole.SUBMITTER, "192.0.2.7"), (GridRole.WORKER, "127.0.1.1")]
+)
+def test_only_a_trusted_namesake_of_this_host_is_sought_at_its_peer(offline, desk, role, address):
+    meet_peer(offline.owner, offline.join("store", offline.invite(role)), "192.0.2.66")
+    desk.dns["store"] = [address]
+    desk.listeners[address] = offline.join("other")
+    assert desk.dial() is None
+
+
+def test_a_name_for_several_machines_causes_no_warning(offline, desk):
+    desk.dns["store"] = ["192.0.2.7", "192.0.2.8"]
+    desk.place(first := offline.join("lab1"))
+    meet_peer(desk.grid, offline.join("lab2"), "192.0.2.8")
+    assert (desk.dial(), desk.warnings) == (at(first, "192.0.2.7"), [])
+
+
 def test_machines_that_share_a_home_follow_dns(desk):
     desk.dns["desk"] = ["192.0.2.8"]
     assert desk.dial("tcp://desk:7201") == at(desk.grid, "desk")
