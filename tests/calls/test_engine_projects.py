@@ -54,14 +54,15 @@ class ProcessCluster(Cluster):
     def __init__(self, pools):
         self.pools, self.turns = pools, cycle(pools)
         self.uploaded, self.received, self.tasks = 0, Counter(), Counter()
-        self.objects = {}
+        self.objects, self.messages = {}, {}
 
     def count_slots(self):
         return 2 * len(self.pools)
 
     def submit(self, function, *arguments, worker=""):
         worker = worker or next(self.turns)
-        self.received[worker] += len(pickle.dumps(arguments))
+        self.messages.setdefault(worker, []).append(pickle.dumps(arguments))
+        self.received[worker] += len(self.messages[worker][-1])
         self.tasks[worker] += 1
         return self.pools[worker].submit(function, *arguments)
 
@@ -109,7 +110,9 @@ def test_common_files_reach_each_worker_once(cluster, options, monkeypatch):
             futures = [grid.submit(lambda: Path("table").read_bytes()) for _ in range(6)]
             assert {future.result(DEADLINE_S) for future in futures} == {read_table()}
     assert cluster.uploaded == SIZE
-    assert all(SIZE < cluster.received[name] < 2 * SIZE for name in cluster.pools)
+    sample = read_table()[:64]
+    copies = {name: b"".join(messages).count(sample) for name, messages in cluster.messages.items()}
+    assert copies == {"lab1": 1, "lab2": 1}
 
 
 def test_a_large_project_arrives_in_parts_at_the_worker_that_then_runs_the_call(cluster, monkeypatch):

@@ -213,6 +213,7 @@ def test_a_warning_says_that_binary_output_has_an_absolute_path_in_another_form(
 
 def test_with_volunteers_only_the_variables_of_env_travel(far, monkeypatch):
     monkeypatch.setenv("SECRET", "hidden")
+    monkeypatch.delenv("TZ")
     ended = zlb_run(*far.option, "--volunteers", "--env", "OPEN=shown", "echo $SECRET $OPEN", ":::", "a")
     assert ended.out == "shown a\n" and "name SECRET in --env" in ended.err
 
@@ -367,7 +368,9 @@ def test_path_entries_mean_what_they_do_in_bash(near, directory, monkeypatch, en
         (["--send", "data", "echo data"], ""),
     ],
 )
-def test_one_line_announces_a_directory_that_zlb_has_chosen(near, words, announcement):
+def test_one_line_announces_a_directory_that_zlb_has_chosen(near, words, announcement, monkeypatch):
+    if "--volunteers" in words:
+        words = ["--env", "TZ", *words]  # or zlb would warn that it is withheld
     Path("data").touch()
     lines = zlb_run(*near.option, "--quiet", *words, ":::", "a", "b").err.splitlines()
     assert [announcement in line and "--workdir" in line for line in lines] == [True] * bool(announcement)

@@ -548,7 +548,7 @@ def test_an_unchanged_script_resumes_and_each_change_that_matters_is_named():
             Path(name).write_text(source.replace(old, new))
 
     write_modules()
-    first = run_script(SCRIPT, seed=1)
+    first = run_script(SCRIPT, seed=1).splitlines()[-1]  # after the warning about threads
     assert 45 < float(first) < 46
     write_modules("return 1", "return 2  # comment")
     harmless = "\n    # a comment\n" + SCRIPT.replace("UNUSED = 1", "UNUSED = 2")
