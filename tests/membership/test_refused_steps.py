@@ -170,14 +170,14 @@ def test_notice_of_an_observer_is_logged(tmp_path, caplog):
     assert "100% of the links are down" in caplog.messages
 
 
-def ask_over(link, monkeypatch, is_readable):
+def ask_over(link, monkeypatch, is_readable, is_set_up=True):
     """Return the answers to a question, with `link` in place of the socket."""
     ready = [(link, zmq.POLLIN)] if is_readable else []
     library = Mock(Again=zmq.Again, Socket=zmq.Socket)
     library.Context().socket.return_value = link
     library.Poller().poll.return_value = ready
     monkeypatch.setattr(keyed_call, "zmq", library)
-    monkeypatch.setattr(keyed_call, "await_setups", lambda watches: True)
+    monkeypatch.setattr(keyed_call, "await_setups", lambda watches: is_set_up)
     question = ErrorReply(keyed_call.REFUSED.code, "any message")
     return list(
         keyed_call.call_peers((b"", b""), ["tcp://127.0.0.1:7401"], [question], (ErrorReply,), 60).values()
@@ -187,6 +187,19 @@ def ask_over(link, monkeypatch, is_readable):
 def test_peer_that_rejects_our_key_counts_as_a_refusal(monkeypatch):
     link = Mock(send=Mock(side_effect=zmq.Again))
     assert ask_over(link, monkeypatch, is_readable=False) == [keyed_call.REFUSED]
+
+
+def test_slow_dns_does_not_use_up_the_time_for_an_answer(monkeypatch):
+    clock = Mock(monotonic=Mock(return_value=0))
+
+    def resolve_slowly(endpoint):
+        clock.monotonic.return_value = 600
+        return endpoint
+
+    monkeypatch.setattr(keyed_call, "time", clock)
+    monkeypatch.setattr(keyed_call, "resolve_now", resolve_slowly)
+    link = Mock(send=Mock(side_effect=zmq.Again))
+    assert ask_over(link, monkeypatch, is_readable=False, is_set_up=False) == [keyed_call.REFUSED]
 
 
 def test_malformed_message_does_not_hide_the_answer_behind_it(monkeypatch):

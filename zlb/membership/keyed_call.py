@@ -100,7 +100,7 @@ def call_peers(
     """
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     poller, sockets = zmq.Poller(), dict[zmq.Socket[bytes], Endpoint]()
-    began, watches = time.monotonic(), list[SetupWatch]()
+    watches: list[SetupWatch] = []
     for peer in peers:
         where = find_detour(peer) or resolve_now(Endpoint(endpoints.shown(peer)))
         if where is None:
@@ -111,6 +111,7 @@ def call_peers(
         socket.connect(add_source(where))
         poller.register(socket, zmq.POLLIN)
         sockets[socket] = peer
+    began = time.monotonic()  # after DNS, which may take longer than `patience_s`
     if await_setups(watches):
         began = time.monotonic()
     found: dict[Endpoint, Message] = {}
