@@ -165,9 +165,11 @@ def _list_keyed(dialled: tuple[Endpoint, ...]) -> list[Endpoint]:
 def require_keys(dialled: tuple[Endpoint, ...], keys: Keys | None) -> None:
     """Look up the keys that are missing. Raise `ZlbError` (USAGE) if the bus could never dial these endpoints."""
     keyed = _list_keyed(dialled)
-    if keys is not None and keys.names is not None:
-        keys.names.require(dialled)
-    for endpoint in keyed if keys is None else ():
+    if keys is not None:
+        if keys.names is not None:
+            keys.names.require(dialled)
+        return
+    for endpoint in keyed:
         if endpoints.parse(endpoint).key:
             why = f"only members of its grid can reach {endpoints.shown(endpoint)}: see zlb grid join"
             raise ZlbError(why, ExitCode.USAGE)
