@@ -7,8 +7,8 @@ import errno
 import os
 import sys
 
-from zlb.drivers.system.birth_times import AT_FDCWD
 from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.statx import AT_FDCWD
 
 UTIME_OMIT = (1 << 30) - 2
 
