@@ -73,6 +73,13 @@ def report_unread_failures() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
+def forget_warnings() -> None:
+    """A program gets each warning once, so a test's log would depend on the tests before it."""
+    if module := sys.modules.get("zlb.workspace.warned"):
+        module._warned.clear()
+
+
+@pytest.fixture(autouse=True)
 def forbid_fallback() -> Iterator[list[str]]:
     """Fail if a hash loop is replaced, since its successor gives the right answer and would hide the fault."""
     faults = []
