@@ -1,6 +1,7 @@
 """A user who runs the work with zlb, and waits for it."""
 
 import json
+import os
 import re
 import shlex
 import signal
@@ -21,6 +22,7 @@ from tests.modes.player import RIVAL_ITEMS, Player
 from tests.modes.processes import Process, Stuck, Terminal, wait_until
 from tests.modes.surroundings import TAKING_USES
 from tests.modes.trees import compare_trees, describe_tree
+from zlb.workspace.undo.record import list_records
 
 KILLED = -signal.SIGKILL
 NEIGHBOUR = ["--return", "neighbour.out", "echo {} > neighbour.out", ":::", "neighbour"]
@@ -72,8 +74,12 @@ class AttachedUser(Player):
     def _undo_all(self) -> tuple[str, ...]:
         """Undo one job after the other. The first try is killed, unless it needs fewer writes."""
         words = ["zlb", "undo", "--json"]
-        if self.work.shared_use in TAKING_USES:
-            return self._undo_but_last_copies()
+        delivered = self._describe_undoable()
+        jobs = [
+            record.job
+            for _, record in list_records(self.lab.home / ".local/state/zlb")
+            if not record.read_header().is_reversal
+        ]
         # After a run that has delivered nothing, the user has to name the job before it.
         planned = self.lab.run([*words, "--dry-run"], self.terminal)
         first = [
@@ -86,6 +92,8 @@ class AttachedUser(Player):
         wire = self.make_tripwire([self.lab.home, self.lab.disk], in_child=False, write=write)
         self.lab.run(first, replace(self.terminal, variables=self.terminal.variables | wire))
         self.armed.unlink(missing_ok=True)
+        if self.work.shared_use in TAKING_USES:
+            return tuple(self._undo_but_last_copies(jobs, delivered))
         if first != words:
             self.lab.run(first, self.terminal)
         printed = ""
@@ -99,11 +107,26 @@ class AttachedUser(Player):
             problems.append(f"exit code {undone.code}: {undone.stderr or undone.stdout}")
         return tuple(problems)
 
-    def _undo_but_last_copies(self) -> tuple[str, ...]:
-        """Any output of an item that has removed an outside file may stay, and that file's contents must."""
-        taken = sorted(self.lab.project.glob("*.taken"))
-        self.lab.run(["zlb", "undo"], self.terminal)
-        return tuple(f"{path} was a last copy" for path in taken if not path.exists())
+    def _undo_but_last_copies(self, jobs: list[str], delivered: dict[str, tuple]) -> Iterator[str]:
+        """Undo must leave what was taken, and say so. Only after a conversion may the item's other files stay."""
+        held = {name for name in delivered if name.endswith(".taken")}
+        named = set()
+        for job in reversed(jobs):
+            undone = self.lab.run(["zlb", "undo", "--json", job], self.terminal)
+            rows = list(map(json.loads, undone.stdout.splitlines()))
+            left = [row for row in rows if row.get("action") == "left"]
+            if undone.code != (6 if left else 0):
+                yield f"exit code {undone.code}: {undone.stderr or undone.stdout}"
+            named |= {
+                os.path.relpath(row["path"], self.lab.disk) for row in left if "last copy" in row["reason"]
+            }
+        yield from (f"{name} was not named as a last copy" for name in held - named)
+        if self.work.shared_use == "convert":
+            held |= named
+        expected = self._original | {name: delivered[name] for name in held}
+        for folder in {str(parent) for name in held for parent in Path(name).parents[:-1]}:
+            expected[folder] = *delivered[folder][:2], None
+        yield from compare_trees(expected, self._describe_undoable())
 
     def write_programs(self) -> None:
         super().write_programs()
@@ -235,6 +258,7 @@ class AttachedUser(Player):
         self.bookkeeping += (f"the access time of {path}" for path in stamped)
         if self.work.shared_use in TAKING_USES and self.fault.kind != "kill collector":  # that may leak one
             self.bookkeeping += sorted(self._list_spares() - self._earlier_spares)
+            self.bookkeeping += map(str, lab.shared.rglob(".zlb-kept-*"))
 
     def _list_spares(self) -> set[str]:
         """Return those in the stores of all machines."""

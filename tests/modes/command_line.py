@@ -30,6 +30,7 @@ from tests.modes.processes import Stuck
 from tests.modes.scenario import KINDS, Scenario
 from tests.modes.searcher import Searcher
 from tests.modes.searches import Search, draw_search
+from tests.modes.spares import TakingRun, draw_taking_run, try_taking_run
 from tests.modes.trial import Verdict, shrink, try_against_release, try_scenario
 from tests.modes.volunteer_grid import VolunteerGrid
 from tests.modes.volunteer_runs import VolunteerRun, draw_volunteer_run
@@ -47,7 +48,7 @@ def parse_arguments() -> argparse.Namespace:
         nargs="?",
         choices=SUBJECTS,
         default="scenarios",
-        help="commands and maps (default), projects, searches, volunteers, engines, gateways, jobs or examples",
+        help="commands and maps (default), projects, spares, searches, volunteers, engines, gateways, jobs or examples",
     )
     add("--first", type=int, default=0, metavar="N", help="the first seed")
     add("--seeds", type=int, default=20, metavar="N", help="how many seeds to run")
@@ -75,7 +76,7 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--release is only for scenarios and projects")
     if options.subject == "projects" and not set(options.mode or ()) <= set(PROJECT_MODES):
         parser.error("release 0.4.0 has no projects")
-    if options.subject in ("searches", "volunteers", "gateways") and (options.mode or options.work):
+    if options.subject in ("spares", "searches", "volunteers", "gateways") and (options.mode or options.work):
         parser.error(f"{options.subject} have no --mode or --work: use --having")
     if any((mode in ENGINE_MODES) != (options.subject == "engines") for mode in options.mode or ()):
         parser.error(f"engines, and no other subject, have the modes {', '.join(ENGINE_MODES)}")
@@ -132,6 +133,12 @@ def list_scenarios(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str,
     if options.release:
         play = partial(try_against_release, lab, release=options.release)
     return list_trials(options, choose_scenarios(options, draw, Scenario.from_json), play)
+
+
+def list_taking_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    lab.is_lean = True
+    runs = choose_scenarios(options, partial(draw_taking_run, without=options.without), TakingRun.from_json)
+    return list_trials(options, runs, partial(try_taking_run, lab))
 
 
 def list_searches(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
@@ -225,6 +232,7 @@ def list_examples(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, 
 SUBJECTS = {
     "scenarios": list_scenarios,
     "projects": list_scenarios,
+    "spares": list_taking_runs,
     "searches": list_searches,
     "volunteers": list_volunteer_runs,
     "engines": list_engines,

@@ -7,6 +7,7 @@ from tests.modes.attached_user import KILLED, NEIGHBOUR, AttachedUser
 from tests.modes.maps import Map
 from tests.modes.outcomes import Outcome
 from tests.modes.processes import Process, Stuck, Terminal
+from tests.modes.surroundings import TAKING_USES
 from zlb.core.limits import SECOND, TAKEOVER_NS
 
 STATE = ".local/state/zlb"
@@ -119,7 +120,10 @@ class DetachedUser(AttachedUser):
         self._submit(self.terminal)
         if self.work.shared_use and not self.scenario.mode.first_release:
             self.lab.await_end(self._job)
-            self.bookkeeping += map(str, self.lab.shared.rglob("*.zlb-*"))  # as another job would find it
+            marks = set(self.lab.shared.rglob("*.zlb-*"))  # as another job would find them
+            if self.work.shared_use in TAKING_USES:
+                marks -= set(self.lab.shared.glob("study/in/.zlb-kept-*"))
+            self.bookkeeping += map(str, marks)
 
     def _collect_early(self) -> None:
         with self._holding_last_item():

@@ -55,8 +55,10 @@ fi
 """Files named after an item's key steer it. It waits while `hold` exists, and for ever if `hang` exists at its start.
 `after` names an item that is to end first; that wait is limited, because zlb may have put both in one batch. An attempt
 that lacks a needed program does not count, because zlb must discard it."""
-SURVEY = "cd {control}/../shared && find . -ignore_readdir_race -type d | sort"
-"""Tokens and spares are directories. Files come and go with other items, so they are compared between jobs."""
+SURVEY = """cd {control}/../shared &&
+find . -ignore_readdir_race -path "./study/$1/.zlb-kept-*" -prune -o -type d -print | sort"""
+"""Tokens and spares are directories. Files come and go with other items, so they are compared between jobs. The
+argument names the directory from which items take files, which may show spares."""
 PROGRAMS = {
     "bin/survey": SURVEY,
     "bin/visit": VISIT,

@@ -13,7 +13,15 @@ from tests.modes.choices import choice, flag
 from tests.modes.commands import Commands
 from tests.modes.maps import Map
 from tests.modes.private_packages import PACKAGES
-from tests.modes.surroundings import OWN_PATH_IN_PYTHON, OWN_PATHS, RAW_FILES, SHARED_USES, SPELLINGS, USES
+from tests.modes.surroundings import (
+    OWN_PATH_IN_PYTHON,
+    OWN_PATHS,
+    RAW_FILES,
+    SHARED_USES,
+    SPELLINGS,
+    TAKING_USES,
+    USES,
+)
 from tests.modes.work import Body
 
 ENTRIES = (
@@ -212,7 +220,7 @@ class ProjectCommands(InProject, Commands):
 
     def make_outside_step(self) -> str:
         if self.shared_use and self.edition != "draft":
-            return f"{SHARED_USES[self.shared_use]}; survey"
+            return f"{SHARED_USES[self.shared_use]}; survey" + " in" * (self.shared_use in TAKING_USES)
         if self.own_path and self.edition != "draft":
             return OWN_PATHS[self.own_path]
         if not self.outside or self.edition == "draft":

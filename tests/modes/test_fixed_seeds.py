@@ -20,6 +20,7 @@ SEEDS = {
     "shared peers": ("scenarios", 342, 525),
     "upgrades": ("scenarios", 178, 361, 558, 565),
     "last release": ("scenarios --release", 393),
+    "spares": ("spares", 0, 1, 2, 5, 6, 7, 9),
     "searches": ("searches --without hash_on", 22),
     "OpenCL searches": ("searches", 8, 68, 78),
     "volunteers": ("volunteers", 46, 68),
@@ -30,7 +31,16 @@ SEEDS = {
     "library examples": ("examples", 1, 2),
 }
 """The seeds of a group share one grid, because starting it costs more than they do."""
-NIGHTLY = {"job commands", "OpenCL searches", "upgrades", "last release", "Dask", "Ray", "more volunteers"}
+NIGHTLY = {
+    "job commands",
+    "OpenCL searches",
+    "upgrades",
+    "last release",
+    "Dask",
+    "Ray",
+    "more volunteers",
+    "spares",
+}
 """`tests/jobs`, `tests/compat`, `tests/calls` and `tests/cli/test_hash_on.py` try their subjects for every commit."""
 
 

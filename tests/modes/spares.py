@@ -1,0 +1,173 @@
+"""Generated runs whose items remove their inputs from a shared disk, and whose results may never be delivered."""
+
+import json
+import re
+import shutil
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from tests.modes.choices import choice, draw_changes, flag, list_changes, list_resets
+from tests.modes.grids import Shape
+from tests.modes.machines import Lab
+from tests.modes.messages import find_traceback
+from tests.modes.outcomes import Difference
+from tests.modes.processes import Stuck
+from tests.modes.trial import Verdict
+
+SPARE = ".zlb-kept-*"
+USES = {
+    "convert": "cat {} > {/} && rm {}",
+    "move": "mv {} .",
+    "move and edit": "mv {} . && echo edited >> {/}",
+    "convert into a folder": "mkdir -p out && cat {} > out/{/} && ln -s {/} out/{#}.csv && rm {}",
+    "move the folder": "mv {//} .",
+    "remove the folder": "cat {} > {/} && rm -r {//}",
+}
+COUNT = 4
+
+
+@dataclass(frozen=True)
+class TakingRun:
+    """What the items do, and what happens after they have ended and before their files have arrived."""
+
+    use: str = choice(*USES, rate=0.8)
+    peers: int = choice(1, 2, rate=0.3)
+    is_detached: bool = flag(0.4)
+    is_portable: bool = flag(0.3)
+    gives_up: bool = flag(0.5)
+    """The user presses Ctrl-C, or forgets the job."""
+    loses_peers: bool = flag(0.5)
+    """They vanish with their stores."""
+
+    @property
+    def servers(self) -> tuple:
+        return self.peers, self.loses_peers
+
+    def is_valid(self) -> bool:
+        return self.gives_up or not (self.is_detached and self.loses_peers)  # `zlb wait` would wait for ever
+
+    def to_json(self) -> str:
+        return json.dumps(list_changes(self))
+
+    @classmethod
+    def from_json(cls, text: str) -> "TakingRun":
+        return cls(**json.loads(text))
+
+    def list_simplifications(self) -> Iterator[Callable[["TakingRun"], "TakingRun"]]:
+        for name, simplest in list_resets(self).items():
+            yield partial(replace, **{name: simplest})
+
+
+def draw_taking_run(seed: int, without=()) -> TakingRun:
+    run = TakingRun()
+    for change in draw_changes(TakingRun, seed, without):
+        if replace(run, **change).is_valid():
+            run = replace(run, **change)
+    return run
+
+
+def try_taking_run(lab: Lab, run: TakingRun) -> Verdict:
+    lab.begin("far", Shape(run.peers, slots=2))
+    user = TakingUser(lab, run)
+    try:
+        faults = list(user.play())
+    except Stuck as error:
+        faults = [str(error)]
+    script = lab.make_script()
+    lab.end(is_tidy=not (faults or run.gives_up))
+    return Verdict([Difference("spares", None, fault, said=user.said) for fault in faults], script=script)
+
+
+class TakingUser:
+    """Plays one run. Each input has a directory of its own, and its name as its first line."""
+
+    def __init__(self, lab: Lab, run: TakingRun) -> None:
+        self.lab = lab
+        self.run = run
+        self.said = ""
+        self._inbox = lab.shared / "study/in"
+        self._inputs = [self._inbox / f"d{number}/a{number}.csv" for number in range(1, COUNT + 1)]
+        self._terminal = replace(
+            lab.open_terminal(), variables={"ZLB_OVERLAY": "0"} if run.is_portable else {}
+        )
+        self._stores = [Path("/var/tmp", peer.machine.home.name) for peer in lab.peers]
+        self._earlier = self._find_in_stores(SPARE)
+
+    def play(self) -> Iterator[str]:
+        for path in self._inputs:
+            self.lab.write(path, f"{path.name}\n")
+        line = f"visit begin; {USES[self.run.use]} && visit {{#}}"
+        words = ["zlb", "run", "--project", *["--detach"] * self.run.is_detached, line, ":::"]
+        play = self._play_detached if self.run.is_detached else self._play_attached
+        yield from play([*words, *map(str, self._inputs)])
+        if traceback := find_traceback(self.said):
+            yield traceback
+        yield from (f"{name} is lost" for name in self._list_missing(self.lab.shared, self.lab.project))
+        remaining = {*self.lab.shared.rglob(SPARE), *self._find_in_stores(SPARE)} - self._earlier
+        if self.run.gives_up or self.run.loses_peers:
+            yield from (f"nothing leads to {path}" for path in remaining - self._follow_hints())
+        else:
+            yield from (f"{name} was not delivered" for name in self._list_missing(self.lab.project))
+            yield from (f"{path} remains" for path in (*remaining, *self._inbox.rglob("*.csv")))
+
+    def _play_attached(self, words: list[str]) -> Iterator[str]:
+        lab = self.lab
+        starts = lab.control / "starts"
+        slots = 2 * self.run.peers
+        lab.write(lab.control / "hold-begin", "")
+        process = lab.start(words, self._terminal)
+        lab.wait_until(lambda: starts.exists() and starts.read_text().count("begin") >= slots, "busy slots")
+        if self.run.gives_up or self.run.loses_peers:
+            for peer in lab.peers:
+                lab.shell(f"ip link set {peer.machine.cable} nomaster")
+        lab.remove(lab.control / "hold-begin")
+        if self.run.gives_up or self.run.loses_peers:
+            lab.wait_until(lambda: len(list(lab.control.glob("left-?"))) >= slots, "the end of the items")
+            yield from self._check_waiting()
+        if self.run.gives_up:
+            lab.note("# The user presses Ctrl-C.")
+            process.interrupt()
+        elif self.run.loses_peers:  # new pods take their places
+            for peer in lab.peers:
+                lab.shell(f"ip link set {peer.machine.cable} master lan")
+                peer.start()
+        lab.wait(process, "the run")
+        self.said = process.stderr
+
+    def _play_detached(self, words: list[str]) -> Iterator[str]:
+        job = self.lab.run(words, self._terminal).stdout.strip()
+        self.lab.await_end(job)
+        yield from self._check_waiting()
+        self.said = self.lab.run(
+            ["zlb", "forget" if self.run.gives_up else "wait", job], self._terminal
+        ).stderr
+
+    def _check_waiting(self) -> Iterator[str]:
+        """Look at the shared disk while results wait, and then let the peers vanish."""
+        self.lab.wait_until(lambda: not self._list_missing(self.lab.shared), "all data on the shared disk")
+        for path in set(self.lab.shared.rglob("*.csv*")) - set(self._inputs):
+            yield f"a pattern for data matches {path}"
+        for spare in self.lab.shared.rglob("*.zlb-*"):
+            if not spare.parent.is_relative_to(self._inbox):
+                yield f"{spare} is where no item has taken anything"
+        if self.run.loses_peers:
+            for peer, store in zip(self.lab.peers, self._stores, strict=True):
+                peer.kill()
+                shutil.rmtree(store)
+
+    def _list_missing(self, *tops: Path) -> list[str]:
+        files = [path for top in tops for path in top.rglob("[!.]*") if path.is_file()]
+        found = {path.read_text().partition("\n")[0] for path in files}
+        return [path.name for path in self._inputs if path.name not in found]
+
+    def _find_in_stores(self, pattern: str) -> set[Path]:
+        return {path for store in self._stores for path in store.glob(f"zlb-store-*/{pattern}")}
+
+    def _follow_hints(self) -> set[Path]:
+        found = set()
+        for command, pattern in re.findall(r"(find .* -name '(.*?)')", self.said):
+            listing = self.lab.run_plainly(["sh", "-c", command], self._terminal).stdout
+            found.update(map(Path, listing.splitlines()), self._find_in_stores(pattern))
+        return found
