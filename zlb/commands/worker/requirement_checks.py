@@ -17,6 +17,8 @@ from zlb.commands.path_evidence import ListedEntry
 from zlb.commands.requirements import BEFORE_REMEDY, EQUAL, SHARED, ItemNeeds
 from zlb.commands.worker.missed_paths import list_missed
 from zlb.commands.worker.path_check import PathCheck, PathStanding, Verdicts
+from zlb.drivers.system.fresh_status import fresh_stat
+from zlb.store.versions import sign_contents
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 from zlb.workspace.outside_paths import PathKind
@@ -33,8 +35,8 @@ class PathAttempt:
         self.tolerated: list[str] = []
         """The replicas that the command may overwrite. They are put back like files that the item's value names."""
         self._checks = [PathCheck(path, variables, values) for path in needs.paths]
-        self._inputs: dict[str, int | None] = {}
-        """The change time of each shared file that the command names."""
+        self._inputs: dict[str, os.stat_result | None] = {}
+        """The status of each shared file that the command names."""
         self._shared_entries: list[str] = []
         """What the shared directories and patterns hold, if the command could move that to this machine's disk."""
         self.has_stranded_files = False
@@ -54,7 +56,7 @@ class PathAttempt:
 
     def has_changed_inputs(self) -> bool:
         """Return whether another attempt would find other shared files than this one has."""
-        return any(_read_change_time(path) != before for path, before in self._inputs.items())
+        return any(_has_changed(before, _read_status(path)) for path, before in self._inputs.items())
 
     def compare(self, is_live: bool) -> None:
         verdicts: Verdicts = {}
@@ -131,7 +133,7 @@ class PathAttempt:
             if running.project:  # see `report_missed`
                 running.call.shared_paths.append(os.path.abspath(check.path))
             if check.required.level == EQUAL and os.path.isfile(check.path):
-                self._inputs[check.path] = _read_change_time(check.path)
+                self._inputs[check.path] = _read_status(check.path)
             if has_own_directory:
                 self._shared_entries += check.list_named()
 
@@ -228,8 +230,19 @@ def add_path_advice(error: str, needs: ItemNeeds, variables: Mapping[str, str]) 
     return error
 
 
-def _read_change_time(path: str) -> int | None:
+def _read_status(path: str) -> os.stat_result | None:
     try:
-        return os.stat(path).st_ctime_ns
+        return fresh_stat(path)
     except OSError:
         return None
+
+
+def _has_changed(before: os.stat_result | None, after: os.stat_result | None) -> bool:
+    """An edit may preserve the modification time. So only `chmod` or `chown` excuses a new change time."""
+    if before is None or after is None:
+        return before is not after
+    if sign_contents(before) != sign_contents(after):
+        return True
+    if (before.st_mode, before.st_uid, before.st_gid) != (after.st_mode, after.st_uid, after.st_gid):
+        return False
+    return before.st_ctime_ns != after.st_ctime_ns
