@@ -80,6 +80,7 @@ class CommandJob:
         self._rows = CommandRows(run, None)
         self._placement: DirectoryRunner | None = None
         self._spares = SpareRelease(lambda: self._find_target().endpoints, target.state_dir)
+        self._has_failure = False
         self._last_attempts: dict[int, Attempt] = {}
         """With `--joblog`, the journal's entries for the outcomes that have not been yielded."""
         last_attempts = self._last_attempts if options.job_log else None
@@ -106,8 +107,13 @@ class CommandJob:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._calls.shutdown(wait=True, cancel_waiting=kind is not None, cancel_running=kind is not None)
-        self._spares.finish()
+        try:
+            self._calls.shutdown(wait=True, cancel_waiting=kind is not None, cancel_running=kind is not None)
+            self._spares.finish()
+        finally:  # also after a second Ctrl-C
+            is_disturbed = kind or self._has_failure or self.has_halted or self.attempts.repeated
+            if self.job_id and is_disturbed:
+                self._rows.spare_trail.report(may_still_run=kind is KeyboardInterrupt)
         self._machines.close()
 
     @property
@@ -135,8 +141,8 @@ class CommandJob:
             self._options = self._machines.add_check(self._calls, self._options)
         except ValueError as error:
             raise ZlbError(str(error), ExitCode.USAGE) from None
+        self._options = self._options._replace(release_spare=self._spares.release)
         if self._placement is not None:
-            self._options = self._options._replace(release_spare=self._spares.release)
             require_directory = partial(self._placement.require_directory, self._calls, needs_peers)
             self._rows = CommandRows(
                 self._run, require_directory, partial(self._can_reach, None), self._placement.path_tokens
@@ -144,12 +150,11 @@ class CommandJob:
         self._choose_shell()
         self._rows.limit_read_ahead(self._calls.count_slots)
         results = self._map.start(self._describe_map(self._rows.pending.__getitem__, shows_progress))
-        has_failure = False
         with closing(results):
             try:
                 for outcome in list_outcomes(results):
-                    if outcome.error is not None and not has_failure:
-                        has_failure = True
+                    if outcome.error is not None and not self._has_failure:
+                        self._has_failure = True
                         self._warn_of_missing_labels()
                     if attempt := self._last_attempts.pop(outcome.number, None):
                         outcome = outcome._replace(attempt=attempt)
@@ -181,6 +186,7 @@ class CommandJob:
                 partial(self._can_reach, submission),
                 submission.path_tokens,
             )
+            submission.spare_trail = self._rows.spare_trail
             request = self._describe_map(self._rows.take_item, shows_progress=False)
             rules = self._machines.describe_rules(request)
             scripts = self._run.plan.script_paths + self._run.plan.script_files.sources

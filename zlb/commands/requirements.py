@@ -89,6 +89,8 @@ class ItemNeeds(NamedTuple):
     """`FIRST_ROUND` if it had better use a peer's own of some path than fail. In the `LAST_ROUND` it then does."""
     single_advice: tuple[str, ...] = ()
     """For each path: the advice for a machine that shares all the others. Empty if that is always `advice`."""
+    spare_tag: str = ""
+    """That of the run: see `SpareTrail`."""
 
     def __reduce__(self) -> tuple[object, ...]:
         module = _Called(import_module, "zlb.calls.commands.execution")

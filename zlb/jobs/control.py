@@ -134,6 +134,7 @@ def forget_copy(folder: JobFolder) -> None:
         # A damaged job can be forgotten too.
         with suppress(OSError, sqlite3.Error, ZlbError), closing(Collected(folder)) as collected:
             collected.remove_tokens()
+            collected.report_spares()
     leave_tombstone(folder)
     folder.remove()
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import io
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 
 from zlb.store.buffers import Source
@@ -86,12 +86,14 @@ def describe_deletion(sent: FileEntry, sent_digest: str = "") -> OutputFile:
     return _describe(Change.DELETED_FILE, sent.name, sent=sent, detail=sent_digest)
 
 
-def mark_moved_in(files: Iterable[OutputFile], marks: Mapping[str, MovedIn]) -> None:
-    """Append `OutputRow.moved_in` to the rows with these names. Older submitters ignore it."""
+def mark_moved_in(
+    files: Iterable[OutputFile], marks: Mapping[str, MovedIn], second_spares: Sequence[str] = ()
+) -> None:
+    """Append the last two fields of `OutputRow` to the rows with these names. Older submitters ignore them."""
     defaults = "", 0, 0, Writing.UNKNOWN, None, Change.FILE, "", False
     for file in files:
         if mark := marks.get(str(file.row[0])):
-            file.row = *file.row, *defaults[len(file.row) :], mark
+            file.row = *file.row, *defaults[len(file.row) :], mark, second_spares
 
 
 def is_deletion_of_data(file: OutputFile) -> bool:

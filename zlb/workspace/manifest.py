@@ -86,6 +86,9 @@ class ManifestRules(NamedTuple):
     """Whether results may wait long for their delivery. Later runs must then not find what an item has moved in."""
     releases_spares: bool = False
     """Whether the submitter also removes spares from a peer's own disk. Release 0.8.0 does not."""
+    spare_tag: str = ""
+    """Begins the names of spares, and says that the submitter removes `OutputRow.second_spares`. It stands for the
+    project, because a manifest that differed in each run would be sent each time. Commands bring that of their run."""
 
 
 class UserFile(NamedTuple):

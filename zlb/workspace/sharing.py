@@ -4,18 +4,27 @@ An equal path says nothing, and an inode number little: the roots of two fresh d
 gives each client its own. So the submitter leaves a stamp, which no program lists (`sharing_stamps.py`), or else a
 token, an empty directory with a random name (`sharing_tokens.py`). Where neither can be left, the
 inode number and the exact change time are the proof, because copying preserves neither.
+
+`RULES` decides. `tests/workspace/sharing_table/` tries it on real mounts: run that after any change.
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum, auto
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, NamedTuple
 
 from zlb.core.limits import FILE_CLOCK_SKEW_NS
-from zlb.drivers.system.file_systems import identify_local_disk, read_device_type, renumbers_inodes
+from zlb.drivers.system.file_systems import (
+    find_type,
+    identify_local_disk,
+    is_mount_point,
+    may_show_other_disk,
+    renumbers_inodes,
+)
 from zlb.workspace.notices import DISCARDED_TOPIC, notices
 
 TOKEN_PREFIX = ".zlb-run-"
@@ -29,7 +38,7 @@ class Sharing(Enum):
     SHARED = auto()
     SEPARATE = auto()
     UNPROVED = auto()
-    """No token can tell. The inode number is the same, and a later write may explain the other change time."""
+    """It looks like the same directory, but so could a copy or a clone."""
 
 
 class Evidence(NamedTuple):
@@ -59,36 +68,242 @@ class Evidence(NamedTuple):
     """See `renumbers_inodes`."""
     parent: tuple[Any, ...] = ()
     """The evidence for a stamped parent. It holds even if the directory has lost its stamp, or was made anew."""
+    has_older_stamp: bool = False
+    """Whether it relies on another run's stamp, which has survived reading. An earlier copy may have that too."""
+
+    @property
+    def relies_on_stamp(self) -> bool:
+        return self.has_new_stamp or self.has_older_stamp
 
     @classmethod
     def from_fields(cls, fields: tuple[Any, ...]) -> Evidence:
         return cls(*fields[: len(cls._fields)])
 
 
-def judge_sharing(directory: str, evidence: Evidence) -> Sharing:
+class Candidate:
+    """This machine's directory beside the evidence. The methods are the conditions of `RULES`, and raise `OSError`."""
+
+    def __init__(self, directory: str, evidence: Evidence) -> None:
+        with suppress(PermissionError):
+            os.scandir(directory).close()  # NFS refreshes its cached attributes on opening
+        self._directory = directory
+        self._evidence = evidence
+        self._status = os.stat(directory)
+        self._has_same_inode = self._status.st_ino == evidence.inode
+        self._changed_ns = self._status.st_ctime_ns
+
+    # -- tokens
+
+    def finds_token(self) -> bool:
+        if not self._may_seek_token:
+            return False
+        # With another inode number, another directory may be mounted below the token.
+        is_distinctive = self._has_same_inode and self._evidence.inode not in ROOT_INODES
+        if self._has_token_in_place and (is_distinctive or not self._evidence.token_depth):
+            return True
+        return any(map(self._has_token, self._parents))
+
+    def finds_token_in_git(self) -> bool:
+        """That shows only that the repository is shared. Another directory may be mounted in it."""
+        if not (self._has_same_inode and self.should_find_token()):
+            return False
+        token = os.path.join(os.path.realpath(self._directory), self._evidence.token)
+        return any(map(os.path.isdir, list_places(token)))
+
+    def has_lost_token(self) -> bool:
+        """It is the same directory without its token, as after `find -empty -delete`."""
+        if not (self._has_same_inode and self.should_find_token()):
+            return False
+        return self._has_stamp and not self.is_on_other_disk()
+
+    def should_find_token(self) -> bool:
+        """This machine may mount the directory without the token's."""
+        return self._may_seek_token and len(self._parents) >= self._evidence.token_depth
+
+    @property
+    def _may_seek_token(self) -> bool:
+        """A token that has moved counts only with the same inode number."""
+        return bool(self._evidence.token) and (self._has_same_inode or self._has_token_in_place)
+
+    @cached_property
+    def _has_token_in_place(self) -> bool:
+        return self._has_token(self._directory + "/.." * self._evidence.token_depth)
+
+    def _has_token(self, folder: str) -> bool:
+        """A newer token may have come with a copy of the directory, as by rsync. Or it was moved, or made anew."""
+        try:
+            changed_ns = os.stat(f"{folder}/{self._evidence.token}").st_ctime_ns
+        except OSError:
+            return False
+        is_newer = 0 < self._evidence.token_ns < changed_ns
+        return self._has_same_inode or not is_newer
+
+    # -- disks, inodes and change times
+
+    def is_same_inode_of_same_disk(self) -> bool:
+        return self._has_same_inode and bool(self._evidence.disk) and self._disk == self._evidence.disk
+
+    def is_on_other_disk(self) -> bool:
+        """After a reboot, so is the same directory. Stamps and change times therefore come first."""
+        return bool(self._evidence.disk and self._disk) and self._disk != self._evidence.disk
+
+    @cached_property
+    def _disk(self) -> bytes:
+        return identify_local_disk(self._directory)
+
+    def has_other_inode(self) -> bool:
+        return not self._has_same_inode
+
+    def is_unchanged(self) -> bool:
+        """Drawing a stamp sets the change time, so without that, an earlier clone has the same one."""
+        if self._evidence.has_older_stamp and self.is_on_other_disk():
+            return False
+        return self._has_same_inode and self._changed_ns == self._evidence.changed_ns
+
+    def is_earlier_copy(self) -> bool:
+        """Its last change precedes the evidence, which does not show it. A reboot cannot explain that."""
+        if self._parent and self._parent.is_earlier_copy():
+            return True
+        if self._has_same_inode and self._changed_ns < self._evidence.changed_ns:
+            return True
+        is_earlier = self._evidence.changed_ns < self._changed_ns < self._evidence.read_ns
+        return is_earlier and self.is_on_other_disk()  # a file server's clock may lag
+
+    def may_have_changed_since(self) -> bool:
+        return self._changed_ns > max(self._evidence.changed_ns, self._evidence.read_ns - FILE_CLOCK_SKEW_NS)
+
+    def finds_witness(self) -> bool:
+        witness = self._evidence.witness
+        if not witness or self.has_other_inode() or self.is_on_other_disk():
+            return False
+        with suppress(FileNotFoundError):
+            return read_witness(self._directory, witness[0]) == witness
+        return False
+
+    def should_find_witness(self) -> bool:
+        return bool(self._evidence.witness)
+
+    # -- stamps
+
+    def finds_new_stamp(self) -> bool:
+        return self._evidence.has_new_stamp and self._has_stamp
+
+    def finds_stamp_after_change(self) -> bool:
+        """An older stamp with the same inode number, in a directory that is being written to."""
+        if self.has_other_inode() or self.is_on_other_disk():
+            return False
+        if self._parent:  # which items seldom change, so it can still show a copy
+            return False
+        return self._has_stamp and self._changed_ns >= self._evidence.read_ns
+
+    def finds_any_stamp(self) -> bool:
+        return self._has_stamp or bool(self._parent and self._parent.finds_any_stamp())
+
+    def should_find_stamp(self) -> bool:
+        """`cp -a` over a directory erases its stamp. So where a network disk is likely, that proves nothing."""
+        may_serve_submitter = self._disk and not self._evidence.disk
+        if may_serve_submitter or may_show_other_disk(self._directory):
+            return False
+        return self._evidence.relies_on_stamp
+
+    @cached_property
+    def _has_stamp(self) -> bool:
+        """A stamp may have come with a copy, as by `cp -a`. So a mount must explain another inode number."""
+        stamp = self._evidence.stamp
+        if not stamp:
+            return False
+        if self._has_same_inode:
+            return self._status.st_atime == stamp
+        directory = os.path.abspath(self._directory)
+        device = self._status.st_dev
+        is_renumbered = self._evidence.is_renumbered or renumbers_inodes(directory)
+        if (self._evidence.relies_on_stamp and is_renumbered) or _is_network_mount(directory, device):
+            return _shows_stamp(directory, device, stamp)
+        return False
+
+    # -- parents
+
+    def shares_parent(self) -> bool:
+        return self._parent is not None and _choose_rule(self._parent).verdict is Sharing.SHARED
+
+    @cached_property
+    def _parent(self) -> Candidate | None:
+        """The stamped one, if this machine has it on the same mount."""
+        depth = self._evidence.token_depth
+        if not self._evidence.parent or len(self._parents) < depth:
+            return None
+        return Candidate(self._parents[depth - 1], Evidence.from_fields(self._evidence.parent))
+
+    @cached_property
+    def _parents(self) -> list[str]:
+        """Those that lead to the directory by the submitter's names, and on the same mount."""
+        directory = os.path.realpath(self._directory)
+        parents = []
+        for name in self._evidence.names:
+            if os.path.basename(directory) != name or is_mount_point(directory):
+                break
+            directory = os.path.dirname(directory)
+            parents.append(directory)
+        return parents
+
+
+class Rule(NamedTuple):
+    """A named condition, and what follows from it if no earlier rule applies."""
+
+    applies: Callable[[Candidate], bool]
+    verdict: Sharing
+    hint: str = ""
+    """For the warning of `UNPROVED`: the only sign of sharing."""
+
+
+RULES = (
+    Rule(Candidate.finds_token, Sharing.SHARED),
+    Rule(Candidate.is_same_inode_of_same_disk, Sharing.SHARED),
+    Rule(Candidate.finds_token_in_git, Sharing.SHARED),
+    Rule(Candidate.has_lost_token, Sharing.SHARED),
+    Rule(Candidate.should_find_token, Sharing.SEPARATE),
+    Rule(Candidate.is_unchanged, Sharing.SHARED),
+    Rule(Candidate.finds_new_stamp, Sharing.SHARED),
+    Rule(Candidate.finds_stamp_after_change, Sharing.SHARED),
+    Rule(Candidate.finds_witness, Sharing.SHARED),
+    Rule(Candidate.shares_parent, Sharing.SHARED),
+    Rule(Candidate.is_earlier_copy, Sharing.SEPARATE),
+    Rule(Candidate.finds_any_stamp, Sharing.UNPROVED, "an access time that an earlier job has set"),
+    Rule(Candidate.has_other_inode, Sharing.SEPARATE),
+    Rule(Candidate.is_on_other_disk, Sharing.SEPARATE),
+    Rule(Candidate.should_find_witness, Sharing.SEPARATE),
+    Rule(Candidate.should_find_stamp, Sharing.SEPARATE),
+    Rule(Candidate.may_have_changed_since, Sharing.UNPROVED, "its inode number"),
+)
+OTHERWISE = Rule(lambda _: True, Sharing.SEPARATE)
+
+
+def _choose_rule(candidate: Candidate) -> Rule:
+    for rule in RULES:
+        if rule.applies(candidate):
+            return rule
+    return OTHERWISE
+
+
+def _judge(directory: str, evidence: Evidence) -> Rule:
     try:
-        if evidence.token:
-            verdict = _look_for_token(directory, evidence)
-            if verdict is Sharing.SEPARATE and _has_lost_token(directory, evidence):
-                return Sharing.SHARED
-            if verdict is not Sharing.UNPROVED:
-                return verdict
-        verdict = _compare_status(directory, evidence)
-        if verdict is not Sharing.SHARED and evidence.parent and _shares_parent(directory, evidence):
-            return Sharing.SHARED
-        return verdict
+        return _choose_rule(Candidate(directory, evidence))
     except OSError:  # this machine lacks it
-        return Sharing.SEPARATE
+        return OTHERWISE
+
+
+def judge_sharing(directory: str, evidence: Evidence) -> Sharing:
+    return _judge(directory, evidence).verdict
 
 
 def counts_as_shared(directory: str, evidence: Evidence) -> bool:
     """For commands. Earlier items may have changed an unproved directory, so it counts, with a warning."""
-    sharing = judge_sharing(directory, evidence)
-    if sharing is not Sharing.UNPROVED:
-        return sharing is Sharing.SHARED
+    rule = _judge(directory, evidence)
+    if rule.verdict is not Sharing.UNPROVED:
+        return rule.verdict is Sharing.SHARED
     if evidence.changed_ns:  # else it is each machine's own, or the submitter is older
-        text = f"{directory} counts as shared, but only its inode number shows that"
-        remedy = "if that machine has a clone of your disk, use --project with --include"
+        text = f"{directory} counts as shared, but only {rule.hint} shows that"
+        remedy = "if that machine has a copy or a clone of your disk, use --project with --include"
         notices.add(f"{text}: {remedy}", f"{DISCARDED_TOPIC}: unproved")
     return True
 
@@ -98,111 +313,17 @@ def may_be_shared(directory: str, inode: int) -> bool:
     return judge_sharing(directory, Evidence(inode)) is not Sharing.SEPARATE
 
 
-def _look_for_token(directory: str, evidence: Evidence) -> Sharing:
-    holder = directory + "/.." * evidence.token_depth
-    has_same_inode = os.stat(directory).st_ino == evidence.inode
-    if _has_token(holder, directory, evidence):
-        is_distinctive = has_same_inode and evidence.inode not in ROOT_INODES
-        if (
-            is_distinctive or not evidence.token_depth
-        ):  # else another directory may be mounted below the token
-            return Sharing.SHARED
-    elif not has_same_inode:  # then neither a moved token nor a spare would count, but a stamp may
-        return Sharing.UNPROVED
-    directory = os.path.realpath(directory)
-    parents = _list_parents(directory, evidence.names)
-    for folder in parents:
-        if _has_token(folder, directory, evidence):
-            return Sharing.SHARED
-    if len(parents) < evidence.token_depth:  # this machine may mount the directory without the token's
-        return Sharing.UNPROVED
-    # A spare shows only that the repository is shared. Another directory may be mounted in it.
-    if not has_same_inode:
-        return Sharing.SEPARATE
-    if any(map(os.path.isdir, list_places(os.path.join(directory, evidence.token)))):
-        return Sharing.SHARED
-    return Sharing.SEPARATE
-
-
-def _list_parents(directory: str, names: tuple[str, ...]) -> list[str]:
-    """Return those of a real path that lead to it by the submitter's `names`, and on the same mount."""
-    parents = []
-    for name in names:
-        if os.path.basename(directory) != name or is_mount_point(directory):
-            break
-        directory = os.path.dirname(directory)
-        parents.append(directory)
-    return parents
-
-
-def _shares_parent(directory: str, evidence: Evidence) -> bool:
-    parents = _list_parents(os.path.realpath(directory), evidence.names[: evidence.token_depth])
-    if len(parents) < evidence.token_depth:
-        return False
-    return _compare_status(parents[-1], Evidence.from_fields(evidence.parent)) is Sharing.SHARED
-
-
-def _has_lost_token(directory: str, evidence: Evidence) -> bool:
-    """Return whether it is the same directory without its token, as after `find -empty -delete`."""
-    status = os.stat(directory)
-    if status.st_ino != evidence.inode:
-        return False
-    if evidence.disk and (disk := identify_local_disk(status.st_dev)):
-        return disk == evidence.disk
-    return 0 < evidence.stamp == status.st_atime
-
-
-def _has_token(folder: str, directory: str, evidence: Evidence) -> bool:
-    """A newer token may have come with a copy of the directory, as by rsync. Or it was moved, or made anew."""
-    try:
-        changed_ns = os.stat(f"{folder}/{evidence.token}").st_ctime_ns
-    except OSError:
-        return False
-    is_newer = 0 < evidence.token_ns < changed_ns
-    return not is_newer or os.stat(directory).st_ino == evidence.inode
-
-
-def _compare_status(directory: str, evidence: Evidence) -> Sharing:
-    with suppress(PermissionError):
-        os.scandir(directory).close()  # NFS refreshes its cached attributes on opening
-    status = os.stat(directory)
-    if status.st_ino != evidence.inode:
-        return Sharing.SHARED if _is_stamped(directory, status, evidence) else Sharing.SEPARATE
-    if status.st_ctime_ns == evidence.changed_ns or 0 < evidence.stamp == status.st_atime:
-        return Sharing.SHARED
-    if evidence.disk and (disk := identify_local_disk(status.st_dev)):
-        return Sharing.SHARED if disk == evidence.disk else Sharing.SEPARATE
-    if evidence.witness:
-        if read_witness(directory, evidence.witness[0]) == evidence.witness:
-            return Sharing.SHARED
-        return Sharing.SEPARATE
-    if status.st_ctime_ns > max(evidence.changed_ns, evidence.read_ns - FILE_CLOCK_SKEW_NS):
-        return Sharing.UNPROVED
-    return Sharing.SEPARATE
-
-
-def _is_stamped(directory: str, status: os.stat_result, evidence: Evidence) -> bool:
-    """A stamp may have come with a copy, as by `cp -a`. So a mount must explain the other inode number."""
-    if not evidence.stamp:
-        return False
-    directory = os.path.abspath(directory)
-    is_renumbered = evidence.is_renumbered or renumbers_inodes(status.st_dev)
-    if (evidence.has_new_stamp and is_renumbered) or _is_network_mount(directory, status.st_dev):
-        return _shows_stamp(directory, status.st_dev, evidence.stamp)
-    return False
-
-
 @lru_cache
 def _is_network_mount(directory: str, device: int) -> bool:
-    return not identify_local_disk(device) and is_mount_point(os.path.realpath(directory))
+    """`device` only renews the cache."""
+    return not identify_local_disk(directory) and is_mount_point(os.path.realpath(directory))
 
 
 @lru_cache
 def _shows_stamp(directory: str, device: int, stamp: int) -> bool:
-    if os.stat(directory).st_atime != stamp and read_device_type(device) == b"fuse.sshfs":
-        with suppress(
-            OSError
-        ):  # sshfs caches a status for 20 seconds, unless this machine changes the directory
+    if os.stat(directory).st_atime != stamp and find_type(directory) == b"fuse.sshfs":
+        # sshfs caches a status for 20 seconds, unless this machine changes the directory.
+        with suppress(OSError):
             entry = os.path.join(directory, TOKEN_PREFIX + os.urandom(16).hex())
             os.mkdir(entry)
             os.rmdir(entry)
@@ -214,27 +335,8 @@ def read_witness(directory: str, name: str) -> tuple[str, int, int]:
     return name, status.st_ino, status.st_ctime_ns
 
 
-def is_mount_point(directory: str) -> bool:
-    """Unlike `os.path.ismount`, this also knows Linux's bind mounts within one disk."""
-    if os.path.ismount(directory):
-        return True
-    try:
-        return _read_mount_id(directory) != _read_mount_id(os.path.dirname(directory))
-    except OSError:  # it does not exist, or this is not Linux
-        return False
-
-
-def _read_mount_id(directory: str) -> list[bytes]:
-    descriptor = os.open(directory, getattr(os, "O_PATH", os.O_RDONLY))
-    try:
-        with open(f"/proc/self/fdinfo/{descriptor}", "rb") as lines:
-            return [line for line in lines if line.startswith(b"mnt_id")]
-    finally:
-        os.close(descriptor)
-
-
 def list_places(token: str) -> list[str]:
-    """Return the path of a token, and in a git repository that of a spare, which `git clean -d` does not remove."""
+    """Return the path of a token, and in a git repository that of a second one, which `git clean -d` leaves."""
     from pathlib import Path
 
     for directory in Path(token).parents:

@@ -2,7 +2,7 @@
 
 git and `find -type f` do not report an empty directory, but `ls -A`, `tar` and `rmdir` notice it, and a program may
 list any directory above a file that it gets. So directories get a stamp. If that fails, inputs can still count as
-replicas. A directory for outputs has no such fallback, so a parent gets a stamp too. Only if neither stamp is new does
+replicas. A directory for outputs has no such fallback, so a parent gets a stamp too. Only if neither stamp holds does
 it get a token: beside it, or else in it, unless a command names that directory as a whole.
 """
 
@@ -19,14 +19,13 @@ from itertools import islice
 from pathlib import PurePath
 
 from zlb.core.limits import COMPARED_ENTRIES_MAX, SHARING_TOKENS_MAX
-from zlb.drivers.system.file_systems import identify_local_disk, renumbers_inodes
+from zlb.drivers.system.file_systems import identify_local_disk, is_mount_point, renumbers_inodes
 from zlb.workspace.outside_paths import is_empty_directory, is_system_path, is_users_path
 from zlb.workspace.project_paths import is_within
 from zlb.workspace.sharing import (
     ROOT_INODES,
     TOKEN_PREFIX,
     Evidence,
-    is_mount_point,
     list_places,
     read_witness,
 )
@@ -85,18 +84,22 @@ class SharingTokens:
         is_empty = is_empty_directory(directory)  # it is for outputs, and can have no witness
         evidence = self._stamp(directory)
         if not (is_written or is_empty):
+            if self.stamps.is_borrowed(directory):  # for weeks, if its run was killed
+                return _rely_on_older_stamp(directory, evidence)
             return evidence
         names = PurePath(directory).parts[::-1]
         holder = self._choose_holder(directory)
-        has_new_stamp = evidence.has_new_stamp
+        parent = Evidence(0)
         if holder not in ("", directory) and is_users_path(holder):
             parent = self._stamp(holder, is_limited=False)
-            if parent.has_new_stamp:
-                has_new_stamp = True
-                self._stamped_parents.add(holder)
-                depth = len(names) - len(PurePath(holder).parts)
-                evidence = evidence._replace(parent=tuple(parent), token_depth=depth, names=names[:depth])
-        if has_new_stamp:
+        if not (evidence.has_new_stamp or parent.has_new_stamp):  # a new one also tells copies apart
+            evidence = _rely_on_older_stamp(directory, evidence)
+            parent = _rely_on_older_stamp(holder, parent)
+        if parent.relies_on_stamp:
+            self._stamped_parents.add(holder)
+            depth = len(names) - len(PurePath(holder).parts)
+            return evidence._replace(parent=tuple(parent), token_depth=depth, names=names[:depth])
+        if evidence.relies_on_stamp:
             return evidence
         token = holder and self._leave(holder)
         if is_empty and not token:
@@ -125,9 +128,9 @@ class SharingTokens:
             time.time_ns(),
             is_read_only=is_read_only,
             stamp=stamp.seconds,
-            disk=identify_local_disk(status.st_dev),
+            disk=identify_local_disk(directory),
             has_new_stamp=stamp.is_new and status.st_atime == stamp.seconds,
-            is_renumbered=renumbers_inodes(status.st_dev),
+            is_renumbered=renumbers_inodes(directory),
         )
         if status.st_ino in ROOT_INODES:
             return evidence._replace(witness=_choose_witness(directory))
@@ -217,6 +220,11 @@ def remove_token(token: str) -> None:
     for path in list_places(token):
         with suppress(OSError):  # it was never created, or somebody has removed it
             os.rmdir(path)
+
+
+def _rely_on_older_stamp(directory: str, evidence: Evidence) -> Evidence:
+    has_survived = evidence.stamp > 0 and os.stat(directory).st_atime == evidence.stamp
+    return evidence._replace(has_older_stamp=has_survived)
 
 
 def _has_room_beside(directory: str) -> bool:

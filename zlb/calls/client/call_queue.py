@@ -314,6 +314,8 @@ class CallQueue:
             raise
         if wait:
             self._close()
+        if left and cancel_running and self._program and self._program.project:
+            self._program.project.trace_spares().report()
 
     def _close(self) -> None:
         if self._runner is not None:

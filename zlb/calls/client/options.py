@@ -17,6 +17,7 @@ from zlb.workspace.parts import OtherParts, ProjectParts
 if TYPE_CHECKING:
     from zlb.calls.client.verification import Check
     from zlb.store.blobs import Blob
+    from zlb.workspace.moved_in.completion import ReleaseSpare
     from zlb.workspace.outputs.spool import Spool
     from zlb.workspace.outputs.written_files import Written
     from zlb.workspace.undo.recorder import Recorder
@@ -54,7 +55,7 @@ class Options(NamedTuple):
     """The same for what the project includes outside its root."""
     open_recorder: Callable[[], Recorder] | None = None
     """For a job: what records the changes to the user's files. Other calls share the program's record."""
-    release_spare: Callable[[str, str], None] | None = None
+    release_spare: ReleaseSpare | None = None
     """For `zlb run`: see `ReleaseSpare`."""
 
     @property

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pickle
 from contextlib import closing
 from typing import TYPE_CHECKING
@@ -69,6 +70,7 @@ def _print_commands(
     from zlb.cli.output.run_report import RunReport
     from zlb.core.grid_errors import JobFailed
     from zlb.core.job_phase import Cancelled, Failed, Halted
+    from zlb.workspace.sharing_stamps import can_restore_stamp
 
     display = collection.note.display
     assert display is not None
@@ -96,6 +98,10 @@ def _print_commands(
             report.failure = JobFailed(f"{summary.job} has failed: {humanize.text(error)}")
     if not collection.note.is_complete:
         report.retry_advice = _advise_retry(folder)
+        report.has_lost_stamp = any(
+            can_restore_stamp(os.fsdecode(directory), seconds)
+            for directory, seconds in collection.note.borrowed_stamps
+        )
     return report.finish(summary.repeated, summary.lost_ns, is_interrupted=False)
 
 

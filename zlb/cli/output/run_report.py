@@ -56,6 +56,8 @@ class RunReport:
         """The keeper's name is empty if the run is attached."""
         self.retry_advice = ""
         """For a detached job that has not succeeded."""
+        self.has_lost_stamp = False
+        """Whether a retry would let peers recognise one of the job's shared directories again."""
         self._job_log: JobLog | None = None
 
     def open_job_log(self, checkpoint: str) -> None:
@@ -218,7 +220,10 @@ class RunReport:
             source = checkpoint or "an earlier job"
             shared.complain(self._ctx, f"{humanize.count(self._resumed, 'item')} came from {source}")
         if is_unfinished and self.keeper:
-            if any(BEFORE_REMEDY in cause and "--include" in cause for _, _, cause, _ in self._failures):
+            lacks_path = any(
+                BEFORE_REMEDY in cause and "--include" in cause for _, _, cause, _ in self._failures
+            )
+            if lacks_path and not self.has_lost_stamp:
                 shared.complain(self._ctx, "a retry cannot add --include: submit those items again with it")
             elif self.retry_advice:
                 shared.complain(self._ctx, self.retry_advice)

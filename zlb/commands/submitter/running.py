@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import os
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
@@ -16,6 +17,7 @@ from zlb.commands.execution import ShellCommand
 from zlb.commands.item_extras import ItemExtras
 from zlb.commands.line.placeholders import SLOT, Item
 from zlb.commands.released_forms import Row, decode_row, encode_row
+from zlb.commands.requirements import ItemNeeds, expand
 from zlb.commands.settings import CommandSettings
 from zlb.commands.submitter.directory_choice import CanReach, DirectoryChoice, RequireDirectory
 from zlb.commands.submitter.plan import TEMPORARY, CommandPlan
@@ -24,6 +26,7 @@ from zlb.core.limits import COMMAND_OUTPUT_BYTES_MAX
 from zlb.maps.halting import HaltRule
 from zlb.maps.input_reader import BlockingInput
 from zlb.maps.slot_numbers import SLOT_MARK
+from zlb.workspace.moved_in.remains import SpareTrail
 from zlb.workspace.sharing_tokens import SharingTokens
 
 if TYPE_CHECKING:
@@ -134,6 +137,7 @@ class CommandRows:
         """Of the items that cannot run at all, such as those whose input is missing."""
         self.outside_output = ""
         """The first outside path that an item is known to change."""
+        self.spare_trail = SpareTrail()
 
     def make_function(self) -> ShellCommand:
         plan = self._plan
@@ -237,7 +241,7 @@ class CommandRows:
         if self._search:
             is_line = self._options.items_are_commands
             if needs := self._search.find(item, call, is_line, bool(directory)):
-                call = call._replace(needs=needs)
+                call = call._replace(needs=self._expect_spares(needs))
                 if not self.outside_output:
                     self.outside_output = next((path.written for path in needs.paths if path.written), "")
         if self._live_display:
@@ -245,6 +249,14 @@ class CommandRows:
         if code := self._plan.find_own_code(item):
             call = call._replace(code=code)
         return call
+
+    def _expect_spares(self, needs: ItemNeeds) -> ItemNeeds:
+        if not self._plan.project:
+            return needs
+        for path in needs.paths:
+            if path.pattern:  # else it is a program, or the directory of an output
+                self.spare_trail.add_input(expand(path.pattern, self._plan.environment, glob.escape))
+        return needs._replace(spare_tag=self.spare_trail.tag)
 
 
 def label_item(item: Item) -> str:

@@ -25,6 +25,7 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
     if running.batch.directory is None:
         return
     watch = running.batch.directory.moves
+    watch.spare_tag = needs.spare_tag or watch.spare_tag
     named: list[str] = []
     patterns = []
     removed = []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import lru_cache
 from typing import Literal
 
@@ -21,48 +21,103 @@ NETWORK_TYPES = (
 """How the names of their types begin."""
 RENUMBERING_TYPES = b"fuse.", b"cifs", b"smb", b"9p", b"overlay"
 """The same for `renumbers_inodes`."""
+MOUNT_ID_COLUMN = 0
+DEVICE_COLUMN = 2
+"""In `/proc/self/mountinfo`."""
+
+_types: dict[int, bytes] = {}
+"""By `st_dev`. Each item asks for those of its directories."""
 
 
 def find_medium(directory: str) -> Medium:
-    kind = _read_type(directory)
+    try:
+        kind = _read_type(directory)
+    except OSError:
+        return "disk"
     if kind in MEMORY_TYPES:
         return "memory"
     return "network" if kind.startswith(NETWORK_TYPES) else "disk"
 
 
+def find_type(directory: str) -> bytes:
+    """Return the type of its file system; empty if that is unknown. Raise `OSError`."""
+    device = os.stat(directory).st_dev
+    if device not in _types:
+        _types[device] = _read_type(directory)
+    return _types[device]
+
+
 def _read_type(directory: str) -> bytes:
-    with suppress(OSError):
-        return read_device_type(os.stat(directory).st_dev)
-    return b""
+    if kind := read_device_type(os.stat(directory).st_dev):
+        return kind
+    return _read_mount_type(MOUNT_ID_COLUMN, _read_mount_id(directory))
 
 
 def read_device_type(device: int) -> bytes:
-    """Return the type of the file system with this `st_dev`; empty if it is unknown."""
+    """Return the type of the mount with this `st_dev`; empty if there is none, as for a Btrfs subvolume."""
     if sys.platform == "linux":
-        with suppress(OSError), open("/proc/self/mountinfo", "rb") as mounts:
-            wanted = b"%d:%d" % (os.major(device), os.minor(device))
-            for fields in map(bytes.split, mounts):
-                if fields[2] == wanted:
-                    return fields[fields.index(b"-") + 1]
+        return _read_mount_type(DEVICE_COLUMN, b"%d:%d" % (os.major(device), os.minor(device)))
     return b""
 
 
-@lru_cache
-def identify_local_disk(device: int) -> bytes:
-    """Return what even a clone of the disk with this `st_dev` lacks. Return nothing unless it is surely local."""
-    if read_device_type(device) not in LOCAL_TYPES:
+def _read_mount_type(column: int, wanted: bytes) -> bytes:
+    with suppress(OSError), open("/proc/self/mountinfo", "rb") as mounts:
+        for fields in map(bytes.split, mounts):
+            if fields[column] == wanted:
+                return fields[fields.index(b"-") + 1]
+    return b""
+
+
+def _read_mount_id(directory: str) -> bytes:
+    """Return nothing if it does not exist, or this is not Linux."""
+    if sys.platform == "linux":
+        with suppress(OSError), ExitStack() as opened:
+            descriptor = os.open(directory, os.O_PATH)
+            opened.callback(os.close, descriptor)
+            for line in opened.enter_context(open(f"/proc/self/fdinfo/{descriptor}", "rb")):
+                if line.startswith(b"mnt_id"):
+                    return line.split()[1]
+    return b""
+
+
+def is_mount_point(directory: str) -> bool:
+    """Unlike `os.path.ismount`, this also knows Linux's bind mounts within one disk."""
+    if os.path.ismount(directory):
+        return True
+    mount = _read_mount_id(directory)
+    return bool(mount) and mount != _read_mount_id(os.path.dirname(directory))
+
+
+def identify_local_disk(directory: str) -> bytes:
+    """Return what even a clone of its disk lacks. Return nothing unless that is surely local. Raise `OSError`."""
+    if find_type(directory) not in LOCAL_TYPES or not _identify_kernel():
         return b""
+    return b"%s %d" % (_identify_kernel(), os.stat(directory).st_dev)
+
+
+@lru_cache
+def _identify_kernel() -> bytes:
     if os.path.ismount(BOOT_ID_PATH):  # a container has made up its own, and may still have the host's disk
         return b""
-    return b"%s %d" % (identify_boot()[:13], device)
+    return identify_boot()[:13]
 
 
-@lru_cache
-def renumbers_inodes(device: int) -> bool:
-    """Return whether this `st_dev` is a mount that shows another disk with inode numbers of its own, as sshfs does."""
-    if not read_device_type(device).startswith(RENUMBERING_TYPES):
+def may_show_other_disk(directory: str) -> bool:
+    """Return whether it is on a network mount, or on a file system that could be one. Raise `OSError`."""
+    kind = find_type(directory)
+    if kind in LOCAL_TYPES:
         return False
-    return device != os.stat(os.sep).st_dev  # a container's own files are an overlay
+    return kind.startswith(NETWORK_TYPES) or not _is_on_root(directory)
+
+
+def renumbers_inodes(directory: str) -> bool:
+    """Return whether its mount shows another disk with inode numbers of its own, as sshfs does. Raise `OSError`."""
+    return find_type(directory).startswith(RENUMBERING_TYPES) and not _is_on_root(directory)
+
+
+def _is_on_root(directory: str) -> bool:
+    """A container's own files are an overlay."""
+    return os.stat(directory).st_dev == os.stat(os.sep).st_dev
 
 
 def count_free_inodes(directory: str) -> int | None:

@@ -303,6 +303,11 @@ class SubmissionNote(Record):
     """Like `token`, for the outside directories that its commands name."""
     stamps: tuple[tuple[bytes, int], ...] = ()
     """Those directories with their stamps. Release 0.8.0 has not noted them."""
+    borrowed_stamps: tuple[tuple[bytes, int], ...] = ()
+    """The same for stamps that another machine has drawn."""
+    spare_tag: str = ""
+    spare_folders: tuple[bytes, ...] = ()
+    """These two make its `SpareTrail`."""
 
     def list_tokens(self) -> list[str]:
         return [token for token in (self.token, *map(os.fsdecode, self.path_tokens)) if token]

@@ -30,7 +30,8 @@ from zlb.jobs.stored.formats import (
 )
 from zlb.maps.checkpoint.journal_tables import make_durable
 from zlb.protocols.jobs.collecting import Holdings, ItemEnd
-from zlb.workspace.sharing_stamps import erase_stamp
+from zlb.workspace.moved_in.remains import SpareTrail
+from zlb.workspace.sharing_stamps import erase_stamp, restore_stamp
 from zlb.workspace.sharing_tokens import remove_token
 
 BUSY_S = 60.0
@@ -150,7 +151,7 @@ class Collected:
         self._db.execute("REPLACE INTO job (rowid, note) VALUES (1, ?)", [encode(note)])
 
     def restore_token(self) -> None:
-        """Commands in a shared directory find it by an empty entry there, which `git clean -d` removes."""
+        """Commands know a shared directory by a token, which `git clean -d` removes, or by a stamp."""
         note = self.read_note()
         if note.is_complete:
             return
@@ -158,6 +159,8 @@ class Collected:
             # If it cannot be made, the job's items say what is wrong.
             with suppress(FileExistsError, FileNotFoundError, PermissionError):
                 os.mkdir(token)
+        for directory, seconds in (*note.stamps, *note.borrowed_stamps):
+            restore_stamp(os.fsdecode(directory), seconds)
 
     def remove_tokens(self) -> None:
         """The job has ended for good, so its directories also lose their stamps."""
@@ -166,6 +169,13 @@ class Collected:
             remove_token(token)
         for directory, seconds in note.stamps:
             erase_stamp(os.fsdecode(directory), seconds)
+        for directory, seconds in note.borrowed_stamps:
+            erase_stamp(os.fsdecode(directory), seconds, is_borrowed=True)
+
+    def report_spares(self) -> None:
+        note = self.read_note()
+        is_unseen = note.display is not None and note.collected_round < 0  # its keeper may be cut off
+        SpareTrail(note.spare_tag, map(os.fsdecode, note.spare_folders)).report(may_still_run=is_unseen)
 
     # -- items and deliveries
 

@@ -514,6 +514,9 @@ class Collection:
         self.note.collected_round = self.summary.retries
         self._collected.write_note(self.note)
         self._collected.commit()
+        if self.summary.repeated or not self.note.is_complete:
+            self._spares.finish()
+            self._collected.report_spares()
         if conclusion is Conclusion.RELEASE:
             self._release()
         return False

@@ -1,4 +1,4 @@
-"""Removes the spares that peers keep on their own disks, once the files are delivered. See `workspace/moved_in/`."""
+"""Removes spares in batches, also from peers' disks, once the files are delivered. See `workspace/moved_in/`."""
 
 from __future__ import annotations
 
@@ -18,27 +18,38 @@ if TYPE_CHECKING:
     from concurrent.futures import Future, ThreadPoolExecutor
 
     from zlb.calls.runners.machine_calls import MachineCalls
+    from zlb.workspace.moved_in.completion import SpentSpares
 
 ANSWER_S = 20.0
 
 
 class SpareRelease:
-    """The removals of one run or collection. A thread sends them, because connecting must not delay deliveries."""
+    """The removals of one run or collection. A thread flushes and connects, which must not delay deliveries."""
 
     def __init__(self, list_endpoints: Callable[[], Sequence[Endpoint]], state_dir: Path) -> None:
         self._list_endpoints = list_endpoints
         self._state_dir = state_dir
         self._sender: ThreadPoolExecutor | None = None
+        self._waiting: deque[SpentSpares] = deque()
+        """The next batch: what has been delivered while the thread was flushing."""
         self._calls: dict[str, MachineCalls] = {}
         self._sent: deque[tuple[str, str, Future[None]]] = deque()
         """Each removal, with its peer and directory."""
         self._unreachable: set[str] = set()
 
-    def release(self, peer: str, folder: str) -> None:
+    def release(self, spent: SpentSpares) -> None:
         from concurrent.futures import ThreadPoolExecutor  # most runs leave no spares
 
         self._sender = self._sender or ThreadPoolExecutor(1, "zlb-spares")
-        self._sender.submit(self._send, peer, folder)
+        self._waiting.append(spent)
+        self._sender.submit(self._remove_waiting)
+
+    def _remove_waiting(self) -> None:
+        from zlb.workspace.moved_in.completion import remove_spares
+
+        batch = [self._waiting.popleft() for _ in range(len(self._waiting))]
+        for peer, folder in remove_spares(batch):
+            self._send(peer, folder)
 
     def _send(self, peer: str, folder: str) -> None:
         from zlb.calls.runners.machine_calls import MachineCalls

@@ -53,6 +53,7 @@ from zlb.membership.signing_key import own_key
 from zlb.protocols.calls.software_notices import BY_NAME
 from zlb.protocols.jobs.life import JobControl
 from zlb.store.blobs import Blob
+from zlb.workspace.moved_in.remains import SpareTrail
 from zlb.workspace.parts import ProjectParts
 from zlb.workspace.sharing_tokens import SharingTokens, remove_token
 from zlb.workspace.undo import JobDirectories
@@ -84,6 +85,8 @@ class Submission:
         self._needs_peers = False
         self._token = ""
         self.path_tokens = SharingTokens(outlive_us=True)
+        self.spare_trail: SpareTrail | None = None
+        """That of its commands."""
         self._shared_disk = ""
         node = self.keeper.node
         offer = self.keeper.offer
@@ -266,6 +269,11 @@ class Submission:
             note.project_inode = os.stat(project_root).st_ino
         note.path_tokens = tuple(map(os.fsencode, self.path_tokens.list_removable()))
         note.stamps = self.path_tokens.stamps.list_stamps()
+        note.borrowed_stamps = self.path_tokens.stamps.list_stamps(are_borrowed=True)
+        if project := packer.program.project:
+            trail = self.spare_trail or project.trace_spares()
+            note.spare_tag = trail.tag
+            note.spare_folders = tuple(map(os.fsencode, trail.folders))
         collected.write_note(note)
         collected.commit()
         progress = replace(

@@ -176,7 +176,7 @@ class WorkDirectory:
     def _open(self) -> None:
         running.end_call()
         self._files.open(self._own)
-        self.moves.begin(self._files.tree.root, self._files.tree.parents)
+        self.moves.begin(self._files.tree.root, self._files.tree.parents, self._common_rules.spare_tag)
         os.chdir(os.path.join(self._files.path, self._common_rules.workdir))
         if self.project or self.patterns or self._files.tree.linked:
             running.begin_call()
@@ -276,9 +276,8 @@ class WorkDirectory:
             for name in filter(self._files.find, written.keys() - returned):
                 del written[name]  # the submitter has an equal file already
         moves = ItemMoves(self.moves, written)
-        mark_moved_in(
-            files, moves.mark_outputs(returned, self._completes_moves, hides, self._find_spare_store())
-        )
+        marks = moves.mark_outputs(returned, self._completes_moves, hides, self._find_spare_store())
+        mark_moved_in(files, marks, moves.second_spares)
         _warn_of_spares(moves.warnings)
 
     def _find_spare_store(self) -> str:

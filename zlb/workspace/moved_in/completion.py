@@ -4,67 +4,126 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.core import humanize
-from zlb.workspace.moved_in import SPARE_MARK, MovedIn
+from zlb.drivers.system.fresh_status import fresh_lstat
+from zlb.workspace.moved_in import SPARE_MARK
 from zlb.workspace.notices import DISCARDED_TOPIC
+from zlb.workspace.outputs.container import OutputRow
 from zlb.workspace.outputs.file_delivery import has_same_contents
+from zlb.workspace.outputs.output_files import shorten_path, sync_outputs
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:
     from zlb.workspace.undo.changes import FileChanges
 
-ReleaseSpare = Callable[[str, str], None]
-"""Removes a spare directory that only its peer can see. It gets that peer, and the path."""
+
+class SpentSpares(NamedTuple):
+    """The spare directories of an item whose files were delivered. They may go once those are durable."""
+
+    folders: set[str]
+    peer: str
+    directory: str
+    delivered: list[str]
+    """For `sync_outputs` in `directory`: the files, and the record that keeps `zlb undo` from deleting them."""
+
+
+ReleaseSpare = Callable[[SpentSpares], None]
+"""Passes them to `remove_spares` soon, with those of other items."""
 
 
 def complete_moves(
-    marks: Mapping[str, MovedIn],
+    rows: Sequence[OutputRow],
     stored: Mapping[str, Path],
     changes: FileChanges,
     peer: str,
     release: ReleaseSpare | None,
 ) -> None:
-    """Call this after a delivery. Both mappings are by the rows' names, and `stored` lacks those that were dropped."""
+    """Call this after a delivery. `stored` is by the rows' names, and lacks those that were dropped."""
+    marks = {row.name: row.moved_in for row in rows if row.moved_in}
     delivered = sorted(marks.keys() & stored.keys(), reverse=True)  # a directory follows its contents
     for name in delivered:
         changes.note_last_copy(stored[name], marks[name].origin)
-    if not changes.delivery.line.is_project:  # only a project's workers leave spares, and are all trusted
+    line = changes.delivery.line
+    if not line.is_project:  # only a project's workers leave spares, and are all trusted
         return
-    dropped = [marks[name] for name in marks.keys() - stored.keys()]
+    dropped = [row for row in rows if row.name not in stored]
     announce_spares(dropped, peer)
-    for folder in _list_folders(marks.values()) - _list_folders(dropped):
-        if peer and release and not os.access(folder, os.W_OK):
-            release(peer, folder)
-        else:
-            shutil.rmtree(folder, ignore_errors=True)
-    for name in delivered:
-        origin, spare = marks[name]
-        if spare == origin and not _remove_spare(Path(spare), stored[name]):
-            text = f"an item has moved {origin} into the project, but it could not be removed from there"
-            warn_once(f"{DISCARDED_TOPIC}: unmoved", f"{text}. Further such files are not named")
+    names = [shorten_path(stored[name], line.place) for name in delivered]
+    names.append(os.fspath(changes.recorder.record.changes_path))
+    spent = SpentSpares(_list_folders(rows) - _list_folders(dropped), peer, line.place, names)
+    # A file that was put back cannot wait for a batch: whoever sees the item's result expects it to be gone.
+    put_back = [name for name in delivered if marks[name].spare == marks[name].origin]
+    if put_back and _flush([spent]):
+        for name in put_back:
+            origin = marks[name].origin
+            if not _remove_spare(Path(origin), stored[name]):
+                text = f"an item has moved {origin} into the project, but it could not be removed from there"
+                warn_once(f"{DISCARDED_TOPIC}: unmoved", f"{text}. Further such files are not named")
+    if spent.folders and release:
+        release(spent)
+    elif spent.folders:
+        remove_spares([spent])
 
 
-def announce_spares(marks: Iterable[MovedIn], peer: str) -> None:
+def remove_spares(batch: Sequence[SpentSpares]) -> list[tuple[str, str]]:
+    """Return the peer and the path of each directory that only its peer can remove."""
+    if not _flush(batch):
+        return []
+    remote = []
+    for spent in batch:
+        for folder in spent.folders:
+            if spent.peer and not os.access(folder, os.W_OK):
+                remote.append((spent.peer, folder))
+                continue
+            shutil.rmtree(folder, ignore_errors=True)  # another item may have removed it
+            if os.path.lexists(folder):
+                warn_once("spent spares", f"cannot remove the spares of delivered files, such as {folder}")
+    return remote
+
+
+def _flush(batch: Sequence[SpentSpares]) -> bool:
+    """Return whether the delivered files would survive a power cut."""
+    names: defaultdict[str, list[str]] = defaultdict(list)
+    for spent in batch:
+        names[spent.directory] += spent.delivered
+    try:
+        for directory, delivered in names.items():
+            sync_outputs(directory, delivered)
+    except OSError as error:
+        text = f"cannot flush the files that items have moved into {directory} ({error.strerror})"
+        warn_once(
+            f"{DISCARDED_TOPIC}: unflushed", f"{text}, so their originals or {SPARE_MARK}* stay outside"
+        )
+        return False
+    return True
+
+
+def announce_spares(rows: Iterable[OutputRow], peer: str) -> None:
     """Name the hidden spares of outputs that were not delivered."""
-    where = peer and f", on {humanize.shorten(peer)}"
-    for folder in _list_folders(marks):
-        text = f"an item has removed an outside file, and its own files were not all delivered: they are in {folder}"
-        warn_once(f"{DISCARDED_TOPIC}: {folder}", text + where)
+    if folders := " and ".join(sorted(_list_folders(rows))):
+        where = peer and f", on {humanize.shorten(peer)}"
+        text = f"an item has removed an outside file, and its own files were not all delivered: they are in {folders}"
+        warn_once(f"{DISCARDED_TOPIC}: {folders}", text + where)
 
 
-def _list_folders(marks: Iterable[MovedIn]) -> set[str]:
-    return {mark.spare for mark in marks if os.path.basename(mark.spare).startswith(SPARE_MARK)}
+def _list_folders(rows: Iterable[OutputRow]) -> set[str]:
+    folders: set[str] = set()
+    for row in rows:
+        if row.moved_in and row.moved_in.spare != row.moved_in.origin:
+            folders.update((row.moved_in.spare, *row.second_spares))
+    return {folder for folder in folders if os.path.basename(folder).startswith(SPARE_MARK)}
 
 
 def _remove_spare(spare: Path, delivered: Path) -> bool:
     """Return whether it is gone. It stays if it has changed since, or a new file has taken its name."""
     with suppress(OSError):  # the result tells; a repeated delivery finds it gone
-        if os.path.samestat(spare.lstat(), delivered.lstat()):
+        if os.path.samestat(fresh_lstat(spare), delivered.lstat()):
             return False
         if spare.is_symlink():
             if spare.readlink() == delivered.readlink():

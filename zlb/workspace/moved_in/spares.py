@@ -1,12 +1,11 @@
 """Finds out which outside entries an item has moved in, and leaves spares of them outside its private directory.
 
-A *name* is relative to `MoveWatch.tree`. A spare is a hard link where that is possible, and otherwise a copy.
+A *name* is relative to `MoveWatch.tree`.
 """
 
 from __future__ import annotations
 
 import os
-import shutil
 import stat
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping
@@ -15,8 +14,8 @@ from functools import cached_property
 from pathlib import Path
 
 from zlb.drivers.system.directories import default_state_dir
-from zlb.workspace.draft_names import name_draft, remove_draft
 from zlb.workspace.moved_in import NAME_CHARACTERS_MAX, SPARE_MARK, MovedIn
+from zlb.workspace.moved_in.spare_folders import SparePaths, duplicate, keep_named, keep_numbered, make_spare
 from zlb.workspace.moved_in.watch import MoveSignature, MoveWatch, Naming, WatchedPath, resolve_parent
 
 
@@ -38,6 +37,8 @@ class ItemMoves:
         """The former paths of those that cannot be put back. Any written file may have their contents."""
         self._half_moved: dict[str, WatchedPath] = {}
         """By name: directories that are in both places. `mv` may have been stopped while it deleted the original."""
+        self.second_spares: list[str] = []
+        """The directories that `mark_outputs` has made besides the one that its marks name."""
         self.warnings: list[str] = []
         for watched in watch.paths.values():
             self._classify(watched)
@@ -115,7 +116,8 @@ class ItemMoves:
                 restored.update(name for name, _ in self._walk(top, watched.path))
         if self._consumed:
             origin = self._consumed[0]
-            if folder := self._keep_written(origin, os.path.basename(origin)[:NAME_CHARACTERS_MAX]):
+            spare = os.path.basename(origin)[:NAME_CHARACTERS_MAX] + _name_spare()
+            if folder := self._keep_once(origin, self._list_kept(), spare):
                 self.warnings.append(
                     f"an item has removed {origin} and has not succeeded: its files are in {folder}"
                 )
@@ -146,7 +148,11 @@ class ItemMoves:
                     marks[name] = MovedIn(self._consumed[0])
                     withheld.append(name)
         if withheld and leaves_spares:
-            folder = self._keep_written(marks[withheld[0]].origin, prefix="", moved=withheld, store=store)
+            origins = [marks[name].origin for name in withheld]
+            if self._watch.spare_tag:
+                folder = self._keep_twice([*origins, *self._consumed], self._list_kept(withheld), store)
+            else:
+                folder = self._keep_once(origins[0], self._list_kept(withheld), _name_spare(), store)
             for name in withheld:
                 marks[name] = marks[name]._replace(spare=folder)
         return marks
@@ -178,33 +184,27 @@ class ItemMoves:
 
     def _put_back(self, name: str, origin: str) -> bool:
         try:
-            _duplicate(self._locate(name), origin)
+            duplicate(self._locate(name), origin)
         except OSError:  # a spare directory may still be possible, and otherwise a warning follows
             self._consumed.append(origin)
             return False
         return True
 
-    def _keep_written(self, origin: str, prefix: str, moved: Iterable[str] = (), store: str = "") -> str:
-        """Return a new directory with the item's files, or nothing. Without a `prefix`, it is hidden from patterns.
-
-        The `moved` entries are kept also if they are links or empty.
-        """
-        names = sorted({*self._list_data(), *moved})
-        if not names:
-            return ""
-        paths = list(map(self._locate, names))
+    def _list_kept(self, moved: Iterable[str] = ()) -> SparePaths:
+        """Return the item's files. The `moved` entries are kept also if they are links or empty."""
+        paths = [self._locate(name) for name in sorted({*self._list_data(), *moved})]
         top = os.path.commonpath([self._watch.tree, *paths])  # an included path lies beside the root
-        beside = next(parent for parent in Path(origin).parents if parent.is_dir())
-        for parent in filter(None, (store, str(beside), str(default_state_dir()))):
-            folder = os.path.join(os.path.realpath(parent), f"{prefix}{SPARE_MARK}{os.urandom(8).hex()}")
+        return {os.path.relpath(path, top): path for path in paths}
+
+    def _keep_once(self, origin: str, paths: SparePaths, name: str, store: str = "") -> str:
+        """Return a new spare in the first place that works, or nothing."""
+        if not paths:
+            return ""
+        for parent in filter(None, (store, _find_beside(origin), str(default_state_dir()))):
+            folder = os.path.join(os.path.realpath(parent), name)
             try:
-                os.makedirs(folder, 0o700 if parent == store else 0o777)
-                for path in paths:
-                    target = os.path.join(folder, os.path.relpath(path, top))
-                    if not os.path.lexists(target):  # else it has come with its directory
-                        _duplicate(path, target)
+                make_spare(folder, paths, keep_named, 0o700 if parent == store else 0o777)
             except OSError as error:
-                shutil.rmtree(folder, ignore_errors=True)
                 problem = error.strerror
             else:
                 return folder
@@ -212,6 +212,48 @@ class ItemMoves:
             f"an item has removed {origin}, and zlb cannot keep a spare of its files: {problem}"
         )
         return ""
+
+    def _keep_twice(self, origins: list[str], paths: SparePaths, store: str) -> str:
+        """Leave a spare in the store, and one on each disk of the `origins`. Return the first, or nothing."""
+        name = _name_spare(self._watch.spare_tag)
+        folders = []
+        if store:
+            with suppress(OSError):  # the others do not depend on it, and warn if they fail too
+                make_spare(os.path.join(store, name), paths, keep_named, 0o700)
+                folders.append(os.path.join(store, name))
+        for origin in _choose_one_per_disk(origins):
+            folder = os.path.join(_find_beside(origin), name)
+            try:
+                make_spare(folder, paths, keep_numbered)
+                folders.append(folder)
+            except OSError as error:
+                if not folders and (
+                    last_resort := self._keep_once(origin, paths, name, str(default_state_dir()))
+                ):
+                    folders.append(last_resort)
+                if folders:
+                    text = f"an item has removed {origin}, and zlb cannot keep a spare beside it ({error.strerror})"
+                    self.warnings.append(f"{text}: until their delivery, its files are in {folders[0]}")
+        self.second_spares = folders[1:]
+        return folders[0] if folders else ""
+
+
+def _name_spare(tag: str = "") -> str:
+    run = f"{tag}-" if tag else ""
+    return f"{SPARE_MARK}{run}{os.urandom(8).hex()}"
+
+
+def _find_beside(origin: str) -> str:
+    """Return the directory from which the item has taken this entry, or a parent of it."""
+    return os.path.realpath(next(parent for parent in Path(origin).parents if parent.is_dir()))
+
+
+def _choose_one_per_disk(origins: list[str]) -> list[str]:
+    chosen: dict[int, str] = {}
+    for origin in {os.path.dirname(origin): origin for origin in origins}.values():
+        with suppress(OSError):  # another item has just removed that directory
+            chosen.setdefault(os.stat(_find_beside(origin)).st_dev, origin)
+    return list(chosen.values()) or origins[:1]
 
 
 def rescue_unsurveyed(watch: MoveWatch) -> list[str]:
@@ -249,33 +291,3 @@ def _sign(path: str) -> MoveSignature | None:
         return MoveSignature.from_status(os.lstat(path))
     except OSError:
         return None
-
-
-def _duplicate(source: str, target: str) -> None:
-    """Replace nothing, and leave no partial file. Raise `OSError`."""
-    os.makedirs(os.path.dirname(target), exist_ok=True)
-    mode = os.lstat(source).st_mode
-    if stat.S_ISDIR(mode):
-        os.makedirs(target, exist_ok=True)
-        for name in os.listdir(source):
-            _duplicate(os.path.join(source, name), os.path.join(target, name))
-        shutil.copystat(source, target)
-    elif stat.S_ISLNK(mode):
-        os.symlink(os.readlink(source), target)
-    elif stat.S_ISREG(mode):
-        try:
-            os.link(source, target)
-        except FileExistsError:
-            raise
-        except OSError:  # the file systems differ, or have no hard links
-            _copy_file(source, target)
-
-
-def _copy_file(source: str, target: str) -> None:
-    draft = name_draft(Path(target))
-    try:
-        draft.touch(0o600)
-        shutil.copy2(source, draft)
-        draft.rename(target)
-    finally:
-        remove_draft(draft)

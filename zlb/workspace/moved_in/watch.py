@@ -78,8 +78,11 @@ class MoveWatch:
         """Outside paths to which the item may move a file instead, as in `mv {} /done/`."""
         self.is_seen_by_submitter = True
         """False if the paths may be this machine's own, so that the submitter could not remove a spare."""
+        self.spare_tag = ""
+        """See `ManifestRules`."""
 
-    def begin(self, tree: str, parents: int) -> None:
+    def begin(self, tree: str, parents: int, spare_tag: str = "") -> None:
+        self.spare_tag = spare_tag
         self.tree = tree
         self.parents = parents
         self.began_ns = time.time_ns() - CLOCK_TICK_NS

@@ -37,6 +37,8 @@ class OutputRow(msgspec.Struct, array_like=True):
     is_log: bool = False
     """Whether a `sent` file gets the appended lines even of a failed call."""
     moved_in: MovedIn | None = None
+    second_spares: tuple[str, ...] = ()
+    """Further copies of the item's spare directory. Older keepers would refuse a longer `MovedIn`."""
 
 
 class Output(NamedTuple):

@@ -166,12 +166,12 @@ def _prepare_files(
             delivery = FileDelivery(directory, scope.patterns, attempt.has_failed, attempt.late, changes)
         else:
             delivery = ProjectDelivery(scope, directory, attempt.has_failed, attempt.late, changes)
-        moved_in = {row.name: row.moved_in for row, _ in outputs if row.moved_in}
+        moved_in = [row for row, _ in outputs if row.moved_in]
         try:
             delivery.prepare(outputs, drafts)
             yield delivery
         except (OSError, ValueError):
-            announce_spares(moved_in.values(), attempt.peer)
+            announce_spares(moved_in, attempt.peer)
             raise
         if moved_in:
             complete_moves(moved_in, delivery.stored, changes, attempt.peer, destination.release_spare)

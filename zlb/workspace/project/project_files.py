@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import os
 import time
+import zlib
 from collections.abc import Iterable, Sequence
 
 from zlb.core import humanize
 from zlb.drivers.system.inotify import DirectoryWatch
 from zlb.drivers.system.mapped_files import expose_writes, list_mapped
 from zlb.store.blobs import Blob
+from zlb.store.place import find_store
 from zlb.workspace import OVERLAY_VARIABLE
 from zlb.workspace.inputs.input_files import CommonFiles, FileSnapshot, locate_file
 from zlb.workspace.manifest import ManifestRules
+from zlb.workspace.moved_in.remains import SpareTrail
 from zlb.workspace.open_databases import INDEX_SUFFIX, name_database
 from zlb.workspace.outside_paths import spell_peer_paths
 from zlb.workspace.parts import name_below, name_from
@@ -107,6 +110,15 @@ class ProjectFiles(CommonFiles):
         self._expires_at = 0.0
         self._scan_s = 0.0
         self._unwatched_s = 0.0
+
+    @property
+    def spare_tag(self) -> str:
+        """See `ManifestRules`."""
+        return f"{zlib.crc32(os.fsencode(self.root)):08x}"
+
+    def trace_spares(self) -> SpareTrail:
+        """For Python calls. Only those on this machine leave spares, so its store has them all."""
+        return SpareTrail(self.spare_tag, [find_store()])
 
     def name_included(self) -> list[str]:
         """Return the sorted names of all that was included, also inside the root."""
@@ -218,6 +230,7 @@ class ProjectFiles(CommonFiles):
             service=self.service,
             completes_moves=True,
             releases_spares=True,
+            spare_tag=self.spare_tag,
             peer_paths=spell_peer_paths(self.peer_paths),
         )
         if self.is_mirrored:

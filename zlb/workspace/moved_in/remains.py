@@ -1,0 +1,66 @@
+"""Tells the user how to find a run's spares. After Ctrl-C or a lost peer, no result ever names some of them."""
+
+from __future__ import annotations
+
+import glob
+import os
+import shlex
+from collections.abc import Iterable
+
+from zlb.store.place import find_existing
+from zlb.workspace.moved_in import SPARE_MARK
+from zlb.workspace.warned import warn_on_stderr
+
+LISTED_FOLDERS_MAX = 1_000
+"""A detached job stores them. With more, the hint is given without a look."""
+
+
+class SpareTrail:
+    """The tag in the names of a run's spares, and the directories in which these may appear."""
+
+    def __init__(self, tag: str = "", folders: Iterable[str] = ()) -> None:
+        self.tag = tag or os.urandom(4).hex()
+        self.folders = list(folders)
+        """The first `LISTED_FOLDERS_MAX`, and then one common parent of the rest."""
+        self._patterns: set[str] = set()
+
+    def add_input(self, pattern: str) -> None:
+        """Note outside entries that an item names, and could therefore remove."""
+        parents = os.path.dirname(os.path.abspath(pattern))
+        if parents not in self._patterns:
+            self._patterns.add(parents)
+            for folder in glob.iglob(parents):
+                self._add_folder(folder)
+
+    def _add_folder(self, folder: str) -> None:
+        if folder in self.folders or not os.access(folder, os.W_OK):
+            return
+        if len(self.folders) > LISTED_FOLDERS_MAX:
+            self.folders[-1] = _find_top([self.folders[-1], folder]) or os.sep
+        else:
+            self.folders.append(folder)
+
+    def report(self, may_still_run: bool = False) -> None:
+        """Give the hint if spares remain. If items `may_still_run`, as on a peer that is cut off, nobody can tell."""
+        pattern = f"{SPARE_MARK}{self.tag}-*"
+        folders = {
+            os.path.realpath(find_existing(folder)) for folder in self.folders
+        }  # an item may have removed one
+        is_unknown = may_still_run or len(self.folders) > LISTED_FOLDERS_MAX
+        if not is_unknown:
+            folders = {folder for folder in folders if glob.glob(pattern, root_dir=folder)}
+        if folders:
+            if top := _find_top(folders):
+                folders = {top}
+            command = shlex.join(["find", *sorted(folders), "-name", pattern])
+            text = "if an item has removed an outside file, its undelivered files are kept beside that"
+            warn_on_stderr(pattern, f"{text}, and in its machine's store: {command}")
+
+
+def _find_top(folders: Iterable[str]) -> str:
+    """Return their common parent; nothing if `find` would then search the whole machine."""
+    try:
+        top = os.path.commonpath(list(folders))
+    except ValueError:  # they are on different drives
+        return ""
+    return "" if top == os.path.dirname(top) else top
