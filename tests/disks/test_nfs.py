@@ -16,7 +16,8 @@ def find_size(path):
     except FileNotFoundError:
         return "-"
 
-print(*map(find_size, ["rewritten/a", "replaced/a", "moved/a", "removed/a", "made/a", "deep/b/c/a", "gone/b/a", "fifo"]))
+paths = ["rewritten/a", "replaced/a", "moved/a", "removed/a", "made/a", "deep/b/c/a", "gone/b/a", "fifo"]
+print(*map(find_size, paths))
 """
 
 
@@ -34,3 +35,93 @@ def test_fresh_status_shows_every_kind_of_change(tmp_path):
     before, cached, fresh = SecondKernel(tmp_path).run(script).splitlines()
     assert before == cached == "1 1 1 1 - - 1 0"
     assert fresh == "2 2 - - 2 2 - 0"
+
+
+TOOLS = """
+large() { echo $1; head -c 3000000 /dev/zero; }
+await() { until [ -e $DISK/signals/$1 ]; do sleep 0.2; done; }
+signal() { touch $DISK/signals/$1; }
+export -f large await signal
+mkdir -m 777 $DISK/signals
+serve_nfs desk lab
+on lab 'mkdir study'
+desk() { on desk "cd study; $1"; }
+lab() { on lab "cd study; $1"; }
+"""
+STORIES = {
+    "project and sent file": (
+        """
+        lab 'large old > a; large old > b; large old > ../c'
+        date -s '+2 minutes' >&2  # the digests of recent files are not remembered
+        run() { desk 'zlb run --project head -qn {} a b ::: 1; cd; zlb run --send c head -n {} c ::: 1'; }
+        run
+        lab 'large new > a; mv b ../b; large new > b; large new > ../c'
+        run
+        """,
+        "old old old new new new",
+    ),
+    "checkpoint": (
+        """
+        lab 'echo old > a; echo old > b'
+        run() { desk 'zlb run --checkpoint ../c.db --send {} --return {}.out "cat {} > {}.out" ::: a b'; }
+        run
+        lab 'echo new > a; echo spoilt > b.out'
+        run
+        lab 'cat a.out b.out'
+        """,
+        "new old",
+    ),
+    "delivery": (
+        """
+        lab 'large old > a; echo old > b'
+        item='touch $DISK/signals/began; until [ -e $DISK/signals/edited ]; do sleep 1; done; rm a; chmod +x b; : {}'
+        desk "zlb run --no-undo --project '$item' ::: 1" &
+        await began
+        lab 'echo edited >> a; chmod 600 b'
+        signal edited
+        wait $!
+        lab 'tail -c 7 a; stat -c %a b'
+        """,
+        "edited 711",
+    ),
+    "undo": (
+        """
+        lab 'echo old > a; echo old > b'
+        desk 'zlb run --project "echo job >> a; rm b; : {}" ::: 1; stat a b >&2 || true'
+        lab 'echo edited >> a; echo new > b'
+        desk '! zlb undo >&2'
+        lab 'cat a b'
+        """,
+        "old job edited new",
+    ),
+    "package": (
+        """
+        lab 'echo old > a'
+        measure='from zlb.software.packages.contents import *; print(measure_files(dict(a="a"))[0].hex())'
+        desk "python -c '$measure'" > digests
+        lab 'echo new > a'
+        desk "python -c '$measure'" >> digests
+        uniq digests | wc -l
+        """,
+        "2",
+    ),
+    "file copies": (
+        """
+        lab 'mkdir -p source export/served; echo old > source/a; echo old > export/served/a'
+        desk 'zlb files serve export --writable' >&2 &
+        until desk 'zlb files ls zlb://127.0.0.1/' >&2; do sleep 1; done
+        copy() { desk 'zlb files put source zlb://127.0.0.1/; zlb files get zlb://127.0.0.1/served .' >&2; }
+        copy
+        lab 'echo newer > source/a; echo newer > export/served/a'
+        copy
+        lab 'cat export/source/a served/a'
+        """,
+        "newer newer",
+    ),
+}
+
+
+@pytest.mark.parametrize("story", STORIES)
+def test_change_by_another_machine_is_noticed(story, tmp_path):
+    script, expected = STORIES[story]
+    assert SecondKernel(tmp_path).run(TOOLS + script).split() == expected.split()

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from zlb.core import limits
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.workspace.moved_in import SPARE_MARK
 from zlb.workspace.sharing import TOKEN_PREFIX
 
@@ -38,7 +39,7 @@ def list_entries(pattern: str) -> tuple[ListedEntry, ...]:
     for path in paths:
         entry = ListedEntry(path)
         with suppress(OSError):  # of a broken link or a closed directory, only the name counts
-            status = os.stat(path)
+            status = fresh_stat(path, is_listed=True)
             room = limits.COMPARED_ENTRIES_MAX - len(paths)
             if stat.S_ISREG(status.st_mode):
                 entry = ListedEntry(path, status.st_size, status.st_ctime_ns)

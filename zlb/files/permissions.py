@@ -12,6 +12,7 @@ import stat
 import sys
 from contextlib import suppress
 
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.raw_files import O_NOFOLLOW, O_NONBLOCK
 
 ALL_BITS = 0o777
@@ -32,7 +33,7 @@ def narrow_mode(mode: int, target: bytes, directory: int | None = None) -> int:
 def _find_replaced(target: bytes, directory: int | None) -> os.stat_result | None:
     """Return the status of the regular file at `target`, if any. Links are not followed below a shared `directory`."""
     try:
-        found = os.stat(target, dir_fd=directory, follow_symlinks=directory is None)
+        found = fresh_stat(target, dir_fd=directory, follow_symlinks=directory is None)
     except FileNotFoundError:
         return None
     return found if stat.S_ISREG(found.st_mode) else None

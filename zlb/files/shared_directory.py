@@ -38,6 +38,7 @@ from zlb.drivers.file_names import check_name
 from zlb.drivers.system.birth_times import birth_time_ns
 from zlb.drivers.system.durable_files import sync_file
 from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.raw_files import (
     O_DIRECTORY,
     O_NOFOLLOW,
@@ -106,7 +107,7 @@ class SharedDirectory(FileContents):
                 return
             for name in filter(is_partial, names):
                 with suppress(FileNotFoundError, PermissionError):  # finished meanwhile, or another user's
-                    found = os.stat(name, dir_fd=directory, follow_symlinks=False)
+                    found = fresh_stat(name, dir_fd=directory, follow_symlinks=False, is_listed=True)
                     if time.time_ns() - found.st_ctime_ns > PARTIAL_FILE_KEPT_NS:  # copies backdate mtime
                         os.unlink(name, dir_fd=directory)
                         self._open.close(found.st_ino)
@@ -249,7 +250,7 @@ class SharedDirectory(FileContents):
         if not names:
             return self._describe(os.fstat(self._root), birth_time_ns(self._root), b"")
         with self._parent(path) as (parent, name):
-            found = os.stat(name, dir_fd=parent, follow_symlinks=False)
+            found = fresh_stat(name, dir_fd=parent, follow_symlinks=False)
             return self._describe(found, birth_time_ns(parent, name), b"/".join(names))
 
     def _list(self, path: bytes, after: bytes, count: int) -> Listing:
@@ -266,7 +267,7 @@ class SharedDirectory(FileContents):
             entries = []
             for name in names[first : first + count]:
                 try:
-                    entry = os.stat(name, dir_fd=directory, follow_symlinks=False)
+                    entry = fresh_stat(name, dir_fd=directory, follow_symlinks=False, is_listed=True)
                     entries.append(
                         NamedFile(name, self._describe(entry, birth_time_ns(directory, name), b""))
                     )

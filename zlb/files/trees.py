@@ -15,6 +15,7 @@ from zlb.core.limits import LISTING_ENTRIES_MAX
 from zlb.drivers.file_names import partial_name
 from zlb.drivers.system.birth_times import birth_time_ns
 from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.fresh_status import fresh_lexists, fresh_stat
 from zlb.drivers.system.raw_files import (
     O_NOFOLLOW,
     file_type,
@@ -55,7 +56,7 @@ class LocalTree:
 
     def exists(self, path: bytes) -> bool:
         """Return whether anything has that name."""
-        return os.path.lexists(path)
+        return fresh_lexists(path)
 
     def read_mode(self, path: bytes) -> int:
         return os.stat(path).st_mode
@@ -78,7 +79,8 @@ class LocalTree:
                 with os.scandir(path) as listing:
                     for item in listing:
                         with suppress(FileNotFoundError):  # removed since
-                            found = item.stat(follow_symlinks=item.is_symlink() and os.path.isfile(item))
+                            is_followed = item.is_symlink() and os.path.isfile(item)
+                            found = fresh_stat(item, follow_symlinks=is_followed, is_listed=True)
                             kind = KINDS.get(file_type(found), FileKind.OTHER)
                             inode = found.st_ino or item.inode()  # listings on Windows lack it
                             entries[item.name] = TreeEntry(

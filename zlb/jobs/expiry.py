@@ -11,6 +11,7 @@ from pathlib import Path
 
 from zlb.core.errors import ZlbError
 from zlb.core.limits import RETRY_WINDOW_NS
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.jobs.control import ENVIRONMENT
 from zlb.jobs.folder import JobFolder, list_folders
 from zlb.jobs.stored.file_names import INPUT_FILE, PLANS
@@ -26,7 +27,7 @@ def release_expired(state_dir: Path) -> None:
     """
     for folder in list_folders(state_dir):
         try:
-            if time.time_ns() - folder.path.stat().st_mtime_ns <= RETRY_WINDOW_NS:
+            if time.time_ns() - fresh_stat(folder.path).st_mtime_ns <= RETRY_WINDOW_NS:
                 return  # the others are newer
             if folder.has_spare():
                 _release_spare(folder)

@@ -15,6 +15,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, HitFound, JobEnded
 from zlb.core.work import Hit
 from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.search.request import SearchRequest
 from zlb.search.result_checker import checker
 
@@ -123,7 +124,7 @@ def write(path: Path, certificate: Certificate, state_dir: Path) -> None:
 def _check_former(path: Path) -> None:
     """Raise `OSError` or `ZlbError` if what is at `path` must not be replaced."""
     try:
-        former = path.stat()
+        former = fresh_stat(path)
     except FileNotFoundError:
         return
     if stat.S_ISDIR(former.st_mode):

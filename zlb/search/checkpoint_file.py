@@ -27,6 +27,7 @@ from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import AUTOMATIC_CHECKPOINT_KEPT_NS, HITS_PER_JOB_MAX
 from zlb.core.work import Hit, Oracle, SearchJob, StopRule
 from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.fresh_status import fresh_exists
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.registry import HASHES
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
@@ -241,7 +242,7 @@ class SearchCheckpoint:
 
 def _read(path: Path) -> _CheckpointContent | None:
     """Return None if the file is missing or empty, as `mktemp` leaves it."""
-    if not path.exists():
+    if not fresh_exists(path):
         return None
     if not path.is_file():
         raise CheckpointError(path, "not a regular file")

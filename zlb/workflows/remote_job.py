@@ -22,6 +22,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.software.conda.activation import PREFIXES_VARIABLE, write_activation
 from zlb.store.versions import sign_foreign_copy
 from zlb.workflows import checked_snakemake
@@ -173,7 +174,7 @@ def list_files(path: str) -> Iterator[tuple[str, os.stat_result]]:
         files = [os.path.join(folder, name) for folder, _, names in os.walk(path) for name in names]
     for file in files:
         try:
-            yield file, os.stat(file)
+            yield file, fresh_stat(file)
         except (FileNotFoundError, NotADirectoryError):  # not made yet, or temporary
             continue
 

@@ -30,6 +30,7 @@ from zlb.calls.program.common.import_records import import_records
 from zlb.calls.program.common.module_digests import read_variables
 from zlb.calls.program.common.source_reports import digest_bytes
 from zlb.calls.program.submitter.imported_source import has_functions_of
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store.versions import sign_file
 
 DIGESTS_MAX = 4096
@@ -120,7 +121,7 @@ def _examine_earlier_import(name: str, spec: ModuleSpec) -> _Version:
 
 
 def _digest_file(path: str) -> str:
-    return _digest_version(path, sign_file(os.stat(path)))
+    return _digest_version(path, sign_file(fresh_stat(path)))
 
 
 @lru_cache(DIGESTS_MAX)

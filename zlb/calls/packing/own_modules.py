@@ -20,6 +20,7 @@ from typing import Any
 
 from zlb.calls.exchange.installed import is_installed
 from zlb.calls.packing.package_files import PackageFile, find_files, pack_files
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store.versions import sign_file
 
 PEERS_HAVE = frozenset({"__main__", "zlb"})
@@ -185,7 +186,7 @@ class ModulePacker:
         """Return a ZIP file and the words in its imports."""
         for file in files:
             if file.is_code:
-                self.signatures.setdefault(str(file.path), sign_file(file.path.stat()))
+                self.signatures.setdefault(str(file.path), sign_file(fresh_stat(file.path)))
         archive, source = pack_files(files)
         return archive, find_words(b"\n".join(IMPORT_LINE.findall(source)))
 

@@ -27,6 +27,7 @@ from typing import BinaryIO, NamedTuple
 from zlb.commands.path_evidence import ListedEntry, list_entries
 from zlb.core.humanize import escape_controls
 from zlb.core.limits import COMPARED_ENTRIES_MAX, FORMER_FILES_BYTES_MAX, FORMER_FILES_OPEN_MAX
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.locks import is_open_for_writing
 from zlb.store.versions import sign_copy
@@ -57,7 +58,7 @@ class _FormerFile(NamedTuple):
     def is_back(self, path: str) -> bool:
         """Return whether it is as before, for example because another path of the item covers it too."""
         try:
-            now = os.stat(path)
+            now = fresh_stat(path)
         except OSError:
             return False
         if sign_copy(now) != sign_copy(self.status) or now.st_mode != self.status.st_mode:

@@ -4,6 +4,8 @@ An NFS client answers `stat` from its cache for up to a minute, so a file that a
 created or removed looks as it did before. Opening the file would ask the server, but that blocks on a FIFO, and closing
 it drops this process's locks on it. So `statx` renews the cache: first for the directory, whose status decides whether
 cached names still count, and then for the file. Listing a directory opens it, so listings are always fresh.
+
+One call serves a whole decision, because the plain `stat` calls that follow it get the renewed status.
 """
 
 from __future__ import annotations
@@ -24,9 +26,16 @@ NO_STATX = errno.ENOSYS, errno.EINVAL, errno.EPERM
 
 
 def fresh_stat(
-    path: StrOrBytesPath | os.DirEntry[Any], *, dir_fd: int | None = None, follow_symlinks: bool = True
+    path: StrOrBytesPath | os.DirEntry[Any],
+    *,
+    dir_fd: int | None = None,
+    follow_symlinks: bool = True,
+    is_listed: bool = False,
 ) -> os.stat_result:
-    """Like `os.stat`. On a network disk it costs two round trips, or one for an entry of `os.scandir`."""
+    """Like `os.stat`. On a network disk it costs two round trips.
+
+    `is_listed` saves the one for the directory. It is for loops over many names from a listing or a package's record.
+    """
     try:
         if isinstance(path, os.DirEntry):
             status = path.stat(follow_symlinks=follow_symlinks)
@@ -38,7 +47,7 @@ def fresh_stat(
     else:
         if not _is_network(status.st_dev):
             return status
-        if not isinstance(path, os.DirEntry):
+        if not is_listed:
             _renew_parent(os.fsencode(path), dir_fd)
     _renew(os.fsencode(path), dir_fd, follow_symlinks)
     return os.stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
@@ -46,6 +55,19 @@ def fresh_stat(
 
 def fresh_lstat(path: StrOrBytesPath) -> os.stat_result:
     return fresh_stat(path, follow_symlinks=False)
+
+
+def fresh_exists(path: StrOrBytesPath, *, follow_symlinks: bool = True) -> bool:
+    """Like `os.path.exists`."""
+    try:
+        fresh_stat(path, follow_symlinks=follow_symlinks)
+    except (OSError, ValueError):
+        return False
+    return True
+
+
+def fresh_lexists(path: StrOrBytesPath) -> bool:
+    return fresh_exists(path, follow_symlinks=False)
 
 
 def _renew_parent(path: bytes, dir_fd: int | None) -> bool:

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.formats import StoredFormat
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.private_files import create_file
 from zlb.jobs.folder import COLLECTED, JobFolder, list_jobs_of
 from zlb.jobs.stored.file_versions import FileVersion
@@ -363,7 +364,7 @@ class Collected:
         )
         for path, signature in self._db.execute(query, [is_copied]).fetchall():
             with suppress(OSError):
-                if not FileVersion(signature).matches(os.stat(path)):
+                if not FileVersion(signature).matches(fresh_stat(path)):
                     changed.append(humanize.escape_controls(os.fsdecode(path)))
         if len(changed) > 1:
             return f"{changed[0]} and {humanize.count(len(changed) - 1, 'other file')}"

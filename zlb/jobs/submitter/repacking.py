@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from zlb.core import humanize
 from zlb.core.limits import READ_FILE_BYTES_MAX
 from zlb.core.software import Wanted
+from zlb.drivers.system.fresh_status import fresh_exists
 from zlb.jobs.stored.blob_layout import BlobLayout, JobFiles
 from zlb.jobs.stored.file_names import BLOB_PREFIX, choose_hash
 from zlb.jobs.stored.formats import BlobPlace, MapCodec, RunRules, StoredItem
@@ -140,7 +141,7 @@ class Repacker:
         """Return the version of a lost file that the job has delivered; None if the job has deleted it."""
         parts = self._parts if is_in_project else ProjectParts(self._directory)
         path = os.path.realpath(parts.locate(entry.name))
-        if not os.path.isfile(path):
+        if not (fresh_exists(path) and os.path.isfile(path)):
             if not is_in_project or self._collected.has_sent(path):
                 raise self._explain_loss(lost)
             self._own_changes[path] = None

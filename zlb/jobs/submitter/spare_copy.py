@@ -21,6 +21,7 @@ from io import FileIO
 from pathlib import Path
 
 from zlb.core.limits import JOB_PIECE_BYTES, READ_FILE_BYTES_MAX
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.raw_files import pread
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.stored.blob_layout import JobFiles
@@ -233,7 +234,7 @@ class SpareReader:
 def _open_if_equal(path: str, kept: SpareBlob) -> FileBlob | None:
     if not os.path.isfile(path):
         return None
-    blob = FileBlob(path, os.stat(path))
+    blob = FileBlob(path, fresh_stat(path))
     return blob if _has_content(blob, kept) else None
 
 

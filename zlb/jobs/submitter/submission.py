@@ -26,6 +26,7 @@ from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import find_machine
 from zlb.core.job_summary import JobSummary
 from zlb.core.software import PACKAGE_LIST, Wanted
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import holding, prepare_runner, sign_grant, store_environment
 from zlb.jobs.expiry import release_expired
@@ -252,7 +253,7 @@ class Submission:
         if self._spare:
             self._spare.finish(project_root)
         existing = filter(os.path.exists, scripts)  # packing may have taken long
-        collected.add_sent([(path, os.stat(path)) for path in existing], is_copied=False)
+        collected.add_sent([(path, fresh_stat(path)) for path in existing], is_copied=False)
         spool = self.folder.path / "output"
         if request.checkpoint:
             spool = Path(f"{request.checkpoint.absolute()}.output")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from zlb.core.errors import ZlbError
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.workspace.undo.record import AnyLine, Delivered, DeliveryLine, Undoing, UndoRecord
 
 
@@ -31,7 +32,7 @@ class UndoneDeliveries:
         with suppress(
             OSError, ZlbError
         ):  # `zlb undo` cannot have used such a record, and a delivery warns of it
-            if self._record.changes_path.stat().st_size < self._position:  # the user has cleared it
+            if fresh_stat(self._record.changes_path).st_size < self._position:  # the user has cleared it
                 self._position = 0
             lines, self._position = self._record.read_lines(self._position)
         for _, line in lines:

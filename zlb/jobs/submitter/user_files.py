@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from zlb.core import humanize
 from zlb.core.errors import ZlbError
 from zlb.core.limits import REPLACEABLE_BYTES_MAX
+from zlb.drivers.system.fresh_status import fresh_lstat
 from zlb.jobs.folder import JobFolder, list_folders
 from zlb.jobs.stored.file_versions import ExistingFiles, FileVersion, digest_entry
 from zlb.jobs.stored.formats import DeliveredFiles, KeptResults, SubmissionNote, SubmittedItem
@@ -66,7 +67,7 @@ class SubmissionLedger:
             if self._collected.find_replaceable(path):
                 continue
             with suppress(OSError):  # a file that cannot be read is never replaced
-                status = os.lstat(path)
+                status = fresh_lstat(path)
                 digest = ""
                 if status.st_size <= self._bytes_left:
                     self._bytes_left -= status.st_size

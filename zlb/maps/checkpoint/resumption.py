@@ -18,6 +18,7 @@ from pathlib import Path
 
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.system.fresh_status import fresh_exists
 from zlb.maps.checkpoint import saved_deliveries
 from zlb.maps.checkpoint.moved_checkpoint import follow_project, list_other_markers
 from zlb.maps.checkpoint.project_baseline import note_restored
@@ -39,7 +40,7 @@ def undo_job(record: UndoRecord, recorder: Recorder) -> Reversal:
     """Take back all that a record has. Raise `OSError`, and `ZlbError` if its checkpoint is in use."""
     origin = find_origin(record)
     checkpoint = origin.read_history().header.checkpoint
-    if not os.path.exists(checkpoint):
+    if not fresh_exists(checkpoint):
         return _undo_all(record, recorder, None)
     with closing(CheckpointDatabase(checkpoint)) as store:
         marker = locate_markers(record.state_dir, checkpoint) / origin.job
@@ -88,12 +89,12 @@ def undo_unsaved(state_dir: Path, checkpoint: Path, list_labels: ListLabels) -> 
     """Take back the deliveries whose results the checkpoint lacks. Raise `ZlbError`."""
     folder = locate_markers(state_dir, checkpoint)
     try:
-        if not checkpoint.exists():  # the user wants a fresh start, from the files as they are
+        if not fresh_exists(checkpoint):  # the user wants a fresh start, from the files as they are
             for marker in _list_markers(folder):
                 _finish(UndoRecord(state_dir, marker.stem), marker)
             return
         _claim_markers(state_dir, checkpoint, list_labels)
-        if not folder.is_dir():
+        if not fresh_exists(folder):
             return
         with closing(CheckpointDatabase(checkpoint)) as store:  # its lock shows that no run is alive
             for marker in _list_markers(folder):
@@ -136,7 +137,7 @@ def _claim_markers(state_dir: Path, checkpoint: Path, list_labels: ListLabels) -
                 _warn_of_missing_results(checkpoint, paths, f", which was moved or copied from {former},")
             saved_deliveries.forget_job(store, record.job)
             store.commit()
-            if not os.path.exists(former):
+            if not fresh_exists(former):
                 _finish(record, marker)
 
 

@@ -30,6 +30,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.system.fresh_status import fresh_exists, fresh_stat
 from zlb.drivers.system.private_files import create_file, is_own_temporary
 from zlb.maps.checkpoint.code_versions import CodeVersion
 from zlb.maps.checkpoint.journal_tables import (
@@ -182,7 +183,7 @@ class CheckpointDatabase:
             self._status = self.path.stat()
 
     def _open(self) -> None:
-        if not self.path.exists():
+        if not fresh_exists(self.path):
             if self.is_read_only:
                 return
             with suppress(FileExistsError):
@@ -338,7 +339,7 @@ class CheckpointDatabase:
     def _check_in_place(self) -> None:
         if self._status is None:
             return
-        if self.path.exists() and os.path.samestat(self.path.stat(), self._status):
+        if fresh_exists(self.path) and os.path.samestat(self.path.stat(), self._status):
             self._status = self.path.stat()
         elif self.path.parent.is_dir():
             self._write_again()
@@ -393,7 +394,7 @@ class CheckpointDatabase:
     def _check_untouched(self, known: os.stat_result) -> None:
         """Notice a copy that was written over the file, for which SQLite's lock is no obstacle."""
         with suppress(FileNotFoundError):
-            now = self.path.stat()
+            now = fresh_stat(self.path)
             has_changed = sign_copy(now) != sign_copy(known)
             if has_changed and os.path.samestat(now, known):
                 log.warning(

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store.digests import SHA256, hash_file
 from zlb.store.signature_trust import is_in_memory
 from zlb.store.versions import format_output
@@ -50,7 +51,7 @@ def check_output(directory: str, output: StoredOutput, is_shared: bool) -> None:
     name = show_name(output.name, Path(directory, output.name))
     path = Path(directory, name)
     if (
-        not output.is_untouched(path.stat())
+        not output.is_untouched(fresh_stat(path))
         and not is_shared
         and hash_for_checkpoint(path).hex() != output.digest
     ):

@@ -22,6 +22,7 @@ from zlb.calls.program.submitter.own_code import find_module, is_own
 from zlb.calls.program.submitter.worker_reports import WorkerReports
 from zlb.core.humanize import escape_controls, list_some
 from zlb.core.limits import READ_FILE_BYTES_MAX
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.maps.checkpoint.code_versions import NAMED_MAX
 from zlb.maps.checkpoint.watched_sources import (
     SOURCE,
@@ -55,7 +56,7 @@ Records = dict[str, list[str]]
 def _find_file(path: str) -> os.stat_result | None:
     """Return the status of a regular file, and None for any other text."""
     with suppress(OSError, ValueError):
-        if stat.S_ISREG((status := os.stat(path)).st_mode):
+        if stat.S_ISREG((status := fresh_stat(path)).st_mode):
             return status
     return None
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct, field
 
+from zlb.drivers.system.fresh_status import fresh_exists, fresh_stat
 from zlb.software.conda.activation import STATE
 from zlb.software.conda.layout import list_sites
 from zlb.store.digests import SHA256, hash_file
@@ -137,7 +138,7 @@ class InstalledEnvironment:
         return not name.endswith(".pyc") and not os.path.lexists(self.prefix / name)
 
     def _walk(self, folder: str) -> Iterator[tuple[str, os.stat_result]]:
-        if not folder and (self.prefix / STATE).exists():
+        if not folder and fresh_exists(self.prefix / STATE):
             yield STATE, (self.prefix / STATE).lstat()
         for entry in list(os.scandir(f"{self.prefix}/{folder}")):
             name = folder + entry.name
@@ -146,7 +147,7 @@ class InstalledEnvironment:
             if entry.is_dir(follow_symlinks=False):
                 yield from self._walk(f"{name}/")
             elif entry.is_symlink() or entry.is_file():
-                yield name, entry.stat(follow_symlinks=False)
+                yield name, fresh_stat(entry, follow_symlinks=False, is_listed=True)
 
     def _list_pip_files(self) -> Iterator[str]:
         for info in self.pip_metadata:

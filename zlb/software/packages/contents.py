@@ -16,6 +16,7 @@ import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.software.packages.scripts import is_python_script, replace_interpreter
 from zlb.store.digests import BLAKE3, Hasher, hash_pieces, read_through
 from zlb.store.file_memory import recall_signed, remember_signed
@@ -49,7 +50,7 @@ def list_tree(tree: Path) -> Files:
 
 def measure_files(files: Files, remembers: bool = True) -> tuple[bytes, int]:
     """Return their digest and size. With `remembers`, unchanged files are read only once. Raise `OSError`."""
-    statuses = {name: os.stat(files[name]) for name in sorted(files)}
+    statuses = {name: fresh_stat(files[name], is_listed=True) for name in sorted(files)}
     contents = _recall_or_hash(files, statuses) if remembers else _hash_contents(files)
     executable = (name for name, status in statuses.items() if is_executable(name, status))
     modes = hash_pieces((os.fsencode(name) + b"\0" for name in executable), BLAKE3)

@@ -13,6 +13,7 @@ import os
 from base64 import urlsafe_b64encode
 from pathlib import Path
 
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.software.packages.installed import InstalledPackage
 from zlb.software.packages.scripts import is_python_script, replace_interpreter
 from zlb.store.digests import SHA256, hash_file
@@ -22,7 +23,7 @@ def take_fingerprint(metadata: str) -> str:
     """Return that of the package with this `.dist-info`. It is empty if that is editable, or lists no files."""
     package = InstalledPackage(Path(metadata))
     try:
-        installed_at = os.stat(package.metadata / "RECORD").st_mtime_ns
+        installed_at = fresh_stat(package.metadata / "RECORD").st_mtime_ns
         rows = [row for row in csv.reader(package.read("RECORD").splitlines()) if len(row) == 3]
     except (OSError, csv.Error):
         return ""
@@ -39,7 +40,7 @@ def take_fingerprint(metadata: str) -> str:
             continue
         path = f"{site}/{name}"
         try:
-            status = os.stat(path)
+            status = fresh_stat(path, is_listed=True)
             if is_outside and is_python_script(path):  # its first line names the environment
                 script = replace_interpreter(Path(path).read_bytes(), "python")
                 digest = hashlib.sha256(script).hexdigest()

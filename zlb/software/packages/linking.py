@@ -13,6 +13,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.software.conda.layout import CACHES
 from zlb.software.packages.contents import is_executable, list_tree, walk_files
 from zlb.software.packages.installed import list_installed
@@ -117,6 +118,6 @@ def _sign_environment(directory: Path) -> bytes:
         if folder.name != TREES and folder.is_dir() and not folder.is_symlink():
             for name, entry in walk_files(str(folder), f"{folder.name}/"):
                 if not name.startswith(CACHES):
-                    signatures[name] = sign_copy(entry.stat(follow_symlinks=False))
+                    signatures[name] = sign_copy(fresh_stat(entry, follow_symlinks=False, is_listed=True))
     names = sorted(signatures)
     return hash_bytes(marshal.dumps((names, [signatures[name] for name in names]), 2), BLAKE3)

@@ -14,6 +14,7 @@ from hashlib import sha256
 from typing import BinaryIO, NamedTuple, TypeVar
 
 from zlb.drivers.file_names import check_name, encode_name
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.raw_files import has_range
 from zlb.store.buffers import Source
 from zlb.store.digests import has_digest, read_digest
@@ -77,7 +78,7 @@ class SentEntry(NamedTuple):
         return result
 
     def _check_original(self, original: UserFile) -> None:
-        if sign_copy(os.stat(original.path)) != (self.entry.size, original.mtime_ns):
+        if sign_copy(fresh_stat(original.path)) != (self.entry.size, original.mtime_ns):
             raise OSError(f"{self.entry.name} has changed since the call was submitted")
 
     def stored_at(self, path: str) -> SentEntry:

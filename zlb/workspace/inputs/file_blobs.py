@@ -13,6 +13,7 @@ from pathlib import Path
 from weakref import WeakSet, WeakValueDictionary
 
 from zlb.core import limits
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.raw_files import has_range
 from zlb.store.blobs import Blob, reserve_path
 from zlb.store.buffers import Source
@@ -75,7 +76,7 @@ class FileBlob(Blob):
         """Return a file that still has this content, and its status when it was added."""
         for path, status in self._list_places(preferred):
             with suppress(OSError):
-                if sign_contents(os.stat(path)) == sign_contents(status):
+                if sign_contents(fresh_stat(path)) == sign_contents(status):
                     return path, status
         return None
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 from zlb.core.limits import CALL_FILE_BLOBS_MAX, READ_FILE_BYTES_MAX, SHARED_FILE_BYTES_MIN
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.pickled_names import keep_name
 from zlb.store import place
 from zlb.store.blobs import Blob, intern
@@ -480,7 +481,7 @@ def _is_store(path: str) -> bool:
 
 def _walk(path: str, name: str, above: tuple[object, ...]) -> Iterator[tuple[str, str, os.stat_result]]:
     """Yield the path, the name for calls and the status of a file, or of a directory and all in it. Follow links."""
-    status = os.stat(path)
+    status = fresh_stat(path, is_listed=bool(above))
     if stat.S_ISDIR(status.st_mode):
         if (identity := (status.st_dev, status.st_ino)) in above:
             raise OSError(errno.ELOOP, "this link leads to a directory that contains it", path)

@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from zlb.drivers.system.fresh_status import fresh_lexists
 from zlb.drivers.system.raw_files import file_type, has_range
 from zlb.protocols.undo.retention import KEPT_DAYS
 from zlb.protocols.undo.steps import VersionOrigin
@@ -119,6 +120,7 @@ class FileDelivery:
         late = self._late
         suffix = ""
         shown = show_name(name, target)
+        is_taken = fresh_lexists(target)
         is_input = row.sent and not row.is_log
         if row.writing is Writing.APPENDED and not (self._has_failed and is_input):
             if _find_existing(target):
@@ -128,7 +130,7 @@ class FileDelivery:
             suffix = _put_failed(draft, target, self._changes, may_be_repeated=late is not None)
             if suffix:
                 announce_failed_version(shown, shown + suffix)
-        elif not os.path.lexists(target):
+        elif not is_taken:
             self._changes.put(draft, target)
         elif late and not (_is_known(arrival) or self._may_replace(target, late)):
             suffix = late.suffix

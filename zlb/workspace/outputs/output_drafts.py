@@ -11,6 +11,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from zlb.drivers.system.fresh_status import fresh_lstat
 from zlb.drivers.system.moved_files import move_over_new
 from zlb.drivers.system.private_files import copy_access_list, create_file, read_umask, set_owner
 from zlb.drivers.system.raw_files import file_type
@@ -64,7 +65,7 @@ class Drafts:
         mode = row.mode & 0o777 | stat.S_IRUSR
         existing = None
         with suppress(FileNotFoundError, NotADirectoryError):
-            if file_type(status := target.lstat()) == stat.S_IFREG:
+            if file_type(status := fresh_lstat(target)) == stat.S_IFREG:
                 existing = status
                 mode = _choose_mode(row, existing.st_mode)
         try:

@@ -295,7 +295,8 @@ class ProjectDelivery(FileDelivery):
         self._warn("overwritten", text)
 
     def _store_link(self, leads_to: str, target: Path) -> Path:
-        if target.is_symlink() and not (_is_link_to(target, leads_to) or self._has_failed):
+        is_link = find_type(target) == stat.S_IFLNK
+        if is_link and not (_is_link_to(target, leads_to) or self._has_failed):
             text = f"items replace links that they have not seen, such as {self._show(target)}"
             self._warn("links", f"{text}: the last one to end wins")
             self._changes.delete(target)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zlb.drivers.file_names import check_name, encode_name
+from zlb.drivers.system.fresh_status import fresh_lstat
 from zlb.drivers.system.raw_files import file_type
 from zlb.workspace.draft_names import remove_abandoned
 from zlb.workspace.parts import ProjectParts
@@ -113,7 +114,7 @@ def list_lineage(name: str) -> Iterator[str]:
 def find_type(path: Path) -> int:
     """Return the `file_type` of an entry; 0 if there is none."""
     try:
-        return file_type(path.lstat())
+        return file_type(fresh_lstat(path))
     except (FileNotFoundError, NotADirectoryError):
         return 0
 

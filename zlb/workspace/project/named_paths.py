@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from zlb.core import humanize
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store.versions import sign_file
 from zlb.workspace.project.scan import Omission, ProjectScan
 from zlb.workspace.warned import warn_once
@@ -37,7 +38,7 @@ class NamedPaths:
                 continue
             sent = self._scan.files.get(name)
             with suppress(OSError):  # it has vanished
-                if sent is None or sign_file(sent) != sign_file(os.stat(path)):
+                if sent is None or sign_file(sent) != sign_file(fresh_stat(path)):
                     text = f"{path} was written after the project was copied, so its item does not get that version"
                     remedy = "write the files first, or pass them with --send or as zlb.File"
                     warn_once(f"{self._scan.root}: late", humanize.text(f"{text}: {remedy}"))

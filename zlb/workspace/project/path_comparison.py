@@ -13,6 +13,7 @@ from pathlib import PurePath
 
 from zlb.core import humanize
 from zlb.core.limits import OUTSIDE_WARNINGS_MAX
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store.versions import sign_copy
 from zlb.workspace.outside_paths import (
     advise_declaring,
@@ -151,7 +152,7 @@ def _differs(fact: PathFact, path: str) -> bool:
     if fact.access == "refused":
         return os.access(next(filter(os.path.exists, PurePath(path).parents), path), os.W_OK)
     try:
-        status = os.stat(path)
+        status = fresh_stat(path)
         if fact.access == "read" and summarize_contents(path, status) == fact.contents:
             return False
     except OSError:
@@ -174,6 +175,6 @@ def _is_explained_by_later_change(fact: PathFact, path: str, changed: str) -> bo
     if not (fact.is_same_machine or is_distinctive):
         return False
     try:
-        return os.stat(changed).st_ctime_ns >= fact.time_ns - CLOCK_SLACK_NS
+        return fresh_stat(changed).st_ctime_ns >= fact.time_ns - CLOCK_SLACK_NS
     except OSError:
         return False

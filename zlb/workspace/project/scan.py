@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from zlb.core import humanize, limits
 from zlb.drivers.system.directories import cache_directory, default_state_dir
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store import place, scratch
 from zlb.workspace.inputs.checkpoint_files import is_checkpoint
 from zlb.workspace.parts import name_from
@@ -161,7 +162,7 @@ class ProjectScan:
 
     def _add(self, folder: str, child: str, name: str, rules: Sequence[IgnoreFile]) -> None:
         path = folder + child
-        status = os.lstat(path)
+        status = fresh_stat(path, follow_symlinks=False, is_listed=name not in self._included)
         is_directory = stat.S_ISDIR(status.st_mode)
         omission = self._by_identity.get((status.st_dev, status.st_ino))
         if name not in self._included:

@@ -28,6 +28,7 @@ from zlb.core import limits
 from zlb.core.errors import ZlbError
 from zlb.drivers.system.durable_files import move_into_place
 from zlb.drivers.system.errors import NO_ROOM_ERRORS
+from zlb.drivers.system.fresh_status import fresh_lexists, fresh_lstat
 from zlb.drivers.system.raw_files import copy_range
 from zlb.protocols.undo.retention import find_reserve
 from zlb.protocols.undo.steps import ABSENT, Action, Kind, PathState, UndoStep, VersionOrigin
@@ -138,7 +139,7 @@ class FileChanges:
     def delete(self, path: Path) -> None:
         """Delete a file, a link or an empty directory. Raise `NotKept` if a file cannot be kept."""
         self.enter_folder(path.parent)
-        status = path.lstat()
+        status = fresh_lstat(path)
         step = UndoStep(Action.PUT, os.fspath(path), describe(path, status), ABSENT)
         if step.before.kind is Kind.FILE:
             preserve_submitted(path)
@@ -151,7 +152,7 @@ class FileChanges:
 
     def make_folder(self, path: Path, mode: int = 0o777) -> None:
         """Do nothing if the name is taken."""
-        if not os.path.lexists(path):
+        if not fresh_lexists(path):
             self.enter_folder(path.parent)
             self._note(UndoStep(Action.PUT, os.fspath(path), ABSENT, PathState(Kind.DIRECTORY)))
             with suppress(FileExistsError):

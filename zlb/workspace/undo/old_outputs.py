@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from zlb.drivers.system.directories import default_state_dir
+from zlb.drivers.system.fresh_status import fresh_lexists
 from zlb.workspace.undo.changes import FileChanges, NotKept
 from zlb.workspace.undo.record import DeliveryLine
 from zlb.workspace.undo.recorder import record_program
@@ -31,6 +32,8 @@ def _list_entries(name: str, may_be_directory: bool) -> list[Path]:
     """Each directory comes after its contents."""
     parent, last = os.path.split(os.path.abspath(name))
     path = Path(os.path.realpath(parent), last)
+    if not fresh_lexists(path):
+        return []
     if path.is_symlink() or path.is_file():
         return [path]
     if not (may_be_directory and path.is_dir()):

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from zlb.core.errors import ZlbError
 from zlb.core.formats import StoredFormat
+from zlb.drivers.system.fresh_status import fresh_exists, fresh_stat
 from zlb.drivers.system.locks import lock_descriptor, unlock_descriptor
 from zlb.drivers.system.raw_files import O_BINARY
 from zlb.protocols.undo.steps import Kind, UndoStep
@@ -210,7 +211,7 @@ class UndoRecord:
         self.changes_path = self.path / CHANGES
 
     def exists(self) -> bool:
-        return os.path.exists(self.changes_path)
+        return fresh_exists(self.changes_path)
 
     def locate(self, version: str) -> str:
         return os.path.join(self.path, version)
@@ -360,7 +361,7 @@ def list_records(state_dir: Path) -> Iterator[tuple[float, UndoRecord]]:
         for job in os.listdir(state_dir / UNDO_FOLDER):
             record = UndoRecord(state_dir, job)
             with suppress(FileNotFoundError, NotADirectoryError):
-                found.append((record.changes_path.stat().st_mtime, job))
+                found.append((fresh_stat(record.changes_path, is_listed=True).st_mtime, job))
     for written_s, job in sorted(found):
         yield written_s, UndoRecord(state_dir, job)
 

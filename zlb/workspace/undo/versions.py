@@ -9,6 +9,7 @@ from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 
+from zlb.drivers.system.fresh_status import fresh_lstat
 from zlb.drivers.system.private_files import belongs_to_another, set_owner
 from zlb.drivers.system.raw_files import file_type
 from zlb.protocols.undo.steps import ABSENT, Action, Kind, PathState, UndoStep
@@ -24,7 +25,7 @@ _KINDS = {stat.S_IFREG: Kind.FILE, stat.S_IFLNK: Kind.LINK, stat.S_IFDIR: Kind.D
 
 def find_status(path: str | Path) -> os.stat_result | None:
     try:
-        return os.lstat(path)
+        return fresh_lstat(path)
     except (FileNotFoundError, NotADirectoryError):
         return None
 

@@ -7,7 +7,6 @@ program has now imported it too. Then new workers are needed.
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from zlb.calls.packing.own_modules import list_own_imported
 from zlb.calls.program.common.source_reports import ImportedFile, digest_bytes, find_own_file
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store.versions import sign_file
 
 
@@ -43,7 +43,7 @@ class LateImports:
             paths &= self._imported
         for path in paths:
             with suppress(OSError):  # a deleted file has no newer code
-                if path in sent and sent[path] != sign_file(os.stat(path)):
+                if path in sent and sent[path] != sign_file(fresh_stat(path)):
                     return True
                 if path in digests and digests[path] != digest_bytes(Path(path).read_bytes()):
                     return True
