@@ -34,7 +34,7 @@ def record_run(state_dir, job="r-222222", command="echo {}", **fields):
     folder = JobFolder.locate(state_dir, job)
     folder.make()
     summary = JobSummary(job, "commands", progress, script="zlb", **fields).in_phase(Complete())
-    folder.write_record(JobRecord(summary), is_durable=False)
+    folder.write_record(JobRecord(summary))
 
 
 @pytest.fixture

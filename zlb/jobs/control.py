@@ -21,7 +21,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobAction
 from zlb.core.limits import GRANT_NS
-from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.durable_files import replace_file, sync_folder
 from zlb.drivers.system.process_trees import start_detached
 from zlb.jobs.folder import JobFolder, Partner, list_folders
 from zlb.jobs.standby.tombstones import leave_tombstone
@@ -136,6 +136,8 @@ def forget_copy(folder: JobFolder) -> None:
             collected.remove_tokens()
     leave_tombstone(folder)
     folder.remove()
+    with suppress(FileNotFoundError):  # only other machines have had jobs
+        sync_folder(folder.path.parent)
 
 
 def explain_revocation(folder: JobFolder) -> str:

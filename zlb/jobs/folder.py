@@ -198,12 +198,12 @@ class JobFolder:
         self.path.parent.mkdir(0o700, exist_ok=True)
         self.path.mkdir(0o700, exist_ok=True)
 
-    def write_record(self, record: JobRecord, is_durable: bool = True) -> None:
+    def write_record(self, record: JobRecord) -> None:
         """It gets the oldest version whose readers can use the folder. Release 0.4.0 cannot use a submitter's copy."""
         stored = FORMAT._replace(version=max(record.store_format, 2 if record.keeper else 1))
         if record.partner or record.holders:
             stored = PAIRED_FORMAT
-        self._write("job.json", stored.encode_json(record), is_durable)
+        self._write("job.json", stored.encode_json(record), is_durable=True)
 
     def read_record(self) -> JobRecord:
         text = (self.path / "job.json").read_bytes()
@@ -230,12 +230,12 @@ class JobFolder:
                 _overwrite_json(path, content)
 
     def write_summary(self, summary: JobSummary) -> None:
-        """Only the end of a detached job has to survive a power failure. The journal has the rest."""
+        """Only the end of a job has to survive a power failure. The journal has the rest."""
         encoded = msgspec.msgpack.encode(summary)
         with suppress(FileNotFoundError):
             if (self.path / "summary").read_bytes() == encoded:  # as after most polls of a keeper
                 return
-        self._write("summary", encoded, bool(summary.keeper) and not summary.is_open)
+        self._write("summary", encoded, is_durable=not summary.is_open)
 
     def read_summary(self) -> JobSummary:
         """Return what its process has written last, corrected by what has happened since."""

@@ -128,7 +128,7 @@ class JobRecorder:
         assert self._record is not None
         self._folder.make()
         self._claimed = self._folder.claim()
-        self._folder.write_record(self._record, is_durable=False)
+        self._folder.write_record(self._record)
 
     def _prune(self) -> None:
         """Looking at all records takes longer than a short run, which adds little. So most of those skip it."""

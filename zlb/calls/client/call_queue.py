@@ -36,6 +36,7 @@ from zlb.core.capacity import Needs
 from zlb.core.limits import PRIORITY_MAX
 from zlb.drivers.system.signals import limit_wait
 from zlb.store.blobs import RecentBlobs
+from zlb.workspace.undo.flusher import RecordFlusher
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -163,6 +164,7 @@ class CallQueue:
         self.is_remote = False
         """That of the runner, once there is one."""
         self._output_writer: StepThread | None = None
+        self.undo_records = RecordFlusher()
 
     @property
     def program(self) -> ProgramTracker:
@@ -320,6 +322,7 @@ class CallQueue:
             self._runner.close()
         if self._output_writer is not None:
             self._output_writer.close()
+        self.undo_records.flush()
         self.functions = FunctionCache()
         self.recent = RecentBlobs()
         was_live = live_queues.pop(self, False)

@@ -467,6 +467,8 @@ class Call(ABC):
         )
         may_deliver = is_wanted if has_failed else partial(self._begin_delivery, is_wanted)
         results, self.outputs = write_outputs(attempt, destination, may_deliver)
+        if self.outputs.receipt:
+            self._queue.undo_records.add(self.outputs.receipt.recorder)
         return results
 
     def _write_outputs(self, batch: Batch, end: Returned) -> None:

@@ -6,12 +6,14 @@ import errno
 import os
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 from zlb.core.limits import SECOND
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.private_files import create_file
+from zlb.drivers.system.raw_files import O_BINARY
 
 CAN_SYNC_FILE_SYSTEM = sys.platform == "linux"
 MOVEFILE_REPLACE_EXISTING, MOVEFILE_WRITE_THROUGH = 1, 8
@@ -87,8 +89,32 @@ def sync_folder(folder: Path) -> None:
         opened = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
             sync_file(opened)
+        except OSError as error:
+            if (
+                error.errno != errno.EINVAL
+            ):  # autofs, read-only images and some network disks have no such call
+                raise
         finally:
             os.close(opened)
+
+
+def sync_path(path: Path, sync: Callable[[int], None] = sync_file) -> None:
+    descriptor = os.open(path, (os.O_RDWR if os.name == "nt" else os.O_RDONLY) | O_BINARY)
+    try:
+        sync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def sync_tree(folder: Path) -> None:
+    """Flush what another program has written below a directory, such as the thousands of files of an installer."""
+    if CAN_SYNC_FILE_SYSTEM:
+        sync_path(folder, sync_file_system)
+        return
+    for path in filter(Path.is_file, folder.rglob("*")):
+        with suppress(PermissionError):  # Windows flushes only files that may be written
+            sync_path(path, os.fsync)
+    sync_folder(folder)  # on macOS, this empties the drive's cache once for all
 
 
 def sync_file_system(descriptor: int) -> None:

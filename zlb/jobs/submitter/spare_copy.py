@@ -7,7 +7,8 @@ Keepers are seldom lost, so it must cost a submission next to nothing. It is the
     data             what was only in memory; the upload reads it from here, and so needs no temporary file of its own
     index            where each blob is; for a large file of the user's, only its paths and its digest
 
-Nothing is flushed. Instead, each part has a digest, which is checked when it is used.
+It is flushed once, because one power failure may stop this machine and destroy the keeper.
+Each part has a digest, which is checked when it is used.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from zlb.jobs.stored.formats import BlobPlace, MapCodec, Record, StoredItem, Sto
 from zlb.store.blobs import Blob
 from zlb.store.digests import BLAKE3, find_function, has_digest, hash_file
 from zlb.workspace.inputs.file_blobs import FileBlob
+from zlb.workspace.outputs.output_files import sync_outputs
 
 DATA = "data"
 INDEX = "index"
@@ -166,6 +168,7 @@ class SpareWriter:
             file.close()
         digests = {name: hash_file(self._path / name, BLAKE3) for name in self._records}
         (self._path / INDEX).write_bytes(encode(SpareIndex(project_root, self._blobs, digests)))
+        sync_outputs(os.fspath(self._path), os.listdir(self._path))
 
 
 class SpareReader:

@@ -119,7 +119,6 @@ class UserFiles:
                 is_temporary=not (self._note.destination.is_undoable and is_undo_wanted()),
             )
             self._recorder = record_job(folder.state_dir, folder.job, header)
-            self._recorder.is_flushed = True
             self._recorder.is_summarized = self._note.display is not None
         return self._recorder
 

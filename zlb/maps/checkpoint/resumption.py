@@ -26,7 +26,6 @@ from zlb.maps.checkpoint.saved_deliveries import AFTER_UNDO, ListLabels, locate_
 from zlb.maps.checkpoint.store import CheckpointDatabase
 from zlb.protocols.undo.steps import Kind
 from zlb.workspace import is_undo_wanted
-from zlb.workspace.outputs.output_files import sync_outputs
 from zlb.workspace.undo.record import History, OpenRecord, RecordedDelivery, Undoing, UndoRecord
 from zlb.workspace.undo.recorder import Recorder, find_origin, record_reversal, remove_marker, write_marker
 from zlb.workspace.undo.reversal import NOT_EMPTY, RealReversal, Reversal
@@ -82,6 +81,7 @@ def _undo_all(
             _commit(store, history.deliveries, reversal)
         reversal.tidy(history.folders)
         reversal.note(Undoing(has_ended=True))
+        reversal.flush()
     return reversal
 
 
@@ -230,8 +230,7 @@ def _has_consumed_its_item(delivery: RecordedDelivery) -> bool:
 
 
 def _commit(store: CheckpointDatabase, deliveries: Sequence[RecordedDelivery], reversal: Reversal) -> None:
-    """Flush the restored files, and make them part of the project that the checkpoint expects."""
-    sync_outputs(os.sep, reversal.restored)
+    """Make the restored files part of the project that the checkpoint expects."""
     for root in {delivery.line.place for delivery in deliveries if delivery.line.is_project}:
         note_restored(store, root, reversal.restored)
     store.commit()

@@ -115,8 +115,16 @@ def is_same(present: PathState, recorded: PathState) -> bool:
     return present.mtime_ns == recorded.mtime_ns
 
 
+def has_lost_contents(size: int, mtime_ns: int, delivered_mtime_ns: int) -> bool:
+    """A power failure leaves a file that was not flushed empty. Whoever else empties it changes its time."""
+    return size == 0 and mtime_ns == delivered_mtime_ns
+
+
 def _is_as_left(step: UndoStep, present: PathState) -> bool:
     before, after = step.before, step.after
+    is_put_file = step.action is Action.PUT and present.kind is after.kind is Kind.FILE
+    if is_put_file and has_lost_contents(present.size, present.mtime_ns, after.mtime_ns):
+        return present.mode == after.mode
     if step.action is Action.PUT or present.kind is not after.kind:
         return is_same(present, after)
     if present.kind is Kind.DIRECTORY:

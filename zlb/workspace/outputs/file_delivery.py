@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from zlb.drivers.system.fresh_status import fresh_lexists
 from zlb.drivers.system.raw_files import file_type, has_range
 from zlb.protocols.undo.retention import KEPT_DAYS
-from zlb.protocols.undo.steps import VersionOrigin
+from zlb.protocols.undo.steps import VersionOrigin, has_lost_contents
 from zlb.store.file_memory import recall, remember
 from zlb.store.versions import sign_copy, sign_file
 from zlb.workspace.change_rows import Change, digest_version
@@ -224,7 +224,7 @@ def _begins_with(draft: Path, target: Path) -> bool:
 def _is_known(arrival: ArrivedFile) -> bool:
     """Return whether the target has what the call was sent, or what an interrupted delivery has left."""
     row, draft, target = arrival
-    if sign_copy(target.lstat()) == (0, row.mtime_ns):  # the power has failed before it was flushed
+    if has_lost_contents(*sign_copy(target.lstat()), row.mtime_ns):
         return True
     return has_same_contents(draft, target) or _has_sent_contents(target, row)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -15,8 +15,8 @@ from zlb.drivers.system.durable_files import (
     sync_file,
     sync_file_system,
     sync_folder,
+    sync_path,
 )
-from zlb.drivers.system.raw_files import O_BINARY
 from zlb.store.blobs import Blob
 from zlb.store.digests import SHA256, hash_pieces
 from zlb.workspace.change_rows import Change
@@ -78,12 +78,12 @@ def sync_outputs(directory: str, names: Iterable[str]) -> None:
         for folder in folders:
             with suppress(*unreachable):
                 if (device := folder.stat().st_dev) not in devices:
-                    _sync_path(folder, sync_file_system)
+                    sync_path(folder, sync_file_system)
                     devices.add(device)
         return
     for path in filter(os.path.isfile, (Path(directory, name) for name in names)):
         with suppress(*unreachable):
-            _sync_path(path, sync_file)
+            sync_path(path, sync_file)
     for folder in folders:
         with suppress(*unreachable):
             sync_folder(folder)
@@ -92,12 +92,5 @@ def sync_outputs(directory: str, names: Iterable[str]) -> None:
 def sync_record(recorder: Recorder) -> None:
     """Make the record of changes and its new versions durable, before the results that depend on them."""
     folder = os.fspath(recorder.record.path.parent)
-    sync_outputs(folder, [shorten_path(Path(path), folder) for path in recorder.take_unflushed()])
-
-
-def _sync_path(path: Path, sync: Callable[[int], None]) -> None:
-    descriptor = os.open(path, (os.O_RDWR if os.name == "nt" else os.O_RDONLY) | O_BINARY)
-    try:
-        sync(descriptor)
-    finally:
-        os.close(descriptor)
+    with recorder.flushing:
+        sync_outputs(folder, [shorten_path(Path(path), folder) for path in recorder.take_unflushed()])

@@ -3,6 +3,7 @@
     changes.py     `FileChanges`: the only way in which a delivery changes the user's files
     recorder.py    `Recorder`: one process's hold on the record of one job
     record.py      the stored format
+    flusher.py     gets records and versions onto the disk, in batches
     versions.py    keeps a former version, and describes what is at a path
     reversal.py    takes steps back: for `zlb undo`, for a resumed run, and after a delivery has failed
     deletions.py   orders the steps of a delivery, so that deleted files come back first

@@ -7,7 +7,7 @@ A former version is a hard link in the record's folder, so its path is never wit
 
 A file with other hard links can still be written to through these, so a small one also gets a *spare* copy.
 
-What a step does depends on what the earlier ones have left, so each has its own write. None is flushed.
+What a step does depends on what the earlier ones have left, so each has its own write. `flusher.py` flushes them later.
 """
 
 from __future__ import annotations
@@ -184,6 +184,8 @@ class FileChanges:
         if mtime_ns is not None:
             versions.set_time(target, mtime_ns)
         self._close(position, target)
+        if position:  # a file that has lost the end of an append would count as changed since
+            self.recorder.note_unflushed(os.fspath(target))
 
     def cut(self, path: Path, size: int, mtime_ns: int) -> bool:
         """Take back an append. Return False if the file cannot get its time. Raise `NotKept`."""
@@ -410,6 +412,7 @@ class FileChanges:
         except OSError:
             version.unlink(missing_ok=True)
             raise
+        self.recorder.note_unflushed(os.fspath(version))
         return version.name
 
     def _choose_annex(self, path: Path, status: os.stat_result) -> Path:

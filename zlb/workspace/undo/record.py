@@ -4,7 +4,7 @@ It has the former versions, and the file `changes`, which is only appended to. E
 the `Header`, and then arrays that begin with their type. A line is written in one piece *with its line break first*, so
 one that a crash has torn is skipped, and does not spoil the next. A step is known by its position in the file.
 
-Whoever writes holds a lock on that file. It is flushed only together with results.
+Whoever writes holds a lock on that file. It is flushed in batches: by `flusher.py`, and before results are committed.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from zlb.core import limits
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
+from zlb.drivers.system.durable_files import sync_folder
 from zlb.drivers.system.this_process import name_script
 from zlb.protocols.undo.retention import DAY_S
 from zlb.store.place import find_existing, find_store
@@ -36,8 +37,8 @@ class Recorder:
         """Whether the changes take others back."""
         self.is_summarized = False
         """Whether a command tells the user at its end what has changed."""
-        self.is_flushed = marker is not None
-        """Whether somebody calls `take_unflushed`."""
+        self.flushing = threading.RLock()
+        """Held from `take_unflushed` until its paths are on the disk."""
         self.hashed_bytes_max: float = limits.UNDO_HASHED_BYTES_MAX
         self.folders: set[str] = set()
         """The directories that the record has a time for."""
@@ -93,12 +94,11 @@ class Recorder:
         if self._marker:
             self._unsaved[position] = versions
 
-    def note_unflushed(self, version: str) -> None:
-        if self.is_flushed:
-            self._unflushed.append(version)
+    def note_unflushed(self, path: str) -> None:
+        self._unflushed.append(path)
 
     def take_unflushed(self) -> list[str]:
-        """Return the paths that must be flushed before results are committed."""
+        """Return the paths that undoing needs after a power failure."""
         count = len(self._unflushed)  # another thread may be adding to them
         taken = self._unflushed[:count]
         del self._unflushed[:count]
@@ -132,6 +132,7 @@ class Receipt(NamedTuple):
 def write_marker(marker: Path) -> None:
     marker.parent.mkdir(0o700, exist_ok=True)
     marker.touch()
+    sync_folder(marker.parent)
 
 
 def remove_marker(marker: Path) -> None:

@@ -19,6 +19,7 @@ from zlb.drivers.system.errors import NO_ROOM_ERRORS
 from zlb.drivers.system.private_files import set_owner
 from zlb.protocols.undo.steps import ABSENT, Action, Kind, PathState, StepVerdict, UndoStep, is_same, judge
 from zlb.workspace.draft_names import name_draft, remove_abandoned, remove_draft
+from zlb.workspace.outputs.output_files import sync_outputs, sync_record
 from zlb.workspace.undo import versions
 from zlb.workspace.undo.changes import FileChanges, NotKept
 from zlb.workspace.undo.deletions import Deletions
@@ -237,6 +238,23 @@ class RealReversal(Reversal):
         super().__init__(record, deliveries)
         self._opened = opened
         self._recorder = recorder
+        self._unflushed: set[str] = set()
+        """The paths that it has changed. Unlike `restored`, this includes those that are only partly as before."""
+        self._spent: list[str] = []
+        """The versions that are back. One that was copied is the last copy until its path is flushed."""
+
+    def run(self) -> Reversal:
+        super().run()
+        sync_record(self._recorder)
+        self.flush()
+        for version in self._spent:
+            self._remove_version(version)
+        return self
+
+    def flush(self) -> None:
+        """Make the restored paths durable, and the lines that say so."""
+        sync_outputs(os.sep, [*self._unflushed, os.fspath(self._record.changes_path)])
+        self._unflushed.clear()
 
     def _take_back(self, delivery: RecordedDelivery) -> None:
         header = self._recorder.header
@@ -257,6 +275,7 @@ class RealReversal(Reversal):
     def _reverse(self, position: int, step: UndoStep) -> None:
         path = Path(step.path)
         before = step.before
+        self._unflushed.add(step.path)
         match step.action:
             case Action.PUT if before.kind is Kind.ABSENT:
                 self._changes.delete(path)
@@ -305,12 +324,17 @@ class RealReversal(Reversal):
 
     def _forget(self, position: int, step: UndoStep) -> None:
         self.note(Reversed(position))
-        version = self._record.locate(step.version)
+        if not step.version:
+            return
         # A second link would keep later deliveries from appending in place.
-        is_spent = step.path in self.restored or versions.is_link_of(version, find_status(step.path))
-        if step.version and is_spent:
-            Path(version).unlink(missing_ok=True)
-            Path(self._record.locate_spare(step.version)).unlink(missing_ok=True)
+        if versions.is_link_of(self._record.locate(step.version), find_status(step.path)):
+            self._remove_version(step.version)
+        elif step.path in self.restored:
+            self._spent.append(step.version)
+
+    def _remove_version(self, version: str) -> None:
+        Path(self._record.locate(version)).unlink(missing_ok=True)
+        Path(self._record.locate_spare(version)).unlink(missing_ok=True)
 
     def note(self, line: AnyLine) -> None:
         """A full disk is a reason to undo. Without the line, a repetition may leave a file, but harms none."""
