@@ -131,12 +131,14 @@ def build(extra: str, lock: IO[str]) -> None:
         for old in VENV.glob("zlb-setup*.cfg"):
             if old.read_bytes() != setup:  # the packages may no longer suit that setup.cfg
                 old.unlink()
+    flush_disks()
     BUILDING.unlink()  # pip came to an end, good or bad, so what is there is whole
     if is_installed:
         write_atomically(PLACE, here())
         compile_bytecode()
         stamp("").write_bytes(setup)
         stamp(extra).write_bytes(setup)
+        flush_disks()
         say(f"ready after {time.monotonic() - began:.0f} s")
     elif PLACE.exists() and has_requirements(extra, lock):
         say("pip failed, see above; the installed packages suffice, and the next call tries again")
@@ -354,8 +356,17 @@ def wait(started: subprocess.Popen[bytes]) -> None:
 
 def write_atomically(path: Path, content: bytes) -> None:
     partial = path.with_suffix(".part")
-    partial.write_bytes(content)
+    with open(partial, "wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
     partial.replace(path)
+
+
+def flush_disks() -> None:
+    """pip and uv flush nothing, so a power failure would leave empty files in a .venv that counts as whole."""
+    if not WINDOWS:  # which has no such call
+        os.sync()
 
 
 def here() -> bytes:

@@ -12,6 +12,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from uv import find_uv_bin
 
+from tests.support.second_kernel import SecondKernel, needs_second_kernel
 from tests.support.wheels import make_wheel
 
 BACKEND = """
@@ -176,3 +177,15 @@ def test_a_tested_python_is_preferred_to_a_newer_one(root, setup, tmp_path):
     newest = int(list_pythons(setup)[-1].removeprefix("3."))
     assert find_with("python3", newest + 1) == "python3"
     assert find_with(f"python3.{newest}", newest) == f"python3.{newest}"
+
+
+@pytest.mark.nightly
+@pytest.mark.slow
+@pytest.mark.timeout(3600)
+@needs_second_kernel
+def test_an_installation_survives_a_power_cut_that_its_stamps_survive(clone, tmp_path):
+    start = "use_disk; bin=$PWD/bin; export PIP_FIND_LINKS=$SHARED/wheels PIP_NO_INDEX=1"
+    bootstrap = ". bin/bootstrap.sh; bootstrap"
+    kernel = SecondKernel(tmp_path)
+    kernel.run(f'{start}; cp -r "{clone.path}/." .; sync; {bootstrap}; sync .venv/zlb-*; cut_power')
+    assert kernel.run(f"{start}; {bootstrap}; .venv/bin/red_apple") == "2\n"

@@ -208,3 +208,15 @@ def test_a_host_that_cannot_fetch_the_owners_python_gets_it_once(machines, tmp_p
     environment = machines.install("3.12")
     assert subprocess.check_output([environment / "bin/python", "-V"]).startswith(b"Python 3.12")
     assert machines.install("3.12") == environment and machines.asked.count("python") == 1
+
+
+@pytest.mark.slow
+def test_a_host_does_not_use_the_cache_of_an_installation_that_was_cut_off(machines, monkeypatch):
+    flushes = []
+    monkeypatch.setattr(os, "sync", lambda: flushes.append(list(machines.place.rglob("tool.py"))))
+    shutil.rmtree(machines.install())
+    assert flushes[-1]
+    (cached,) = (machines.place.parent / installer.SHARED).glob("cache/archive-*/*/tool.py")
+    cached.write_bytes(b"")
+    (machines.place / "scratch").mkdir()
+    assert subprocess.check_output(machines.install() / "bin/tool") == b"entry point\n"

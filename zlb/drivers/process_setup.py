@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 NUMBA_VARIABLE = "NUMBA_CACHE_DIR"
@@ -38,6 +39,15 @@ def keep_kernels_in(directory: Path) -> None:
         os.environ[NUMBA_MARK] = str(directory)
     for variable in KERNEL_DIR_VARIABLES:
         os.environ.setdefault(variable, str(directory))
+    remove_empty_numba_files(Path(os.environ[NUMBA_VARIABLE] or directory))
+
+
+def remove_empty_numba_files(directory: Path) -> None:
+    """numba does not flush its cache, and a file that a power failure has emptied would fail each later compilation."""
+    with suppress(OSError):  # another process is doing the same, or numba cannot use the directory either
+        for path in directory.glob("*/*.nb[ci]"):
+            if not path.stat().st_size:
+                path.unlink()
 
 
 def restore_numba_default() -> None:

@@ -47,7 +47,7 @@ def fetch(
         with lock_file(directory / f"lock-{name[0]}"):  # all files share sixteen locks
             if not copy.exists():
                 copy.parent.mkdir(exist_ok=True)
-                download(client, path, copy, lambda _done, _size: None)
+                download(client, path, copy, lambda _done, _size: None, is_durable=True)
                 copy.chmod(copy.stat().st_mode & 0o555 | 0o400)
             now = time.time_ns()  # finer than the kernel's own stamp, which several copies may share
             os.utime(copy.parent, ns=(now, now))

@@ -15,7 +15,7 @@ from zlb.core import files
 from zlb.core.files import Attributes, Content
 from zlb.core.limits import FILE_PIECE_BYTES, FILE_READ_ATTEMPTS_MAX, FILE_READ_BYTES_MAX
 from zlb.drivers.file_names import partial_name
-from zlb.drivers.system.durable_files import move_into_place
+from zlb.drivers.system.durable_files import move_into_place, sync_path
 from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
 from zlb.files.connection import NoFileServer
@@ -164,12 +164,16 @@ def retry_if_replaced(read: Callable[[], T]) -> T:
     return read()
 
 
-def download(client: FileClient, path: bytes, target: Path, on_progress: OnProgress) -> None:
+def download(
+    client: FileClient, path: bytes, target: Path, on_progress: OnProgress, is_durable: bool = False
+) -> None:
     """Copy the file at `path` to `target`, which keeps its old content until the copy is complete. Raises `OSError`."""
-    retry_if_replaced(lambda: _download_once(client, path, target, on_progress))
+    retry_if_replaced(lambda: _download_once(client, path, target, on_progress, is_durable))
 
 
-def _download_once(client: FileClient, path: bytes, target: Path, on_progress: OnProgress) -> None:
+def _download_once(
+    client: FileClient, path: bytes, target: Path, on_progress: OnProgress, is_durable: bool
+) -> None:
     there = client.stat(path, follow_links=True)
     if there.kind is files.FileKind.DIRECTORY:
         raise os_error(errno.EISDIR, path)
@@ -181,6 +185,8 @@ def _download_once(client: FileClient, path: bytes, target: Path, on_progress: O
     try:
         os.close(os.open(partial, os.O_WRONLY | os.O_CREAT, partial_mode(mode)))
         _fill(client, path, there, partial, on_progress)
+        if is_durable:
+            sync_path(partial)
         os.utime(partial, ns=(there.modified_ns, there.modified_ns))
         settle_mode(os.fsencode(partial), os.fsencode(target), there.mode)
         move_into_place(partial, target)

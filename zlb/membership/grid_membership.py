@@ -17,6 +17,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ADDRESSES_KEPT_MAX
 from zlb.drivers.dns import list_own_addresses, resolve_now, show_own
 from zlb.drivers.system.directories import default_state_dir
+from zlb.drivers.system.durable_files import sync_folder
 from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, change_record, read_record
 from zlb.protocols.membership.permissions import GridRole, Operation, permits, read_role
@@ -374,6 +375,7 @@ def leave_grid(state_dir: Path) -> None:
     path = state_dir / GRID_FILE
     try:
         path.unlink()
+        sync_folder(state_dir)
     except FileNotFoundError:
         raise ZlbError(NO_GRID, ExitCode.USAGE) from None
     except OSError as error:

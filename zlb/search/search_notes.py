@@ -26,7 +26,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.events import Event, JobProgress, JobWaits
 from zlb.core.formats import StoredFormat
 from zlb.core.limits import JOB_RECORDS_MAX, SECOND
-from zlb.drivers.system.durable_files import move_into_place
+from zlb.drivers.system.durable_files import move_into_place, replace_file
 from zlb.drivers.system.locks import claim_file, is_claimed
 
 if TYPE_CHECKING:
@@ -71,11 +71,16 @@ class SearchNotes:
         self._path = state_dir / "searches"
 
     def write(self, note: SearchNote) -> None:
-        draft = self._path / f"{note.job}.draft"
+        path = self._path / f"{note.job}.json"
+        draft = path.with_suffix(".draft")
+        content = FORMAT.encode_json(note)
         try:
             self._make()
-            draft.write_bytes(FORMAT.encode_json(note))
-            move_into_place(draft, self._path / f"{note.job}.json")
+            if note.trackers:  # only such a search outlasts a power failure
+                replace_file(path, content)
+            else:
+                draft.write_bytes(content)
+                move_into_place(draft, path)
         except OSError as error:
             log.debug("cannot write a note of %s: %s", note.job, error)
 
@@ -116,6 +121,9 @@ class SearchNotes:
         for path in self._list_files(".json"):
             try:
                 text = path.read_bytes()
+                if not text:  # a power failure has ended it
+                    self.remove(path.stem)
+                    continue
                 FORMAT.check_json(text, path)
                 note = msgspec.json.decode(text, type=SearchNote)
                 if note.trackers or self._is_running(path.stem):

@@ -2,7 +2,7 @@
 
 Each entry is a directory with:
 
-    ready     the name of its environment's directory, and its bytes; written once that is complete
+    ready     the name of its environment's directory, and its bytes; written once that is complete and flushed
     users/    one locked file per run that uses it; the directory's modification time is that of the last use
     lock      held while the environment is built
 """
@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from zlb.core import limits
-from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.durable_files import replace_file, sync_tree
 from zlb.drivers.system.locks import claim_file, lock_file
 
 CACHE_NAME = "environments-v1"
@@ -68,6 +68,7 @@ def _build_entry(entry: Path, build: Callable[[Path], None]) -> Path:
     size = sum({status.st_ino: status.st_size for status in statuses}.values())  # hard links count once
     if size > limits.ENVIRONMENTS_BYTES_MAX:
         raise OSError(f"{size:,} bytes exceed the cache's limit of {limits.ENVIRONMENTS_BYTES_MAX:,}")
+    sync_tree(directory)
     replace_file(entry / "ready", f"{directory.name} {size}".encode())
     return directory
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from zlb.calls.exchange.virtual_environment import VirtualEnvironment
 from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.core.grid_errors import InstallFailed
+from zlb.drivers.system.durable_files import sync_tree
 from zlb.software.packages.installed import follow_sites, select_sites
 from zlb.software.uv import IMPATIENT, Uv
 from zlb.wire.call_batches import PackageOrigin
@@ -78,4 +79,6 @@ def find_with_uv(uv: Uv, version: str) -> str:
     # Unlike `uv python install`, this downloads only if the owner allows automatic downloads.
     with tempfile.TemporaryDirectory() as directory:
         uv.run("venv", "--no-project", "--no-cache", f"--python={request}", directory, defaults=IMPATIENT)
-    return find()
+    python = find()
+    sync_tree(Path(python).resolve().parents[1])
+    return python

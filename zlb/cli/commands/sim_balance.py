@@ -19,6 +19,8 @@ from zlb.cli.output.whole_files import prepare_directory, write_whole
 from zlb.core.limits import MS, RECORDED_RUN_BYTES_MAX, SECOND
 from zlb.core.text_input import InputError, decode_lines
 from zlb.drivers.input_files import name_input, read_chunks
+from zlb.drivers.process_setup import remove_empty_numba_files
+from zlb.sim import scenarios
 
 if TYPE_CHECKING:
     from zlb.protocols.balancing.policy import Policy
@@ -163,6 +165,7 @@ def _set_up(
     )
     _check_neighbours(setting)
     if setting.peers > WHOLE_PEERS_MAX:
+        remove_empty_numba_files(Path(scenarios.__file__).parent)
         from zlb.sim.scenarios.balancing_rounds import RoundsModel
 
         return [RoundsModel(setting, name) for name in policies]

@@ -28,7 +28,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
 
-from zlb.hosts.remote.installer import DISK_FULL, SHARED, HostInstaller
+from zlb.hosts.remote.installer import DISK_FULL, SHARED, HostInstaller, flush_disks
 from zlb.hosts.remote.machine import may_be_shared, read_machine_id, read_ssh_address
 from zlb.hosts.remote.owner_line import SetupFailed, receive, send
 
@@ -112,7 +112,6 @@ class HostFolder:
         settings = self._merge_settings()
         former_place = self._find_place()
         place = self._make_place(settings["install_dir"])
-        shutil.rmtree(place / "scratch", ignore_errors=True)
         packages = settings["packages"]
         if settings.get("uses_devices"):
             packages = packages + self._order["gpu_requirements"]
@@ -123,7 +122,10 @@ class HostFolder:
             _report_dropped(former_packages, settings["packages"])
             if self._run_agent(environment, "add"):
                 draft = self._path / f"{SETTINGS_FILE}.new"
-                draft.write_text(json.dumps(settings))
+                with draft.open("w") as file:
+                    json.dump(settings, file)
+                    file.flush()
+                    os.fsync(file.fileno())
                 draft.replace(self._path / SETTINGS_FILE)
                 return True
             if self._current.exists():
@@ -230,6 +232,7 @@ def serve() -> None:
         if (is_done and action == "remove") or not folder.has_state():
             folder.delete()
     if is_done:
+        flush_disks()
         send("HostDone")
 
 

@@ -54,6 +54,12 @@ def try_command(*words: object, **variables: str) -> str:
     return output[-600:] or f"exit code {done.returncode}"
 
 
+def flush_disks() -> None:
+    """uv and micromamba flush nothing, and their caches, the installation and the home may be on different disks."""
+    if sys.platform != "win32":
+        os.sync()
+
+
 def write_preferences(
     folder: Path, requirements: "list[str]", versions: "dict[str, str]"
 ) -> "tuple[Path, Path]":
@@ -104,8 +110,12 @@ class HostInstaller:
 
     def install(self) -> Path:
         """Return an environment with the owner's zlb: the current one if it is the same and intact."""
+        was_cut_off = self._scratch.exists()
+        shutil.rmtree(self._scratch, ignore_errors=True)
         self._scratch.mkdir()
         uv = self._find_uv()
+        if was_cut_off:
+            self._clear_cache(uv)
         environment = Path(tempfile.mkdtemp(prefix="env-", dir=str(self._place)))
         self._create_environment(uv, environment)
         python = environment / "bin/python"
@@ -121,6 +131,7 @@ class HostInstaller:
         self._fill(uv, environment, options)
         (environment / FOLLOWS_PIP).touch()
         (environment / "origin").write_text(self._describe_origin(environment, python))
+        flush_disks()
         return environment
 
     def report_differences(self, environment: Path) -> None:
@@ -137,6 +148,12 @@ class HostInstaller:
         preferred = {name: self._order["versions"].get(name) for name in list_installed(environment)}
         paths = str(python.resolve()), str(self._place)
         return json.dumps([self._order["digest"], paths, self._requirements, preferred])
+
+    def _clear_cache(self, uv: Path) -> None:
+        """After a power failure, uv would install the empty files that it has there."""
+        error = self._try_uv(uv, "cache", "clean", "--cache-dir", self._shared / "cache")
+        if error:
+            raise SetupFailed(f"cannot clear the cache of an interrupted installation. uv said: {error}")
 
     def _is_usable(self, uv: Path) -> bool:
         python = self._current / "bin/python"
@@ -238,6 +255,7 @@ class HostInstaller:
             if error:
                 send("SetupNote", text=f"it cannot install the Python that this machine has sent: {error}")
                 return None
+            flush_disks()
             (prefix / PYTHON_READY).touch()
         finally:
             if not (prefix / PYTHON_READY).exists():

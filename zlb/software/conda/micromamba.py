@@ -20,6 +20,7 @@ from pathlib import Path
 from zlb.core import limits
 from zlb.core.software import Platform
 from zlb.drivers.system.directories import cache_directory
+from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.process_trees import ProcessTree
 from zlb.software.conda.description import name_subdir
 from zlb.software.supply import read_platform
@@ -61,11 +62,8 @@ def obtain_micromamba(platform: Platform) -> Path:
         path = Path(folder, "archive")
         url = f"{locate_conda_forge()}/{subdir}/{RELEASE}.tar.bz2"
         Downloader().download(url, path, SHA256_BY_SUBDIR.get(subdir))
-        draft = Path(folder, "program")
-        draft.write_bytes(_read_program(path))
-        draft.chmod(0o700)
         program.parent.mkdir(parents=True, exist_ok=True)
-        draft.replace(program)
+        replace_file(program, _read_program(path), 0o700)
     return program
 
 

@@ -16,7 +16,7 @@ import msgspec
 from zlb.core import limits
 from zlb.core.software import Platform
 from zlb.drivers.system.directories import cache_directory
-from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.durable_files import replace_file, sync_tree
 from zlb.software.conda.archives import hide_credentials
 from zlb.software.conda.description import name_subdir
 from zlb.software.conda.installed import PackageRecord
@@ -105,6 +105,7 @@ def _solve(
             return msgspec.json.decode(kept.read_bytes(), type=list[PackageRecord])
     kept.parent.mkdir(0o700, exist_ok=True)
     solution = _run_solver(*question, folder)
+    sync_tree(kept.parent)  # the solver's copy of the channels' indexes
     replace_file(kept, msgspec.json.encode(solution))
     return solution
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from zlb.core import limits
 from zlb.drivers.system.directories import cache_directory
+from zlb.drivers.system.durable_files import sync_tree
 from zlb.drivers.system.locks import lock_file
 from zlb.software.packages.linking import is_intact, seal_environment
 from zlb.store.digests import SHA256, hash_bytes
@@ -31,6 +32,7 @@ def recall_or_fill(key: object, fill: Callable[[Path], None]) -> Path:
             shutil.rmtree(entry, ignore_errors=True)
             entry.mkdir()
             fill(entry)
+            sync_tree(entry)  # its files are also those of uv's cache, which has no seal
             seal_environment(entry)
         os.utime(entry)
     return entry

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
-from zlb.drivers.system.durable_files import replace_file
+from zlb.drivers.system.durable_files import replace_file, sync_folder, sync_tree
 from zlb.drivers.system.shell import join_command
 
 MARKER = "Written by zlb service install, format 1."
@@ -75,6 +75,7 @@ class LoginService(ABC):
             if former is None:
                 self.path.unlink()
             raise ZlbError(why, error.exit_code) from None
+        sync_tree(self.path.parent)  # with the link by which systemd has enabled it
 
     def remove(self) -> bool:
         """Stop the peer and delete the definition. Return False if there was none."""
@@ -82,6 +83,7 @@ class LoginService(ABC):
             return False
         self._stop()
         self.path.unlink()
+        sync_folder(self.path.parent)
         return True
 
     @abstractmethod
