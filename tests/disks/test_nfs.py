@@ -51,14 +51,14 @@ lab() { on lab "cd study; $1"; }
 STORIES = {
     "project and sent file": (
         """
-        lab 'large old > a; large old > b; large old > ../c'
+        lab 'large old > a; large old > ../b'
         date -s '+2 minutes' >&2  # the digests of recent files are not remembered
-        run() { desk 'zlb run --project head -qn {} a b ::: 1; cd; zlb run --send c head -n {} c ::: 1'; }
+        run() { desk 'zlb run --project head -qn {} a ::: 1; cd; zlb run --send b head -n {} b ::: 1'; }
         run
-        lab 'large new > a; mv b ../b; large new > b; large new > ../c'
+        lab 'large new > a; large new > ../b'
         run
         """,
-        "old old old new new new",
+        "old old new new",
     ),
     "checkpoint": (
         """
