@@ -64,7 +64,7 @@ def test_only_what_undo_needs_is_flushed_and_only_in_a_batch(flushed):
 def test_record_is_flushed_again_while_its_program_goes_on(monkeypatch):
     flushes = threading.Semaphore(0)
     monkeypatch.setattr(flusher, "DELAY_S", 0)
-    monkeypatch.setattr("zlb.workspace.outputs.output_files.sync_record", lambda _: flushes.release())
+    monkeypatch.setattr("zlb.workspace.undo.recorder.Recorder.flush", lambda _: flushes.release())
     records = flusher.RecordFlusher()
     recorder = run_job("rm a")
     for _ in range(2):

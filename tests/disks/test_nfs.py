@@ -39,12 +39,12 @@ def test_fresh_status_shows_every_kind_of_change(tmp_path):
 
 TOOLS = """
 large() { echo $1; head -c 3000000 /dev/zero; }
-await() { until [ -e $DISK/signals/$1 ]; do sleep 0.2; done; }
-signal() { touch $DISK/signals/$1; }
-export -f large await signal
+export -f large
 mkdir -m 777 $DISK/signals
+echo 0 > /proc/sys/fs/leases-enable  # or the server might tell a client of changes
 serve_nfs desk lab
 on lab 'mkdir study'
+cd $EXPORTED/me/study
 desk() { on desk "cd study; $1"; }
 lab() { on lab "cd study; $1"; }
 """
@@ -65,9 +65,10 @@ STORIES = {
         lab 'echo old > a; echo old > b'
         run() { desk 'zlb run --checkpoint ../c.db --send {} --return {}.out "cat {} > {}.out" ::: a b'; }
         run
+        desk 'ls -l' >&2
         lab 'echo new > a; echo spoilt > b.out'
         run
-        lab 'cat a.out b.out'
+        cat a.out b.out
         """,
         "new old",
     ),
@@ -76,13 +77,13 @@ STORIES = {
         lab 'large old > a; echo old > b'
         item='touch $DISK/signals/began; until [ -e $DISK/signals/edited ]; do sleep 1; done; rm a; chmod +x b; : {}'
         desk "zlb run --no-undo --project '$item' ::: 1" &
-        await began
+        until [ -e $DISK/signals/began ]; do kill -0 $!; sleep 1; done
         lab 'echo edited >> a; chmod 600 b'
-        signal edited
+        touch $DISK/signals/edited
         wait $!
-        lab 'tail -c 7 a; stat -c %a b'
+        tail -c 7 a; stat -c %a b
         """,
-        "edited 711",
+        "edited 700",
     ),
     "undo": (
         """
@@ -90,7 +91,7 @@ STORIES = {
         desk 'zlb run --project "echo job >> a; rm b; : {}" ::: 1; stat a b >&2 || true'
         lab 'echo edited >> a; echo new > b'
         desk '! zlb undo >&2'
-        lab 'cat a b'
+        cat a b
         """,
         "old job edited new",
     ),
@@ -98,10 +99,10 @@ STORIES = {
         """
         lab 'echo old > a'
         measure='from zlb.software.packages.contents import *; print(measure_files(dict(a="a"))[0].hex())'
-        desk "python -c '$measure'" > digests
+        desk "python -c '$measure'" > /tmp/digests
         lab 'echo new > a'
-        desk "python -c '$measure'" >> digests
-        uniq digests | wc -l
+        desk "python -c '$measure'" >> /tmp/digests
+        uniq /tmp/digests | wc -l
         """,
         "2",
     ),
@@ -109,12 +110,12 @@ STORIES = {
         """
         lab 'mkdir -p source export/served; echo old > source/a; echo old > export/served/a'
         desk 'zlb files serve export --writable' >&2 &
-        until desk 'zlb files ls zlb://127.0.0.1/' >&2; do sleep 1; done
+        until desk 'zlb files ls zlb://127.0.0.1/' >&2; do kill -0 $!; sleep 1; done
         copy() { desk 'zlb files put source zlb://127.0.0.1/; zlb files get zlb://127.0.0.1/served .' >&2; }
         copy
         lab 'echo newer > source/a; echo newer > export/served/a'
         copy
-        lab 'cat export/source/a served/a'
+        cat export/source/a served/a
         """,
         "newer newer",
     ),

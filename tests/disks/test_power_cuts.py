@@ -44,7 +44,7 @@ def is_seven(n: int) -> int:
     return n == 7
 
 with zlb.Grid() as grid:
-    print(len(grid.search(is_seven, range(10), until="all").result().hits))
+    print(len(grid.search(is_seven, range(10), until="all").result()))
 """,
     "fetch": """
 from zlb.files import fetch
@@ -86,7 +86,9 @@ GZIP = "echo a > a; echo b > b; echo c > c; sync; zlb run --project 'gzip {}; ec
 OTHER_DISK = "mount -o loop,commit=3000 ../image $PWD; cd $PWD; mkdir -p sub; cd sub"
 NEW_DISK = f"truncate -s 200M ../image; mkfs.ext4 -q ../image; {OTHER_DISK}"
 SERVE = "zlb files serve . --writable >&2 & await zlb files ls zlb://127.0.0.1/"
-TRACKER = "zlb-tracker --listen 127.0.0.1:7101 --data ../log > ../said 2>&1 & await grep -i leader ../said"
+TRACKER = (
+    "zlb-tracker --bootstrap --listen 127.0.0.1:7101 --data log &> /run/said & await grep -i leader /run/said"
+)
 SEARCH = "zlb-submit --range :10 --digest $(printf 7 | sha256sum | cut -c-64)"
 MAP = "zlb run --project --checkpoint ../c.db 'echo {} >> log' ::: 1"
 GRID = "zlb grid create --max-cpu 37 --exit-when-idle 1s"
@@ -141,7 +143,7 @@ STORIES = {
     ),
     "tracker and search note": (
         f"{TRACKER}; {SEARCH} --tracker 127.0.0.1:7101 --detach --name first; keep_names",
-        f"{TRACKER}; zlb jobs 2>&1 | grep -o 'first\\|cannot'",
+        f"{TRACKER}; zlb jobs 2>&1 | tee -a /dev/stderr | grep -o 'first\\|cannot'",
         "first",
     ),
     "upload": (f"echo a > ../a; {SERVE}; zlb files put ../a zlb://127.0.0.1/", "cat a", "a"),

@@ -3,10 +3,11 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from zlb.files import FileClient, fetch, local_copies
+from zlb.files import FileClient, fetch, local_copies, transfers
 
 pytestmark = pytest.mark.slow
 
@@ -18,15 +19,23 @@ def put(address: str, name: str, data: bytes) -> str:
 
 
 def test_many_ask_and_one_copies(files_address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    data, copied = os.urandom(3 << 20), []
+    data = os.urandom(3 << 20)
     address = put(files_address, "words.txt", data)
-    download = local_copies.download
-    monkeypatch.setattr(local_copies, "download", lambda *args: (copied.append(1), download(*args)))
+    download = Mock(wraps=local_copies.download)
+    monkeypatch.setattr(local_copies, "download", download)
     with ThreadPoolExecutor(4) as pool:
         (copy,) = set(pool.map(lambda _: fetch(address, tmp_path), range(4)))
     assert copy.read_bytes() == data
     assert copy.name == "words.txt"
-    assert len(copied) == 1
+    assert download.call_count == 1
+
+
+def test_copy_is_flushed(files_address: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    address = put(files_address, "f", b"data")
+    flushed = []
+    monkeypatch.setattr(transfers, "sync_path", lambda path: flushed.append(path.read_bytes()))
+    fetch(address, tmp_path)
+    assert flushed == [b"data"]
 
 
 def test_changed_file_is_copied_again(files_address: str, tmp_path: Path) -> None:

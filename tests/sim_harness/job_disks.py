@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.core.job_summary import JobSummary
+from zlb.drivers.system import batched_flushes
 from zlb.jobs.folder import JobFolder, JobRecord
 from zlb.jobs.stored.formats import Destination, KeptResults, SubmissionNote, SubmittedItem
 from zlb.jobs.stored.result_store import PageWriter
@@ -30,7 +31,6 @@ from zlb.protocols.jobs.moving import restart_summary
 from zlb.store.blobs import Blob
 from zlb.store.buffers import OUTPUTS_MARK, join_parts
 from zlb.workspace.directory.call_files import Writing
-from zlb.workspace.outputs import output_files
 
 LOG = "log"
 """Each attempt appends its name to this file."""
@@ -81,8 +81,8 @@ class JobDisks:
             (os, "replace", guard(os.replace)),
             (os, "unlink", guard(os.unlink)),
             (os, "fsync", guard(lambda _: None)),
-            (output_files, "sync_file", guard(self._note_flush)),
-            (output_files, "CAN_SYNC_FILE_SYSTEM", False),
+            (batched_flushes, "sync_file", guard(self._note_flush)),
+            (batched_flushes, "CAN_SYNC_FILE_SYSTEM", False),
         ]
         with ExitStack() as patches:
             for replacement in replacements:

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from zlb.core.limits import MIRROR_CALL_DEPTH
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.jobs.folder import JobFolder, Partner
 from zlb.jobs.keeper_room import require_room
 from zlb.jobs.standby.partner_disk import list_inputs
@@ -24,7 +25,6 @@ from zlb.jobs.submitter.keeper_link import KeeperLink
 from zlb.membership.grid_target import find_grid_peers
 from zlb.store.buffers import BUFFER_BYTES_MIN
 from zlb.wire.job_grant import JobGrant
-from zlb.workspace.outputs.output_files import sync_outputs
 
 
 def link_partner(folder: JobFolder, partner: Partner, permit: JobGrant) -> KeeperLink:

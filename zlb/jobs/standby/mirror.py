@@ -18,6 +18,7 @@ from pathlib import Path
 
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Unreachable
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.drivers.system.durable_files import sync_folder
 from zlb.drivers.system.locks import claim_file
 from zlb.drivers.system.streams import take_stdin
@@ -36,7 +37,6 @@ from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink
 from zlb.membership.bans import save_ban
 from zlb.protocols.jobs.standby import FIRST_KEEPER, expects_results
 from zlb.store.blobs import Blob
-from zlb.workspace.outputs.output_files import sync_outputs
 
 POLL_S = 1.0
 TRIES = 3

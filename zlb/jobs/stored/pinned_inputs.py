@@ -13,6 +13,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Self
 
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.drivers.system.private_files import create_file
 from zlb.drivers.system.whole_files import clone_file
 from zlb.jobs.stored.file_names import PIN_FILE, name_pin
@@ -22,7 +23,6 @@ from zlb.store.seals import is_sealed, seal
 from zlb.store.space import Space
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.inputs.file_blobs import FileBlob
-from zlb.workspace.outputs.output_files import sync_outputs
 
 
 class DamagedInput(OSError):

@@ -26,6 +26,7 @@ from zlb.calls.packing.pickled_calls import relay_notices
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import FailureGroup, JobSummary
 from zlb.core.limits import JOB_PIECE_BYTES, JOURNAL_TEXT_BYTES_MAX
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.drivers.system.errors import FULL_DISK_ERRORS
 from zlb.jobs.stored.commit_log import COMMITS_SCHEMA, CommitLog, ResultCommit
 from zlb.jobs.stored.file_names import JOURNAL, RESULT_PREFIX
@@ -45,7 +46,7 @@ from zlb.maps.work_kind import WorkKind
 from zlb.protocols.jobs.collecting import ItemEnd
 from zlb.store.blobs import Blob
 from zlb.store.buffers import BUFFER_BYTES_MIN
-from zlb.workspace.outputs.output_files import split_outputs, sync_outputs
+from zlb.workspace.outputs.output_files import split_outputs
 from zlb.workspace.outputs.spool import SPOOLED_NAME
 from zlb.workspace.outputs.written_files import Written
 from zlb.workspace.warned import warn_once

@@ -22,6 +22,7 @@ from io import FileIO
 from pathlib import Path
 
 from zlb.core.limits import JOB_PIECE_BYTES, READ_FILE_BYTES_MAX
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.raw_files import pread
 from zlb.jobs.folder import JobFolder
@@ -31,7 +32,6 @@ from zlb.jobs.stored.formats import BlobPlace, MapCodec, Record, StoredItem, Sto
 from zlb.store.blobs import Blob
 from zlb.store.digests import BLAKE3, find_function, has_digest, hash_file
 from zlb.workspace.inputs.file_blobs import FileBlob
-from zlb.workspace.outputs.output_files import sync_outputs
 
 DATA = "data"
 INDEX = "index"

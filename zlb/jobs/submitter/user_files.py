@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from zlb.core import humanize
 from zlb.core.errors import ZlbError
 from zlb.core.limits import REPLACEABLE_BYTES_MAX
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.drivers.system.fresh_status import fresh_lstat
 from zlb.jobs.folder import JobFolder, list_folders
 from zlb.jobs.stored.file_versions import ExistingFiles, FileVersion, digest_entry
@@ -29,7 +30,6 @@ from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.takeover import find_takeover
 from zlb.workspace import is_undo_wanted
 from zlb.workspace.moved_in.watch import resolve_parent
-from zlb.workspace.outputs.output_files import sync_outputs, sync_record
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:
@@ -125,7 +125,7 @@ class UserFiles:
     def commit(self) -> None:
         """Flush the delivered files, and then commit the records that say so."""
         if self._recorder and self._unflushed:
-            sync_record(self._recorder)
+            self._recorder.flush()
         sync_outputs(self._note.destination.directory, self._unflushed)
         self._collected.commit()
         self._unflushed.clear()

@@ -16,6 +16,7 @@ from zlb.calls.program.submitter.digests import RowDigest
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
 from zlb.core.job_summary import JobSummary
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.maps.checkpoint.code_versions import CurrentCode
 from zlb.maps.checkpoint.journal_tables import JournalWriter
 from zlb.maps.checkpoint.map_keys import COMMON_FILES, MapCode, MapKeys, Row
@@ -30,7 +31,6 @@ from zlb.maps.input_reader import StoredResult
 from zlb.maps.result_writer import FinishedCalls, ResultWriter
 from zlb.workspace.file_patterns import matches
 from zlb.workspace.inputs.checkpoint_files import note_closed, note_opened
-from zlb.workspace.outputs.output_files import sync_outputs, sync_record
 from zlb.workspace.parts import show_name
 from zlb.workspace.places import place_path
 
@@ -270,7 +270,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
 
     def _commit(self, outputs: Sequence[str], has_results: bool, is_last: bool) -> None:
         if self._recorder and self._uncommitted:
-            sync_record(self._recorder)
+            self._recorder.flush()
         sync_outputs(self._directory, outputs)
         if self._inputs and has_results and self._inputs.update(self.version.inputs):
             self._store.write_version(self.version)

@@ -2,21 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import stat
-from collections.abc import Iterable
-from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from zlb.drivers.system.durable_files import (
-    CAN_SYNC_FILE_SYSTEM,
-    sync_file,
-    sync_file_system,
-    sync_folder,
-    sync_path,
-)
+from zlb.drivers.system.batched_flushes import sync_outputs as sync_outputs
 from zlb.store.blobs import Blob
 from zlb.store.digests import SHA256, hash_pieces
 from zlb.workspace.change_rows import Change
@@ -25,9 +16,6 @@ from zlb.workspace.outputs.container import Output, join_results, read_container
 
 if TYPE_CHECKING:
     from zlb.workspace.undo.recorder import Recorder
-
-FSYNCS_MAX = 32
-"""For more files, one flush of their file system is faster."""
 
 
 def shorten_path(path: Path, directory: str) -> str:
@@ -64,33 +52,6 @@ def digest_output(results: Blob, output: Output, prefix: bytes = b"") -> bytes:
     return hash_pieces(chain([prefix], read_pieces(results, output.content)), SHA256)
 
 
-def sync_outputs(directory: str, names: Iterable[str]) -> None:
-    """Make files and their names survive a power failure; also links, directories and deletions. Raise `OSError`."""
-    names = set(names)
-    folders: set[Path] = set()
-    for parent in set(map(os.path.dirname, names)):
-        folder = Path(directory, parent)
-        folders.update((folder, *folder.parents[: len(Path(parent).parts)]))
-    # The program may have moved an output already. Above an absolute path, we may be unable to read, or to change.
-    unreachable = FileNotFoundError, NotADirectoryError, PermissionError
-    if len(names) > FSYNCS_MAX and CAN_SYNC_FILE_SYSTEM:
-        devices = set()
-        for folder in folders:
-            with suppress(*unreachable):
-                if (device := folder.stat().st_dev) not in devices:
-                    sync_path(folder, sync_file_system)
-                    devices.add(device)
-        return
-    for path in filter(os.path.isfile, (Path(directory, name) for name in names)):
-        with suppress(*unreachable):
-            sync_path(path, sync_file)
-    for folder in folders:
-        with suppress(*unreachable):
-            sync_folder(folder)
-
-
 def sync_record(recorder: Recorder) -> None:
     """Make the record of changes and its new versions durable, before the results that depend on them."""
-    folder = os.fspath(recorder.record.path.parent)
-    with recorder.flushing:
-        sync_outputs(folder, [shorten_path(Path(path), folder) for path in recorder.take_unflushed()])
+    recorder.flush()

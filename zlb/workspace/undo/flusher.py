@@ -38,10 +38,8 @@ class RecordFlusher:
 
 
 def _flush_or_warn(recorder: Recorder) -> None:
-    from zlb.workspace.outputs.output_files import sync_record  # most programs deliver no files
-
     try:
-        sync_record(recorder)
+        recorder.flush()
     except OSError as error:
         text = "%s cannot be flushed, so zlb undo may not work after a power failure: %s"
         logging.getLogger("zlb").warning(text, recorder.record.path, error)

@@ -9,7 +9,6 @@ from pathlib import Path
 
 from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.fresh_status import fresh_lexists
-from zlb.workspace.outputs.output_files import sync_record
 from zlb.workspace.undo.changes import FileChanges, NotKept
 from zlb.workspace.undo.record import DeliveryLine
 from zlb.workspace.undo.recorder import record_program
@@ -28,7 +27,7 @@ def delete_old_outputs(root: str, outputs: Mapping[str, bool]) -> None:
             except NotKept as error:  # the engine deletes it
                 warn_once("old outputs", f"zlb undo will not restore {name}: {error.strerror}")
     if changes.receipt:
-        sync_record(recorder)
+        recorder.flush()
 
 
 def _list_entries(name: str, may_be_directory: bool) -> list[Path]:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from zlb.core import limits
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.drivers.system.durable_files import sync_folder
 from zlb.drivers.system.this_process import name_script
 from zlb.protocols.undo.retention import DAY_S
@@ -37,8 +38,6 @@ class Recorder:
         """Whether the changes take others back."""
         self.is_summarized = False
         """Whether a command tells the user at its end what has changed."""
-        self.flushing = threading.RLock()
-        """Held from `take_unflushed` until its paths are on the disk."""
         self.hashed_bytes_max: float = limits.UNDO_HASHED_BYTES_MAX
         self.folders: set[str] = set()
         """The directories that the record has a time for."""
@@ -49,6 +48,7 @@ class Recorder:
         self._unsaved: dict[int, list[str]] = {}
         """With a marker: the versions of each delivery that the checkpoint lacks, by its position."""
         self._unflushed: list[str] = []
+        self._flushing = threading.RLock()
 
     @property
     def keeps_versions(self) -> bool:
@@ -97,12 +97,15 @@ class Recorder:
     def note_unflushed(self, path: str) -> None:
         self._unflushed.append(path)
 
-    def take_unflushed(self) -> list[str]:
-        """Return the paths that undoing needs after a power failure."""
-        count = len(self._unflushed)  # another thread may be adding to them
-        taken = self._unflushed[:count]
-        del self._unflushed[:count]
-        return [os.fspath(self.record.changes_path), *taken] if self._has_begun else []
+    def flush(self) -> None:
+        """Make the record and its new versions durable. Any thread may call this. Raise `OSError`."""
+        folder = os.fspath(self.record.path.parent)
+        with self._flushing:
+            count = len(self._unflushed)  # another thread may be adding to them
+            paths = [os.fspath(self.record.changes_path), *self._unflushed[:count]]
+            del self._unflushed[:count]
+            if self._has_begun:
+                sync_outputs(folder, [path.removeprefix(folder + os.sep) for path in paths])
 
     def note_saved(self, positions: Iterable[int]) -> None:
         """These deliveries are in the checkpoint, or were taken back."""

@@ -15,11 +15,11 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.drivers.system.errors import NO_ROOM_ERRORS
 from zlb.drivers.system.private_files import set_owner
 from zlb.protocols.undo.steps import ABSENT, Action, Kind, PathState, StepVerdict, UndoStep, is_same, judge
 from zlb.workspace.draft_names import name_draft, remove_abandoned, remove_draft
-from zlb.workspace.outputs.output_files import sync_outputs, sync_record
 from zlb.workspace.undo import versions
 from zlb.workspace.undo.changes import FileChanges, NotKept
 from zlb.workspace.undo.deletions import Deletions
@@ -245,7 +245,7 @@ class RealReversal(Reversal):
 
     def run(self) -> Reversal:
         super().run()
-        sync_record(self._recorder)
+        self._recorder.flush()
         self.flush()
         for version in self._spent:
             self._remove_version(version)
