@@ -9,11 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.deliveries import deliver, enter_project, refuse, run_item, shell
+from tests.support.deliveries import deliver, deliver_declared, enter_project, refuse, run_item, shell
 from zlb.drivers.system import fresh_status, statx
 from zlb.drivers.system.fresh_status import fresh_exists, fresh_lexists, fresh_stat
 from zlb.maps.checkpoint.stored_outputs import check_output, describe_output
+from zlb.maps.checkpoint.watched_inputs import describe_files, find_changed_file
 from zlb.software.packages.contents import measure_files
+from zlb.workspace.directory.call_files import Writing
 from zlb.workspace.inputs.input_files import File
 from zlb.workspace.project.definition import Project
 from zlb.workspace.project.scan import ProjectScan
@@ -120,6 +122,24 @@ def test_checkpoint_sees_a_rewritten_output(client):
     shell("echo edited > a")
     with pytest.raises(OSError, match="other contents"):
         check_output(".", output, is_shared=False)
+
+
+def test_checkpoint_sees_a_rewritten_input_that_an_argument_names(client):
+    shell("truncate -s 100M a")  # which is never read
+    records = describe_files(".", ["a"])
+    client.look("a")
+    shell("echo edited >> a")
+    assert find_changed_file(".", records, ["a"]) == "a"
+
+
+def test_delivery_sees_a_file_that_was_made_while_it_wrote_its_drafts(client, caplog):
+    def make_file():
+        client.look("new")
+        shell("echo mine > new")
+        return True
+
+    deliver_declared(run_item("echo output > new", Writing.UNKNOWN), os.getcwd(), ["new"], make_file)
+    assert "files that their calls have not seen" in caplog.text
 
 
 def test_delivery_does_not_delete_an_extended_file(client):

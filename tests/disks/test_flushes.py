@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import zlb
-from tests.support.deliveries import deliver, enter_project, read_tree, refuse, run_item
+from tests.support.deliveries import deliver, enter_project, read_tree, refuse, run_item, shell
 from zlb.core.job_phase import Cancelled
 from zlb.drivers import process_setup
 from zlb.drivers.system import durable_files
@@ -20,6 +20,7 @@ from zlb.jobs.undo import undo
 from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.software.environment_cache import use_environment
 from zlb.workspace.undo import flusher
+from zlb.workspace.undo.old_outputs import delete_old_outputs
 from zlb.workspace.undo.record import Header
 from zlb.workspace.undo.recorder import record_job
 
@@ -88,16 +89,24 @@ def test_closing_a_grid_flushes_its_record(flushed):
     assert read_records().items() <= flushed.items()
 
 
-@pytest.mark.parametrize("is_power_cut", [True, False])
-def test_undo_takes_back_an_empty_output_unless_the_user_has_emptied_it(is_power_cut):
+SAME_TIME = "touch -t 200101010000 a"
+POWER_CUT = f": > a; {SAME_TIME}"
+
+
+@pytest.mark.parametrize("later", [POWER_CUT, ": > a", f"echo > a; {SAME_TIME}", f"{POWER_CUT}; chmod +x a"])
+def test_undo_takes_back_an_emptied_output_but_no_change_by_the_user(later):
     before = read_tree()
-    recorder = run_job("echo new > a; touch -t 200101010000 a")
-    delivered_ns = os.stat("a").st_mtime_ns
-    os.truncate("a", 0)
-    if is_power_cut:
-        os.utime("a", ns=(delivered_ns, delivered_ns))
+    recorder = run_job(f"echo new > a; {SAME_TIME}")
+    shell(later)
+    changed = read_tree()
     undo(recorder.record, is_dry_run=False)
-    assert (read_tree() == before) == is_power_cut
+    assert read_tree() == (before if later == POWER_CUT else changed)
+
+
+def test_old_outputs_of_a_workflow_are_flushed_although_no_delivery_follows(flushed):
+    delete_old_outputs(os.getcwd(), {"a": False})
+    assert b"a\n" in flushed.values()
+    assert flushed == read_records()
 
 
 def test_undo_flushes_the_restored_files_and_both_records(flushed):

@@ -1,4 +1,4 @@
-"""Lists and digests the files in a call's results, and flushes those that `receiver.py` has delivered."""
+"""Lists and digests the files in a call's results."""
 
 from __future__ import annotations
 
