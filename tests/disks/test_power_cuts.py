@@ -87,7 +87,7 @@ OTHER_DISK = "mount -o loop,commit=3000 ../image $PWD; cd $PWD; mkdir -p sub; cd
 NEW_DISK = f"truncate -s 200M ../image; mkfs.ext4 -q ../image; {OTHER_DISK}"
 SERVE = "zlb files serve . --writable >&2 & await zlb files ls zlb://127.0.0.1/"
 TRACKER = (
-    "zlb-tracker --bootstrap --listen 127.0.0.1:7101 --data log &> /run/said & await grep -i leader /run/said"
+    "zlb-tracker --bootstrap --listen 127.0.0.1:7101 --data log &> /run/said & await grep leads /run/said"
 )
 SEARCH = "zlb-submit --range :10 --digest $(printf 7 | sha256sum | cut -c-64)"
 MAP = "zlb run --project --checkpoint ../c.db 'echo {} >> log' ::: 1"
