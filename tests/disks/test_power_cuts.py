@@ -86,6 +86,7 @@ GZIP = "echo a > a; echo b > b; echo c > c; sync; zlb run --project 'gzip {}; ec
 OTHER_DISK = "mount -o loop,commit=3000 ../image $PWD; cd $PWD; mkdir -p sub; cd sub"
 NEW_DISK = f"truncate -s 200M ../image; mkfs.ext4 -q ../image; {OTHER_DISK}"
 SERVE = "zlb files serve . --writable >&2 & await zlb files ls zlb://127.0.0.1/"
+GET = "zlb files get zlb://127.0.0.1/d .. >&2"
 TRACKER = (
     "zlb-tracker --bootstrap --listen 127.0.0.1:7101 --data log &> /run/said & await grep leads /run/said"
 )
@@ -148,6 +149,11 @@ STORIES = {
     ),
     "upload": (f"echo a > ../a; {SERVE}; zlb files put ../a zlb://127.0.0.1/", "cat a", "a"),
     "fetched file": (f"echo a > a; sync; {SERVE}; program fetch; keep_names", f"{SERVE}; program fetch", "a"),
+    "repeated download": (
+        f"mkdir d; seq 500000 | tee d/a > d/b; truncate -s 20M d/b; sync; {SERVE}; {GET}; keep_names",
+        f"{SERVE}; {GET}; diff -r d ../d",
+        "",
+    ),
     "mining ledger": ("program ledger", "program ledger", "['ab']"),
     "trust": ("program trust", "program trust", "['cheat']"),
     "keys and saved settings": (

@@ -15,7 +15,7 @@ from zlb.core import files
 from zlb.core.files import Attributes, Content
 from zlb.core.limits import FILE_PIECE_BYTES, FILE_READ_ATTEMPTS_MAX, FILE_READ_BYTES_MAX
 from zlb.drivers.file_names import partial_name
-from zlb.drivers.system.durable_files import move_into_place, sync_path
+from zlb.drivers.system.durable_files import move_into_place, sync_file, sync_path
 from zlb.drivers.system.errors import os_error
 from zlb.files.client import FileClient
 from zlb.files.connection import NoFileServer
@@ -211,7 +211,10 @@ def _fill(client: FileClient, path: bytes, there: Attributes, partial: Path, on_
             if not is_hole(content.data):
                 write_whole(file.fileno(), content.data, offset)
             on_progress(offset + len(content.data), there.size)
-        file.truncate(there.size)
+        if file.seek(0, os.SEEK_END) != there.size:  # it ends with a hole
+            # This size reaches the disk before the data. After a power failure, a copy would skip a file of zeros.
+            sync_file(file.fileno())
+            file.truncate(there.size)
 
 
 def is_hole(data: bytes | memoryview) -> bool:
