@@ -7,7 +7,8 @@ Keepers are seldom lost, so it must cost a submission next to nothing. It is the
     data             what was only in memory; the upload reads it from here, and so needs no temporary file of its own
     index            where each blob is; for a large file of the user's, only its paths and its digest
 
-Nothing is flushed. Instead, each part has a digest, which is checked when it is used.
+It is flushed once, because one power failure may stop this machine and destroy the keeper.
+Each part has a digest, which is checked when it is used.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from io import FileIO
 from pathlib import Path
 
 from zlb.core.limits import JOB_PIECE_BYTES, READ_FILE_BYTES_MAX
+from zlb.drivers.system.batched_flushes import sync_outputs
+from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.drivers.system.raw_files import pread
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.stored.blob_layout import JobFiles
@@ -165,6 +168,7 @@ class SpareWriter:
             file.close()
         digests = {name: hash_file(self._path / name, BLAKE3) for name in self._records}
         (self._path / INDEX).write_bytes(encode(SpareIndex(project_root, self._blobs, digests)))
+        sync_outputs(os.fspath(self._path), os.listdir(self._path))
 
 
 class SpareReader:
@@ -233,7 +237,7 @@ class SpareReader:
 def _open_if_equal(path: str, kept: SpareBlob) -> FileBlob | None:
     if not os.path.isfile(path):
         return None
-    blob = FileBlob(path, os.stat(path))
+    blob = FileBlob(path, fresh_stat(path))
     return blob if _has_content(blob, kept) else None
 
 

@@ -7,7 +7,7 @@ A former version is a hard link in the record's folder, so its path is never wit
 
 A file with other hard links can still be written to through these, so a small one also gets a *spare* copy.
 
-What a step does depends on what the earlier ones have left, so each has its own write. None is flushed.
+What a step does depends on what the earlier ones have left, so each has its own write. `flusher.py` flushes them later.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from zlb.core import limits
 from zlb.core.errors import ZlbError
 from zlb.drivers.system.durable_files import move_into_place
 from zlb.drivers.system.errors import NO_ROOM_ERRORS
+from zlb.drivers.system.fresh_status import fresh_lexists, fresh_lstat
 from zlb.drivers.system.raw_files import copy_range
 from zlb.protocols.undo.retention import find_reserve
 from zlb.protocols.undo.steps import ABSENT, Action, Kind, PathState, UndoStep, VersionOrigin
@@ -138,7 +139,7 @@ class FileChanges:
     def delete(self, path: Path) -> None:
         """Delete a file, a link or an empty directory. Raise `NotKept` if a file cannot be kept."""
         self.enter_folder(path.parent)
-        status = path.lstat()
+        status = fresh_lstat(path)
         step = UndoStep(Action.PUT, os.fspath(path), describe(path, status), ABSENT)
         if step.before.kind is Kind.FILE:
             preserve_submitted(path)
@@ -151,7 +152,7 @@ class FileChanges:
 
     def make_folder(self, path: Path, mode: int = 0o777) -> None:
         """Do nothing if the name is taken."""
-        if not os.path.lexists(path):
+        if not fresh_lexists(path):
             self.enter_folder(path.parent)
             self._note(UndoStep(Action.PUT, os.fspath(path), ABSENT, PathState(Kind.DIRECTORY)))
             with suppress(FileExistsError):
@@ -183,6 +184,8 @@ class FileChanges:
         if mtime_ns is not None:
             versions.set_time(target, mtime_ns)
         self._close(position, target)
+        if position:  # a file that has lost the end of an append would count as changed since
+            self.recorder.note_unflushed(os.fspath(target))
 
     def cut(self, path: Path, size: int, mtime_ns: int) -> bool:
         """Take back an append. Return False if the file cannot get its time. Raise `NotKept`."""
@@ -409,6 +412,7 @@ class FileChanges:
         except OSError:
             version.unlink(missing_ok=True)
             raise
+        self.recorder.note_unflushed(os.fspath(version))
         return version.name
 
     def _choose_annex(self, path: Path, status: os.stat_result) -> Path:

@@ -13,6 +13,8 @@ from typing import NamedTuple
 
 from zlb.core import limits
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
+from zlb.drivers.system.batched_flushes import sync_outputs
+from zlb.drivers.system.durable_files import sync_folder
 from zlb.drivers.system.this_process import name_script
 from zlb.protocols.undo.retention import DAY_S
 from zlb.store.place import find_existing, find_store
@@ -36,8 +38,6 @@ class Recorder:
         """Whether the changes take others back."""
         self.is_summarized = False
         """Whether a command tells the user at its end what has changed."""
-        self.is_flushed = marker is not None
-        """Whether somebody calls `take_unflushed`."""
         self.hashed_bytes_max: float = limits.UNDO_HASHED_BYTES_MAX
         self.folders: set[str] = set()
         """The directories that the record has a time for."""
@@ -48,6 +48,7 @@ class Recorder:
         self._unsaved: dict[int, list[str]] = {}
         """With a marker: the versions of each delivery that the checkpoint lacks, by its position."""
         self._unflushed: list[str] = []
+        self._flushing = threading.RLock()
 
     @property
     def keeps_versions(self) -> bool:
@@ -93,16 +94,18 @@ class Recorder:
         if self._marker:
             self._unsaved[position] = versions
 
-    def note_unflushed(self, version: str) -> None:
-        if self.is_flushed:
-            self._unflushed.append(version)
+    def note_unflushed(self, path: str) -> None:
+        self._unflushed.append(path)
 
-    def take_unflushed(self) -> list[str]:
-        """Return the paths that must be flushed before results are committed."""
-        count = len(self._unflushed)  # another thread may be adding to them
-        taken = self._unflushed[:count]
-        del self._unflushed[:count]
-        return [os.fspath(self.record.changes_path), *taken] if self._has_begun else []
+    def flush(self) -> None:
+        """Make the record and its new versions durable. Any thread may call this. Raise `OSError`."""
+        folder = os.fspath(self.record.path.parent)
+        with self._flushing:
+            count = len(self._unflushed)  # another thread may be adding to them
+            paths = [os.fspath(self.record.changes_path), *self._unflushed[:count]]
+            del self._unflushed[:count]
+            if self._has_begun:
+                sync_outputs(folder, [path.removeprefix(folder + os.sep) for path in paths])
 
     def note_saved(self, positions: Iterable[int]) -> None:
         """These deliveries are in the checkpoint, or were taken back."""
@@ -132,6 +135,7 @@ class Receipt(NamedTuple):
 def write_marker(marker: Path) -> None:
     marker.parent.mkdir(0o700, exist_ok=True)
     marker.touch()
+    sync_folder(marker.parent)
 
 
 def remove_marker(marker: Path) -> None:
