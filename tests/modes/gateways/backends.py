@@ -40,6 +40,10 @@ class Listing(NamedTuple):
     path: str
     model: str
 
+    @property
+    def options(self):
+        return " ".join(f"{name}={value}" for name, value in self._asdict().items() if value)
+
 
 class CountingBackend:
     """A server that keeps its port and its counts through restarts. It adds complaints to `faults`."""
@@ -61,8 +65,7 @@ class CountingBackend:
 
     @property
     def line(self):
-        options = [f"{name}={value}" for name, value in self.listing._asdict().items() if value]
-        return " ".join([f"{'https' if self.tls else 'http'}://127.0.0.1:{self.port}", *options])
+        return f"{'https' if self.tls else 'http'}://127.0.0.1:{self.port} {self.listing.options}"
 
     def start(self):
         self._server = _Server(("127.0.0.1", self.port), _Handler)
@@ -146,6 +149,8 @@ class _Handler(BaseHTTPRequestHandler):
             self.answer(401 if self.headers["Authorization"] == "Bearer wrong" else 200)
         elif backend.is_failing:
             self.answer(502)
+        elif plan.get("echoes"):
+            self.answer(200, json.dumps([backend.port, self.headers["Host"]]))
         elif self.headers["Upgrade"]:
             self.serve_websocket(plan)
         elif plan.get("login"):

@@ -7,7 +7,7 @@ import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from typing import NamedTuple
 
 import psutil
@@ -42,16 +42,21 @@ BROKEN = Reply(0, None, b"")
 
 
 class GatewayProcess:
-    """A gateway at `port`. Without `options`, it has the site's backends and is linked with its others."""
+    """A gateway at `port`. Without `options`, it has the site's backends and is linked with its others.
 
-    def __init__(self, site, port, options=()):
-        setup = site.setup
+    `taken` gives options a port that is in use, so that it cannot start. `changes` override the site's setup.
+    """
+
+    def __init__(self, site, port, options=(), taken=(), **changes):
+        setup = site.setup._replace(**changes)
         self.port, self.tls = port, setup.client_tls
         self.status_port, self.gossip_port = free_ports(2)
         self.log = site.folder / f"{self.status_port}.log"
         words = list(options) or [f"--backend={backend.line}" for backend in site.backends]
-        words += [f"--listen=127.0.0.1:{port}", f"--status=127.0.0.1:{self.status_port}", "--share-port"]
-        words += [f"--gossip=127.0.0.1:{self.gossip_port}"]
+        ports = {"listen": port, "status": self.status_port, "gossip": self.gossip_port, **dict(taken)}
+        words += [f"--{name}=127.0.0.1:{number}" for name, number in ports.items()]
+        if {"replace_gateway", "fail_successor"} & set(setup.steps):
+            words += ["--share-port"]
         if not options:
             words += [f"--peer=127.0.0.1:{other.gossip_port}" for other in site.gateways]
         if setup.slots:
@@ -70,6 +75,8 @@ class GatewayProcess:
                 self.process = subprocess.Popen(command, env=site.environment, stdout=log, stderr=log)
         site.callback(self.kill)
         wait_until(lambda: "join with" in self.log.read_text() or self.process.poll() is not None)
+        if taken:
+            return
         assert self.process.poll() is None, "the gateway did not start"
         self.usage = psutil.Process(self.process.pid)
         self.first_memory = self.usage.memory_info().rss
@@ -138,6 +145,20 @@ class Site(ExitStack):
         with closing(self.connect(server)) as link:
             send(link, *request, **plan)
             return receive(link, pause_s)
+
+
+@contextmanager
+def serve_apart(site, models, *options, tls=None, **changes):
+    """Yield a further gateway, its own backend for each of `models`, and the file that lists them."""
+    with ExitStack() as stack:
+        backends = [CountingBackend(Listing("", "", model), tls, 0, site.faults) for model in models]
+        for backend in backends:
+            stack.callback(backend.stop)
+        file = site.folder / "backends.txt"
+        file.write_text("".join(f"{backend.line}\n" for backend in backends))
+        gateway = GatewayProcess(site, *free_ports(1), [f"--backends-file={file}", *options], **changes)
+        stack.callback(gateway.kill)
+        yield gateway, backends, file
 
 
 def make_prompt(size=1, model="main"):

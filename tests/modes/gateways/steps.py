@@ -3,16 +3,24 @@
 import json
 import signal
 import threading
-from contextlib import ExitStack, closing, contextmanager, suppress
+import time
+from contextlib import ExitStack, closing, suppress
 from zlib import crc32
 
 import psutil
 
-from tests.modes.gateways.backends import CountingBackend, Listing, make_bytes, make_frame, read_slowly
-from tests.modes.gateways.site import BROKEN, HOST, GatewayProcess, make_prompt, receive, send
-from tests.support.ports import free_ports
+from tests.modes.gateways.backends import make_bytes, make_frame, read_slowly
+from tests.modes.gateways.line_steps import (
+    UPGRADE,
+    flood_dead_pool,
+    keep_sessions,
+    query_models,
+    share_addresses,
+)
+from tests.modes.gateways.site import BROKEN, HOST, GatewayProcess, make_prompt, receive, send, serve_apart
 from tests.support.processes import ENOUGH_S, LOOK_S
 from tests.support.waiting import wait_until
+from zlb.protocols.gateway.arbiter_choice import JOIN_NS
 
 SEGMENTS = (
     *("v1", "v1", "other", "admin", "%761", "", ".", "..", "..", "%2e%2E", ".%2e", "..;", "..;a", ";"),
@@ -97,8 +105,7 @@ def use_websockets(site, rng):
 
     def talk(gateway, name, size, is_upload):
         with closing(site.connect(gateway)) as link:
-            upgrade = {"Connection": "Upgrade", "Upgrade": "websocket"}
-            send(link, headers=upgrade, name=name, size=size, is_upload=is_upload)
+            send(link, headers=UPGRADE, name=name, size=size, is_upload=is_upload)
             with link.sock.makefile("rb") as stream:
                 assert b" 101 " in stream.readline()
                 while stream.readline().strip():
@@ -248,7 +255,11 @@ def replace_gateway(site, rng):
         stack.callback(is_over.set)
         send(link, make_prompt(), size=5000, framing="chunks", pauses=True)
         stream = link.getresponse()
+        eligible_at = time.monotonic_ns() + JOIN_NS
         site.gateways.append(GatewayProcess(site, old.port))
+        assert not site.setup.slots or time.monotonic_ns() > eligible_at, (
+            "ready: it cannot be the arbiter yet"
+        )
         site.gateways.remove(old)
         clients = [site.later(keep_asking) for _ in range(3)]
         old.process.send_signal(signal.SIGTERM)
@@ -262,18 +273,13 @@ def replace_gateway(site, rng):
         client.result()
 
 
-@contextmanager
-def serve_apart(site, models, *options, tls=None):
-    """Yield a further gateway, its own backend for each of `models`, and the file that lists them."""
-    with ExitStack() as stack:
-        backends = [CountingBackend(Listing("", "", model), tls, 0, site.faults) for model in models]
-        for backend in backends:
-            stack.callback(backend.stop)
-        file = site.folder / "backends.txt"
-        file.write_text("".join(f"{backend.line}\n" for backend in backends))
-        gateway = GatewayProcess(site, *free_ports(1), [f"--backends-file={file}", *options])
-        stack.callback(gateway.kill)
-        yield gateway, backends, file
+def fail_successor(site, rng):
+    """A successor that cannot start never says that it is ready."""
+    old = rng.choice(site.gateways)
+    taken = rng.choice(["status", "agent-checks"])
+    new = GatewayProcess(site, old.port, taken={taken: old.status_port})
+    said = new.log.read_text()
+    assert "cannot listen" in said and "leads to" not in said, f"ready: {said}"
 
 
 def fail_sessions(site, rng):
@@ -382,5 +388,6 @@ STEPS = {
         *(transfer, leave_midway, use_websockets, ask_odd_targets, log_in),
         *(name_models, overload, restart_backends, replace_gateway, ignore_uploads, report_busy),
         *(fail_sessions, drain_login, send_lax_json, load_silently, stall_checks, crash_beside_spare),
+        *(share_addresses, query_models, keep_sessions, flood_dead_pool, fail_successor),
     )
 }
