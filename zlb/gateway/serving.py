@@ -143,15 +143,13 @@ class Gateway:
         if options.check is not None:
             self._start_task(check_servers(self._proxy, options.check, self._finished))
         if options.haproxy is None:
-            await self._serve_proxy()
+            lines = await self._serve_proxy()
         else:
-            await self._steer_haproxy(options.haproxy)
-        if options.agent_checks is not None:
-            with _explain_taken(*options.agent_checks):
-                checks = await serve_agent_checks(self._router, options.agent_checks)
-            await self._stack.enter_async_context(checks)
-        if options.status is not None:
-            await self._serve_status(*options.status)
+            lines = await self._steer_haproxy(options.haproxy)
+        if self._stopped.is_set():
+            return
+        for line in lines:
+            self._say(line)
         self._say(f"other gateways join with --peer {with_own_address(self._link.endpoint)}")
         if named := name_own_address(options.state_dir, self._link.endpoint):
             self._say(f"or by this machine's name in the grid: --peer {named}")
@@ -178,7 +176,8 @@ class Gateway:
         )
         self._stack.push_async_callback(asyncio.to_thread, self._directory.close)
 
-    async def _serve_proxy(self) -> None:
+    async def _serve_proxy(self) -> list[str]:
+        """Open all ports. Return the lines that announce them, once a predecessor may be stopped."""
         options = self._options
         host, port = options.listen
         tls = None if self._certificate is None else self._certificate.context
@@ -197,13 +196,33 @@ class Gateway:
         if options.share_port:
             sharing = join_port(options.state_dir, address, self._link.endpoint)
             self._list_port_sharers = self._stack.enter_context(sharing)
-        # An open port means that requests are served, and with slots that needs an arbiter.
-        while self._router.limits_digest and self._link.queue.core.choice.arbiter is None:
-            await asyncio.sleep(PERIOD_NS / SECOND)
+        await self._wait_for(self._can_serve)
+        if self._stopped.is_set():
+            return []
+        lines = await self._serve_monitors()  # first, so that a successor which fails has taken no clients
         with _explain_taken(host, port):
             await server.start_serving()
+        await self._wait_for(self._can_take_over)
         scheme = "https" if tls else "http"
-        self._say(f"{scheme}://{address} leads to {humanize.count(len(self._router.backends), 'server')}")
+        servers = humanize.count(len(self._router.backends), "server")
+        return [f"{scheme}://{address} leads to {servers}", *lines]
+
+    async def _wait_for(self, condition: Callable[[], bool]) -> None:
+        while not (condition() or self._stopped.is_set()):
+            await asyncio.sleep(PERIOD_NS / SECOND)
+
+    def _can_serve(self) -> bool:
+        """An open port means that requests are served. That needs backends, and with slots an arbiter."""
+        if self._router.limits_digest:
+            return self._link.queue.core.choice.arbiter is not None
+        return bool(self._router.backends) or self._can_take_over()
+
+    def _can_take_over(self) -> bool:
+        """A predecessor on the same port may be the only link with other gateways and agents, until they dial us."""
+        needs_links = self._router.limits_digest or self._options.accept_agents
+        if self._options.share_port and needs_links:
+            return self._link.queue.core.choice.is_eligible(time.monotonic_ns())
+        return True
 
     async def _drain(self, server: asyncio.Server) -> None:
         """Accept no more connections, and wait for requests under way; say so if it takes time."""
@@ -216,16 +235,28 @@ class Gateway:
         await self._proxy.drain(timeout_s)
         notice.cancel()
 
-    async def _steer_haproxy(self, path: Path) -> None:
+    async def _steer_haproxy(self, path: Path) -> list[str]:
         options = self._options
         haproxy = Haproxy(path, options.haproxy_backend, self._router, options.names_backends, self._complain)
         await haproxy.begin()
         self._start_task(haproxy.run(self._finished))
-        self._say(
-            f"HAProxy's backend {haproxy.backend} has {humanize.count(len(self._router.backends), 'server')}"
-        )
+        lines = await self._serve_monitors()
+        servers = humanize.count(len(self._router.backends), "server")
+        return [f"HAProxy's backend {haproxy.backend} has {servers}", *lines]
 
-    async def _serve_status(self, host: str, port: int) -> None:
+    async def _serve_monitors(self) -> list[str]:
+        """Open the ports for agent checks and the status page. Return the lines that announce them."""
+        options = self._options
+        if options.agent_checks is not None:
+            with _explain_taken(*options.agent_checks):
+                checks = await serve_agent_checks(self._router, options.agent_checks)
+            await self._stack.enter_async_context(checks)
+        if options.status is None:
+            return []
+        address = await self._serve_status(*options.status)
+        return [f"status at http://{address}"]
+
+    async def _serve_status(self, host: str, port: int) -> str:
         async def answer(request: web.BaseRequest) -> web.StreamResponse:
             found = describe_gateway(self._router, self._link.queue.core, time.monotonic_ns())
             return show_status(found, self._proxy.counts, request)
@@ -235,7 +266,7 @@ class Gateway:
         self._stack.push_async_callback(runner.cleanup)
         with _explain_taken(host, port):
             await web.TCPSite(runner, host, port).start()
-        self._say(f"status at http://{endpoints.join_address(*runner.addresses[0][:2])}")
+        return endpoints.join_address(*runner.addresses[0][:2])
 
     async def _keep_up_to_date(self) -> None:
         """Tell other gateways our loads, and do the periodic work."""

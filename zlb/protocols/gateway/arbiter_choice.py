@@ -51,6 +51,10 @@ class ArbiterChoice:
     def is_arbiter(self) -> bool:
         return self.arbiter is not None and self.arbiter.gateway == self._me
 
+    def is_eligible(self, now: int) -> bool:
+        """Return whether the others have had the time to dial this gateway, so that it may become the arbiter."""
+        return now >= self._eligible_at
+
     def may_grant(self, now: int) -> bool:
         return self.is_arbiter and all(now - since >= DISSENT_NS for since in self._dissent_since.values())
 
@@ -99,7 +103,7 @@ class ArbiterChoice:
 
     def _find_best(self, now: int) -> ArbiterTerm | None:
         candidates = [(rank, gateway) for gateway, rank in self._claims.items()]
-        if now >= self._eligible_at:
+        if self.is_eligible(now):
             candidates.append((self._rank, self._me))
         if not candidates:
             return None
