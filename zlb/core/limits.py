@@ -535,6 +535,8 @@ GATEWAY_WEIGHT_MAX = 1_000
 """The slots and the weight of a backend. More is likely a mistake."""
 GATEWAY_QUEUE_MAX = 4_096
 """Requests that wait for a slot at one gateway. Each keeps a connection, and the first reads of its body."""
+GATEWAY_QUEUE_RESERVE = 64
+"""Requests of each pool or model that may wait although others have filled the queue."""
 GATEWAY_TICKETS_MAX = 256
 """Waiting requests for the same backends that a gateway names to the arbiter. At most these start per round trip."""
 GATEWAY_BUFFER_BYTES_MAX = 64 * 1024

@@ -25,7 +25,13 @@ from typing import Generic, NamedTuple, TypeVar
 from zlb.core.effects import Effect
 from zlb.core.events import GatewayHeard, GatewayMet, Notice
 from zlb.core.ids import NodeId
-from zlb.core.limits import GATEWAY_BACKENDS_MAX, GATEWAY_QUEUE_MAX, GATEWAY_TICKETS_MAX, PAUSE_NS
+from zlb.core.limits import (
+    GATEWAY_BACKENDS_MAX,
+    GATEWAY_QUEUE_MAX,
+    GATEWAY_QUEUE_RESERVE,
+    GATEWAY_TICKETS_MAX,
+    PAUSE_NS,
+)
 from zlb.core.node import Core
 from zlb.protocols.gateway.arbiter import SlotArbiter
 from zlb.protocols.gateway.arbiter_choice import HEARTBEAT_NS, ArbiterChoice
@@ -128,7 +134,7 @@ class SlotQueue(Core, Generic[Owner]):
         if not any(name in backend.silences for backend in pool.backends):
             name = ALL_ROUTES
         need = BackendNeed(pool, name, tuple(avoided), preferred)
-        if self.waiting >= GATEWAY_QUEUE_MAX:
+        if self.waiting >= GATEWAY_QUEUE_MAX and self._is_full_for(pool):
             return None
         if not self._router.list_suitable(now, *need) and not pool.expects_backend(now, need.avoided):
             return None
@@ -141,6 +147,16 @@ class SlotQueue(Core, Generic[Owner]):
         self.waiting += 1
         self.note_change()
         return request
+
+    def _is_full_for(self, pool: BackendPool) -> bool:
+        """Each pool has its reserve, and all share the rest. So the same requests fit again after a reload."""
+        lengths: Counter[BackendPool] = Counter()
+        for need, line in self._lines.items():
+            lengths[need.pool] += len(line)
+        if lengths[pool] < GATEWAY_QUEUE_RESERVE:
+            return False
+        shared = sum(max(0, length - GATEWAY_QUEUE_RESERVE) for length in lengths.values())
+        return shared >= GATEWAY_QUEUE_MAX - GATEWAY_QUEUE_RESERVE
 
     def leave(self, request: QueuedRequest[Owner]) -> None:
         """Remove a waiting request."""
@@ -317,13 +333,14 @@ class SlotQueue(Core, Generic[Owner]):
         for need in sorted(self._lines, key=lambda need: next(iter(self._lines[need])).arrived):
             backends = self._router.list_suitable(now, *need)
             room -= len(backends)
-            if room < 0:
+            tickets_left = GATEWAY_QUEUE_MAX - len(valid)  # no message can grant more
+            if room < 0 or not tickets_left:
                 break
             if not backends:
                 continue
             capacity = sum(backend.slots or GATEWAY_TICKETS_MAX for backend in backends)
             tickets = []
-            for request in islice(self._lines[need], min(capacity, GATEWAY_TICKETS_MAX)):
+            for request in islice(self._lines[need], min(capacity, GATEWAY_TICKETS_MAX, tickets_left)):
                 if request.ticket not in self._tickets:
                     self._serial += 1
                     request.ticket = self._serial
