@@ -51,7 +51,7 @@ def test_budget_leaves_room_for_other_models_and_small_bodies():
     def hold(model, size):
         request, held = parse_request(), HeldBody(budget)
         request.body.append((b'{"model": "%b"}' % model).ljust(size))
-        error = held.collect(request)
+        error = held.collect(request) or held.assign(held.model)
         while held.take():
             pass
         return error
@@ -60,7 +60,7 @@ def test_budget_leaves_room_for_other_models_and_small_bodies():
     assert (hold(b"a", 100_000), hold(b"b", 100_000)) == (NO_MEMORY, None)
     budget.add("c", GATEWAY_BODIES_BYTES_MAX - budget.total)
     assert (hold(b"b", 100_000), hold(b"a", 100)) == (NO_MEMORY, None)
-    assert budget.total == GATEWAY_BODIES_BYTES_MAX and set(budget.by_model) == {"a", "c"}
+    assert budget.total == GATEWAY_BODIES_BYTES_MAX and set(budget.by_pool) == {"a", "c"}
 
 
 def test_each_address_is_tried_and_kept_while_dns_is_slow():

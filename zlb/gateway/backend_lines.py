@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 from urllib.parse import unquote
 
@@ -41,7 +41,8 @@ def parse_line(text: str, place: str) -> BackendList:
     except ValueError as error:
         raise ZlbError(f"{place}: {error}", ExitCode.USAGE) from None
     draining = frozenset([address] if "drain" in words else [])
-    settings = BackendSettings(slots, weight, is_tls, (match,), host_header)
+    host_headers = ((match, host_header),) if host_header else ()
+    settings = BackendSettings(slots, weight, is_tls, (match,), host_headers)
     return BackendList((address,), draining, {address: settings})
 
 
@@ -58,14 +59,32 @@ def merge_lists(lists: Iterable[tuple[str, BackendList]]) -> BackendList:
             old = merged.get(address, new)
             slots = old.slots or new.slots
             weight = old.weight or new.weight
-            host_header = old.host_header or new.host_header
             is_share_equal = new.slots in (0, slots) and new.weight in (0, weight)
-            if new.is_tls != old.is_tls or not is_share_equal or new.host_header not in ("", host_header):
-                why = f"{address} is already listed with another scheme, slots=, weight= or host-header="
+            if new.is_tls != old.is_tls or not is_share_equal:
+                why = f"{address} is already listed with another scheme, slots= or weight="
+                raise ZlbError(f"{place}: {why}", ExitCode.USAGE)
+            host_headers = tuple(dict.fromkeys(old.host_headers + new.host_headers))
+            if len(dict(host_headers)) < len(host_headers):
+                why = f"{address} is already listed for the same requests with another host-header="
                 raise ZlbError(f"{place}: {why}", ExitCode.USAGE)
             matches = tuple(dict.fromkeys(old.matches + new.matches))
-            merged[address] = BackendSettings(slots, weight, old.is_tls, matches, host_header)
+            merged[address] = BackendSettings(slots, weight, old.is_tls, matches, host_headers)
     return BackendList(tuple(merged), frozenset(draining), merged)
+
+
+def explain_inherited_headers(backends: BackendList) -> Iterator[str]:
+    """Yield a warning for each server with lines that get the `host-header=` of another site."""
+    for address, settings in backends.settings.items():
+        if not settings.host_headers:
+            continue
+        first, header = settings.host_headers[0]
+        stated = dict(settings.host_headers)
+        heirs = [str(match) for match in settings.matches if match not in stated and match.host != first.host]
+        if heirs:
+            yield (
+                f"{address}: requests for {', '.join(heirs)} inherit host-header={header} from the line for {first}, "
+                "and may reach that site: give each line its own host-header="
+            )
 
 
 def _parse_address(word: str) -> tuple[str, bool]:

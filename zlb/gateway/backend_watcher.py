@@ -7,7 +7,7 @@ from collections.abc import Callable
 from zlb.core import humanize
 from zlb.core.complaint import Complaint
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.gateway.backend_lines import BackendList, merge_lists
+from zlb.gateway.backend_lines import BackendList, explain_inherited_headers, merge_lists
 from zlb.gateway.backend_list import BackendsFeed, BackendsFile
 from zlb.gateway.options import GatewayOptions
 from zlb.protocols.gateway.backend import SLOW_START_NS
@@ -95,6 +95,8 @@ class BackendWatcher:
                     raise ZlbError(f"{address}: {why}: configure them in HAProxy", ExitCode.USAGE)
         self._router.set_backends(now, *backends)
         self._complain_of_options(self._explain_ineffective_option())
+        for warning in explain_inherited_headers(backends):
+            self._complain(warning)
 
     def _explain_ineffective_option(self) -> str:
         options = self._options

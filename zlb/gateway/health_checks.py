@@ -29,7 +29,7 @@ class HealthCheck:
 
     async def run(self, proxy: Proxy, backend: Backend, path: str) -> None:
         """Ask once. Raise `OSError` without a connection."""
-        host = backend.host_header or backend.address.removesuffix(":443" if backend.is_tls else ":80")
+        host = backend.first_host_header or backend.address.removesuffix(":443" if backend.is_tls else ":80")
         deadline = proxy.loop.time() + CHECK_TIMEOUT_S
         async with asyncio.timeout_at(deadline):
             connection = await proxy.backend_connections.connect(backend)

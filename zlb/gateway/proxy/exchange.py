@@ -23,11 +23,11 @@ from zlb.gateway.proxy.abandoned import AbandonedRequest
 from zlb.gateway.proxy.backend_connection import BackendConnection, Logins
 from zlb.gateway.proxy.forwarding import Origin, encode_head, find_origin
 from zlb.gateway.proxy.messages import WEBSOCKET_UPGRADE, announce_chunks, encode_chunk
-from zlb.gateway.proxy.models import HeldBody, make_model_list, refuse_model
+from zlb.gateway.proxy.models import HeldBody, find_queried_model, make_model_list, refuse_model
 from zlb.gateway.proxy.requests import EXPECT, ErrorResponse, HttpRequest
 from zlb.gateway.proxy.responses import HttpResponse, ResponseReader, make_error
 from zlb.gateway.proxy.server import OUT_OF_FILES, Proxy
-from zlb.gateway.proxy.sessions import StickySession
+from zlb.gateway.proxy.sessions import Sticky, StickySession
 from zlb.gateway.proxy.websockets import WebSocketTunnel
 from zlb.gateway.queue_driver import SlotWaiter
 from zlb.protocols.gateway.backend import Readiness
@@ -149,12 +149,12 @@ class HttpExchange:
         if pool is None:
             self._answer_error(ErrorResponse(404, "no server is listed for this host and path"))
             return
-        if pool.models and (pool := self._choose_model(pool)) is None:
+        if pool.models and (pool := self._choose_model(now, pool)) is None:
             return
         self._pool = pool
         preferred = None
         if proxy.is_sticky or self._client.logins:
-            preferred = self._find_preferred(now)
+            preferred = self._find_preferred(now, pool)
 
         route = None
         if pool.has_slots and (request.is_websocket or self._lists_models):  # neither needs a slot
@@ -168,14 +168,14 @@ class HttpExchange:
             why = "all servers are busy" if router.backends else "there is no server yet"
             self._answer_error(self._refusal or self._failure or ErrorResponse(503, why))
 
-    def _choose_model(self, pool: BackendPool) -> BackendPool | None:
+    def _choose_model(self, now: int, pool: BackendPool) -> BackendPool | None:
         """Return the backends for the request's model. None if it is refused, or dispatched again once it is read."""
         request = self._request
         if not request.has_body:
             self._lists_models = request.method == "GET" and request.path.endswith("/v1/models")
-            model = request.path.partition("/v1/models/")[2]
-            if not model:
+            if self._lists_models:
                 return pool
+            model = request.path.partition("/v1/models/")[2]
         elif self._held is not None:
             model = self._held.model
         else:
@@ -184,9 +184,29 @@ class HttpExchange:
             request.offers = request.offers.removeprefix(EXPECT)
             self._collect_body(self._held)
             return None
+        model = model or find_queried_model(request.target, pool.models)
+        if not (model or request.has_body):
+            return self._choose_without_model(now, pool)
         part = pool.models.get(model) or pool.models.get("")
         if part is None:
             self._answer_error(refuse_model(model))
+        elif self._held is not None and (error := self._held.assign(part.match)):
+            self._answer_error(error)
+            return None
+        return part
+
+    def _choose_without_model(self, now: int, pool: BackendPool) -> BackendPool:
+        """Return the lines without a model, where uploads go, unless they are down or the client is bound elsewhere."""
+        part = pool.models.get("")
+        if part is None or not part.is_up(now, self._tried):
+            return pool
+        if self._find_login(now, part):
+            return part
+        if self._find_login(now, pool):
+            return pool
+        has_cookies = self._proxy.sticky is Sticky.COOKIE
+        if has_cookies and self._find_preferred(now, pool) != self._find_preferred(now, part):
+            return pool
         return part
 
     def _collect_body(self, held: HeldBody) -> None:
@@ -201,16 +221,20 @@ class HttpExchange:
             self._waiting_since = self._active_at
             self.dispatch()
 
-    def _find_preferred(self, now: int) -> str | None:
+    def _find_preferred(self, now: int, pool: BackendPool) -> str | None:
         """Return the backend of the client's login, or else of its session."""
-        pool = self._pool
         if self._proxy.is_sticky:
             self._session = StickySession(now, self._proxy.sticky, pool, self._request, self._origin)
+        if self._client.logins and (address := self._find_login(now, pool)):
+            return address
+        return None if self._session is None else self._session.address
+
+    def _find_login(self, now: int, pool: BackendPool) -> str | None:
         for backend, connection in self._client.logins.items():
             is_in_service = backend in pool.backends and not backend.is_draining
             if connection.is_open and is_in_service and pool.has_room(now, backend):
                 return backend.address
-        return None if self._session is None else self._session.address
+        return None
 
     def _may_queue(self) -> bool:
         return self._pool.has_slots and not self._request.is_websocket and self._refusal is None
@@ -297,7 +321,7 @@ class HttpExchange:
         self._connection = connection
         connection.exchange = self
         connection.reader.expect(request.method)
-        head = encode_head(request, self._origin, self._client.origin.client, self._route.backend)
+        head = encode_head(request, self._origin, self._client.origin.client, self._route.backend, self._pool)
         if request.fields and CONNECTION_LOGIN.search(head):
             connection.has_login = True
         if not self._is_uploading:

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from zlb.gateway.proxy.messages import Controls, encode_fields
 from zlb.gateway.proxy.requests import HOST, HttpRequest
 from zlb.protocols.gateway.backend import Backend
+from zlb.protocols.gateway.pools import BackendPool
 
 Network = IPv4Network | IPv6Network
 WITH_PORT = re.compile(r"\[(.*)\](?::\d+)?|([\d.]+):\d+")
@@ -49,13 +50,15 @@ def find_origin(direct: Origin, controls: Controls, trusted: Sequence[Network]) 
     )
 
 
-def encode_head(request: HttpRequest, origin: Origin, remote: str, backend: Backend) -> bytes:
+def encode_head(
+    request: HttpRequest, origin: Origin, remote: str, backend: Backend, pool: BackendPool
+) -> bytes:
     """Return the head for the backend. `remote` is the other end of the client's connection."""
     host = backend.address.encode() if request.host is None else request.host
     return b"%b %b HTTP/1.1\r\nHost: %b\r\n%b%b%b%b\r\n" % (
         request.method.encode(),
         request.target,
-        backend.host_header.encode() if backend.host_header else host,
+        pool.host_headers.get(backend, host),
         encode_fields(request.fields),
         _encode_origin(origin, remote, host, request.controls.get(b"x-forwarded-for")),
         request.framing,

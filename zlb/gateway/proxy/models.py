@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 from codecs import BOM_UTF8
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
+from urllib.parse import unquote
 
 import msgspec
 
@@ -18,26 +20,33 @@ from zlb.core.limits import (
 )
 from zlb.gateway.proxy.requests import ErrorResponse, HttpRequest
 from zlb.gateway.proxy.responses import JSON, HttpResponse, make_response
+from zlb.protocols.gateway.settings import RequestMatch
 
-TOO_LARGE = ErrorResponse(413, f"the body exceeds {GATEWAY_BODY_BYTES_MAX >> 20} MiB", "request_too_large")
+QUERY_MODEL = re.compile(rb"(?:^|&)model=([^&]+)")
+FOR_UPLOADS = "for uploads, the gateway needs a backend line with their path= and without model="
+TOO_LARGE = ErrorResponse(
+    413, f"the body exceeds {GATEWAY_BODY_BYTES_MAX >> 20} MiB; {FOR_UPLOADS}", "request_too_large"
+)
 NO_MEMORY = ErrorResponse(503, "too many large requests are waiting", "server_overloaded")
-NO_MODEL = ErrorResponse(400, 'the body must be a JSON object with a string as "model"', "model_missing")
+NO_MODEL = ErrorResponse(
+    400, f'the body must be a JSON object with a string as "model"; {FOR_UPLOADS}', "model_missing"
+)
 AMBIGUOUS = ErrorResponse(
     400, 'the JSON is invalid, repeats "model", or has too many keys', "model_ambiguous"
 )
 
 
 class BodyBudget:
-    """The bytes of all held bodies, and of those for each model. "" stands for bodies that are still arriving."""
+    """The bytes of all held bodies, and of those for each pool. None stands for bodies that are still arriving."""
 
     def __init__(self) -> None:
         self.total = 0
-        self.by_model: dict[str, int] = {}
+        self.by_pool: dict[RequestMatch | None, int] = {}
 
-    def add(self, model: str, size: int) -> None:
+    def add(self, pool: RequestMatch | None, size: int) -> None:
         self.total += size
-        if remaining := self.by_model.pop(model, 0) + size:
-            self.by_model[model] = remaining
+        if remaining := self.by_pool.pop(pool, 0) + size:
+            self.by_pool[pool] = remaining
 
 
 class HeldBody:
@@ -46,6 +55,7 @@ class HeldBody:
     def __init__(self, budget: BodyBudget) -> None:
         self._budget = budget
         self._charged = 0
+        self._pool: RequestMatch | None = None
         self.data = bytearray()
         self.model = ""
         """Empty until the body is whole, and if it names none."""
@@ -56,12 +66,19 @@ class HeldBody:
         request.body.clear()
         if max(len(self.data), request.announced_bytes) > GATEWAY_BODY_BYTES_MAX:
             return TOO_LARGE
-        model = find_model(self.data) if request.is_complete else ""
+        if not request.is_complete:
+            return self.assign(None)
+        model = find_model(self.data)
         if model is None:
             return AMBIGUOUS
-        self._charge(model)
+        self.model = model
+        return None
+
+    def assign(self, pool: RequestMatch | None) -> ErrorResponse | None:
+        """Charge the body to the pool that it waits for. Return an error if it does not fit."""
+        self._charge(pool)
         is_spent = self._budget.total > GATEWAY_BODIES_BYTES_MAX
-        if self._charged and (is_spent or self._budget.by_model[model] > GATEWAY_MODEL_BYTES_MAX):
+        if self._charged and (is_spent or self._budget.by_pool[pool] > GATEWAY_MODEL_BYTES_MAX):
             return NO_MEMORY
         return None
 
@@ -69,18 +86,20 @@ class HeldBody:
         """Remove the next piece. A transport would keep copies of the whole outside the budget."""
         piece = bytes(self.data[:GATEWAY_BUFFER_BYTES_MAX])
         del self.data[:GATEWAY_BUFFER_BYTES_MAX]
-        self._charge(self.model)
+        self._charge(self._pool)
         return piece
 
     def discard(self) -> None:
         self.data = bytearray()
-        self._charge(self.model)
+        self._charge(self._pool)
 
-    def _charge(self, model: str) -> None:
-        self._budget.add(self.model, -self._charged)
-        self.model = model
-        self._charged = max(0, len(self.data) - GATEWAY_BUFFER_BYTES_MAX)
-        self._budget.add(model, self._charged)
+    def _charge(self, pool: RequestMatch | None) -> None:
+        excess = max(0, len(self.data) - GATEWAY_BUFFER_BYTES_MAX)
+        if excess or self._charged:
+            self._budget.add(self._pool, -self._charged)
+            self._budget.add(pool, excess)
+        self._pool = pool
+        self._charged = excess
 
 
 class _JsonKey(str):
@@ -112,6 +131,14 @@ def find_model(body: bytearray) -> str | None:
     if names.count("model") > 1 or len(names) > GATEWAY_BODY_KEYS_MAX:
         return None
     return model[: GATEWAY_NAME_BYTES_MAX + 1]  # no listed name is that long
+
+
+def find_queried_model(target: bytes, listed: Container[str]) -> str:
+    """Return the first `model` in the query that is listed, or "". Other values may mean something else."""
+    for value in QUERY_MODEL.findall(target.partition(b"?")[2]):
+        if (model := unquote(value)) in listed:
+            return model
+    return ""
 
 
 def refuse_model(model: str) -> ErrorResponse:

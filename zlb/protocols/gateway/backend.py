@@ -144,7 +144,8 @@ class Backend:
     weight: int = 1
     is_tls: bool = False
     matches: tuple[RequestMatch, ...] = (ANY_REQUEST,)
-    host_header: str = ""
+    host_headers: dict[RequestMatch, str] = field(default_factory=dict)
+    """Of the lines that state one, in their order."""
     loading_ns: int = 0
     """How long a health check's 503 is believed to mean that it loads, as the check may be wrong; 0 without checks."""
     readiness: Readiness = Readiness.READY
@@ -388,6 +389,11 @@ class Backend:
     def describe_state(self, now: int) -> str:
         """Return `up`, or in one word why it gets fewer requests or none."""
         return self.find_fault(now) or ("draining" if self.is_draining else "up")
+
+    @property
+    def first_host_header(self) -> str:
+        """The `Host` for health checks, and for the lines that state none. Empty if no line does."""
+        return next(iter(self.host_headers.values()), "")
 
     def await_check(self) -> None:
         if self.loading_ns:

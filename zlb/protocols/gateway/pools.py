@@ -32,6 +32,10 @@ class BackendPool:
         self.backends = backends
         self.models: dict[str, BackendPool] = {}
         """Its parts, if any line names a model. The other lines are under ""."""
+        self.host_headers = {
+            backend: self._find_host_header(backend).encode() for backend in backends if backend.host_headers
+        }
+        """What replaces the client's `Host`."""
         self.has_slots = any(backend.slots for backend in backends)
         self._requests_max = requests_max
         self._rng = rng
@@ -41,6 +45,12 @@ class BackendPool:
         """Empty if all weights are equal."""
         if len({backend.weight for backend in backends}) > 1:
             self._cumulative_weights = list(accumulate(backend.weight for backend in backends))
+
+    def _find_host_header(self, backend: Backend) -> str:
+        line = self.match
+        if line not in backend.matches:  # the pool spans models, and each line of this backend names one
+            line = next(match for match in backend.matches if match._replace(model="") == self.match)
+        return backend.host_headers.get(line, backend.first_host_header)
 
     @cached_property
     def _sessions(self) -> dict[str, Backend]:
@@ -74,6 +84,14 @@ class BackendPool:
         if backend.in_flight >= self._requests_max or backend.find_fault(now, trusts_check=False):
             return False
         return not backend.is_down or self._is_all_down()
+
+    def is_up(self, now: int, avoided: Collection[str]) -> bool:
+        """Return whether any backend works and takes new clients, however busy it is."""
+        for backend in self.backends:
+            is_away = backend.is_draining or now < backend.unready_until or backend.address in avoided
+            if not (is_away or backend.find_fault(now)):
+                return True
+        return False
 
     def list_unready(self, now: int) -> list[str]:
         return [backend.address for backend in self.backends if now < backend.unready_until]

@@ -139,7 +139,7 @@ class Router:
             backend.weight = settings.weight or 1
             backend.is_tls = settings.is_tls
             backend.matches = settings.matches
-            backend.host_header = settings.host_header
+            backend.host_headers = dict(settings.host_headers)
             backend.loading_ns = self._loading_ns
             has_returned = backend.is_draining and backend.address not in self._draining
             if backend.address not in known or has_returned:

@@ -14,7 +14,7 @@ class RequestMatch(NamedTuple):
     host: str = ""
     segments: tuple[str, ...] = ()
     model: str = ""
-    """What their body names; empty for whatever no other line of that host and path lists."""
+    """What their body or query names; empty for whatever no other line of that host and path lists."""
 
     def __str__(self) -> str:
         place = f"{self.host}/{'/'.join(self.segments)}"
@@ -25,7 +25,7 @@ ANY_REQUEST = RequestMatch()
 
 
 class BackendSettings(NamedTuple):
-    """The options of a backend in the list."""
+    """The options of all lines with one address. The last two belong to single lines, and the others to the server."""
 
     slots: int = 0
     """The limit on its requests from all gateways together; 0 for the gateway's default."""
@@ -33,8 +33,8 @@ class BackendSettings(NamedTuple):
     """0 if it is not given, which counts as 1."""
     is_tls: bool = False
     matches: tuple[RequestMatch, ...] = (ANY_REQUEST,)
-    host_header: str = ""
-    """The `Host` that it gets; empty for the client's."""
+    host_headers: tuple[tuple[RequestMatch, str], ...] = ()
+    """The lines that state a `host-header=`, in their order."""
 
 
 def normalise_host(host: str) -> str:
