@@ -14,6 +14,7 @@ from enum import StrEnum
 from functools import lru_cache
 
 from zlb.workspace import PEER_PATH_VARIABLE
+from zlb.workspace.model_cache import find_hub_beside_token, find_model_folder, list_shared_blobs
 from zlb.workspace.parts import ProjectParts
 from zlb.workspace.places import ENVIRONMENT_MARKS
 from zlb.workspace.project_paths import is_within
@@ -197,13 +198,16 @@ def choose_include(path: str, root: str = os.curdir) -> str:
     """Return what to include so that items reach `path`, spelt like it. Return "" if nothing can be included.
 
     That is the nearest existing directory, so one option serves all files in it. If that directory holds much else, as
-    the home does, it is the entry of it that leads to `path`, which may have to be created.
+    the home does, it is the entry of it that leads to `path`, which may have to be created. A cached model
+    is included whole, because its snapshots hold only links.
     """
     entry = ""
     directory = os.path.normpath(path)
     while not os.path.isdir(directory) and directory != entry:
         entry = directory
         directory = os.path.dirname(directory) or os.curdir
+    if model := find_model_folder(directory):
+        return model
     if _is_broad(directory):
         return entry
     if entry and "*" not in entry and _holds_project(directory, root):
@@ -217,6 +221,7 @@ def widen_include(include: str, earlier: Iterable[str], root: str = os.curdir) -
     siblings = {other for other in earlier if os.path.dirname(other) == parent} - {include}
     if (
         not parent
+        or find_model_folder(include)
         or len(siblings) < SIBLINGS_MAX
         or (os.path.isdir(include) and _holds_project(parent, root))
     ):
@@ -238,11 +243,16 @@ def advise_including(
     include = choose_include(path, root)
     if not include:
         return "use a directory inside the project instead"
+    if hub := find_hub_beside_token(include):
+        return f"include only your model's folder in {hub}, so that your login token is not sent"
+    added = [include, *list_shared_blobs(include)]
     if for_commands:
-        option = f"--include {shlex.quote(include)}"
+        option = " ".join(f"--include {shlex.quote(one)}" for one in added)
         advice = f"add {option}" if has_project else f"add --project {option}"
     else:
-        includes = [*(other for other in earlier if not is_within(other, include)), include]
+        kept = [other for other in earlier if not is_within(other, include)]
+        blobs = [blob for other in kept for blob in list_shared_blobs(other)]
+        includes = list(dict.fromkeys([*kept, *blobs, *added]))
         inherited = filter(None, os.environ.get("ZLB_INCLUDE", "").split(os.pathsep))
         paths = os.pathsep.join(dict.fromkeys([*inherited, *includes]))
         first = "" if os.path.realpath(root) == os.path.realpath(os.curdir) else f"{root!r}, "

@@ -14,7 +14,7 @@ import zlb
 from tests.support.project_trees import write_files
 from tests.support.separate_peers import start_separate_peers
 from zlb.workspace.directory.mentions import list_paths_in_error, list_programs, list_texts
-from zlb.workspace.outside_paths import choose_include
+from zlb.workspace.outside_paths import advise_including, choose_include, widen_include
 from zlb.workspace.parts import ProjectParts
 from zlb.workspace.path_facts import PathFact
 from zlb.workspace.project.path_comparison import PathComparison
@@ -118,6 +118,49 @@ def test_the_collector_of_a_detached_map_compares(monkeypatch, caplog):
         job = grid.map(os.path.exists, ["../raw/a"], detach=True)
         assert job.result() == [False]
     assert caplog.text.count("raw/a, which exists here") == 1
+
+
+@pytest.mark.slow
+def test_a_file_that_is_probed_and_then_written_unobserved_is_named_in_each_run(run, peers, tmp_path):
+    path = peers.home / f"{tmp_path.name}.parquet"
+    probe = f"os.path.exists('{path}')"
+    write = f"{probe}, __import__('ctypes').CDLL(None).creat(b'{path}', 0o644)"
+    for _ in range(2):
+        (warning,) = run(write)[1]
+        assert f"has written {path}" in warning
+    assert run(probe) == ("[True]", [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_blob_shared", [False, True])
+def test_hint_for_a_cached_model_works_and_sends_no_token(run, monkeypatch, is_blob_shared):
+    cache = Path("../.cache/huggingface").resolve()
+    model = cache / "hub/models--a--b"
+    blob = cache / "hub/blobs/12/123" if is_blob_shared else model / "blobs/1"
+    weights = model / "snapshots/main/weights"
+    tried = [cache / "token", cache / "hub/.locks/models--a--b/1.lock", weights]
+    write_files(dict.fromkeys([blob, *tried[:2]], "1"))
+    for link, target in (model / "blobs/1", blob), (weights, model / "blobs/1"):
+        if link != target:
+            link.parent.mkdir(parents=True)
+            link.symlink_to(os.path.relpath(target, link.parent))
+    probes = f"sum(map(os.path.exists, {[os.path.relpath(path) for path in tried]}))"
+    count = f"eval(compile({probes!r}, '/site-packages/hub.py', 'eval'))"
+    assert run(count) == ("[False]", [])
+    (hint,) = (line for line in run(f"1 / {count}")[1] if "ZLB_INCLUDE" in line)
+    name, _, value = shlex.split(hint)[-1].partition("=")
+    assert value == (f"{model}:{blob}" if is_blob_shared else str(model))
+    monkeypatch.setenv(name, value)
+    assert run(f"{count} == 1") == ("[True]", [])
+
+
+def test_no_hint_widens_to_other_models_or_the_token():
+    models = [f"../cache/huggingface/hub/models--a--{name}" for name in "bcd"]
+    write_files({"../cache/huggingface/token": ""} | {f"{model}/refs/main": "" for model in models})
+    assert widen_include(models[0], models) == models[0]
+    assert advise_including(f"{models[0]}/refs/main", True) == f"add --include {models[0]}"
+    for path in ("../cache", "../cache/huggingface", "../cache/huggingface/token"):
+        assert "--include" not in advise_including(path, True)
 
 
 def report(comparison, access, path, **fields):

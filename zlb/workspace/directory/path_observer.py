@@ -4,13 +4,14 @@ Audit events announce what a call is about to open, list, create or pass to a pr
 that path itself. `os.stat`, on which `exists` and `glob` rest, has no event, so it is wrapped. The hooks run in any
 thread of the call. For a path in the copy, the system or the Python environment, they only compare prefixes.
 
-Compiled code raises no events. So the paths that a call mentions are looked at before and after it.
+Compiled code raises no events. So the paths that a call mentions or probes are looked at before and after it.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import stat
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -31,14 +32,15 @@ from zlb.workspace.directory.mentions import (
 )
 from zlb.workspace.directory.project_copy import ProjectCopy
 from zlb.workspace.directory.running_call import running
+from zlb.workspace.model_cache import find_model_folder
 from zlb.workspace.moved_in.watch import Naming
 from zlb.workspace.outside_paths import SYSTEM_DIRECTORIES, advise_on_own_path, is_peer_path
 from zlb.workspace.path_facts import Access, PathFact, summarize_contents
 
-Use = Literal["probe", "read", "update", "replace", "pass"]
+Use = Literal["probe", "find", "read", "update", "replace", "pass"]
 """A probe depends only on whether the path exists. Only `replace` does not depend on what was there.
 
-`pass` gives the path to a program, which may update it.
+`find` is a probe that has found a file. `pass` gives the path to a program, which may update it.
 """
 
 _PATH_EVENTS: dict[str, tuple[Use | None, ...]] = {
@@ -95,10 +97,14 @@ class PathObserver:
         """The paths that may have been written, each with its `_find_version` before that."""
         self._mentioned: dict[str, int | None] = {}
         """The same for those that the batch has only mentioned."""
+        self._found: dict[str, int] = {}
+        """The files that probes have found, each with its modification time then."""
         self._lacking: dict[str, PathFact] = {}
         """The facts of all other kinds."""
         self._tried_programs: set[str] = set()
         """Those that libraries have not found. They often do without, so these count only if a call fails."""
+        self._tried_models: set[str] = set()
+        """The same for the paths that they have tried in cached models, which they download if they can."""
 
     def install(self) -> None:
         def audit(event: str, arguments: tuple[Any, ...]) -> None:  # a bound method is much slower as a hook
@@ -137,6 +143,10 @@ class PathObserver:
         tried, self._tried_programs = self._tried_programs, set()
         for name in sorted(tried) if has_failed else ():
             self._note_lacking("program", name)
+        models, self._tried_models = self._tried_models, set()
+        for path in sorted(models) if has_failed else ():
+            if _find_version(path) is None and self._is_reported(path):
+                self._note_missed(path)
         for path, before in mentioned.items():
             if is_peer_path(path, self._project.rules.peer_paths):
                 continue
@@ -157,6 +167,7 @@ class PathObserver:
 
     def take_facts(self) -> list[PathFact]:
         """Return what was observed since the last time."""
+        self._note_compiled_writes()
         if not (self._missed or self._read or self._written or self._lacking or self._temporary):
             return []
         missed, self._missed = self._missed, {}
@@ -167,6 +178,14 @@ class PathObserver:
             self._temporary = set(list(filter(_find_version, list(self._temporary)))[:OUTSIDE_PATHS_MAX])
         changes = islice(self._list_changes(written), OUTSIDE_PATHS_MAX)
         return [*changes, *missed.values(), *read.values(), *lacking.values()]
+
+    def _note_compiled_writes(self) -> None:
+        """Libraries such as polars probe a path in Python, and then write it unobserved."""
+        found, self._found = self._found, {}
+        for path, before in (found | dict.fromkeys(self._missed)).items():
+            with suppress(OSError):  # it does not exist
+                if _stat(path).st_mtime_ns != before:
+                    self._written.setdefault(path, None)
 
     def _list_changes(self, written: dict[str, int | None]) -> Iterator[PathFact]:
         for path, version in list(written.items()):
@@ -259,9 +278,11 @@ class PathObserver:
         is_write = use in ("update", "replace", "pass")
         if path in self._written:
             return
-        if not is_write and (path in self._read or len(self._missed) >= OUTSIDE_PATHS_MAX):
+        if use in ("probe", "read") and (path in self._read or len(self._missed) >= OUTSIDE_PATHS_MAX):
             return
         if use == "read" and len(self._read) >= OUTSIDE_READS_MAX and _find_version(path):
+            return
+        if use == "find" and (path in self._found or len(self._found) >= OUTSIDE_PATHS_MAX):
             return
         folder = os.path.dirname(path)
         path = self._find_meant_path(path)
@@ -280,6 +301,8 @@ class PathObserver:
                 self._note_missed(parent)
             if use in ("update", "replace") and _find_version(folder) and not _access(folder, os.W_OK):
                 self._note_lacking("refused", path)
+        elif use == "find":
+            self._found[path] = _stat(path).st_mtime_ns
         elif use == "read":
             contents = summarize_contents(path, _stat(path))
             self._read[path] = self._describe("read", path, contents, time.time_ns())
@@ -317,7 +340,11 @@ class PathObserver:
                 path = os.path.abspath(os.fsdecode(frame.f_locals["name"]))
         if caller.f_code.co_name == _CALLING_FUNCTION:
             return path
-        if _name_module(caller).startswith(_OWN_MODULES) or (_is_library(caller) and self._is_cache(path)):
+        if _name_module(caller).startswith(_OWN_MODULES):
+            return ""
+        if _is_library(caller) and self._is_cache(path):
+            if find_model_folder(path) and len(self._tried_models) < OUTSIDE_PATHS_MAX:
+                self._tried_models.add(path)
             return ""
         return path
 
@@ -340,7 +367,7 @@ class PathObserver:
 
 
 class _ObservedFunction:
-    """A function of `os` that tells `note` of its failures. Like the original, it never becomes a method."""
+    """A function of `os` that tells `note` of failures and files. Like the original, it never becomes a method."""
 
     def __init__(self, original: Callable[..., Any], note: Callable[[Any, Use], None]) -> None:
         update_wrapper(self, original)
@@ -355,6 +382,8 @@ class _ObservedFunction:
             raise
         if result is False:
             self._note(path, "probe")
+        elif self._original is _stat and stat.S_ISREG(result.st_mode):
+            self._note(path, "find")
         return result
 
     def __reduce__(self) -> tuple[object, ...]:
