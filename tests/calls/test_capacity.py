@@ -50,6 +50,8 @@ def test_calls_get_the_cores_and_memory_that_they_ask_for(is_local, start_peer, 
     with zlb.Grid(3 if is_local else start_peer("--slots", "3").endpoint) as grid:
         assert grid.options(cores=2).submit(os.getenv, "OMP_NUM_THREADS").result() == "2"
         assert grid.submit(os.getenv, "OMP_NUM_THREADS").result() == "7"
+        assert grid.options(cores=1).submit(os.getenv, "POLARS_MAX_THREADS").result() == "1"
+        assert grid.submit(os.getenv, "POLARS_MAX_THREADS").result() == os.getenv("POLARS_MAX_THREADS")
 
         futures = [grid.options(cores=3 if n == 2 else None).submit(occupy, 0.2) for n in range(6)]
         spans = [future.result() for future in futures]

@@ -21,6 +21,8 @@ THREAD_VARIABLES = (
     "NUMBA_NUM_THREADS",
 )
 """Variables that numerical libraries read: n children with n threads each would only be in each other's way."""
+RESERVED_THREAD_VARIABLES = (*THREAD_VARIABLES, "POLARS_MAX_THREADS")
+"""Those that are set for work that names its `cores`. Otherwise polars keeps all cores, which a lone call needs."""
 _IDENTITY = frozenset(
     (
         *("HOST", "HOSTNAME", "USER", "LOGNAME", "TMPDIR", "TMP", "TEMP"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from zlb.calls.exchange.host_variables import AT_HOME_VARIABLE, THREAD_VARIABLES
+from zlb.calls.exchange.host_variables import AT_HOME_VARIABLE, RESERVED_THREAD_VARIABLES, THREAD_VARIABLES
 from zlb.core.limits import JOB_DEPTH_MAX
 from zlb.drivers.system.cores import count_cores
 from zlb.workspace import CONDA_VARIABLE, INCLUDE_VARIABLE, PROJECT_VARIABLE
@@ -15,7 +15,7 @@ CORES_VARIABLE = "ZLB_CORES"
 STANDBY_VARIABLE = "ZLB_STANDBY"
 DEPTH_VARIABLE = "ZLB_CALL_DEPTH"
 SEED_VARIABLE = "PYTHONHASHSEED"
-WORKER_VARIABLES = (*THREAD_VARIABLES, CORES_VARIABLE, DEPTH_VARIABLE)
+WORKER_VARIABLES = (*RESERVED_THREAD_VARIABLES, CORES_VARIABLE, DEPTH_VARIABLE)
 
 
 def call_depth() -> int:
@@ -39,8 +39,9 @@ def make_worker_environment(
     variables = dict(inherited)
     threads = str(cores or max(1, cores_here() // slots))
     for name in THREAD_VARIABLES:
-        if cores or name not in variables:
-            variables[name] = threads
+        variables.setdefault(name, threads)
+    if cores:
+        variables.update(dict.fromkeys(RESERVED_THREAD_VARIABLES, threads))
     variables[CORES_VARIABLE] = threads
     variables[DEPTH_VARIABLE] = str(depth + 1)
     variables.pop(AT_HOME_VARIABLE, None)  # it was meant for the call that has started this process

@@ -128,9 +128,8 @@ class ConfinedWorker(WorkerHandle):
                     self._cgroup,
                 )
             )
-            variables = {name: environment[name] for name in WORKER_VARIABLES}
-            for name in environment.keys() & {SEED_VARIABLE, PACKAGES_VARIABLE, LABELS_VARIABLE}:
-                variables[name] = environment[name]
+            passed = *WORKER_VARIABLES, SEED_VARIABLE, PACKAGES_VARIABLE, LABELS_VARIABLE
+            variables = {name: environment[name] for name in passed if name in environment}
             process = subprocess.Popen(
                 line,
                 pass_fds=[*own, *descriptors],

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from zlb.calls.exchange.host_variables import THREAD_VARIABLES, belongs_to_host
+from zlb.calls.exchange.host_variables import RESERVED_THREAD_VARIABLES, belongs_to_host
 from zlb.calls.shared import Shared
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.references import PathFinder
@@ -78,7 +78,7 @@ class DirectoryChoice:
         self._tokens = tokens or SharingTokens()
         self._has_volunteers = has_volunteers
         self._items_are_commands = items_are_commands
-        self._assigned = THREAD_VARIABLES if cores else ()
+        self._assigned = RESERVED_THREAD_VARIABLES if cores else ()
         self._access: DirectoryAccess | None = None
         self._is_in_directory = False
         self._has_isolated_items = False
