@@ -42,6 +42,9 @@ class DistantKeeper:
             self.received += sum(len(piece[2]) for piece in arguments[-1])
         return LocalCalls().submit(function, *arguments)
 
+    def count_uploaded(self):
+        return self.received
+
     def begin(self, store_format=4, key=b"ours"):
         self.received = 0
         link = KeeperLink(self, self.state_dir, draw_job_id(RUN_PREFIX))

@@ -315,6 +315,10 @@ class Bus:
         self.guard.forget_node(NodeId(who))
         self._publications.unsubscribe(NodeId(who))
 
+    def count_uploaded(self) -> int:
+        """Return the bytes of large messages that have reached their receivers. For any thread."""
+        return self._lanes.delivered_bytes
+
     def close(self) -> None:
         """Close all sockets. Messages in their queues may still be sent for `LINGER_MS`."""
         self._circuits.close()

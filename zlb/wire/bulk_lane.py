@@ -116,6 +116,8 @@ class BulkLanes(Generic[Route]):
         self._lanes: dict[Route, _Lane] = {}
         self.backlogged: set[Route] = set()
         """Connections with waiting transfers. Small messages to all others need not ask `takes`."""
+        self.delivered_bytes = 0
+        """The size of all acknowledged fragments."""
         self._sequence = 0
         self._partial_bytes = 0
         self._partial_bytes_of: Counter[str] = Counter()
@@ -204,6 +206,7 @@ class BulkLanes(Generic[Route]):
         while lane.unacked and lane.unacked[0].sequence <= ack.sequence:
             acked = lane.unacked.popleft()
             lane.in_flight -= acked.size
+            self.delivered_bytes += acked.size
             if acked.transfer is not None and acked.is_last:
                 _release(lane, acked.transfer)
         lane.window.on_ack(now, now - acked.sent_at, acked.in_flight)

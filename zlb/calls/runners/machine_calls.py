@@ -69,6 +69,9 @@ class MachineCalls:
         """The fingerprint of the machine that makes the calls; empty without keys, or before the first call."""
         return self._runner.grid_name if self._runner else ""
 
+    def count_uploaded(self) -> int:
+        return self._runner.count_uploaded() if self._runner else 0
+
     def fetch(self, file: IncomingFile) -> Future[None]:
         """Fetch an entry of the machine's store, after a first call. See `FetchedFiles.fetch`."""
         assert self._runner is not None

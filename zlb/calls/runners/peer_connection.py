@@ -147,6 +147,7 @@ class PeerConnection(SchedulerDriver):
         self._context = zmq.Context()
         bus = self._open_bus(name)
         self.me = bus.me
+        self.count_uploaded = bus.count_uploaded
         self.grid_name = _name_in_grid(bus)
         self.record = RunRecord(state_dir, name, bus.me, endpoints)
         """With this and the watchdog, the sessions are ended even if this process is killed."""

@@ -56,6 +56,7 @@ class PeerRunner(Runner):
         self._scheduler = self._connection.node.calls
         self.grid_name = self._connection.grid_name
         self.fetched = self._connection.fetched
+        self.count_uploaded = self._connection.count_uploaded
         self._connection.open(self._batches)
 
     def kick(self) -> None:

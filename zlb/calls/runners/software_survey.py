@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from zlb.calls.runners.peer_connection import ConnectionWork, PeerConnection
 from zlb.calls.runners.peer_options import PeerRunOptions
+from zlb.calls.runners.upload_progress import UploadProgress
 from zlb.core.capacity import Needs
 from zlb.core.effects import Effect
 from zlb.core.grid_errors import Unreachable
@@ -53,6 +54,7 @@ class SoftwareSurvey:
         """Wait for the peers that suit `needs`. Raise `Unreachable`."""
         self._connection.discover()
         only_software = RunSetup(requirements=setup.requirements, package_origin=setup.package_origin)
+        progress = UploadProgress("your software", self._connection.count_uploaded)
         met: dict[NodeId, PeerSession] = {}
         supplied_at = time.monotonic()
         while time.monotonic() - supplied_at < SOFTWARE_SURVEY_SECONDS_MAX:
@@ -70,6 +72,7 @@ class SoftwareSurvey:
                 break
             if any(one.software.unanswered or one.blobs.is_incomplete for one in busy):
                 supplied_at = time.monotonic()
+            progress.show()
             time.sleep(POLL_S)
         return _summarize(bool(self._peers.list_fitting(needs)), list(met.values()))
 

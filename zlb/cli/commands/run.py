@@ -400,9 +400,11 @@ def _show_commands(request: CommandRun, report: RunReport) -> None:
 
 
 def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None:
+    from zlb.calls.runners import upload_progress
     from zlb.jobs.submitter.start_report import JobStart
 
     flags = ctx.params
+    upload_progress.log.disabled = flags["quiet"]
     with _interrupt_on_signals(), _open_job(target, request) as commands:
         submission = commands.detach(flags["keeper"], flags["json"], flags["standby"])
     job = submission.folder.job

@@ -45,6 +45,9 @@ class LocalCalls:
         future.set_result(function(*arguments))
         return future
 
+    def count_uploaded(self) -> int:
+        return 0
+
     def close(self) -> None:
         """No call is ever under way."""
 

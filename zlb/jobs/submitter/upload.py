@@ -18,22 +18,25 @@ import tempfile
 import zlib
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import AbstractContextManager
-from typing import IO, NamedTuple
+from typing import IO, NamedTuple, TypeVar
 
+from zlb.calls.runners.upload_progress import UploadProgress
 from zlb.core.grid_errors import JobFailed
 from zlb.core.limits import JOB_PIECE_BYTES
 from zlb.jobs import keeper_disk, keeper_room
 from zlb.jobs.stored.file_names import PINS_FORMAT
 from zlb.jobs.stored.pinned_inputs import PinWriter
-from zlb.jobs.submitter.keeper_link import KeeperLink, LocalCalls
+from zlb.jobs.submitter.keeper_link import DELAY_S, KeeperLink, LocalCalls
 from zlb.store.blobs import Blob
 from zlb.store.scratch import scratch_directory
 from zlb.workspace.inputs.file_blobs import FileBlob
 
 CALLS_IN_FLIGHT = 3
 QUESTIONS_PER_CALL = 4096
+
+T = TypeVar("T")
 
 log = logging.getLogger("zlb")
 
@@ -92,6 +95,7 @@ class JobUpload:
         self._pieces_bytes = 0
         """These two are for the next call."""
         self._in_flight: deque[Future[None]] = deque()
+        self._progress = UploadProgress("the job", link.calls.count_uploaded)
 
     def close(self) -> None:
         if self._spool:
@@ -152,6 +156,7 @@ class JobUpload:
             pins = [part for part in self._parts if part.digest]
             missing = self._find_missing(pins) + [part for part in self._parts if not part.digest]
             self._take_room(missing)
+            self._progress.expected_bytes += sum(part.size for part in missing)
             large = [part for part in missing if part.is_large_pin]
             for part in self._send_large(large):
                 self._send_pieces(part._replace(digest=b""))
@@ -204,9 +209,9 @@ class JobUpload:
             asked.append((part, answer))
             if len(asked) > CALLS_IN_FLIGHT:
                 oldest, answer = asked.popleft()
-                if not _has_arrived(answer):
+                if not _has_arrived(self._wait_for(answer)):
                     failed.append(oldest)
-        return failed + [part for part, answer in asked if not _has_arrived(answer)]
+        return failed + [part for part, answer in asked if not _has_arrived(self._wait_for(answer))]
 
     def _copy_large(self, pins: list[_UploadPart]) -> None:
         with PinWriter(self._link.folder, self._key) as writer:
@@ -236,7 +241,13 @@ class JobUpload:
         self._pieces = []
         self._pieces_bytes = 0
         while len(self._in_flight) > in_flight_max:
-            self._in_flight.popleft().result()
+            self._wait_for(self._in_flight.popleft()).result()
+
+    def _wait_for(self, answer: Future[T]) -> Future[T]:
+        while not answer.done():
+            self._progress.show()
+            wait([answer], DELAY_S)
+        return answer
 
     def _read(self, part: _UploadPart) -> Iterator[bytes | memoryview]:
         if isinstance(part.source, Blob):
