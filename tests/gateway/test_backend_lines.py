@@ -8,6 +8,7 @@ import pytest
 from tests.support.gateways import parse_request
 from zlb.core.errors import ZlbError
 from zlb.core.limits import MS, SECOND
+from zlb.gateway.backend_lines import explain_inherited_headers
 from zlb.gateway.backend_list import parse_backends
 from zlb.protocols.gateway.path_readings import AmbiguousTarget
 from zlb.protocols.gateway.policies import POLICIES
@@ -137,3 +138,25 @@ def test_backend_awaits_a_check_only_when_its_draining_ends():
     for draining, unready in (["a:1"], []), (["a:1"], []), ([], ["a:1"]):
         router.set_backends(0, ["a:1"], draining)
         assert router.pools.default.list_unready(0) == unready
+
+
+def test_line_without_a_host_header_inherits_the_first_and_another_site_is_warned():
+    text = "a:1 host=w\na:1 host=x host-header=one\na:1 host=x path=/p\na:1 host=y model=m host-header=two"
+    router = make_router(text)
+    pools = [router.pools.find(host, "/p", b"/p") for host in (b"w", b"x", b"y")]
+    assert [pool.host_headers[router.backends["a:1"]] for pool in pools] == [b"one", b"one", b"two"]
+    (warning,) = explain_inherited_headers(parse_backends(text, "list"))
+    assert "requests for w/ inherit host-header=one" in warning
+
+
+def test_lines_for_the_same_requests_cannot_state_different_host_headers():
+    with pytest.raises(ZlbError, match=r"^list:4: "):
+        parse_backends("a:1 host-header=x\na:1\na:1 host-header=x\na:1 host-header=y", "list")
+
+
+@pytest.mark.parametrize("field", ["is_down", "is_draining", "ejected_until", "unready_until", "in_flight"])
+def test_pool_is_up_while_a_backend_is_merely_busy(field):
+    pool = make_router("a:1").pools.default
+    assert not pool.is_up(0, ["a:1"])
+    setattr(pool.backends[0], field, 1000)
+    assert pool.is_up(0, []) == (field == "in_flight")

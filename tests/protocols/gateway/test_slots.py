@@ -8,7 +8,8 @@ import pytest
 
 from tests.sim_harness import gateways
 from zlb.core.events import GatewayHeard, GatewayMet
-from zlb.core.limits import GATEWAY_QUEUE_MAX, MS, SECOND
+from zlb.core.limits import GATEWAY_QUEUE_MAX, GATEWAY_QUEUE_RESERVE, MS, SECOND
+from zlb.gateway.backend_list import parse_backends
 from zlb.protocols.gateway.router import Router
 from zlb.protocols.gateway.slot_queue import SlotQueue
 from zlb.protocols.gateway.verdicts import Verdict
@@ -145,6 +146,31 @@ def test_queue_is_bounded():
         queue.enter(0, None, 0, "GET", "/", router.pools.default) for _ in range(GATEWAY_QUEUE_MAX + 1)
     ]
     assert entered.pop() is None and all(entered)
+
+
+def test_each_model_has_a_reserve_and_keeps_its_requests_through_a_reload():
+    router, queue = follow()
+    backends = parse_backends("a:1 model=a\nb:1 model=b", "list")
+
+    def enter(model):
+        return queue.enter(0, model, 0, "GET", "/", router.pools.default.models[model])
+
+    router.set_backends(0, *backends)
+    for model, room in ("a", GATEWAY_QUEUE_MAX), ("b", GATEWAY_QUEUE_RESERVE):
+        assert all(enter(model) for _ in range(room)) and not enter(model)
+    router.set_backends(0, *backends)
+    for request in queue.list_waiting():
+        queue.leave(request)
+        assert enter(request.owner)
+
+
+def test_reserves_bring_no_more_tickets_than_one_message_can_grant():
+    router, queue = follow()
+    router.set_backends(0, *parse_backends("".join(f"a:1 slots=99 model={n}\n" for n in range(70)), "list"))
+    pools = list(router.pools.default.models.values())
+    requests = [queue.enter(0, None, 0, "GET", "/", pool) for pool in pools * 60]
+    queue.on_tick(0)
+    assert sum(request.ticket > 0 for request in requests) == GATEWAY_QUEUE_MAX
 
 
 def test_backend_that_fails_fast_does_not_empty_the_queue():
