@@ -18,6 +18,7 @@ BENCH = Path(__file__).parent.parent.parent / "bench"
 QUICK = ("--rounds", "1", "--seconds", "0.05", "--no-save")
 NO_BENCHMARKS = {
     "arm_model",
+    "embedding",
     "gpu_model",
     "history",
     "http_suites",

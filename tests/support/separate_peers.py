@@ -27,7 +27,7 @@ class SeparatePeers(NamedTuple):
 
 
 @contextmanager
-def start_separate_peers(root, count):
+def start_separate_peers(root, count, launcher=(), run_module=RUN_MODULE):
     require_command(*UNSHARE, "hostname")
     peers = SeparatePeers([], root / "state", root / "home", root / "peer" / "site-packages", [])
     for folder in (peers.home, peers.site, root / "tmp"):
@@ -38,11 +38,11 @@ def start_separate_peers(root, count):
     environment |= {"ZLB_STATE_DIR": peers.state_dir, "TMPDIR": root / "tmp", "PYTHONPATH": peers.site}
     environment["PYTHONUNBUFFERED"] = "1"
     environment["XDG_CACHE_HOME"] = root / "cache"  # their TMPDIR is a tmpfs, so the store is here
-    peer = *RUN_MODULE, "zlb", "peer", "--listen", "tcp://127.0.0.1:*", "--slots", "1", "--nice", "0"
+    peer = *run_module, "zlb", "peer", "--listen", "tcp://127.0.0.1:*", "--slots", "1", "--nice", "0"
     with ExitStack() as stack:
         for number in range(count):
             log = stack.enter_context((root / f"peer-{number}.log").open("w"))
-            command = [*UNSHARE, "sh", "-ec", START, f"peer-{number}", peers.home, *peer]
+            command = [*launcher, *UNSHARE, "sh", "-ec", START, f"peer-{number}", peers.home, *peer]
             process = stack.enter_context(
                 subprocess.Popen(command, env=environment, cwd=root, stdout=log, stderr=log)
             )
