@@ -26,18 +26,14 @@ from support import common, grids
 import zlb
 
 ROOT = Path(__file__).resolve().parents[1]
-TEXTS_PER_S = 40
+TEXTS_PER_S = 25
 
 
-def write_texts(count: int) -> list[Path]:
-    """Write passages of 50 to 250 words."""
+def draw_texts(count: int) -> list[str]:
+    """Return passages of 50 to 250 words."""
     words = (ROOT / "LICENSE").read_text().split()
     rng = random.Random(1)
-    os.mkdir("texts")
-    files = [Path(f"texts/{number}.txt") for number in range(count)]
-    for file in files:
-        file.write_text(" ".join(rng.choices(words, k=rng.randint(50, 250))))
-    return files
+    return [" ".join(rng.choices(words, k=rng.randint(50, 250))) for _ in range(count)]
 
 
 def measure(work: Callable[[], object]) -> tuple[float, float]:
@@ -52,7 +48,7 @@ def measure(work: Callable[[], object]) -> tuple[float, float]:
 
 
 @click.command()
-@common.options(3, 15.0, "Rough length of each measurement.")
+@common.options(3, 30.0, "Rough length of each measurement.")
 def main(rounds: int, seconds: float, save: bool) -> None:
     """Measure the example of a pretrained model."""
     with ExitStack() as stack:
@@ -63,32 +59,32 @@ def main(rounds: int, seconds: float, save: bool) -> None:
         example = import_module("embed_texts")
         model = example.find_model(example.MODEL)
         embed = partial(example.embed, *model)
-        files = write_texts(max(2, round(seconds * TEXTS_PER_S)))
+        texts = draw_texts(max(2, round(seconds * TEXTS_PER_S)))
         pool = stack.enter_context(get_context("spawn").Pool(2))
         os.environ["ZLB_NICE"] = "0"  # like the plain processes
         endpoints = [peer.endpoint for peer in stack.enter_context(grids.running_peers(2, 1, state))]
-        grid = stack.enter_context(zlb.Grid(endpoints, state_dir=state, project=zlb.Project(include=model)))
+        grid = stack.enter_context(zlb.Grid(*endpoints, state_dir=state, project=zlb.Project(include=model)))
 
-        def run_on_peers(items: list[Path], name: str) -> None:
-            list(grid.options(cores=1).map(embed, items, checkpoint=state / f"{name}.db"))
+        def run_on_peers(items: list[str], name: str) -> None:
+            example.embed_on(grid, model, items, f"{state}/{name}.db")
 
-        pool.map(embed, files[:100])
-        run_on_peers(files[:100], "first")
+        pool.map(embed, texts[:100])
+        run_on_peers(texts[:100], "first")
         figures = []
         for number in range(rounds):
-            plain_s, plain_cpu_s = measure(partial(pool.map, embed, files, chunksize=8))
-            ours_s, ours_cpu_s = measure(partial(run_on_peers, files, str(number)))
+            plain_s, plain_cpu_s = measure(partial(pool.map, embed, texts, chunksize=8))
+            ours_s, ours_cpu_s = measure(partial(run_on_peers, texts, str(number)))
             figures.append(
                 {
-                    "plain texts/s": len(files) / plain_s,
-                    "plain CPU per text, ms": 1000 * plain_cpu_s / len(files),
+                    "plain texts/s": len(texts) / plain_s,
+                    "plain CPU per text, ms": 1000 * plain_cpu_s / len(texts),
                     "zlb / plain, texts/s": plain_s / ours_s,
                     "zlb / plain, texts per CPU time": plain_cpu_s / ours_cpu_s,
                 }
             )
     common.print_figures({"warm": figures})
     if save:
-        common.record("embedding", {"rounds": rounds, "texts": len(files)}, {"warm": figures})
+        common.record("embedding", {"rounds": rounds, "texts": len(texts)}, {"warm": figures})
 
 
 if __name__ == "__main__":

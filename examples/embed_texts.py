@@ -1,9 +1,9 @@
 """Embed the *.txt files of a folder with a pretrained model, and write the vectors to a Parquet file.
 
     pip install huggingface-hub onnxruntime pyarrow 'tokenizers>=1'
-    python embed_texts.py texts vectors.parquet
+    python embed_texts.py ~/texts vectors.parquet
 
-The working directory, the texts, the model and your packages follow to the peers, which need no internet access.
+The working directory, the model and your packages follow to the peers, which need no internet access.
 A second run computes only what the checkpoint, vectors.parquet.db, lacks.
 """
 
@@ -21,6 +21,7 @@ import zlb
 MODEL = "Xenova/all-MiniLM-L6-v2"
 MODEL_FILES = "onnx/model.onnx", "tokenizer.json"
 TOKENS_MAX = 256  # the rest of a longer text is ignored
+TEXTS_PER_CALL = 16  # a call in a project costs some milliseconds
 
 
 def find_model(model: str) -> list[Path]:
@@ -42,14 +43,32 @@ def load_model(weights: Path, vocabulary: Path) -> tuple[onnxruntime.InferenceSe
     return onnxruntime.InferenceSession(weights, options), tokenizer.compile()
 
 
-def embed(weights: Path, vocabulary: Path, file: Path) -> np.ndarray:
+def embed(weights: Path, vocabulary: Path, text: str) -> np.ndarray:
     """Return the mean of the tokens' vectors, scaled to length 1."""
     session, tokenizer = load_model(weights, vocabulary)
-    ids = np.array([tokenizer.encode(file.read_text("utf-8-sig")).ids], np.int64)
+    ids = np.array([tokenizer.encode(text).ids], np.int64)
     inputs = {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": np.zeros_like(ids)}
     (tokens,) = session.run(["last_hidden_state"], inputs)
     mean = tokens[0].mean(axis=0)
     return mean / np.linalg.norm(mean)
+
+
+def embed_batch(model: list[Path], texts: list[str]) -> list[np.ndarray]:
+    return [embed(*model, text) for text in texts]
+
+
+def embed_on(grid: zlb.Grid, model: list[Path], texts: list[str], checkpoint: str) -> list[np.ndarray]:
+    batches = [texts[start : start + TEXTS_PER_CALL] for start in range(0, len(texts), TEXTS_PER_CALL)]
+    work = partial(embed_batch, model)
+    results = grid.options(cores=1).map(work, batches, checkpoint=checkpoint, progress="batches")
+    return [vector for batch in results for vector in batch]
+
+
+def read_text(file: Path) -> str:
+    try:
+        return file.read_text("utf-8-sig")
+    except UnicodeError:
+        raise SystemExit(f"{file} is not UTF-8") from None
 
 
 def main() -> None:
@@ -64,13 +83,10 @@ def main() -> None:
     if not files:
         parser.error(f"there is no *.txt file in {given.texts}")
 
+    texts = [read_text(file) for file in files]
     model = find_model(given.model)
-    checkpoint = f"{given.output}.db"
-    with zlb.Grid(project=zlb.Project(include=[given.texts, *model])) as grid:
-        results = grid.options(cores=1).map(
-            partial(embed, *model), files, checkpoint=checkpoint, progress="embed"
-        )
-        vectors = list(results)
+    with zlb.Grid(project=zlb.Project(include=model)) as grid:
+        vectors = embed_on(grid, model, texts, checkpoint=f"{given.output}.db")
     names = [str(file.relative_to(given.texts)) for file in files]
     pyarrow.parquet.write_table(pyarrow.table({"file": names, "vector": vectors}), given.output)
 

@@ -16,12 +16,12 @@ from tests.support.namespaces import network
 from tests.support.separate_peers import start_separate_peers
 from tests.support.waiting import wait_until
 
-TEXTS = 300
+TEXTS = 150
 PATIENCE_S = 600
 LOOP = """
 from embed_texts import *
 model = find_model(MODEL)
-np.save("../loop.npy", [embed(*model, file) for file in sorted(Path("texts").iterdir())])
+np.save("../loop.npy", [embed(*model, file.read_text()) for file in sorted(Path("texts").iterdir())])
 """
 COMPARE = """
 import os, numpy as np, pyarrow.parquet
@@ -46,7 +46,7 @@ def write_texts(folder):
     folder.mkdir(parents=True)
     sentences = {"cat": "A cat sleeps.", "kitten": "The kitten takes a nap.", "tax": "Taxes are due."}
     words = " ".join(sentences.values()).split()
-    texts = {number: " ".join(random.Random(number).choices(words, k=number)) for number in range(TEXTS)}
+    texts = {number: " ".join(random.Random(number).choices(words, k=2 * number)) for number in range(TEXTS)}
     for name, text in (texts | sentences).items():
         (folder / f"{name}.txt").write_text(text)
 

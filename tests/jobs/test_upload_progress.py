@@ -1,6 +1,5 @@
 """A long upload before detaching shows how far it is."""
 
-
 import pytest
 
 from zlb.calls.runners import upload_progress
