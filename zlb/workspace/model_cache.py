@@ -40,3 +40,8 @@ def find_hub_beside_token(folder: str) -> str:
         if os.path.isdir(hub) and os.path.isfile(os.path.join(home, "token")):
             return hub
     return ""
+
+
+def is_login_token(path: str) -> bool:
+    folder, name = os.path.split(path)
+    return name in ("token", "stored_tokens") and bool(find_hub_beside_token(folder))

@@ -14,7 +14,12 @@ from enum import StrEnum
 from functools import lru_cache
 
 from zlb.workspace import PEER_PATH_VARIABLE
-from zlb.workspace.model_cache import find_hub_beside_token, find_model_folder, list_shared_blobs
+from zlb.workspace.model_cache import (
+    find_hub_beside_token,
+    find_model_folder,
+    is_login_token,
+    list_shared_blobs,
+)
 from zlb.workspace.parts import ProjectParts
 from zlb.workspace.places import ENVIRONMENT_MARKS
 from zlb.workspace.project_paths import is_within
@@ -210,7 +215,8 @@ def choose_include(path: str, root: str = os.curdir) -> str:
         return model
     if _is_broad(directory):
         return entry
-    if entry and "*" not in entry and _holds_project(directory, root):
+    holds_more = _holds_project(directory, root) or find_hub_beside_token(directory)
+    if holds_more and entry and "*" not in entry and not is_login_token(entry):
         return entry
     return directory
 
@@ -222,6 +228,7 @@ def widen_include(include: str, earlier: Iterable[str], root: str = os.curdir) -
     if (
         not parent
         or find_model_folder(include)
+        or find_hub_beside_token(parent)
         or len(siblings) < SIBLINGS_MAX
         or (os.path.isdir(include) and _holds_project(parent, root))
     ):

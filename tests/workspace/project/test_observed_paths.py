@@ -154,13 +154,17 @@ def test_hint_for_a_cached_model_works_and_sends_no_token(run, monkeypatch, is_b
     assert run(f"{count} == 1") == ("[True]", [])
 
 
-def test_no_hint_widens_to_other_models_or_the_token():
+def test_no_hint_widens_to_other_models_or_the_token(caplog):
     models = [f"../cache/huggingface/hub/models--a--{name}" for name in "bcd"]
     write_files({"../cache/huggingface/token": ""} | {f"{model}/refs/main": "" for model in models})
     assert widen_include(models[0], models) == models[0]
     assert advise_including(f"{models[0]}/refs/main", True) == f"add --include {models[0]}"
     for path in ("../cache", "../cache/huggingface", "../cache/huggingface/token"):
         assert "--include" not in advise_including(path, True)
+    assert choose_include("../cache/notes") == "../cache/notes"
+    assert widen_include("../cache/c", ["../cache/a", "../cache/b"]) == "../cache/c"
+    report(PathComparison(ELSEWHERE, (), []), "missed", "../cache/huggingface/token")
+    assert not caplog.text
 
 
 def report(comparison, access, path, **fields):

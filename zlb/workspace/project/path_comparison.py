@@ -14,6 +14,7 @@ from pathlib import PurePath
 from zlb.core import humanize
 from zlb.core.limits import OUTSIDE_WARNINGS_MAX
 from zlb.store.versions import sign_copy
+from zlb.workspace.model_cache import is_login_token
 from zlb.workspace.outside_paths import (
     advise_declaring,
     advise_including,
@@ -77,7 +78,7 @@ class PathComparison:
             self._warn(f"program {path}", effect, ": install it there")
         elif fact.access == "program":  # an included directory stays in PATH
             self._advise(os.path.dirname(path), effect)
-        elif is_users_path(path):
+        elif is_users_path(path) and not is_login_token(path):
             self._advise(path, effect)
 
     def find_missed(self, word: str) -> str:
