@@ -4,6 +4,7 @@ import json
 import signal
 import socket
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
@@ -17,6 +18,7 @@ import pytest
 from tests.support.gateways import Server, get, running_servers, start
 from tests.support.processes import ENOUGH_S, Process, free_endpoints, pause, spawning
 from tests.support.waiting import wait_until
+from zlb.protocols.gateway.arbiter_choice import JOIN_NS
 
 pytestmark = pytest.mark.slow
 
@@ -118,6 +120,15 @@ def test_gateways_know_of_each_others_work(spawn: Callable[..., Process], server
     for server in servers:
         server.held.set()
     waiting.join()
+
+
+@pytest.mark.parametrize("option", ["--slots=1", "--accept-agents"])
+def test_a_successor_is_ready_only_once_others_could_have_dialled_it(spawn, servers, option):
+    backend = f"--backend={servers[0].address}"
+    *_, endpoint = start(spawn, backend, option)
+    eligible_at = time.monotonic_ns() + JOIN_NS
+    start(spawn, backend, option, "--share-port", "--peer", endpoint)
+    assert time.monotonic_ns() > eligible_at
 
 
 def test_a_server_comes_with_its_agent_which_tells_how_busy_it_is(

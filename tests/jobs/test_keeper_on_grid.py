@@ -306,3 +306,14 @@ def test_only_the_owners_machines_are_advised_to_trust_the_owner(is_own, option)
     rules = Revocations()
     rules.is_owners_signer = lambda key, now_s: True
     assert option in FunctionOwners(rules=rules, is_owners_machine=is_own).explain_refusal(bytes(32))
+
+
+def test_an_upload_reports_the_bytes_that_have_reached_the_keeper(lab):
+    program = """
+import os, zlb
+from zlb.calls.runners import upload_progress
+upload_progress.FIRST_LINE_S = 0
+with zlb.Grid() as grid:
+    grid.map(len, [os.urandom(40_000) for _ in range(600)], detach=True, keeper="keeper-host").result()
+"""
+    assert "B of up to 2" in lab.python("laptop", "-c", program).err
