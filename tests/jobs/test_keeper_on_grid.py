@@ -3,6 +3,7 @@
 import json
 import lzma
 import os
+import re
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -308,12 +309,15 @@ def test_only_the_owners_machines_are_advised_to_trust_the_owner(is_own, option)
     assert option in FunctionOwners(rules=rules, is_owners_machine=is_own).explain_refusal(bytes(32))
 
 
+@pytest.mark.nightly
 def test_an_upload_reports_the_bytes_that_have_reached_the_keeper(lab):
     program = """
 import os, zlb
 from zlb.calls.runners import upload_progress
-upload_progress.FIRST_LINE_S = 0
+upload_progress.FIRST_LINE_S = upload_progress.BETWEEN_LINES_S = 0
 with zlb.Grid() as grid:
     grid.map(len, [os.urandom(40_000) for _ in range(600)], detach=True, keeper="keeper-host").result()
 """
-    assert "B of up to 2" in lab.python("laptop", "-c", program).err
+    said = lab.python("laptop", "-c", program).err
+    sizes = re.findall(r"uploading the job: ([\d.]+) MiB", said)
+    assert sizes and float(sizes[-1]) < 26, said  # 23 MiB, which the relay must not double

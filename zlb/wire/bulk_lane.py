@@ -28,7 +28,7 @@ from zlb.wire.file_messages import FileRequest
 from zlb.wire.messages import Hello, Welcome
 from zlb.wire.retry_keys import find_retry_key
 from zlb.wire.send_window import SendWindow
-from zlb.wire.transport_messages import Fragment, FragmentAck, TransferProgress
+from zlb.wire.transport_messages import CircuitData, Fragment, FragmentAck, TransferProgress
 
 Route = TypeVar("Route", bound=Hashable)
 SUMMARY_BYTES = 128
@@ -117,7 +117,7 @@ class BulkLanes(Generic[Route]):
         self.backlogged: set[Route] = set()
         """Connections with waiting transfers. Small messages to all others need not ask `takes`."""
         self.delivered_bytes = 0
-        """The size of all acknowledged fragments."""
+        """The size of all acknowledged fragments. Those that a relay carries count only inside their circuit."""
         self._sequence = 0
         self._partial_bytes = 0
         self._partial_bytes_of: Counter[str] = Counter()
@@ -206,7 +206,8 @@ class BulkLanes(Generic[Route]):
         while lane.unacked and lane.unacked[0].sequence <= ack.sequence:
             acked = lane.unacked.popleft()
             lane.in_flight -= acked.size
-            self.delivered_bytes += acked.size
+            if acked.transfer is not None and KINDS.get(acked.transfer.kind) is not CircuitData:
+                self.delivered_bytes += acked.size
             if acked.transfer is not None and acked.is_last:
                 _release(lane, acked.transfer)
         lane.window.on_ack(now, now - acked.sent_at, acked.in_flight)

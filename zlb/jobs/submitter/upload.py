@@ -118,7 +118,7 @@ class JobUpload:
     def finish(self) -> None:
         for name in list(self._tails):
             self._hold_tail(name)
-        self._send_parts()
+        self._send_parts(is_last=True)
 
     def _hold_tail(self, name: str) -> None:
         blob = Blob(bytes(self._tails.pop(name)))
@@ -151,12 +151,14 @@ class JobUpload:
 
     # -- sending
 
-    def _send_parts(self) -> None:
+    def _send_parts(self, is_last: bool = False) -> None:
         with self._explain_errors():
             pins = [part for part in self._parts if part.digest]
             missing = self._find_missing(pins) + [part for part in self._parts if not part.digest]
             self._take_room(missing)
-            self._progress.expected_bytes += sum(part.size for part in missing)
+            if is_last:
+                rest = sum(part.size for part in missing)
+                self._progress.expected_bytes = self._link.calls.count_uploaded() + rest
             large = [part for part in missing if part.is_large_pin]
             for part in self._send_large(large):
                 self._send_pieces(part._replace(digest=b""))
