@@ -14,9 +14,9 @@ pytestmark = [pytest.mark.slow, needs_programs("openssl")]
 SETUPS = (
     GatewaySetup(1, ["transfer", "use_websockets", "log_in", "ask_odd_targets"], ["path"], backend_tls=True),
     GatewaySetup(2, ["name_models", "overload", "restart_backends"], ["host", "model"], slots=1, checks=True),
-    GatewaySetup(4, ["fail_sessions", "drain_login", "send_lax_json"], []),
+    GatewaySetup(4, ["fail_sessions", "drain_login", "keep_sessions", "send_lax_json"], []),
     GatewaySetup(1, ["share_addresses", "query_models", "keep_sessions", "fail_successor"], []),
-    pytest.param(GatewaySetup(2, ["flood_dead_pool", "keep_sessions"], []), marks=pytest.mark.nightly),
+    pytest.param(GatewaySetup(2, ["flood_dead_pool"], []), marks=pytest.mark.nightly),
     GatewaySetup(5, ["stall_checks"], [], backend_tls=True),
     GatewaySetup(
         3,
