@@ -15,6 +15,7 @@ from zlb.core import humanize
 from zlb.core.limits import OUTSIDE_WARNINGS_MAX
 from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store.versions import sign_copy
+from zlb.workspace.model_cache import is_login_token
 from zlb.workspace.outside_paths import (
     advise_declaring,
     advise_including,
@@ -78,7 +79,7 @@ class PathComparison:
             self._warn(f"program {path}", effect, ": install it there")
         elif fact.access == "program":  # an included directory stays in PATH
             self._advise(os.path.dirname(path), effect)
-        elif is_users_path(path):
+        elif is_users_path(path) and not is_login_token(path):
             self._advise(path, effect)
 
     def find_missed(self, word: str) -> str:
