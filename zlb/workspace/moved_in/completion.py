@@ -11,16 +11,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.core import humanize
+from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.drivers.system.fresh_status import fresh_lstat
 from zlb.workspace.moved_in import SPARE_MARK
 from zlb.workspace.notices import DISCARDED_TOPIC
 from zlb.workspace.outputs.container import OutputRow
 from zlb.workspace.outputs.file_delivery import has_same_contents
-from zlb.workspace.outputs.output_files import shorten_path, sync_outputs
+from zlb.workspace.outputs.output_files import shorten_path
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:
     from zlb.workspace.undo.changes import FileChanges
+    from zlb.workspace.undo.recorder import Recorder
 
 
 class SpentSpares(NamedTuple):
@@ -30,7 +32,9 @@ class SpentSpares(NamedTuple):
     peer: str
     directory: str
     delivered: list[str]
-    """For `sync_outputs` in `directory`: the files, and the record that keeps `zlb undo` from deleting them."""
+    """Their names in `directory`."""
+    recorder: Recorder
+    """Its record keeps `zlb undo` from deleting them."""
 
 
 ReleaseSpare = Callable[[SpentSpares], None]
@@ -55,8 +59,9 @@ def complete_moves(
     dropped = [row for row in rows if row.name not in stored]
     announce_spares(dropped, peer)
     names = [shorten_path(stored[name], line.place) for name in delivered]
-    names.append(os.fspath(changes.recorder.record.changes_path))
-    spent = SpentSpares(_list_folders(rows) - _list_folders(dropped), peer, line.place, names)
+    spent = SpentSpares(
+        _list_folders(rows) - _list_folders(dropped), peer, line.place, names, changes.recorder
+    )
     # A file that was put back cannot wait for a batch: whoever sees the item's result expects it to be gone.
     put_back = [name for name in delivered if marks[name].spare == marks[name].origin]
     if put_back and _flush([spent]):
@@ -95,8 +100,10 @@ def _flush(batch: Sequence[SpentSpares]) -> bool:
     try:
         for directory, delivered in names.items():
             sync_outputs(directory, delivered)
+        for recorder in {spent.recorder for spent in batch}:
+            recorder.flush()
     except OSError as error:
-        text = f"cannot flush the files that items have moved into {directory} ({error.strerror})"
+        text = f"cannot flush the files that items have moved into the project ({error.strerror})"
         warn_once(
             f"{DISCARDED_TOPIC}: unflushed", f"{text}, so their originals or {SPARE_MARK}* stay outside"
         )

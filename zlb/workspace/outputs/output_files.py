@@ -5,17 +5,12 @@ from __future__ import annotations
 import stat
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from zlb.drivers.system.batched_flushes import sync_outputs as sync_outputs
 from zlb.store.blobs import Blob
 from zlb.store.digests import SHA256, hash_pieces
 from zlb.workspace.change_rows import Change
 from zlb.workspace.directory.call_files import Writing
 from zlb.workspace.outputs.container import Output, join_results, read_container, read_pieces
-
-if TYPE_CHECKING:
-    from zlb.workspace.undo.recorder import Recorder
 
 
 def shorten_path(path: Path, directory: str) -> str:
@@ -50,8 +45,3 @@ def digest_outputs(container: bytes | Blob) -> tuple[Blob, dict[str, bytes]]:
 
 def digest_output(results: Blob, output: Output, prefix: bytes = b"") -> bytes:
     return hash_pieces(chain([prefix], read_pieces(results, output.content)), SHA256)
-
-
-def sync_record(recorder: Recorder) -> None:
-    """Make the record of changes and its new versions durable, before the results that depend on them."""
-    recorder.flush()
