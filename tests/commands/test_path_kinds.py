@@ -4,6 +4,7 @@ import errno
 import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from tests.support.commands import start_machine, zlb_run
 from tests.support.deliveries import refuse
 from zlb.calls.exchange.command_errors import CommandNotFound
 from zlb.commands.requirements import EQUAL, ItemNeeds, RequiredPath
-from zlb.commands.worker.requirement_checks import provide_paths
+from zlb.commands.worker.requirement_checks import PathAttempt, provide_paths
 from zlb.workspace import warned
 
 pytestmark = pytest.mark.slow
@@ -123,6 +124,23 @@ def test_an_item_that_strands_a_shared_file_is_not_repeated(lab, write_both, lab
     assert ended.code == 6 and f"look there at {lab_home}/archive/a" in ended.err
 
 
+@pytest.mark.parametrize(
+    ("line", "is_changed"),
+    [
+        ("chmod 444 a", False),
+        ("cp -p a b; echo 2 > a; touch -r b a", True),
+        ("echo 22 > a; chmod 444 a", True),
+    ],
+)
+def test_only_a_new_mode_excuses_a_touched_input(line, is_changed, home):
+    (home / "a").write_text("1\n")
+    attempt = PathAttempt(ItemNeeds((RequiredPath(f"{home}/a", f"{home}/a", EQUAL),), ""), {}, ())
+    with ExitStack() as held:
+        attempt.begin(held)
+        subprocess.run(f"sleep 0.05; {line}", shell=True, cwd=home, check=True)
+    assert attempt.has_changed_inputs() == is_changed
+
+
 @pytest.mark.parametrize("is_delivered", [True, False])
 def test_a_peer_keeps_a_spare_on_its_own_disk_until_the_delivery(
     is_delivered, lab, tmp_path, user_files, monkeypatch
@@ -133,7 +151,7 @@ def test_a_peer_keeps_a_spare_on_its_own_disk_until_the_delivery(
             patch.setattr("zlb.workspace.outputs.output_drafts.create_file", refuse(errno.ENOSPC))
         ended = zlb_run(*lab.option, "--project", "cat {} > out; rm {}", ":::", f"{tmp_path}/a")
     assert (ended.code == 0) == (".zlb-kept-" not in ended.err) == is_delivered
-    assert not list(tmp_path.glob("*.zlb-*"))
+    assert len(list(tmp_path.glob("*.zlb-*"))) == (not is_delivered)
     spares = f"{user_files}/store/*/.zlb-kept-*"
     with zlb.Grid(lab.endpoint) as grid:
         kept = grid.submit(subprocess.getoutput, f"cat {spares}/out; rm -r {spares}").result()

@@ -157,7 +157,8 @@ def test_a_copied_stamp_proves_nothing_about_a_later_run(is_input, tokens, data)
     evidence = tokens.describe(data, is_input=is_input)._replace(token="", is_renumbered=True)
     copy = shutil.copytree(data, f"{data}2")
     assert os.stat(copy).st_atime == evidence.stamp
-    assert judge_sharing(copy, evidence) is Sharing.SEPARATE
+    assert judge_sharing(copy, evidence) is (Sharing.SEPARATE if is_input else Sharing.UNPROVED)
+    assert not tokens.paths
     other.remove()
 
 
@@ -224,13 +225,10 @@ def test_a_disk_that_drops_stamps_gets_a_token(tokens, data, monkeypatch):
 
 
 @pytest.mark.parametrize(("disk", "verdict"), [(b"mine", "SHARED"), (b"", "SHARED"), (b"clone", "SEPARATE")])
-def test_a_concurrent_run_survives_the_loss_of_its_token(disk, verdict, tokens, data, monkeypatch):
+def test_an_older_submitters_run_survives_the_loss_of_its_token(disk, verdict, tokens, data, monkeypatch):
     monkeypatch.setattr(sharing, "identify_local_disk", lambda device: disk)
-    tokens.describe(data)
-    later = SharingTokens(outlive_us=True)
-    evidence = later.describe(data)._replace(disk=b"mine")
-    later.remove()
-    assert evidence.token and judge_sharing(data, evidence).name == verdict
+    evidence = tokens.describe(data)._replace(disk=b"mine", token=".zlb-run-lost", parent=())
+    assert judge_sharing(data, evidence).name == verdict
 
 
 def test_a_claim_ends_with_its_stamp(tokens, data):
@@ -238,4 +236,41 @@ def test_a_claim_ends_with_its_stamp(tokens, data):
     os.utime(data)
     tokens.describe(data)
     tokens.remove()
+    assert os.stat(data).st_atime <= time.time()
+
+
+@pytest.mark.parametrize(
+    ("mine", "theirs", "is_network", "verdict"),
+    [(b"a", b"", False, "SEPARATE"), (b"a", b"", True, "UNPROVED"), (b"", b"b", False, "UNPROVED")],
+)
+def test_a_changed_directory_without_the_stamp_is_another_unless_nfs_is_likely(
+    mine, theirs, is_network, verdict, data, monkeypatch
+):
+    monkeypatch.setattr(sharing, "identify_local_disk", lambda _: theirs)
+    monkeypatch.setattr(sharing, "may_show_other_disk", lambda _: is_network)
+    evidence = Evidence(os.stat(data).st_ino, 1, stamp=1, disk=mine, has_new_stamp=True)
+    assert judge_sharing(data, evidence).name == verdict
+
+
+@pytest.mark.parametrize(("age_ns", "verdict"), [(0, "UNPROVED"), (1, "SEPARATE"), (-1, "SEPARATE")])
+def test_an_older_stamp_on_another_disk_is_no_proof(age_ns, verdict, tokens, data, monkeypatch):
+    monkeypatch.setattr(sharing, "identify_local_disk", lambda _: b"other")
+    new = tokens.describe(data, is_input=True)._replace(disk=b"mine")
+    older = new._replace(has_new_stamp=False, has_older_stamp=True, changed_ns=new.changed_ns - age_ns)
+    assert judge_sharing(data, older).name == verdict
+    assert judge_sharing(data, new._replace(changed_ns=1)) is Sharing.SHARED  # as after a reboot
+
+
+def test_another_machines_stamp_is_borrowed(tokens, data, tmp_path, monkeypatch):
+    stamp = SharingTokens(outlive_us=True).describe(data, is_input=True).stamp
+    monkeypatch.setattr(sharing_stamps, "cache_directory", lambda: tmp_path / "other cache")
+    assert tokens.describe(data, is_input=True).has_older_stamp
+    assert tokens.stamps.list_stamps(are_borrowed=True) == ((os.fsencode(data), stamp),)
+    tokens.remove()
+    sharing_stamps.restore_stamp(data, stamp + 1)
+    assert os.stat(data).st_atime == stamp
+    os.utime(data)
+    sharing_stamps.restore_stamp(data, stamp)
+    assert os.stat(data).st_atime == stamp
+    sharing_stamps.erase_stamp(data, stamp, is_borrowed=True)
     assert os.stat(data).st_atime <= time.time()

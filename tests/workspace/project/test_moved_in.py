@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -106,11 +107,12 @@ def test_a_success_completes_the_move_and_undo_leaves_the_last_copies(overlay, i
 
 
 @pytest.mark.slow
-def test_an_interrupt_puts_the_file_back(inbox):
+def test_an_interrupt_puts_the_file_back(inbox, capfd):
     with subprocess.Popen([*RUN, "mv {} . && sleep 600", ":::", inbox / "x"], start_new_session=True) as run:
         wait_until(lambda: not (inbox / "x").exists())
         os.killpg(run.pid, signal.SIGINT)
     assert read(inbox) == INBOX
+    assert f"find {inbox} -name '.zlb-kept-" in capfd.readouterr().err
 
 
 @pytest.mark.slow
@@ -169,12 +171,20 @@ def test_a_later_run_does_not_find_what_an_uncollected_job_has_taken(inbox, proj
     (inbox / "d/empty").touch()
     call(*RUN, "--detach", "mv {} .", ":::", inbox / "x", inbox / "d")
     wait_until(lambda: b"complete" in subprocess.check_output([*ZLB, "jobs"]))
-    assert os.listdir(inbox) == ["y"]
     spares = list(store.glob("*/.zlb-kept-*"))
+    assert set(os.listdir(inbox)) == {"y", *(spare.name for spare in spares)}
     assert {text for spare in spares for text in read(spare).values()} == {"", "one", "three", "four"}
     call(*ZLB, "wait")
-    assert not any(spare.exists() for spare in spares)
+    assert os.listdir(inbox) == ["y"] and not any(spare.exists() for spare in spares)
     assert read(project).items() >= {"x": "one", "d/e/f": "three"}.items()
+
+
+@pytest.mark.slow
+def test_forgetting_a_job_leads_to_its_spares(inbox):
+    call(*RUN, "--detach", "--name", "taker", "mv {} .", ":::", inbox / "x")
+    wait_until(lambda: b"complete" in subprocess.check_output([*ZLB, "jobs"]))
+    (command,) = re.findall("find .*", call(*ZLB, "forget", "taker"))
+    assert Path(subprocess.getoutput(command), "1").read_text() == "one"
 
 
 @pytest.mark.parametrize(("spare", "stays"), [("one", False), ("new", True)])

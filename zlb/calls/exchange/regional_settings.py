@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import locale
 import os
-import sys
 import time
 import zlib
 from collections.abc import Collection, Mapping
@@ -75,7 +74,7 @@ def choose_language(name: str, sent: Mapping[str, str]) -> dict[str, str]:
 
 def _check_installed(variable: str, name: str, is_overridden: bool) -> bool:
     """Return whether this machine has a locale, and add a notice if its lack matters."""
-    if sys.platform == "win32":  # whose commands have other locales than Python
+    if os.name == "nt":  # whose commands have other locales than Python
         return True
     former = locale.setlocale(locale.LC_COLLATE)
     try:

@@ -90,9 +90,8 @@ def sync_folder(folder: Path) -> None:
         try:
             sync_file(opened)
         except OSError as error:
-            if (
-                error.errno != errno.EINVAL
-            ):  # autofs, read-only images and some network disks have no such call
+            # autofs, read-only images and some network disks have no such call.
+            if error.errno != errno.EINVAL:
                 raise
         finally:
             os.close(opened)

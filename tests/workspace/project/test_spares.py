@@ -1,0 +1,103 @@
+"""The spares of an item that has consumed an outside file: where they lie, when they go, and how users find them."""
+
+import errno
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.deliveries import deliver, pack, refuse, shell
+from tests.support.project_trees import write_files
+from zlb.workspace.change_rows import describe_file, mark_moved_in
+from zlb.workspace.directory.call_files import Writing
+from zlb.workspace.moved_in import completion, remains, spares
+from zlb.workspace.moved_in.remains import SpareTrail
+from zlb.workspace.moved_in.watch import MoveWatch, Naming
+from zlb.workspace.undo.recorder import Recorder
+
+CONVERT = "sed s/1/22/ ../inbox/a.csv > b.csv; rm ../inbox/a.csv"
+
+
+@pytest.fixture
+def top(project):
+    write_files({"../inbox/a.csv": "1"})
+    (project.parent / "tree").mkdir()
+    return project.parent
+
+
+def run_item(top, line=CONVERT, tag="run", more=()):
+    """Return its rows and its warnings."""
+    watch = MoveWatch(str(top))
+    watch.begin(str(top / "tree"), 0, tag)
+    for path in (top / "inbox/a.csv", *more):
+        watch.add(str(path), Naming.OWN)
+    shell(line, top / "tree")
+    output = top / "tree/b.csv"
+    moves = spares.ItemMoves(watch, {"b.csv": output.stat()})
+    marks = moves.mark_outputs({"b.csv"}, leaves_spares=True, store=str(top / "store"))
+    rows = [describe_file("b.csv", str(output), output.stat(), Writing.UNKNOWN)]
+    mark_moved_in(rows, marks, moves.second_spares)
+    return rows, moves.warnings
+
+
+def test_numbered_files_lie_beside_the_original_until_the_delivery(top):
+    rows, warnings = run_item(top)
+    (spare,) = top.glob("inbox/.zlb-kept-run-*")
+    assert (sorted(os.listdir(spare)), warnings) == (["1", "index"], [])
+    assert json.loads((spare / "index").read_text())["files"] == {"1": "b.csv"}
+    assert (spare / "1").read_text() == (top / "store" / spare.name / "b.csv").read_text() == "22"
+    deliver(pack(rows))
+    assert not list(top.rglob(".zlb-kept-*"))
+
+
+def test_each_disk_gets_a_spare(top, memory_path):
+    (other := memory_path / "c").write_text("3")
+    run_item(top, f"{CONVERT} {other}", more=[other])
+    disks = {top.stat().st_dev, memory_path.stat().st_dev}
+    assert len(os.listdir(top / "inbox") + os.listdir(memory_path)) == len(disks)
+
+
+def test_an_older_submitter_gets_no_spare_that_it_would_leave(top):
+    run_item(top, tag="")
+    assert [spare.parent.name for spare in top.rglob(".zlb-kept-*")] == ["store"]
+
+
+def test_a_full_shared_disk_causes_a_warning_that_names_the_store(top, monkeypatch):
+    monkeypatch.setattr(spares, "keep_numbered", refuse(errno.ENOSPC))
+    _, (warning,) = run_item(top)
+    (spare,) = top.rglob(".zlb-kept-*")
+    assert str(spare) in warning and "No space" in warning
+
+
+@pytest.mark.parametrize("line", [CONVERT, "mv ../inbox/a.csv b.csv"])
+@pytest.mark.parametrize("flush", [(completion, "sync_outputs"), (Recorder, "flush")])
+def test_a_spare_stays_unless_the_file_and_its_record_are_flushed(line, flush, top, monkeypatch, caplog):
+    rows, _ = run_item(top, line)
+    monkeypatch.setattr(*flush, refuse(errno.EIO))
+    deliver(pack(rows))
+    assert Path("b.csv").exists() and os.listdir(top / "inbox") and "cannot flush" in caplog.text
+
+
+@pytest.mark.parametrize("folders_max", [0, 10])
+def test_the_hint_finds_all_spares_of_the_run_and_no_others(folders_max, top, monkeypatch, caplog):
+    monkeypatch.setattr(remains, "LISTED_FOLDERS_MAX", folders_max)
+    write_files({"../it's/one/a": "", "../it's/two/a": ""})
+    trail = SpareTrail("run")
+    trail.add_input(f"{top}/it's/*/a")
+    shutil.rmtree(top / "it's/two")
+    own = top / "it's/.zlb-kept-run-1", top / "it's/one/.zlb-kept-run-2"
+    for spare in (*own, top / "it's/.zlb-kept-other-1"):
+        spare.mkdir()
+    trail.report()
+    found = subprocess.getoutput(caplog.messages[0].partition("store: ")[2])
+    assert set(map(Path, found.splitlines())) == set(own)
+
+
+@pytest.mark.parametrize("may_still_run", [False, True])
+def test_without_spares_there_is_a_hint_only_if_items_may_still_run(may_still_run, top, caplog):
+    SpareTrail().report(may_still_run)
+    SpareTrail("run", [str(top)]).report(may_still_run)
+    assert len(caplog.messages) == may_still_run
