@@ -34,3 +34,20 @@ def test_reset_after_the_end_of_a_response_is_harmless(has_ended):
 
     with socket.create_server(("127.0.0.1", 0)) as server:
         asyncio.run(upload(server))
+
+
+@pytest.mark.parametrize("write_has_failed", [True, False])
+def test_eof_waits_for_the_outcome_of_a_pending_write(write_has_failed):
+    """The window in which libuv gives this order is a few microseconds long."""
+
+    async def end():
+        connection = BackendConnection(is_tls=False)
+        transport = Mock(get_extra_info={}.get, get_write_buffer_size=lambda: 1)
+        connection.connection_made(transport)
+        connection.exchange = Mock()
+        assert connection.eof_received()
+        transport.is_closing.return_value = write_has_failed
+        await asyncio.sleep(0)
+        assert connection.exchange.on_backend_closed.called == transport.close.called != write_has_failed
+
+    asyncio.run(end())

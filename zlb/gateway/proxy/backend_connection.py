@@ -82,8 +82,19 @@ class BackendConnection(ProxyConnection):
         else:
             self.exchange.on_response(self.reader)
 
-    def eof_received(self) -> None:
+    def eof_received(self) -> bool:
+        """A write that fails consumes the socket's reset, so a read sees EOF. libuv reports that write a turn later."""
+        if not self.is_tls and self.transport.get_write_buffer_size():
+            self.is_open = False
+            self._loop.call_soon(self._confirm_eof)
+            return True
         self._on_end(None)  # the transport would first try to send the rest of an upload
+        return False
+
+    def _confirm_eof(self) -> None:
+        if not self.transport.is_closing():  # else `connection_lost` follows
+            self._on_end(None)
+            self.transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._on_end(exc)
