@@ -66,9 +66,10 @@ def embed_on(grid: zlb.Grid, model: list[Path], texts: list[str], checkpoint: st
 
 def read_text(file: Path) -> str:
     try:
+        str(file).encode()  # Parquet stores the name as UTF-8 too
         return file.read_text("utf-8-sig")
     except UnicodeError:
-        raise SystemExit(f"{file} is not UTF-8") from None
+        raise SystemExit(f"{file} is not UTF-8, or its name is not") from None
 
 
 def main() -> None:
@@ -79,9 +80,10 @@ def main() -> None:
     parser.add_argument("output")
     parser.add_argument("--model", default=MODEL, help=f"a name on the hub, or a folder (default: {MODEL})")
     given = parser.parse_args()
-    files = sorted(given.texts.rglob("*.txt"))
+    files = sorted(file for file in given.texts.rglob("*.txt") if not file.is_dir())
     if not files:
         parser.error(f"there is no *.txt file in {given.texts}")
+    Path(given.output).parent.mkdir(parents=True, exist_ok=True)
 
     texts = [read_text(file) for file in files]
     model = find_model(given.model)
