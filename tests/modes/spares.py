@@ -16,7 +16,7 @@ from tests.modes.outcomes import Difference
 from tests.modes.processes import Stuck
 from tests.modes.trial import Verdict
 
-SPARE = ".zlb-kept-*"
+SPARE = "*.zlb-kept-*"
 USES = {
     "convert": "cat {} > {/} && rm {}",
     "move": "mv {} .",
@@ -40,12 +40,16 @@ class TakingRun:
     """The user presses Ctrl-C, or forgets the job."""
     loses_peers: bool = flag(0.5)
     """They vanish with their stores."""
+    stops_items: bool = flag(0.5)
+    """Ctrl-C comes while the items still run, after they have removed their inputs."""
 
     @property
     def servers(self) -> tuple:
         return self.peers, self.loses_peers
 
     def is_valid(self) -> bool:
+        if self.stops_items:
+            return self.gives_up and not (self.is_detached or self.loses_peers)
         return self.gives_up or not (self.is_detached and self.loses_peers)  # `zlb wait` would wait for ever
 
     def to_json(self) -> str:
@@ -101,6 +105,8 @@ class TakingUser:
         line = f"visit begin; {USES[self.run.use]} && visit {{#}}"
         words = ["zlb", "run", "--project", *["--detach"] * self.run.is_detached, line, ":::"]
         play = self._play_detached if self.run.is_detached else self._play_attached
+        if self.run.stops_items:
+            play = self._play_stopped
         yield from play([*words, *map(str, self._inputs)])
         if traceback := find_traceback(self.said):
             yield traceback
@@ -135,6 +141,17 @@ class TakingUser:
                 peer.start()
         lab.wait(process, "the run")
         self.said = process.stderr
+
+    def _play_stopped(self, words: list[str]) -> Iterator[str]:
+        lab = self.lab
+        lab.write(lab.control / "hang-1", "")
+        process = lab.start(words, self._terminal)
+        lab.wait_until(lambda: not self._inputs[0].exists(), "the removal of an input")
+        lab.note("# The user presses Ctrl-C.")
+        process.interrupt()
+        lab.wait(process, "the run")
+        self.said = process.stderr
+        yield from lab.find_leftovers()
 
     def _play_detached(self, words: list[str]) -> Iterator[str]:
         job = self.lab.run(words, self._terminal).stdout.strip()

@@ -48,7 +48,7 @@ def kill_after(line, inbox):
     tree = inbox.parent / "tree"
     tree.mkdir()
     watch = MoveWatch(str(inbox.parent))
-    watch.begin(str(tree), 0)
+    watch.begin(str(tree), 0, "run")
     watch.add_destination(str(inbox / "d"))
     for name in "xyd":
         watch.add(str(inbox / name), Naming.OWN)
@@ -77,7 +77,7 @@ def test_what_was_moved_in_goes_back(line, can_link, inbox, monkeypatch):
 )
 def test_what_cannot_go_back_is_kept_beside_its_place(line, inbox):
     (warning,) = kill_after(line, inbox)
-    (kept,) = inbox.glob("?.zlb-kept-*")
+    (kept,) = inbox.glob("?.zlb-kept-run-*")
     assert str(kept) in warning
     assert sorted(filter(None, read(inbox).values())) == sorted(INBOX.values())
 
@@ -112,7 +112,7 @@ def test_an_interrupt_puts_the_file_back(inbox, capfd):
         wait_until(lambda: not (inbox / "x").exists())
         os.killpg(run.pid, signal.SIGINT)
     assert read(inbox) == INBOX
-    assert f"find {inbox} -name '.zlb-kept-" in capfd.readouterr().err
+    assert f"find {inbox} -name '*.zlb-kept-" in capfd.readouterr().err
 
 
 @pytest.mark.slow

@@ -88,7 +88,7 @@ def test_the_hint_finds_all_spares_of_the_run_and_no_others(folders_max, top, mo
     trail = SpareTrail("run")
     trail.add_input(f"{top}/it's/*/a")
     shutil.rmtree(top / "it's/two")
-    own = top / "it's/.zlb-kept-run-1", top / "it's/one/.zlb-kept-run-2"
+    own = top / "it's/.zlb-kept-run-1", top / "it's/one/a.zlb-kept-run-2"
     for spare in (*own, top / "it's/.zlb-kept-other-1"):
         spare.mkdir()
     trail.report()

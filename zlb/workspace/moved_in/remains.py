@@ -42,19 +42,21 @@ class SpareTrail:
 
     def report(self, may_still_run: bool = False) -> None:
         """Give the hint if spares remain. If items `may_still_run`, as on a peer that is cut off, nobody can tell."""
-        pattern = f"{SPARE_MARK}{self.tag}-*"
+        pattern = f"*{SPARE_MARK}{self.tag}-*"  # that of a stopped item begins with its file's name
         folders = {
             os.path.realpath(find_existing(folder)) for folder in self.folders
         }  # an item may have removed one
         is_unknown = may_still_run or len(self.folders) > LISTED_FOLDERS_MAX
         if not is_unknown:
-            folders = {folder for folder in folders if glob.glob(pattern, root_dir=folder)}
+            folders = {
+                folder for folder in folders if glob.glob(pattern, root_dir=folder, include_hidden=True)
+            }
         if folders:
             if top := _find_top(folders):
                 folders = {top}
             command = shlex.join(["find", *sorted(folders), "-name", pattern])
             text = "if an item has removed an outside file, its undelivered files are kept beside that"
-            warn_on_stderr(pattern, f"{text}, and in its machine's store: {command}")
+            warn_on_stderr(pattern, f"{text}, or in its machine's store: {command}")
 
 
 def _find_top(folders: Iterable[str]) -> str:

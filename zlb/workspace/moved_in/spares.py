@@ -116,7 +116,7 @@ class ItemMoves:
                 restored.update(name for name, _ in self._walk(top, watched.path))
         if self._consumed:
             origin = self._consumed[0]
-            spare = os.path.basename(origin)[:NAME_CHARACTERS_MAX] + _name_spare()
+            spare = os.path.basename(origin)[:NAME_CHARACTERS_MAX] + _name_spare(self._watch.spare_tag)
             if folder := self._keep_once(origin, self._list_kept(), spare):
                 self.warnings.append(
                     f"an item has removed {origin} and has not succeeded: its files are in {folder}"

@@ -61,7 +61,7 @@ class MoveWatch:
     """The outside entries that the running item of one worker names.
 
     A worker may be killed at any time, so it also writes them to a note for its parent. Each line there is a JSON array
-    of `tree`, `parents`, `began_ns`, the latest destinations, and further entries.
+    of `tree`, `parents`, `began_ns`, the latest destinations, further entries, and `spare_tag`.
     """
 
     def __init__(self, work_path: str) -> None:
@@ -109,9 +109,8 @@ class MoveWatch:
         if not new:
             return
         self.paths.update((entry.path, entry) for entry in new)
-        line = json.dumps(
-            [self.tree, self.parents, self.began_ns, self.destinations[-NOTED_DESTINATIONS_MAX:], new]
-        )
+        destinations = self.destinations[-NOTED_DESTINATIONS_MAX:]
+        line = json.dumps([self.tree, self.parents, self.began_ns, destinations, new, self.spare_tag])
         with suppress(OSError):  # the disk is full, so no file can be moved here either
             if self._note is None:
                 self._note = os.open(self._note_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -129,7 +128,8 @@ class MoveWatch:
         """Take over from a worker that has died. Raise `OSError`."""
         with open(self._note_path, "rb") as note, suppress(ValueError):  # its last line is torn
             for line in note:
-                self.tree, self.parents, self.began_ns, destinations, entries = json.loads(line)
+                self.tree, self.parents, self.began_ns, destinations, entries, *rest = json.loads(line)
+                self.spare_tag = rest[0] if rest else ""  # release 0.9.0 has written none
                 self.destinations += destinations
                 for path, naming, inode, signature in entries:
                     self.paths[path] = WatchedPath(path, Naming(naming), inode, MoveSignature(*signature))
