@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
@@ -12,6 +13,7 @@ import pytest
 import zlb
 from tests.support.commands import start_machine, zlb_run
 from tests.support.deliveries import refuse
+from tests.support.waiting import wait_until
 from zlb.calls.exchange.command_errors import CommandNotFound
 from zlb.commands.requirements import EQUAL, ItemNeeds, RequiredPath
 from zlb.commands.worker.requirement_checks import PathAttempt, provide_paths
@@ -156,6 +158,17 @@ def test_a_peer_keeps_a_spare_on_its_own_disk_until_the_delivery(
     with zlb.Grid(lab.endpoint) as grid:
         kept = grid.submit(subprocess.getoutput, f"cat {spares}/out; rm -r {spares}").result()
     assert (kept == "last copy") != is_delivered
+
+
+def test_a_detached_call_on_a_peer_leaves_a_spare_until_it_is_collected(lab, tmp_path):
+    (tmp_path / "a").write_text("last copy")
+    with zlb.Grid(lab.endpoint, project=True, requirements=[]) as grid:
+        job = grid.options(labels=["lab0"]).map(
+            lambda path: shutil.move(path, "a"), [tmp_path / "a"], detach=True
+        )
+        wait_until(lambda: list(tmp_path.glob(".zlb-kept-*/1")))
+        assert list(job) == ["a"]
+    assert Path("a").read_text() == "last copy" and not list(tmp_path.glob(".zlb-kept-*"))
 
 
 @pytest.mark.parametrize("is_left", [False, True])

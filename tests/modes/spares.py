@@ -169,6 +169,8 @@ class TakingUser:
         for spare in self.lab.shared.rglob("*.zlb-*"):
             if not spare.parent.is_relative_to(self._inbox):
                 yield f"{spare} is where no item has taken anything"
+            if spare.is_dir() and spare.stat().st_mode & 0o077:
+                yield f"other accounts can read {spare}"
         if self.run.loses_peers:
             for peer, store in zip(self.lab.peers, self._stores, strict=True):
                 peer.kill()

@@ -47,6 +47,7 @@ def test_numbered_files_lie_beside_the_original_until_the_delivery(top):
     rows, warnings = run_item(top)
     (spare,) = top.glob("inbox/.zlb-kept-run-*")
     assert (sorted(os.listdir(spare)), warnings) == (["1", "index"], [])
+    assert not spare.stat().st_mode & 0o077
     assert json.loads((spare / "index").read_text())["files"] == {"1": "b.csv"}
     assert (spare / "1").read_text() == (top / "store" / spare.name / "b.csv").read_text() == "22"
     deliver(pack(rows))
@@ -101,3 +102,8 @@ def test_without_spares_there_is_a_hint_only_if_items_may_still_run(may_still_ru
     SpareTrail().report(may_still_run)
     SpareTrail("run", [str(top)]).report(may_still_run)
     assert len(caplog.messages) == may_still_run
+
+
+def test_an_input_inside_a_spare_causes_a_warning(top, caplog):
+    SpareTrail().add_input(f"{top}/inbox/.zlb-kept-run-1/index")
+    assert "undelivered files" in caplog.text

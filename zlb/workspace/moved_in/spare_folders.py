@@ -20,8 +20,8 @@ Layout = Callable[[str, SparePaths], None]
 """Fills an empty directory."""
 
 
-def make_spare(folder: str, paths: SparePaths, layout: Layout, mode: int = 0o777) -> None:
-    """Leave nothing after a failure."""
+def make_spare(folder: str, paths: SparePaths, layout: Layout, mode: int = 0o700) -> None:
+    """Leave nothing after a failure. The files may come from a private directory, hence the default `mode`."""
     try:
         os.makedirs(folder, mode)
         layout(folder, paths)

@@ -219,7 +219,7 @@ class ItemMoves:
         folders = []
         if store:
             with suppress(OSError):  # the others do not depend on it, and warn if they fail too
-                make_spare(os.path.join(store, name), paths, keep_named, 0o700)
+                make_spare(os.path.join(store, name), paths, keep_named)
                 folders.append(os.path.join(store, name))
         for origin in _choose_one_per_disk(origins):
             folder = os.path.join(_find_beside(origin), name)

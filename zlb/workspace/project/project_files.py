@@ -117,7 +117,7 @@ class ProjectFiles(CommonFiles):
         return f"{zlib.crc32(os.fsencode(self.root)):08x}"
 
     def trace_spares(self) -> SpareTrail:
-        """For Python calls. Only those on this machine leave spares, so its store has them all."""
+        """For Python calls. Their paths are not known beforehand, so it covers only this machine's store."""
         return SpareTrail(self.spare_tag, [find_store()])
 
     def name_included(self) -> list[str]:
