@@ -60,7 +60,10 @@ def embed_batch(model: list[Path], texts: list[str]) -> list[np.ndarray]:
 def embed_on(grid: zlb.Grid, model: list[Path], texts: list[str], checkpoint: str) -> list[np.ndarray]:
     batches = [texts[start : start + TEXTS_PER_CALL] for start in range(0, len(texts), TEXTS_PER_CALL)]
     work = partial(embed_batch, model)
-    results = grid.options(cores=1).map(work, batches, checkpoint=checkpoint, progress="batches")
+    version = [path.stat().st_mtime_ns for path in model]  # so that a changed model computes all anew
+    results = grid.options(cores=1).map(
+        work, batches, checkpoint=checkpoint, key=lambda batch: (version, batch), progress="batches"
+    )
     return [vector for batch in results for vector in batch]
 
 
