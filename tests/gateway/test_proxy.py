@@ -291,6 +291,15 @@ def test_body_is_invited_and_an_unknown_model_goes_to_the_other_lines(rig, spawn
     assert read(rig.send(POST + ENDLESS)).startswith(b"HTTP/1.1 413 ")
 
 
+def test_preflight_does_not_wait_for_the_lines_without_a_model(rig, spawn):
+    named = rig.enter_context(Rig(spawn))
+    rig.start(f"--backend={named.backend} model=a", "--slots=1")
+    for server, method in (rig, b"GET"), (named, b"OPTIONS"):
+        rig.send(method + b" / HTTP/1.1\r\nHost: a\r\n\r\n")
+        server.accept()
+        assert server.head.startswith(method)
+
+
 def test_refused_bodies_return_their_memory(rig):
     rig.backend += " model=a"
     rig.start()

@@ -200,6 +200,10 @@ class HttpExchange:
         part = pool.models.get("")
         if part is None or not part.is_up(now, self._tried):
             return pool
+        if (
+            self._request.method == "OPTIONS"
+        ):  # the preflight for a model must not wait for other lines' slots
+            return pool
         if self._find_login(now, part):
             return part
         if self._find_login(now, pool):
