@@ -274,3 +274,23 @@ def test_another_machines_stamp_is_borrowed(tokens, data, tmp_path, monkeypatch)
     assert os.stat(data).st_atime == stamp
     sharing_stamps.erase_stamp(data, stamp, is_borrowed=True)
     assert os.stat(data).st_atime <= time.time()
+
+
+@pytest.mark.parametrize(("parent_age_ns", "verdict"), [(0, "SHARED"), (1, "UNPROVED")])
+def test_with_older_stamps_the_parent_tells_a_changed_copy(parent_age_ns, verdict, tokens, data, monkeypatch):
+    monkeypatch.setattr(sharing, "identify_local_disk", lambda _: b"")
+    SharingTokens(outlive_us=True).describe(data)
+    evidence = tokens.describe(data)._replace(changed_ns=1, read_ns=2)
+    parent = Evidence.from_fields(evidence.parent)
+    parent = parent._replace(changed_ns=parent.changed_ns - parent_age_ns)
+    assert judge_sharing(data, evidence._replace(parent=parent)).name == verdict
+
+
+def test_a_new_stamp_on_the_parent_makes_an_older_one_unnecessary(tokens, data):
+    SharingTokens(outlive_us=True).describe(data, is_input=True)
+    assert not tokens.describe(data).has_older_stamp
+
+
+def test_an_access_time_in_the_far_future_is_no_stamp(tokens, data):
+    os.utime(data, (time.time() + 10 * sharing_stamps.LEAD_S, 0))
+    assert tokens.describe(data).has_new_stamp

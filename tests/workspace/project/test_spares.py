@@ -107,3 +107,10 @@ def test_without_spares_there_is_a_hint_only_if_items_may_still_run(may_still_ru
 def test_an_input_inside_a_spare_causes_a_warning(top, caplog):
     SpareTrail().add_input(f"{top}/inbox/.zlb-kept-run-1/index")
     assert "undelivered files" in caplog.text
+
+
+def test_links_and_directories_are_only_in_the_index(top):
+    (top / "link").symlink_to("inbox")
+    spares.keep_numbered(str(top / "tree"), {"link": str(top / "link"), "d": str(top / "inbox")})
+    index = json.loads((top / "tree/index").read_text())
+    assert (index["files"], index["links"], index["directories"]) == ({}, {"link": "inbox"}, ["d"])
