@@ -13,7 +13,7 @@ from tests.support.second_kernel import SecondKernel, needs_second_kernel
 from tests.support.skips import needs_programs, require_command
 from tests.workspace.sharing_table.disks import SETUPS
 
-pytestmark = [pytest.mark.slow, pytest.mark.nightly]
+pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.timeout(1800)]
 
 NFS = [name for name, setup in SETUPS.items() if "nfs" in setup]
 RENUMBERING = "overlay", "sshfs", "sshfs-server"
