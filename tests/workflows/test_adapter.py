@@ -105,6 +105,7 @@ def test_the_adapter_uses_only_the_public_api(root):
             if isinstance(node, ast.ImportFrom) and node.module.startswith("zlb"):
                 assert node.module.startswith("zlb.workflows") or node.module in (
                     "zlb.core",
+                    "zlb.drivers.system.fresh_status",
                     "zlb.software.conda.activation",
                     "zlb.store.versions",
                     "zlb.workspace.moved_in.watch",
