@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from support.common import print_table
 from support.vector_bound import trace_group
 
-from zlb.kernels.hashes import search_loop
-from zlb.kernels.hashes.chain import Stage
-from zlb.kernels.hashes.cpu_variants import VARIANTS, CpuVariant
-from zlb.kernels.hashes.fips180 import SHA256
+from zlb.kernels.hashes.codegen import search_loop
+from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
+from zlb.kernels.hashes.functions.fips180 import SHA256
+from zlb.kernels.hashes.puzzles.chain import Stage
 
 TRIPLE = "aarch64-unknown-linux-gnu"
 ITERATIONS = 20

@@ -26,7 +26,7 @@ from zlb.core.files import Content
 from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import BULK_DATA_BYTES_MAX
 from zlb.core.message import Message
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.curve import own_curve_key
 from zlb.drivers.system.this_process import keep_freed_memory
 from zlb.membership.grid_membership import find_grid

@@ -36,7 +36,7 @@ from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Outcome
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.reactor import Reactor
 from zlb.wire import codec
 from zlb.wire.messages import Goodbye, Hello, LoadUpdate, Welcome

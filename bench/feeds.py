@@ -40,7 +40,7 @@ import zlb
 from zlb.core.config import FeedConfig
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
-from zlb.drivers.frames import DONTWAIT, MORE, send_part
+from zlb.drivers.bus.frames import DONTWAIT, MORE, send_part
 from zlb.drivers.system.file_descriptors import raise_limit
 from zlb.feeds.options import FeedOptions
 from zlb.feeds.publishing import FeedPublisher, FeedReplica

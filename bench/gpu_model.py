@@ -20,8 +20,8 @@ from support.common import print_table
 from support.gpu_compilers import AMD, NVIDIA, Compiled, compile_for
 
 from zlb.kernels.hashes import kernel as hash_kernels
-from zlb.kernels.hashes.chain import read_chain
-from zlb.kernels.hashes.registry import HASHES, SHORT_BLAKE2B, name_constant
+from zlb.kernels.hashes.functions.registry import HASHES, SHORT_BLAKE2B, name_constant
+from zlb.kernels.hashes.puzzles.chain import read_chain
 from zlb.kernels.interface import Pattern
 from zlb.kernels.opencl.search import DeviceSearch
 

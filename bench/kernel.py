@@ -49,13 +49,15 @@ from support.vector_bound import (
 
 from zlb.drivers.runtime import count_cores
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes import cpu_variants, numba_functions, variant_trials
-from zlb.kernels.hashes.candidates_compiled import CompiledFinder
-from zlb.kernels.hashes.fips180 import SHA256
-from zlb.kernels.hashes.message_rows import Layout
-from zlb.kernels.hashes.puzzle import Puzzle
-from zlb.kernels.hashes.search import HashSearch
-from zlb.kernels.hashes.search_loop import LoopSpec
+from zlb.kernels.hashes import numba_functions
+from zlb.kernels.hashes.codegen import cpu_variants
+from zlb.kernels.hashes.codegen.message_rows import Layout
+from zlb.kernels.hashes.codegen.search_loop import LoopSpec
+from zlb.kernels.hashes.functions.fips180 import SHA256
+from zlb.kernels.hashes.puzzles.puzzle import Puzzle
+from zlb.kernels.hashes.searching import variant_trials
+from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
+from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.interface import Pattern
 from zlb.wire.puzzle_support import is_extended_puzzle
 

@@ -35,7 +35,7 @@ from zlb.drivers.process_setup import prepare_process
 from zlb.drivers.runtime import count_cores
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.bitcoin import header_params
-from zlb.kernels.hashes.search import HashSearch
+from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.membership.open_ports import find_listening
 from zlb.mining.rig import STATUS_S
 from zlb.mining.store import read_reports

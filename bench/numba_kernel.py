@@ -23,8 +23,8 @@ from support import common
 
 from zlb.drivers.process_setup import prepare_process
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes import cpu_variants
-from zlb.kernels.hashes.search import HashSearch
+from zlb.kernels.hashes.codegen import cpu_variants
+from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.interface import Pattern
 
 PUZZLES: dict[str, tuple[str, dict[str, object]]] = {
@@ -73,7 +73,7 @@ def measure_loading(cache: str) -> tuple[float, float, float]:
     process = psutil.Process()
     rss, cpu_s, ticks = process.memory_info().rss, time.process_time(), [time.monotonic()]
     with ThreadPoolExecutor(1) as thread:
-        loading = thread.submit(import_module, "zlb.kernels.hashes.numba_search")
+        loading = thread.submit(import_module, "zlb.kernels.hashes.searching.numba_search")
         while not loading.done():
             time.sleep(TICK_S)
             ticks.append(time.monotonic())

@@ -30,8 +30,8 @@ from support import common
 
 from zlb.core.endpoints import with_key
 from zlb.core.ids import Endpoint, NodeId
-from zlb.drivers import link_guard
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus import link_guard
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.reactor import Reactor
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.grid_owner import create_grid

@@ -39,7 +39,7 @@ from zlb.core.events import Answered, Event
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.replica import Configuration, Saved
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.nodes.client import Client
 from zlb.nodes.tracker import Tracker

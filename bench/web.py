@@ -33,7 +33,7 @@ from support import common
 from tests.support.browsers import open_chromium
 from zlb.drivers.process_setup import prepare_process
 from zlb.kernels.hashes.kernel import SHA256
-from zlb.kernels.hashes.webassembly import WasmSearch
+from zlb.kernels.hashes.searching.webassembly import WasmSearch
 from zlb.web.snapshot import HISTORY_SAMPLES, GridSnapshot
 
 START, PARAMS = 10**12, {"difficulty": 200}

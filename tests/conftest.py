@@ -89,7 +89,7 @@ def forbid_fallback() -> Iterator[list[str]]:
             faults.append(record.getMessage())
         return True
 
-    log = logging.getLogger("zlb.kernels.hashes.search")
+    log = logging.getLogger("zlb.kernels.hashes.searching.search")
     log.addFilter(note)
     yield faults  # a test that expects one removes it
     log.removeFilter(note)

@@ -27,7 +27,7 @@ from zlb.core.ids import Address, Endpoint, JobId, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
 from zlb.core.work import SearchJob, StopRule
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import NICE_DEFAULT
 from zlb.drivers.reactor import Reactor

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import click
 
 from support.common import read_cpu_s
-from zlb.kernels.hashes.chain import read_chain
+from zlb.kernels.hashes.puzzles.chain import read_chain
 
 ENCODING, MASK = "[a-z]:7", "?l" * 7
 """The same candidates, as zlb and as hashcat write them."""

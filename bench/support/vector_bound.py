@@ -21,13 +21,13 @@ from typing import Any
 from llvmlite import binding, ir
 from msgspec.structs import replace
 
-from zlb.kernels.hashes import search_loop
-from zlb.kernels.hashes.compile_cache import machine_for
-from zlb.kernels.hashes.cpu_variants import CpuVariant
-from zlb.kernels.hashes.fips180 import SHA256
-from zlb.kernels.hashes.hash_function import BLOCK_WORDS, compress
-from zlb.kernels.hashes.llvm import I32, I64, declare, loop
-from zlb.kernels.hashes.partial_evaluation import Lanes, PartialEvaluator, Uniform, Word
+from zlb.kernels.hashes.codegen import search_loop
+from zlb.kernels.hashes.codegen.compile_cache import machine_for
+from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant
+from zlb.kernels.hashes.codegen.llvm import I32, I64, declare, loop
+from zlb.kernels.hashes.codegen.partial_evaluation import Lanes, PartialEvaluator, Uniform, Word
+from zlb.kernels.hashes.functions.fips180 import SHA256
+from zlb.kernels.hashes.functions.hash_function import BLOCK_WORDS, compress
 
 REGISTERS = 12
 """Independent chains: more than latency times units, fewer than the registers of the smallest CPU."""

@@ -12,7 +12,7 @@ import pytest
 import zlb
 from tests.support.separate_peers import start_separate_peers
 from tests.support.waiting import wait_until
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.wire.call_messages import BlobPiece, CallFrame, ReleaseResult
 from zlb.wire.function_messages import DataPiece
 

@@ -232,7 +232,7 @@ def test_completion(arguments: list[str], incomplete: str, offered: list[str]) -
 
 @pytest.mark.slow
 def test_a_search_in_one_process_sets_up_nothing_for_grids() -> None:
-    beyond = "zmq", "zlb.drivers.bus", "zlb.calls.host.function_runs", "zlb.protocols.membership.links"
+    beyond = "zmq", "zlb.drivers.bus.bus", "zlb.calls.host.function_runs", "zlb.protocols.membership.links"
     lines = json.dumps(["zlb-submit -d 4 -r :100 --local 1 --quiet"])
     ran = python(Path(__file__).parents[2], "-c", WATCHED, lines, "zlb.nodes.local_search", *beyond)
     assert json.loads(ran.stdout)[1:] == [0, ["zlb.nodes.local_search"]], ran.stderr

@@ -11,7 +11,7 @@ from zlb.cli.options.digest_lists import read_digest_file
 from zlb.cli.options.typed_puzzle import TypedPuzzleType
 from zlb.core.text_input import InputError
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.registry import SHORT_BLAKE2B
+from zlb.kernels.hashes.functions.registry import SHORT_BLAKE2B
 from zlb.search.puzzle_params import normalize_params
 from zlb.wire.puzzle_support import is_extended_puzzle
 

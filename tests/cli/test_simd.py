@@ -5,7 +5,8 @@ import os
 import pytest
 
 from zlb.cli.commands import peer
-from zlb.kernels.hashes import cpu_variants, search
+from zlb.kernels.hashes.codegen import cpu_variants
+from zlb.kernels.hashes.searching import search
 
 
 @pytest.fixture(autouse=True)

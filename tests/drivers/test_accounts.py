@@ -13,7 +13,7 @@ from tests.support.accounts import NOBODY, needs_root
 from tests.support.buses import WITHIN_S, connect, hear, run_until
 from tests.support.role_callers import CALLERS, NODES, ask_for_calls, open_bus, plain_bus, running
 from tests.support.skips import needs_ipv6
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.curve import new_curve_key
 from zlb.drivers.system import accounts
 from zlb.protocols.membership.permissions import LocalRole
@@ -24,7 +24,7 @@ ASKED = "it runs no functions"
 PEER = f"""
 import os, random, sys, zmq
 from zlb.core.config import PeerConfig
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.reactor import Reactor
 from zlb.nodes.peer import Peer
 Bus("imports", zmq.Context.instance(), sys.argv[1], None).close()

@@ -26,7 +26,7 @@ from zlb.core.limits import (
 )
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.file_messages import FileReply
 from zlb.wire.function_messages import DataPiece
@@ -244,9 +244,9 @@ def test_a_slow_machine_is_deaf_for_a_short_time_only_after_many_messages(
         listener.yields = True
         clock = itertools.count(time.monotonic_ns(), SECOND)  # each look at it is a second later
         by = time.monotonic() + WITHIN_S
-        for module in ("bus", "bus_floods"):
+        for module in ("bus", "floods"):
             monkeypatch.setattr(
-                f"zlb.drivers.{module}.time", SimpleNamespace(monotonic_ns=lambda: next(clock))
+                f"zlb.drivers.bus.{module}.time", SimpleNamespace(monotonic_ns=lambda: next(clock))
             )
         while listener.deadline() == NEVER and time.monotonic() < by:
             for _ in range(FLOOD_BURST):

@@ -7,7 +7,7 @@ import pytest
 
 PROGRAM = """
 import os, resource, sys, zmq
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.wire.messages import KeepAlive
 
 resource.setrlimit(resource.RLIMIT_NOFILE, (128, int(sys.argv[1])))

@@ -20,10 +20,10 @@ from zlb.core.files import Content, Lookup
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.core.message import Message
-from zlb.drivers import link_guard, link_setup
-from zlb.drivers.bus import ABOUT_LANES, Bus
+from zlb.drivers.bus import link_guard, link_setup
+from zlb.drivers.bus.bus import ABOUT_LANES, Bus
+from zlb.drivers.bus.link_guard import Keys
 from zlb.drivers.curve import new_curve_key
-from zlb.drivers.link_guard import Keys
 from zlb.drivers.reactor import Reactor
 from zlb.membership import keyed_call
 from zlb.membership.keyed_call import call_peers

@@ -15,7 +15,7 @@ from zlb.core import endpoints, limits
 from zlb.core.errors import ErrorCode
 from zlb.core.events import DEMOTED, REMOVED
 from zlb.core.files import Lookup
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.curve import new_curve_key
 from zlb.files.connection import FileConnection
 from zlb.protocols.membership.admission import GridRole, name_node, sign_payload
@@ -258,7 +258,7 @@ def test_a_file_client_without_the_servers_key_gets_an_explanation(
     keeps_reconnecting, grid, tmp_path, monkeypatch
 ) -> None:
     if keeps_reconnecting:  # as libzmq does if the listener closes the connection first
-        monkeypatch.setattr("zlb.drivers.link_guard.Guard.explain_mismatch", lambda *_: "")
+        monkeypatch.setattr("zlb.drivers.bus.link_guard.Guard.explain_mismatch", lambda *_: "")
         monkeypatch.setattr("zlb.files.connection.CONNECT_NS", 0)
     server = grid.machine("otter", GridRole.OWNER, plain_listen="tcp://127.0.0.1:*")
     with (

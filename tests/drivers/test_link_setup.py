@@ -7,9 +7,9 @@ import pytest
 import zmq
 
 from tests.support.ports import free_ports
-from zlb.drivers import link_setup
+from zlb.drivers.bus import link_setup
+from zlb.drivers.bus.link_setup import Setup, SetupWatch, await_setups
 from zlb.drivers.curve import new_curve_key
-from zlb.drivers.link_setup import Setup, SetupWatch, await_setups
 
 SERVER, CLIENT = new_curve_key(), new_curve_key()
 DEALERS = []

@@ -16,7 +16,8 @@ from zlb.core.work import SearchRange
 from zlb.drivers import numba_loader
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import LendingPolicy
-from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, search
+from zlb.kernels.hashes.codegen import compile_cache, cpu_variants
+from zlb.kernels.hashes.searching import loop_tiers, search
 from zlb.wire import values
 
 pytestmark = pytest.mark.slow
@@ -62,7 +63,7 @@ def start(monkeypatch):
 @pytest.fixture
 def numba_calls(monkeypatch):
     """The calls of the numba kernel for `NUMBERS`, as opposed to those of its proof."""
-    from zlb.kernels.hashes.numba_search import NumbaFinder
+    from zlb.kernels.hashes.searching.numba_search import NumbaFinder
 
     calls, find = [], NumbaFinder.find
 
@@ -112,7 +113,7 @@ def test_numba_is_not_loaded_in_vain(reason, start, monkeypatch):
 
 
 def test_a_broken_numba_costs_only_a_warning(start, monkeypatch, caplog):
-    monkeypatch.setitem(sys.modules, "zlb.kernels.hashes.numba_search", None)
+    monkeypatch.setitem(sys.modules, "zlb.kernels.hashes.searching.numba_search", None)
     search_until = start()
     search_until(lambda: "cannot load the numba kernel" in caplog.text)
     search_until(five_times())
@@ -122,7 +123,7 @@ def test_a_broken_numba_costs_only_a_warning(start, monkeypatch, caplog):
 def test_a_numba_kernel_that_misses_hits_gives_way_to_the_direct_loop(
     start, monkeypatch, caplog, forbid_fallback
 ):
-    monkeypatch.setattr("zlb.kernels.hashes.numba_search.search", lambda *_: (1 << 40, []))
+    monkeypatch.setattr("zlb.kernels.hashes.searching.numba_search.search", lambda *_: (1 << 40, []))
     monkeypatch.setattr(compile_cache, "_loaded", {})
     search.warn_of_fault.cache_clear()
     start()(lambda: "self-test" in caplog.text)

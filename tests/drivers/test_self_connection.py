@@ -11,8 +11,8 @@ from tests.support.skips import require_command
 REDIAL = """
 import subprocess, time, zmq
 from pathlib import Path
-from zlb.drivers import bus_sockets
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus import sockets as bus_sockets
+from zlb.drivers.bus.bus import Bus
 from zlb.wire.messages import Hello
 
 subprocess.run(["ip", "link", "set", "lo", "up"], check=True)

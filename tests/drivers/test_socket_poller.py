@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 import zmq
 
-from zlb.drivers.socket_poller import POLLED_MAX, SocketPoller
+from zlb.drivers.bus.socket_poller import POLLED_MAX, SocketPoller
 
 
 @pytest.fixture

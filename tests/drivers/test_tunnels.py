@@ -12,8 +12,8 @@ from zlb.core.endpoints import split_relayed
 from zlb.core.errors import ErrorCode
 from zlb.core.files import Content
 from zlb.core.limits import BULK_DATA_BYTES_MAX, CIRCUIT_WINDOW_BYTES
-from zlb.drivers import tunnels
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus import tunnels
+from zlb.drivers.bus.bus import Bus
 from zlb.protocols.membership.admission import GridRole
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.file_messages import FileReply
@@ -139,7 +139,7 @@ def test_guests_get_no_circuits(open_bus: Open) -> None:
 def test_a_goodbye_gets_through_before_the_relay_hangs_up(
     open_bus: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("zlb.drivers.bus_circuits.LINGER_MS", 20_000)
+    monkeypatch.setattr("zlb.drivers.bus.circuits.LINGER_MS", 20_000)
     grid = Triangle(open_bus)
     for other in (grid.relay, grid.target):
         grid.dialler.send(other.me, Goodbye("stopped"))

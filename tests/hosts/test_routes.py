@@ -18,14 +18,13 @@ from tests.support.offline_grid import OfflineGrid
 from tests.support.waiting import wait_until
 from zlb.core import endpoints
 from zlb.core.ids import find_machine
-from zlb.drivers import ssh_tunnel
 from zlb.drivers.curve import new_curve_key
-from zlb.drivers.ssh_tunnel import RemotePort, open_tunnel
-from zlb.membership import grid_owner, host_routes
+from zlb.membership import grid_owner, host_routes, ssh_tunnel
 from zlb.membership.added_hosts import AddedHost, store_host
 from zlb.membership.addresses import locate_peers
 from zlb.membership.connections import open_bus
 from zlb.membership.keyed_call import proves_key
+from zlb.membership.ssh_tunnel import RemotePort, open_tunnel
 from zlb.protocols.jobs.choice import list_cut_off
 from zlb.wire import codec
 from zlb.wire.job_messages import KeeperOffer
@@ -145,7 +144,7 @@ def test_a_loopback_entrance_admits_no_other_process(lab, monkeypatch):
 @pytest.mark.parametrize("server", ["forwards", "has a master"])
 def test_a_tunnel_is_private_and_ends_with_a_killed_program(server, lab, monkeypatch):
     monkeypatch.setenv("SERVER", server)
-    program = f"from zlb.drivers.ssh_tunnel import *; port = RemotePort('127.0.0.1', {lab.port}); "
+    program = f"from zlb.membership.ssh_tunnel import *; port = RemotePort('127.0.0.1', {lab.port}); "
     program += "print(open_tunnel('lab1', port).open_entrance(port)); input()"
     pipe = subprocess.PIPE
     with subprocess.Popen([sys.executable, "-uc", program], stdin=pipe, stdout=pipe, text=True) as process:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.interface import Pattern
 from zlb.kernels.opencl import search as device_search
 from zlb.kernels.opencl.pipeline import Pipeline, RangeRun

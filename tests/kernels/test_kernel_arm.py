@@ -14,11 +14,11 @@ import pytest
 from llvmlite import binding
 
 from tests.support.skips import needs_programs
-from zlb.kernels.hashes import compile_cache, cpu_variants, search_loop
-from zlb.kernels.hashes import search as hash_search
-from zlb.kernels.hashes.cpu_variants import VARIABLE, VARIANTS
+from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, search_loop
+from zlb.kernels.hashes.codegen.cpu_variants import VARIABLE, VARIANTS
+from zlb.kernels.hashes.codegen.search_loop import FRAME, TEST_WORDS, LoopSpec
 from zlb.kernels.hashes.kernel import BLAKE2B, MD5, SHA1, SHA3_256, SHA256, SHA256D, SHA512, HashKernel
-from zlb.kernels.hashes.search_loop import FRAME, TEST_WORDS, LoopSpec
+from zlb.kernels.hashes.searching import search as hash_search
 
 ASSEMBLER, LINKER, EMULATOR = "aarch64-linux-gnu-as", "aarch64-linux-gnu-ld", "qemu-aarch64"
 TRIPLE = "aarch64-unknown-linux-gnu"

@@ -14,7 +14,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from zlb.kernels.hashes import compile_cache, cpu_variants
+from zlb.kernels.hashes.codegen import compile_cache, cpu_variants
 from zlb.kernels.hashes.kernel import SHA1, SHA256, SHA256D, HashKernel
 from zlb.kernels.interface import KernelError
 

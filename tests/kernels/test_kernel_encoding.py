@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.encoding import ENCODINGS, Encoding, read_encoding
+from zlb.kernels.hashes.puzzles.encoding import ENCODINGS, Encoding, read_encoding
 from zlb.kernels.interface import KernelError
 
 OWN_WORDS: dict[str, Callable[[int], bytes]] = {

@@ -9,12 +9,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
-from zlb.kernels.hashes.fips202 import SHA3_256
-from zlb.kernels.hashes.hash_function import HashFunction, compress
-from zlb.kernels.hashes.md5 import MD5
-from zlb.kernels.hashes.partial_evaluation import Lanes, PartialEvaluator, Uniform, Word
-from zlb.kernels.hashes.words import PLAIN, Plain
+from zlb.kernels.hashes.codegen.partial_evaluation import Lanes, PartialEvaluator, Uniform, Word
+from zlb.kernels.hashes.functions.fips180 import SHA1, SHA256, SHA512
+from zlb.kernels.hashes.functions.fips202 import SHA3_256
+from zlb.kernels.hashes.functions.hash_function import HashFunction, compress
+from zlb.kernels.hashes.functions.md5 import MD5
+from zlb.kernels.hashes.functions.words import PLAIN, Plain
 
 ALL_ONES = 2**32 - 1
 

@@ -9,13 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zlb.kernels.hashes.blake2b import BLAKE2B
-from zlb.kernels.hashes.encoding import ENCODINGS, Encoding, read_encoding
-from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
-from zlb.kernels.hashes.fips202 import SHA3_256
-from zlb.kernels.hashes.hash_function import HashFunction, compress
-from zlb.kernels.hashes.md5 import MD5
-from zlb.kernels.hashes.message_rows import (
+from zlb.kernels.hashes.codegen.message_rows import (
     COLUMN_SLACK,
     LOW_DIGITS_MAX,
     ROW_MAX,
@@ -24,7 +18,13 @@ from zlb.kernels.hashes.message_rows import (
     compute_midstate,
     count_low_digits,
 )
-from zlb.kernels.hashes.words import PLAIN
+from zlb.kernels.hashes.functions.blake2b import BLAKE2B
+from zlb.kernels.hashes.functions.fips180 import SHA1, SHA256, SHA512
+from zlb.kernels.hashes.functions.fips202 import SHA3_256
+from zlb.kernels.hashes.functions.hash_function import HashFunction, compress
+from zlb.kernels.hashes.functions.md5 import MD5
+from zlb.kernels.hashes.functions.words import PLAIN
+from zlb.kernels.hashes.puzzles.encoding import ENCODINGS, Encoding, read_encoding
 
 BLOCK = 64
 NAMES = [*sorted(ENCODINGS), "dec:6", "hex:11", "[01]:30", "[a-z]:5", "[A-Za-z0-9]:13"]

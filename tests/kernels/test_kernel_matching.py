@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zlb.kernels.hashes.matching import (
+from zlb.kernels.hashes.puzzles.matching import (
     MATCHES,
     Rule,
     rule_for_bound,

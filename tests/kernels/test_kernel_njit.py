@@ -12,7 +12,7 @@ import pytest
 from numba import njit
 from numba.core.errors import TypingError
 
-from zlb.kernels.hashes.cpu_variants import choose_for_trials
+from zlb.kernels.hashes.codegen.cpu_variants import choose_for_trials
 from zlb.kernels.hashes.numba_functions import sha1, sha256, sha256_batch
 
 pytestmark = pytest.mark.slow  # each way through the CPU is compiled

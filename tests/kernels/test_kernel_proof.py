@@ -8,15 +8,16 @@ from llvmlite import ir
 
 from tests.support.processes import LOOP_FALLBACK
 from zlb.kernels import KernelError, load_kernel
-from zlb.kernels.hashes import compile_cache, cpu_variants, loop_proof, search, search_loop
-from zlb.kernels.hashes.candidates_compiled import CompiledFinder
-from zlb.kernels.hashes.chain import read_chain
-from zlb.kernels.hashes.encoding import read_encoding
-from zlb.kernels.hashes.fips180 import SHA256
-from zlb.kernels.hashes.llvm import I32
-from zlb.kernels.hashes.matching import WordTest
-from zlb.kernels.hashes.md5 import MD5
-from zlb.kernels.hashes.message_rows import Layout
+from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, search_loop
+from zlb.kernels.hashes.codegen.llvm import I32
+from zlb.kernels.hashes.codegen.message_rows import Layout
+from zlb.kernels.hashes.functions.fips180 import SHA256
+from zlb.kernels.hashes.functions.md5 import MD5
+from zlb.kernels.hashes.puzzles.chain import read_chain
+from zlb.kernels.hashes.puzzles.encoding import read_encoding
+from zlb.kernels.hashes.puzzles.matching import WordTest
+from zlb.kernels.hashes.searching import loop_proof, search
+from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.interface import Pattern
 
 pytestmark = pytest.mark.slow

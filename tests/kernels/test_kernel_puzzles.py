@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from tests.modes.puzzles import DrawnPuzzle, draw_puzzle
 from zlb.kernels import KernelError, load_kernel
-from zlb.kernels.hashes import cpu_variants
-from zlb.kernels.hashes.digest_filter import DigestFilter
-from zlb.kernels.hashes.encoding import describe_foreign_syntax, read_encoding
-from zlb.kernels.hashes.matching import rule_for_list
-from zlb.kernels.hashes.ripemd160 import RIPEMD160
+from zlb.kernels.hashes.codegen import cpu_variants
+from zlb.kernels.hashes.codegen.digest_filter import DigestFilter
+from zlb.kernels.hashes.functions.ripemd160 import RIPEMD160
+from zlb.kernels.hashes.puzzles.encoding import describe_foreign_syntax, read_encoding
+from zlb.kernels.hashes.puzzles.matching import rule_for_list
 from zlb.kernels.interface import Pattern
 
 NUMBERS = range(1_234_000, 1_237_000)
@@ -63,7 +63,7 @@ def test_each_variant_looks_up_a_list_after_a_hex_stage(variant, monkeypatch):
 )
 def test_loops_with_the_lanes_and_passes_of_avx512_on_any_cpu(then, planted, monkeypatch):
     wide = replace(cpu_variants.VARIANTS["avx512"], cpu="", ternary=False)
-    monkeypatch.setattr("zlb.kernels.hashes.search.HashSearch._variant", wide)
+    monkeypatch.setattr("zlb.kernels.hashes.searching.search.HashSearch._variant", wide)
     compare(DrawnPuzzle("sha1", then).plant(NUMBERS[-planted:]), "generic", monkeypatch)
 
 

@@ -8,8 +8,8 @@ import pytest
 
 import zlb.kernels
 from zlb.kernels import KernelError, UnknownKernel, kernel_names, load_kernel
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.hashes.kernel import SHA256, SHA256D
-from zlb.kernels.hashes.registry import HASHES
 
 
 def install(monkeypatch: pytest.MonkeyPatch, **kernels: str) -> None:

@@ -14,13 +14,11 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tests.support.stop_flags import stop_midway
-from zlb.kernels.hashes import fips180, fips202
-from zlb.kernels.hashes import search as hash_search
 from zlb.kernels.hashes.bitcoin import header_params
-from zlb.kernels.hashes.blake2b import BLAKE2B as BLAKE2B_TEXT
-from zlb.kernels.hashes.chain import read_chain
-from zlb.kernels.hashes.cpu_variants import HASHLIB, NUMBA, VARIABLE, VARIANTS, list_supported
-from zlb.kernels.hashes.encoding import ENCODINGS
+from zlb.kernels.hashes.codegen.cpu_variants import HASHLIB, NUMBA, VARIABLE, VARIANTS, list_supported
+from zlb.kernels.hashes.functions import fips180, fips202
+from zlb.kernels.hashes.functions.blake2b import BLAKE2B as BLAKE2B_TEXT
+from zlb.kernels.hashes.functions.ripemd160 import RIPEMD160
 from zlb.kernels.hashes.kernel import (
     BLAKE2B,
     HASH160,
@@ -33,10 +31,12 @@ from zlb.kernels.hashes.kernel import (
     SHA512,
     HashKernel,
 )
-from zlb.kernels.hashes.matching import Rule
-from zlb.kernels.hashes.puzzle import AFFIX_BYTES_MAX, Puzzle
-from zlb.kernels.hashes.ripemd160 import RIPEMD160
-from zlb.kernels.hashes.search import HashSearch
+from zlb.kernels.hashes.puzzles.chain import read_chain
+from zlb.kernels.hashes.puzzles.encoding import ENCODINGS
+from zlb.kernels.hashes.puzzles.matching import Rule
+from zlb.kernels.hashes.puzzles.puzzle import AFFIX_BYTES_MAX, Puzzle
+from zlb.kernels.hashes.searching import search as hash_search
+from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.interface import Found, KernelError, Pattern
 
 pytestmark = pytest.mark.slow  # each way through the CPU is compiled
@@ -356,7 +356,7 @@ def test_a_fault_of_the_compiled_code_cannot_become_a_hit(monkeypatch: pytest.Mo
     ready = HashSearch(SHA256.puzzle({"difficulty": 4}))
     ready._function = replace(ready._function, initial=(1, *ready._function.initial[1:]))
     # The proof would catch this fault first.
-    monkeypatch.setattr("zlb.kernels.hashes.loop_proof.find_fault", lambda *_: "")
+    monkeypatch.setattr("zlb.kernels.hashes.searching.loop_proof.find_fault", lambda *_: "")
     with pytest.raises(RuntimeError, match="hashlib does not confirm"):
         ready.search(0, 10_000, np.zeros(1, np.uint8), 1000)
 

@@ -22,16 +22,17 @@ from msgspec.structs import replace
 
 from zlb.calls.client.options import Options
 from zlb.kernels import KernelError, load_kernel
-from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, partial_evaluation, search_loop
-from zlb.kernels.hashes.candidates_compiled import CompiledFinder
-from zlb.kernels.hashes.chain import read_chain
-from zlb.kernels.hashes.cpu_variants import NUMBA, SHANI_SHA1, VARIABLE, VARIANTS, list_supported
-from zlb.kernels.hashes.encoding import read_encoding
-from zlb.kernels.hashes.fips180 import SHA1, SHA256, SHA512
-from zlb.kernels.hashes.fips202 import SHA3_256
-from zlb.kernels.hashes.matching import WordTest
-from zlb.kernels.hashes.md5 import MD5
-from zlb.kernels.hashes.message_rows import Layout
+from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, partial_evaluation, search_loop
+from zlb.kernels.hashes.codegen.cpu_variants import NUMBA, SHANI_SHA1, VARIABLE, VARIANTS, list_supported
+from zlb.kernels.hashes.codegen.message_rows import Layout
+from zlb.kernels.hashes.functions.fips180 import SHA1, SHA256, SHA512
+from zlb.kernels.hashes.functions.fips202 import SHA3_256
+from zlb.kernels.hashes.functions.md5 import MD5
+from zlb.kernels.hashes.puzzles.chain import read_chain
+from zlb.kernels.hashes.puzzles.encoding import read_encoding
+from zlb.kernels.hashes.puzzles.matching import WordTest
+from zlb.kernels.hashes.searching import loop_tiers
+from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.interface import Found, Hit, Pattern
 from zlb.membership.grid_target import GridTarget
 from zlb.search.grid_search import make_request
@@ -230,7 +231,9 @@ def test_the_fast_loop_is_compiled_only_for_a_long_search_and_then_kept(kernel, 
         ]
 
     called, load = [], compile_cache.load
-    monkeypatch.setattr("zlb.kernels.hashes.loop_proof.find_fault", lambda *_: "")  # it calls the loops too
+    monkeypatch.setattr(
+        "zlb.kernels.hashes.searching.loop_proof.find_fault", lambda *_: ""
+    )  # it calls the loops too
     monkeypatch.setattr(compile_cache, "load", lambda spec: called.append(spec) or load(spec))
     monkeypatch.setattr(loop_tiers, "QUICK_CALL_NUMBERS", 1001)
     monkeypatch.setitem(VARIANTS, "generic", replace(VARIANTS["generic"], slices=True))
@@ -339,7 +342,7 @@ def used_variants(monkeypatch):
     used = set()
     monkeypatch.setattr(cpu_variants, "list_supported", lambda: (VARIANTS["avx2"], VARIANTS["shani"]))
     monkeypatch.delenv(VARIABLE, raising=False)
-    monkeypatch.setattr("zlb.kernels.hashes.search.FEW", 0)
+    monkeypatch.setattr("zlb.kernels.hashes.searching.search.FEW", 0)
     monkeypatch.setattr(loop_tiers, "RETRY_S", 0)
     monkeypatch.setattr(loop_tiers.LoopTiers, "record_call", lambda _, finder, *__: used.add(finder._variant))
     return used
@@ -366,10 +369,10 @@ def test_a_variant_that_the_user_names_has_no_alternative(used_variants, monkeyp
 @pytest.mark.slow
 def test_vectors_take_over_if_the_sha1_instructions_fail_their_proof(used_variants, monkeypatch):
     warn = Mock()
-    monkeypatch.setattr("zlb.kernels.hashes.search.warn_of_fault", warn)
-    monkeypatch.setattr("zlb.kernels.hashes.loop_proof._faults", {})
+    monkeypatch.setattr("zlb.kernels.hashes.searching.search.warn_of_fault", warn)
+    monkeypatch.setattr("zlb.kernels.hashes.searching.loop_proof._faults", {})
     wrong_table = property(lambda layout: layout.columns)
-    monkeypatch.setattr("zlb.kernels.hashes.message_rows.Layout.schedule_quads", wrong_table)
+    monkeypatch.setattr("zlb.kernels.hashes.codegen.message_rows.Layout.schedule_quads", wrong_table)
     check_planted(Random(0), "sha1", "[a-z]:7", 0, 0)
     assert used_variants == {VARIANTS["avx2"]}
     warn.assert_called_once_with("shani_sha1", "sha1", "a hit in lane 0 of stream 0", "avx2")

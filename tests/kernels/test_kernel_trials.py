@@ -10,11 +10,12 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from zlb.kernels.hashes import compile_cache, cpu_variants, loop_tiers, variant_trials
-from zlb.kernels.hashes.fips180 import SHA1, SHA256
+from zlb.kernels.hashes.codegen import compile_cache, cpu_variants
+from zlb.kernels.hashes.functions.fips180 import SHA1, SHA256
 from zlb.kernels.hashes.kernel import SHA256 as KERNEL
-from zlb.kernels.hashes.loop_tiers import RETRY_S, TIMED_NUMBERS, LoopTiers
-from zlb.kernels.hashes.variant_trials import ROUNDS_MAX, ROUNDS_MIN, find_fastest
+from zlb.kernels.hashes.searching import loop_tiers, variant_trials
+from zlb.kernels.hashes.searching.loop_tiers import RETRY_S, TIMED_NUMBERS, LoopTiers
+from zlb.kernels.hashes.searching.variant_trials import ROUNDS_MAX, ROUNDS_MIN, find_fastest
 
 WIDE, SHA = (cpu_variants.VARIANTS[name] for name in ("avx2", "shani"))
 

@@ -14,8 +14,8 @@ from tests.support.sample_messages import SAMPLES
 from zlb.core.endpoints import parse, with_key
 from zlb.core.errors import ZlbError
 from zlb.drivers import dns
+from zlb.drivers.bus.link_setup import Setup
 from zlb.drivers.curve import KEYED, PLAIN
-from zlb.drivers.link_setup import Setup
 from zlb.drivers.running_nodes import NodeEntry
 from zlb.files.connection import FileConnection, NoFileServer
 from zlb.membership import catch_up, connections, member_names, name_holders, named_endpoints, open_ports

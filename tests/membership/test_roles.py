@@ -33,7 +33,7 @@ from zlb.core import endpoints
 from zlb.core.errors import ErrorCode
 from zlb.core.files import Lookup, RemoveName
 from zlb.core.work import StopRule
-from zlb.drivers.bus import ABOUT_KEYS, NEED_PREPARING, NOT_FOR_NODES
+from zlb.drivers.bus.bus import ABOUT_KEYS, NEED_PREPARING, NOT_FOR_NODES
 from zlb.drivers.curve import CurveKey, new_curve_key
 from zlb.protocols.membership import permissions
 from zlb.protocols.membership.admission import name_node

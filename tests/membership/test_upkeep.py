@@ -16,7 +16,7 @@ from zlb.core import limits
 from zlb.core.effects import Emit, Send
 from zlb.core.endpoints import parse, with_key
 from zlb.core.events import Stopped
-from zlb.drivers.link_guard import CUT_NS
+from zlb.drivers.bus.link_guard import CUT_NS
 from zlb.files import FileClient
 from zlb.membership import upkeep
 from zlb.membership.connections import open_bus

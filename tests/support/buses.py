@@ -9,9 +9,9 @@ import zmq
 from zlb.core.endpoints import with_key
 from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.message import Message
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
+from zlb.drivers.bus.link_guard import Keys
 from zlb.drivers.curve import CurveKey, new_curve_key
-from zlb.drivers.link_guard import Keys
 from zlb.membership.signing_key import Key, is_signed
 from zlb.protocols.membership.admission import Admission, GridRole, name_node, sign_payload
 from zlb.wire.membership_messages import (

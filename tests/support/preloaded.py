@@ -10,7 +10,8 @@ PACKAGES = (
     "store", "tracker", "workspace",
 )  # fmt: skip
 MODULES = (
-    "api.command_job", "gateway.serving", "kernels.hashes.candidates_compiled", "kernels.hashes.loop_proof",
+    "api.command_job", "gateway.serving",
+    "kernels.hashes.searching.candidates_compiled", "kernels.hashes.searching.loop_proof",
     "cli.main", "cli.commands.collect", "cli.commands.grid", "cli.commands.jobs", "cli.commands.peer",
     "cli.commands.run", "cli.commands.submit", "cli.commands.tracker", "cli.commands.tracker_members",
     "cli.output.run_report", "tasks.balancing_policies",

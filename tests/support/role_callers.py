@@ -15,9 +15,9 @@ from tests.support.replica_records import fold
 from zlb.core.config import FeedConfig, PeerConfig, RaftConfig
 from zlb.core.events import FunctionsAnswered, NeighbourRefused
 from zlb.core.replica import Configuration, Saved
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
+from zlb.drivers.bus.link_guard import Keys
 from zlb.drivers.curve import CurveKey, new_curve_key
-from zlb.drivers.link_guard import Keys
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.signing_key import is_signed
 from zlb.nodes.call_submitter import CallSubmitter

@@ -22,8 +22,8 @@ from tests.support.waiting import wait_until
 from tests.support.web import HOSTILE, WebServer, detach_failing_run
 from zlb import Grid
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.registry import HASHES, SHORT_BLAKE2B
-from zlb.kernels.hashes.webassembly import WasmSearch
+from zlb.kernels.hashes.functions.registry import HASHES, SHORT_BLAKE2B
+from zlb.kernels.hashes.searching.webassembly import WasmSearch
 from zlb.kernels.interface import Pattern
 from zlb.web.snapshot import GridSnapshot
 

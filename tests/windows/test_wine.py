@@ -126,7 +126,7 @@ def test_mining_grinds_a_header(windows) -> None:
 def test_the_kernel_compiles_to_webassembly(windows) -> None:
     script = """
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.webassembly import WasmSearch
+from zlb.kernels.hashes.searching.webassembly import WasmSearch
 search = WasmSearch(load_kernel("sha256").puzzle({"difficulty": 20}))
 print(search.prepare_slice(10**9, 2 * 10**9, 1, ()).program.json.decode())
 """

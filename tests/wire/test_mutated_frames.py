@@ -14,9 +14,9 @@ from tests.support.sample_messages import SAMPLES
 from zlb.core.endpoints import parse, with_key
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.ids import Endpoint, NodeId
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
+from zlb.drivers.bus.link_guard import Keys
 from zlb.drivers.curve import CurveKey, new_curve_key
-from zlb.drivers.link_guard import Keys
 from zlb.protocols.membership.admission import Admission
 from zlb.wire import codec
 from zlb.wire.messages import ErrorReply, Hello

@@ -37,7 +37,7 @@ from zlb.drivers.numba_loader import NumbaLoader
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import UnknownKernel, load_kernel
-from zlb.kernels.hashes import cpu_variants
+from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.interface import Found, KernelError
 from zlb.kernels.stop_flags import adapt_flag
 from zlb.wire import values

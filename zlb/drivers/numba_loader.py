@@ -13,7 +13,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, cast
 
 if TYPE_CHECKING:
-    from zlb.kernels.hashes.search import HashSearch
+    from zlb.kernels.hashes.searching.search import HashSearch
     from zlb.kernels.interface import Search
 
 log = logging.getLogger("zlb.kernels")
@@ -53,7 +53,7 @@ class NumbaLoader:
 
     def _load(self) -> None:
         try:
-            import_module("zlb.kernels.hashes.numba_search")
+            import_module("zlb.kernels.hashes.searching.numba_search")
         except Exception as error:  # noqa: BLE001 - an unsupported numpy or a damaged cache must not fail the job
             log.warning("cannot load the numba kernel (%r); using llvmlite", error)
         else:

@@ -20,7 +20,7 @@ from zlb.drivers.system.sockets import POLLIN, Poller
 from zlb.drivers.system.wakeup import Wakeup
 
 if TYPE_CHECKING:
-    from zlb.drivers.bus import Bus
+    from zlb.drivers.bus.bus import Bus
 
 POLL_MS_MAX = 60_000
 Step = Callable[[int], list[Effect]]

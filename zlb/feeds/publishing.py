@@ -25,7 +25,7 @@ from zlb.core.events import (
 )
 from zlb.core.ids import Endpoint, NodeId, mark_incarnation, next_incarnation
 from zlb.core.limits import FEED_SERVERS_MAX
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.feed_versions import feed_versions
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread

@@ -23,7 +23,7 @@ from zlb.core.files import Attributes, FileResult, Handle, Listing, Operation
 from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import FILE_CONNECTIONS_IDLE_MAX, MS, SECOND
 from zlb.core.message import Message
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.signals import limit_poll

@@ -22,10 +22,10 @@ import msgspec
 
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers import pip_settings
-from zlb.drivers.ssh_tunnel import COMMAND_OPTIONS, GREET, skip_to_greeting
 from zlb.hosts.destinations import check_destination
 from zlb.hosts.dialogue import AnyHostMessage, HostFailure, HostMessage, SetupNote, SetupStep
 from zlb.hosts.remote import bootstrap, installer, machine, owner_line
+from zlb.membership.ssh_tunnel import COMMAND_OPTIONS, GREET, skip_to_greeting
 from zlb.software.conda import explicit
 
 REMOTE_COMMAND = f"python3 -I -c '{GREET}; s = sys.stdin.buffer; exec(s.read(int(s.readline())))'; exit"

@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.drivers.ssh_tunnel import LOGINS_MAX
 from zlb.hosts.dialogue import HostHello, PeerRestart, SetupNote, SetupStep
 from zlb.hosts.ssh import SshSession, has_terminal
+from zlb.membership.ssh_tunnel import LOGINS_MAX
 
 SETUPS_MAX = 32
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, cast
 
-from zlb.kernels.hashes.registry import HASHES, name_constant
+from zlb.kernels.hashes.functions.registry import HASHES, name_constant
 from zlb.kernels.interface import Found, Hit, Kernel, KernelError, Search
 
 if TYPE_CHECKING:

@@ -22,7 +22,7 @@ import numba
 from numba import njit, types
 from numba.extending import intrinsic, overload
 
-from zlb.kernels.hashes.compile_cache import SOURCE_DIGEST
+from zlb.kernels.hashes.codegen.compile_cache import SOURCE_DIGEST
 from zlb.kernels.interface import KernelError
 
 LOOP = """

@@ -19,11 +19,11 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SEND_QUEUE_MAX
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
+from zlb.drivers.bus.link_guard import Keys
+from zlb.drivers.bus.link_setup import CONNECT_S, WATCHES_MAX
 from zlb.drivers.curve import KEYED, find_mechanism
 from zlb.drivers.dns import resolve_all, resolve_now
-from zlb.drivers.link_guard import Keys
-from zlb.drivers.link_setup import CONNECT_S, WATCHES_MAX
 from zlb.drivers.log_once import log_once
 from zlb.drivers.random_names import draw_node_id
 from zlb.membership.grid_files import GRID_FILE

@@ -23,8 +23,8 @@ from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, GridRecord, chan
 from zlb.protocols.membership.permissions import GridRole, Operation, permits, read_role
 
 if TYPE_CHECKING:
+    from zlb.drivers.bus.link_guard import Keys
     from zlb.drivers.curve import CurveKey
-    from zlb.drivers.link_guard import Keys
     from zlb.protocols.membership.invitation_text import InvitationText
     from zlb.wire.membership_messages import JoinRequest, Membership, SignedByGrid
 
@@ -86,7 +86,7 @@ class GridMembership(Struct, frozen=True):
 
     def make_keys(self) -> Keys:
         """Return what a bus needs for links with keys."""
-        from zlb.drivers.link_guard import Keys
+        from zlb.drivers.bus.link_guard import Keys
         from zlb.membership.signing_key import is_signed
         from zlb.protocols.membership.admission import Admission
 

@@ -16,9 +16,9 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.machine_names import NamedMachine, resolve_machine
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
+from zlb.drivers.bus.link_guard import Keys
 from zlb.drivers.curve import new_curve_key, own_curve_key
-from zlb.drivers.link_guard import Keys
 from zlb.drivers.random_names import choose_machine_name
 from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.added_hosts import AddedHost

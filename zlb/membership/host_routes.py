@@ -40,7 +40,7 @@ from zlb.membership.open_ports import find_listening, is_any_listening
 from zlb.protocols.membership.admission import fingerprint_of
 
 if TYPE_CHECKING:
-    from zlb.drivers.ssh_tunnel import SshTunnel
+    from zlb.membership.ssh_tunnel import SshTunnel
 
 log = logging.getLogger(__name__)
 
@@ -293,7 +293,7 @@ class HostRoutes:
 
     def _try_ssh(self, host: AddedHost, endpoint: Endpoint) -> tuple[SshTunnel, Endpoint | None]:
         """Any member can name an endpoint, so only its port is used: the host never connects to a third machine."""
-        from zlb.drivers.ssh_tunnel import RemotePort, open_tunnel
+        from zlb.membership.ssh_tunnel import RemotePort, open_tunnel
 
         port = endpoints.parse(endpoint).port
         target = RemotePort(LOOPBACK, int(port))

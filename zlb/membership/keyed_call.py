@@ -14,10 +14,10 @@ from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MESSAGE_BYTES_MAX
 from zlb.core.message import Message
-from zlb.drivers.bus_sockets import add_source
+from zlb.drivers.bus.link_setup import WATCHES_MAX, Setup, SetupWatch, await_setups
+from zlb.drivers.bus.sockets import add_source
 from zlb.drivers.curve import CurveKey
 from zlb.drivers.dns import resolve_now
-from zlb.drivers.link_setup import WATCHES_MAX, Setup, SetupWatch, await_setups
 from zlb.protocols.membership.certificate_authority import REMOVED
 from zlb.wire import codec
 from zlb.wire.membership_messages import Credential, SignedByGrid

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
+from zlb.drivers.bus.link_setup import Setup
 from zlb.drivers.dns import list_own_addresses
-from zlb.drivers.link_setup import Setup
 from zlb.membership.addresses import list_all_endpoints
 from zlb.membership.grid_membership import GridMembership
 from zlb.membership.host_routes import find_routes

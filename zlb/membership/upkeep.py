@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.state_dir import is_peer_id
 from zlb.membership.added_hosts import warn_of_expiry

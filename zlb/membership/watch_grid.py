@@ -26,7 +26,7 @@ from zlb.nodes.observer import Observer, PeerWatched
 from zlb.protocols.membership.permissions import LocalRole, Operation, permits
 
 if TYPE_CHECKING:
-    from zlb.drivers.bus import Bus
+    from zlb.drivers.bus.bus import Bus
 
 T = TypeVar("T")
 CONNECT_S = 3.0

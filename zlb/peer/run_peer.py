@@ -22,7 +22,7 @@ from zlb.core.ids import Endpoint, NodeId
 from zlb.core.labels import list_name_labels, read_labels
 from zlb.core.limits import DEVICES_MAX
 from zlb.core.work import TASK_FAMILY
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.reactor import Reactor

@@ -29,7 +29,7 @@ from zlb.core.work import Hit, Oracle, SearchJob, StopRule
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.fresh_status import fresh_exists
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.search.key_space import DEFAULT_SPAN, choose_default_span
 from zlb.wire import values

@@ -14,8 +14,8 @@ from zlb.core.limits import HITS_PER_JOB_MAX, INTEGERS_MAX
 from zlb.core.work import Hit, StopRule, is_named_task
 from zlb.drivers.stop_token import StopToken
 from zlb.kernels import Kernel, load_kernel, register_kernel
-from zlb.kernels.hashes.encoding import read_encoding
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.functions.registry import HASHES
+from zlb.kernels.hashes.puzzles.encoding import read_encoding
 from zlb.membership.grid_target import GridTarget
 from zlb.search.job import HitMaker, Job, TaskJob, explain
 from zlb.search.puzzle_params import count_listed, normalize_params

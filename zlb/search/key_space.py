@@ -9,7 +9,7 @@ from zlb.core import humanize
 from zlb.core.ids import Span
 from zlb.core.limits import INTEGERS_MAX
 from zlb.kernels import KernelError
-from zlb.kernels.hashes.encoding import ENCODINGS, Encoding, read_encoding
+from zlb.kernels.hashes.puzzles.encoding import ENCODINGS, Encoding, read_encoding
 from zlb.search.request import DEFAULT_ENCODING, SearchRequest
 
 DEFAULT_SPAN: Span = (0, 2**32)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from zlb.kernels import Kernel, KernelError
 from zlb.kernels.hashes.kernel import HashKernel
-from zlb.kernels.hashes.masks import MASK_MARK
+from zlb.kernels.hashes.puzzles.masks import MASK_MARK
 
 
 def normalize_params(kernel: Kernel, given: Mapping[str, object]) -> dict[str, object]:

@@ -18,8 +18,8 @@ from zlb.core.work import Oracle, SearchJob, StopRule
 from zlb.drivers.random_names import draw_job_id
 from zlb.kernels import Kernel, load_kernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, NONCES, Versions, read_versions
-from zlb.kernels.hashes.encoding import describe_foreign_syntax, read_encoding
 from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels.hashes.puzzles.encoding import describe_foreign_syntax, read_encoding
 from zlb.membership.grid_target import GridTarget
 from zlb.search.result_checker import make_oracle
 

@@ -18,7 +18,7 @@ from zlb.core.events import Event, Notice
 from zlb.core.ids import LONE_TRACKER, Endpoint, NodeId
 from zlb.core.limits import REPLICAS_MAX
 from zlb.core.replica import Configuration, ReplicaRecord, Saved
-from zlb.drivers.bus import Bus
+from zlb.drivers.bus.bus import Bus
 from zlb.drivers.dns import resolve_now, with_own_address
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor

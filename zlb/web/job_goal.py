@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from zlb.core import humanize
 from zlb.core.errors import RemoteProtocolError
-from zlb.kernels.hashes.encoding import Encoding, read_encoding
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.functions.registry import HASHES
+from zlb.kernels.hashes.puzzles.encoding import Encoding, read_encoding
 from zlb.kernels.interface import KernelError
 from zlb.search.request import DEFAULT_ENCODING, DEFAULT_MATCH
 from zlb.wire import values

@@ -18,7 +18,7 @@ from prometheus_client import generate_latest
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import JobAction
 from zlb.core.limits import BROWSER_SLOTS_MAX, WEB_MESSAGE_BYTES_MAX, WEB_VIEWERS_MAX
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.membership.host_routes import list_down_hosts
 from zlb.nodes.dashboard import MINING
 from zlb.protocols.tracker.commands import Status

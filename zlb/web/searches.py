@@ -14,7 +14,7 @@ from zlb.core.limits import HITS_PER_JOB_MAX
 from zlb.core.range_syntax import RangeError, parse_range
 from zlb.core.work import StopRule
 from zlb.drivers.stop_token import StopToken
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine

@@ -27,8 +27,8 @@ from zlb.core.ids import BROWSER_PREFIX, NodeId, RunId
 from zlb.core.work import Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers.run_executor import RunExecutor
 from zlb.kernels import load_kernel
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.hashes.kernel import HashKernel
-from zlb.kernels.hashes.registry import HASHES
 from zlb.membership.signing_key import own_key
 from zlb.protocols.mining.addresses import parse_address
 from zlb.protocols.mining.volunteer import Payee
@@ -38,7 +38,7 @@ from zlb.web.snapshot import short_name
 from zlb.wire import values
 
 if TYPE_CHECKING:
-    from zlb.kernels.hashes.webassembly import WasmProgram, WasmSearch, WasmSlice
+    from zlb.kernels.hashes.searching.webassembly import WasmProgram, WasmSearch, WasmSlice
 
 FIRST_RATES = dict.fromkeys(HASHES, 2e6)
 """Sizes a browser's first lease, before its speed is measured."""
@@ -273,7 +273,7 @@ async def _write(websocket: web.WebSocketResponse, session: VolunteerSession) ->
 
 @lru_cache(maxsize=32)
 def _prepare_search(kernel_name: str, params: bytes) -> WasmSearch:
-    from zlb.kernels.hashes.webassembly import WasmSearch  # imports llvmlite
+    from zlb.kernels.hashes.searching.webassembly import WasmSearch  # imports llvmlite
 
     kernel = load_kernel(kernel_name)
     assert isinstance(kernel, HashKernel)

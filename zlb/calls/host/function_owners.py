@@ -11,7 +11,7 @@ from zlb.calls.pool.other_pythons import OtherPythons
 from zlb.calls.pool.replaced_files import explain_replacement
 from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 from zlb.core.humanize import clip
-from zlb.drivers.link_guard import Rules
+from zlb.drivers.bus.link_guard import Rules
 from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.signing_key import fingerprint, is_signed, known_key
 from zlb.wire.call_messages import OTHER_PYTHON, RunOpen

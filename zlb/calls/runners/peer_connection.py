@@ -49,8 +49,8 @@ from zlb.core.events import (
 from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.timers import NEVER
-from zlb.drivers.bus import Bus
-from zlb.drivers.link_guard import Keys
+from zlb.drivers.bus.bus import Bus
+from zlb.drivers.bus.link_guard import Keys
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.system.this_process import expect_large_messages

@@ -20,7 +20,7 @@ from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
 from zlb.core.work import SearchJob
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.membership.grid_target import GridTarget, find_grid_peers
 from zlb.membership.own_nodes import identify_grid
 from zlb.search.default_target import (

@@ -9,7 +9,7 @@ from pathlib import Path
 from zlb.cli.options.puzzle_types import HexType, warn
 from zlb.core.text_input import InputError, decode_lines
 from zlb.drivers.input_files import read_chunks
-from zlb.kernels.hashes.matching import DIGESTS_MAX
+from zlb.kernels.hashes.puzzles.matching import DIGESTS_MAX
 
 FILE_BYTES_MAX = 16 << 20
 """Room for the longest list, with duplicates, comments and further columns."""

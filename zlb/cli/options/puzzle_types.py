@@ -16,9 +16,9 @@ from zlb.core.range_syntax import parse_integer
 from zlb.core.text_input import InputError, list_suspect_bytes
 from zlb.drivers.input_files import read_chunks
 from zlb.kernels.hashes.bitcoin import VERSIONS_MAX
-from zlb.kernels.hashes.chain import read_steps
-from zlb.kernels.hashes.encoding import ENCODINGS, read_encoding
-from zlb.kernels.hashes.masks import MASK_MARK
+from zlb.kernels.hashes.puzzles.chain import read_steps
+from zlb.kernels.hashes.puzzles.encoding import ENCODINGS, read_encoding
+from zlb.kernels.hashes.puzzles.masks import MASK_MARK
 
 _HEX = re.compile(r"[0-9a-fA-F]*")
 _DEPRECATED_HEX = re.compile(r"0x([0-9a-fA-F]{2})*")
@@ -135,7 +135,7 @@ def warn(text: str) -> None:
 
 
 class EncodingType(TextType[str]):
-    """How an integer becomes bytes, see `zlb.kernels.hashes.encoding`."""
+    """How an integer becomes bytes, see `zlb.kernels.hashes.puzzles.encoding`."""
 
     name = "name"
 
@@ -150,7 +150,7 @@ class EncodingType(TextType[str]):
 
 
 class MaskType(TextType[str]):
-    """A set of characters for each position, see `zlb.kernels.hashes.masks`."""
+    """A set of characters for each position, see `zlb.kernels.hashes.puzzles.masks`."""
 
     name = "mask"
 
@@ -160,7 +160,7 @@ class MaskType(TextType[str]):
 
 
 class StepsType(TextType[str]):
-    """What is applied to the first digest, see `zlb.kernels.hashes.chain`."""
+    """What is applied to the first digest, see `zlb.kernels.hashes.puzzles.chain`."""
 
     name = "steps"
 

@@ -18,9 +18,9 @@ from zlb.core.range_syntax import merge
 from zlb.core.work import StopRule
 from zlb.kernels import Kernel, KernelError, load_kernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, Versions, header_params, nbits_to_target
-from zlb.kernels.hashes.chain import read_chain
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.hashes.kernel import HashKernel
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.puzzles.chain import read_chain
 from zlb.membership.grid_target import GridTarget
 from zlb.search.key_space import choose_default_span
 from zlb.search.puzzle_params import count_listed, normalize_params

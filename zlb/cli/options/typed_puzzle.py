@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from zlb.cli.options.puzzle_types import DigestType, warn
 from zlb.cli.options.types import TextType
-from zlb.kernels.hashes.chain import HEX, read_steps
-from zlb.kernels.hashes.registry import CHAINS, HASHES
+from zlb.kernels.hashes.functions.registry import CHAINS, HASHES
+from zlb.kernels.hashes.puzzles.chain import HEX, read_steps
 
 LETTERS = "[a-zA-Z0-9]"
 """What each X of `XXXX` stands for: contests mean these."""

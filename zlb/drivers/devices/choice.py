@@ -18,7 +18,7 @@ from zlb.drivers.devices.messages import CHILD_COMMAND, DeviceListing, DriverSki
 from zlb.drivers.devices.process import describe_exit
 from zlb.drivers.extras import describe_missing
 from zlb.drivers.system.process_trees import start_foreground
-from zlb.kernels.hashes.registry import HASHES
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.opencl.description import DeviceInfo
 
 log = logging.getLogger("zlb.kernels")

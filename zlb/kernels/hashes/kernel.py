@@ -4,9 +4,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec import Struct
 
-from zlb.kernels.hashes.chain import read_chain
-from zlb.kernels.hashes.puzzle import Algorithm, Puzzle, read_puzzle
-from zlb.kernels.hashes.registry import HASHES, name_constant
+from zlb.kernels.hashes.functions.registry import HASHES, name_constant
+from zlb.kernels.hashes.puzzles.chain import read_chain
+from zlb.kernels.hashes.puzzles.puzzle import Algorithm, Puzzle, read_puzzle
 from zlb.kernels.interface import KernelError, SamplingSearch
 
 
@@ -35,7 +35,7 @@ class HashKernel(Struct, frozen=True):
         """Nothing is compiled before a search is long enough to gain from it."""
         puzzle = self.puzzle(params)
         # A client that only verifies hits needs none of the search.
-        from zlb.kernels.hashes.search import HashSearch
+        from zlb.kernels.hashes.searching.search import HashSearch
 
         return HashSearch(puzzle)
 

@@ -20,9 +20,9 @@ from numba import types
 from numba.core.errors import TypingError
 from numba.extending import overload, register_jitable
 
-from zlb.kernels.hashes import fips180
-from zlb.kernels.hashes.hash_function import HashFunction
-from zlb.kernels.hashes.numba_intrinsics import compress_rows, copy_rows, make_compression
+from zlb.kernels.hashes.codegen.numba_intrinsics import compress_rows, copy_rows, make_compression
+from zlb.kernels.hashes.functions import fips180
+from zlb.kernels.hashes.functions.hash_function import HashFunction
 
 BLOCK_BYTES, DIGEST_BYTES = 64, 32
 CHUNK_ROWS = 64

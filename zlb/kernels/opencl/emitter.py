@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from zlb.kernels.hashes.hash_function import HashFunction, State
-from zlb.kernels.hashes.partial_evaluation import Lanes, PartialEvaluator, Step, Uniform, Word
+from zlb.kernels.hashes.codegen.partial_evaluation import Lanes, PartialEvaluator, Step, Uniform, Word
+from zlb.kernels.hashes.functions.hash_function import HashFunction, State
 
 EXPRESSIONS = {
     "add": "{0} + {1}",

@@ -12,12 +12,12 @@ import numpy as np
 import numpy.typing as npt
 from msgspec.structs import replace
 
-from zlb.kernels.hashes.candidates_compiled import find_shift
-from zlb.kernels.hashes.chain import Chain
-from zlb.kernels.hashes.digest_filter import DigestFilter, get_filter
-from zlb.kernels.hashes.matching import NOWHERE, WordTest
-from zlb.kernels.hashes.message_rows import SHORT_ROWS, Layout, columns
-from zlb.kernels.hashes.numpy_tables import make_schedule_columns
+from zlb.kernels.hashes.codegen.digest_filter import DigestFilter, get_filter
+from zlb.kernels.hashes.codegen.message_rows import SHORT_ROWS, Layout, columns
+from zlb.kernels.hashes.codegen.numpy_tables import make_schedule_columns
+from zlb.kernels.hashes.puzzles.chain import Chain
+from zlb.kernels.hashes.puzzles.matching import NOWHERE, WordTest
+from zlb.kernels.hashes.searching.candidates_compiled import find_shift
 from zlb.kernels.interface import Pattern
 from zlb.kernels.opencl.source import GROUP, TESTS, Shape, Source, write_source
 

@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 from weakref import WeakSet
 
-from zlb.kernels.hashes.search import Findings
+from zlb.kernels.hashes.searching.search import Findings
 from zlb.kernels.interface import Found, Pattern
 from zlb.kernels.opencl.description import WrongResult
 from zlb.kernels.opencl.loop import DeviceLoop

@@ -18,11 +18,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zlb.kernels.hashes.early_reject import can_gain
-from zlb.kernels.hashes.loop_proof import GO_ON, REPEATS_MAX
-from zlb.kernels.hashes.matching import NOWHERE
-from zlb.kernels.hashes.puzzle import Puzzle
-from zlb.kernels.hashes.search import FEW, Findings, HashSearch, Segment
+from zlb.kernels.hashes.codegen.early_reject import can_gain
+from zlb.kernels.hashes.puzzles.matching import NOWHERE
+from zlb.kernels.hashes.puzzles.puzzle import Puzzle
+from zlb.kernels.hashes.searching.loop_proof import GO_ON, REPEATS_MAX
+from zlb.kernels.hashes.searching.search import FEW, Findings, HashSearch, Segment
 from zlb.kernels.interface import Hit, Pattern
 from zlb.kernels.opencl.description import WrongResult
 from zlb.kernels.opencl.loop import DeviceLoop, choose_loop, list_loops

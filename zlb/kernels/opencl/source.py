@@ -26,12 +26,12 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from zlb.kernels.hashes.chain import Stage
-from zlb.kernels.hashes.chain_code import begin_stage
-from zlb.kernels.hashes.digest_filter import OPENCL_MACROS
-from zlb.kernels.hashes.early_reject import solve_backwards
-from zlb.kernels.hashes.hash_function import HashFunction, State, compress, expand_block
-from zlb.kernels.hashes.partial_evaluation import Lanes, Word
+from zlb.kernels.hashes.codegen.chain_code import begin_stage
+from zlb.kernels.hashes.codegen.digest_filter import OPENCL_MACROS
+from zlb.kernels.hashes.codegen.early_reject import solve_backwards
+from zlb.kernels.hashes.codegen.partial_evaluation import Lanes, Word
+from zlb.kernels.hashes.functions.hash_function import HashFunction, State, compress, expand_block
+from zlb.kernels.hashes.puzzles.chain import Stage
 from zlb.kernels.opencl.emitter import TYPES, FusingEmitter, SourceEmitter
 from zlb.kernels.validation import PATTERNS_MAX
 

@@ -1,4 +1,4 @@
-// Calls the generated search loop. kernels/hashes/webassembly.py builds programs and slices; binary fields are base64.
+// Calls the generated search loop. kernels/hashes/searching/webassembly.py builds programs and slices; binary fields are base64.
 
 /**
  * @typedef {{module: string, frame: string[], columns: string, tail: string, constants: Record<string, number>,

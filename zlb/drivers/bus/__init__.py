@@ -1,0 +1,1 @@
+"""The message bus: carries the messages of one node over ZeroMQ. Start with `bus.py`."""

@@ -1,0 +1,164 @@
+"""Compiles search loops with LLVM when they are first needed, and keeps their object code in files.
+
+Loading such a file takes two milliseconds, and no numba. Its name has a hash of everything that the code depends on:
+the `LoopSpec`, the version of LLVM, and the source code that emitted it. Files are replaced atomically and begin with a
+checksum, so that any number of processes may use them, and a process that dies while writing does no harm.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import hashlib
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+import llvmlite
+from llvmlite import binding
+
+from zlb import kernels
+from zlb.kernels.hashes.codegen import search_loop
+from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant, detect_features
+from zlb.kernels.hashes.functions.registry import name_chain
+
+log = logging.getLogger(__name__)
+
+DIRECTORY_VARIABLE = "ZLB_KERNEL_DIR"
+_CHECKSUM_BYTES = 32
+
+_compiling = threading.Lock()
+"""Held while a loop is compiled or loaded: LLVM is used by one thread at a time."""
+_loaded: dict[search_loop.LoopSpec, Loop] = {}
+_logged: set[str] = set()
+
+
+class Loop:
+    """A compiled search loop. Several threads may call it at the same time, without the interpreter lock."""
+
+    def __init__(self, code: bytes, variant: CpuVariant) -> None:
+        self._engine = binding.create_mcjit_compiler(binding.parse_assembly(""), machine_for(variant))
+        self._engine.add_object_file(binding.ObjectFileRef.from_data(code))
+        self._engine.finalize_object()
+        self.address: int = self._engine.get_function_address("search")
+        self.call: Callable[[int], int] = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_void_p)(self.address)
+        """Call the loop with the address of its arguments (`search_loop.FRAME`). Returns the number of records."""
+
+
+def load(spec: search_loop.LoopSpec) -> Loop:
+    """Return the loop for `spec`: from memory, from its file, or newly compiled."""
+    loop = _loaded.get(spec)
+    if loop is None:
+        with _compiling:
+            loop = _loaded.get(spec)
+            if loop is None:
+                loop = _loaded[spec] = Loop(_load_code(spec), spec.variant)
+    return loop
+
+
+def contains(spec: search_loop.LoopSpec) -> bool:
+    """Return whether the loop for `spec` is in memory or has a file."""
+    return spec in _loaded or os.path.exists(_locate_file(spec))  # False also if the directory is unreadable
+
+
+def directory() -> Path:
+    """Return where compiled code is kept: `ZLB_KERNEL_DIR`, or a directory in the user's cache."""
+    if chosen := os.environ.get(DIRECTORY_VARIABLE):
+        return Path(chosen)
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "kernels"
+
+
+def _make_name(spec: search_loop.LoopSpec) -> str:
+    return name_chain(tuple(function.name for function in spec.functions))
+
+
+def _locate_file(spec: search_loop.LoopSpec) -> Path:
+    # `repr(spec)` is the same in every process. If it names no CPU, the code is for this machine's.
+    made_for = repr(spec) + ("" if spec.variant.cpu else repr(host()))
+    return directory() / f"{_make_name(spec)}-{spec.variant.name}-{fingerprint(made_for)}.o"
+
+
+def _load_code(spec: search_loop.LoopSpec) -> bytes:
+    file = _locate_file(spec)
+    try:
+        content = file.read_bytes()
+    except OSError:
+        content = b""
+    checksum, code = content[:_CHECKSUM_BYTES], content[_CHECKSUM_BYTES:]
+    if code and checksum == hashlib.sha256(code).digest():
+        return code
+    _log_once(logging.INFO, "compiling %s (only the first time)", _make_name(spec))
+    log.debug("... as %s", spec)
+    started = time.perf_counter()
+    code = compile_loop(spec)
+    log.debug("compiled in %.2f s", time.perf_counter() - started)
+    write_file(file, hashlib.sha256(code).digest() + code)
+    return code
+
+
+def compile_loop(spec: search_loop.LoopSpec) -> bytes:
+    """Compile the loop for `spec`. Return its object code."""
+    module = binding.parse_assembly(str(search_loop.build(spec)))
+    return machine_for(spec.variant).emit_object(module)
+
+
+def write_file(file: Path, content: bytes) -> None:
+    """Write a file atomically. If that fails, log a warning: the cache works without it, only slower."""
+    draft = file.with_name(f"{file.name}.{os.getpid()}.tmp")
+    try:
+        file.parent.mkdir(parents=True, exist_ok=True)
+        draft.write_bytes(content)
+        draft.replace(file)
+    except OSError as error:
+        with suppress(OSError):
+            draft.unlink(missing_ok=True)
+        _log_once(logging.WARNING, "cannot keep compiled code in %s: %s", file.parent, error.strerror)
+
+
+def _log_once(level: int, text: str, *values: object) -> None:
+    """Log a line at `level` the first time, and for debugging only when it is repeated."""
+    line = text % values
+    log.log(logging.DEBUG if line in _logged else level, "%s", line)
+    _logged.add(line)
+
+
+def machine_for(variant: CpuVariant) -> binding.TargetMachine:
+    """Return LLVM's target machine for a CPU variant: a new one at each call, as an engine takes ownership of it."""
+    binding.initialize_native_target()
+    binding.initialize_native_asmprinter()
+    target = binding.Target.from_default_triple()
+    cpu, features = (variant.cpu, variant.features) if variant.cpu else host()
+    return target.create_target_machine(cpu=cpu, features=features, opt=3, reloc="pic", jit=True)
+
+
+def host() -> tuple[str, str]:
+    """Return LLVM's name of this machine's CPU, and its features."""
+    return binding.get_host_cpu_name(), binding.FeatureMap(detect_features()).flatten()
+
+
+def fingerprint(what: str) -> str:
+    """Return a hash of `what`, the source code that emits loops, and the version of LLVM, as 20 hexadecimal digits."""
+    return hashlib.sha256((what + _describe_compiler()).encode()).hexdigest()[:20]
+
+
+@cache
+def _describe_compiler() -> str:
+    return (
+        SOURCE_DIGEST + llvmlite.__version__ + repr(binding.llvm_version_info) + binding.get_default_triple()
+    )
+
+
+def digest_sources(package: Path) -> str:
+    """Return a hash of all Python files under `package`. A list of the relevant ones would go stale."""
+    digest = hashlib.sha256()
+    for file in sorted(package.rglob("[!.]*.py")):
+        digest.update(hashlib.sha256(file.read_bytes()).digest())
+    return digest.hexdigest()
+
+
+SOURCE_DIGEST = digest_sources(Path(kernels.__file__).parent)
+"""Read at import, together with the generator: an upgrade may replace the files while a peer runs."""
