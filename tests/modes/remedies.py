@@ -1,7 +1,7 @@
 """What a user does if zlb says that a file or a program is missing: add the printed option, or install the program.
 
-An attached command never needs that, because it can run on the user's machine. A detached one must have failed. For a
-Python call, and for a link that leads outside, a warning is enough.
+An attached command can run on the user's machine instead, unless its first attempt has used up its input. A detached
+one must have failed. For a Python call, and for a link that leads outside, a warning is enough.
 """
 
 import re
@@ -20,6 +20,9 @@ def apply_remedy(scenario: Scenario, outcome: Outcome) -> Scenario | None:
     has_failed_elsewhere = scenario.has_other_keeper and outcome.code == FAILED
     asks_for_program = has_failed_elsewhere and "shout" in outcome.said and not outcome.stdout
     if work.lacking == "all peers" and asks_for_program:
+        return scenario.change("work", lacking="no peer")
+    has_used_up_input = work.shared_use == "convert" and outcome.code == FAILED
+    if scenario.may_miss_program and has_used_up_input and "shout: command not found" in outcome.said:
         return scenario.change("work", lacking="no peer")
     may_only_warn = not isinstance(work, Commands) or work.outside == "link"
     printed = PRINTED_INCLUDE.search(outcome.said)

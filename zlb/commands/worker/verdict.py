@@ -30,7 +30,7 @@ def judge(command: PreparedCommand, attempt: CommandAttempt) -> CommandResult:
     exit_code = ending.exit_code
     was_stopped = exit_code is None
     if attempt.unmet_need and not was_stopped:
-        if _can_repeat(command, attempt):
+        if _can_repeat(command, attempt) and not _has_consumed_inputs(attempt):
             raise decline(attempt.unmet_need)
         failure = attempt.unmet_need
         exit_code = NOT_FOUND
@@ -56,6 +56,16 @@ def _can_repeat(command: PreparedCommand, attempt: CommandAttempt) -> bool:
     if attempt.may_have_appended or attempt.has_stranded_files:
         return False
     return not (command.settings.is_live and attempt.ending.has_printed)
+
+
+def _has_consumed_inputs(attempt: CommandAttempt) -> bool:
+    """A file that was only moved into the private directory is put back, so the next attempt finds it."""
+    if not attempt.has_changed_inputs or running.batch.directory is None:
+        return False
+    from zlb.workspace.moved_in.spares import has_consumed_inputs
+
+    with running.call.unfollowed():
+        return has_consumed_inputs(running.batch.directory.moves)
 
 
 def _report_missed_paths(command: PreparedCommand, attempt: CommandAttempt) -> None:

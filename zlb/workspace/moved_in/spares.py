@@ -100,6 +100,11 @@ class ItemMoves:
         return arrived, list(filter(os.path.isdir, self._watch.destinations))
 
     @property
+    def has_consumed(self) -> bool:
+        """Whether an entry is gone that cannot be put back."""
+        return bool(self._consumed)
+
+    @property
     def is_reversible(self) -> bool:
         """Whether `mark_outputs` would put everything back, so that a retry finds it."""
         if self._consumed or self._half_moved:
@@ -261,6 +266,11 @@ def rescue_unsurveyed(watch: MoveWatch) -> list[str]:
     moves = ItemMoves(watch, _list_written(watch))
     moves.rescue()
     return moves.warnings
+
+
+def has_consumed_inputs(watch: MoveWatch) -> bool:
+    """Return whether another attempt would lack an outside file that this one has removed."""
+    return ItemMoves(watch, _list_written(watch)).has_consumed
 
 
 def _list_written(watch: MoveWatch) -> dict[str, os.stat_result]:
