@@ -4,8 +4,9 @@ import errno
 import os
 import shutil
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -169,6 +170,68 @@ def test_a_detached_call_on_a_peer_leaves_a_spare_until_it_is_collected(lab, tmp
         wait_until(lambda: list(tmp_path.glob(".zlb-kept-*/1")))
         assert list(job) == ["a"]
     assert Path("a").read_text() == "last copy" and not list(tmp_path.glob(".zlb-kept-*"))
+
+
+def convert(path):
+    Path("a").write_text(path.read_text())
+    path.unlink()
+
+
+@pytest.mark.parametrize("take", [lambda path: shutil.move(path, "a"), convert], ids=["move", "convert"])
+@pytest.mark.parametrize("is_delivered", [True, False])
+def test_an_attached_call_on_a_peer_leaves_a_spare_until_the_delivery(
+    is_delivered, take, lab, tmp_path, monkeypatch, caplog
+):
+    (inbox := tmp_path / "inbox").mkdir()
+    (inbox / "a").write_text("last copy")
+    if not is_delivered:
+        monkeypatch.setattr("zlb.workspace.outputs.output_drafts.create_file", refuse(errno.ENOSPC))
+    with zlb.Grid(lab.endpoint, project=True, requirements=[]) as grid:
+        error = grid.options(labels=["lab0"]).submit(take, inbox / "a").exception()
+        left = os.listdir(inbox)
+    assert (error is None) == is_delivered
+    if is_delivered:
+        assert (left, Path("a").read_text()) == ([], "last copy")
+    else:
+        assert (inbox / left[0] / "1").read_text() == "last copy" and left[0] in caplog.text
+
+
+def test_an_attached_call_leaves_no_spare_on_the_disk_of_its_peer(lab, user_files):
+    own = user_files / "own-inbox"  # the peer has another disk there
+    with zlb.Grid(lab.endpoint) as plain:
+        plain.submit(subprocess.getoutput, f"mkdir {own}; echo theirs > {own}/a").result()
+        with zlb.Grid(lab.endpoint, project=True, requirements=[]) as grid:
+            grid.options(labels=["lab0"]).submit(shutil.move, own / "a", "a").result()
+        assert plain.submit(subprocess.getoutput, f"ls -A {own}").result() == ""
+    assert Path("a").read_text() == "theirs\n"
+
+
+@pytest.mark.parametrize("is_interrupted", [True, False])
+def test_interrupted_calls_on_a_peer_print_the_pattern_of_their_spares(is_interrupted, lab, caplog):
+    with suppress(KeyboardInterrupt), zlb.Grid(lab.endpoint, project=True, requirements=[]) as grid:
+        grid.options(labels=["lab0"]).submit(time.sleep, 100 * is_interrupted)
+        if is_interrupted:
+            raise KeyboardInterrupt
+    assert ("in *.zlb-kept-" in caplog.text) == is_interrupted
+
+
+@pytest.mark.parametrize(
+    ("take", "is_repeated"), [("cat {} > a; rm -f {}", False), ("mv {} a", True), ("cat {} > a", True)]
+)
+def test_an_item_that_lacks_a_program_is_not_repeated_without_its_input(
+    take, is_repeated, lab, tmp_path, user_files, monkeypatch
+):
+    (programs := user_files / "programs").mkdir(exist_ok=True)
+    (programs / "shout").write_text("#!/bin/sh\necho done\n")
+    (programs / "shout").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
+    (tmp_path / "in").write_text("last copy")
+    ended = zlb_run(*lab.option, "--project", f"{take}; echo | xargs shout", ":::", f"{tmp_path}/in")
+    if is_repeated:
+        assert (ended.code, ended.out, Path("a").read_text()) == (0, "done\n", "last copy")
+    else:
+        assert ended.code == 6 and "shout: command not found" in ended.err
+        assert [path.read_text() for path in tmp_path.glob("in.zlb-kept-*/a")] == ["last copy"]
 
 
 @pytest.mark.parametrize("is_left", [False, True])

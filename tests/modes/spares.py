@@ -25,6 +25,25 @@ USES = {
     "move the folder": "mv {//} .",
     "remove the folder": "cat {} > {/} && rm -r {//}",
 }
+PROGRAM = """import os, shutil, sys, zlb
+from pathlib import Path
+
+def take(number, path):
+    os.system("visit begin")
+    {use}
+    os.system(f"visit {{number}}")
+
+with zlb.Grid(project=True, requirements=[]) as grid:
+    for future in [grid.submit(take, number, Path(path)) for number, path in enumerate(sys.argv[1:], 1)]:
+        future.result()
+"""
+CALL_USES = {
+    "convert": "shutil.copy(path, path.name); path.unlink()",
+    "convert into a folder": "os.makedirs('out', exist_ok=True); shutil.copy(path, 'out'); path.unlink()",
+    "move": "shutil.move(path, path.name)",
+    "move the folder": "shutil.move(path.parent, path.parent.name)",
+    "remove the folder": "shutil.copy(path, path.name); shutil.rmtree(path.parent)",
+}
 COUNT = 4
 
 
@@ -42,12 +61,15 @@ class TakingRun:
     """They vanish with their stores."""
     stops_items: bool = flag(0.5)
     """Ctrl-C comes while the items still run, after they have removed their inputs."""
+    is_python: bool = flag(0.4)
 
     @property
     def servers(self) -> tuple:
         return self.peers, self.loses_peers
 
     def is_valid(self) -> bool:
+        if self.is_python and (self.is_detached or self.use not in CALL_USES):
+            return False
         if self.stops_items:
             return self.gives_up and not (self.is_detached or self.loses_peers)
         return self.gives_up or not (self.is_detached and self.loses_peers)  # `zlb wait` would wait for ever
@@ -104,15 +126,20 @@ class TakingUser:
             self.lab.write(path, f"{path.name}\n")
         line = f"visit begin; {USES[self.run.use]} && visit {{#}}"
         words = ["zlb", "run", "--project", *["--detach"] * self.run.is_detached, line, ":::"]
+        if self.run.is_python:
+            self.lab.write(self.lab.project / "take.py", PROGRAM.format(use=CALL_USES[self.run.use]))
+            words = ["python", "take.py"]
         play = self._play_detached if self.run.is_detached else self._play_attached
         if self.run.stops_items:
             play = self._play_stopped
         yield from play([*words, *map(str, self._inputs)])
-        if traceback := find_traceback(self.said):
+        is_disturbed = self.run.gives_up or self.run.loses_peers
+        may_raise = self.run.is_python and is_disturbed  # Ctrl-C, or a repeated call misses its input
+        if not may_raise and (traceback := find_traceback(self.said)):
             yield traceback
         yield from (f"{name} is lost" for name in self._list_missing(self.lab.shared, self.lab.project))
         remaining = {*self.lab.shared.rglob(SPARE), *self._find_in_stores(SPARE)} - self._earlier
-        if self.run.gives_up or self.run.loses_peers:
+        if is_disturbed:
             yield from (f"nothing leads to {path}" for path in remaining - self._follow_hints())
         else:
             yield from (f"{name} was not delivered" for name in self._list_missing(self.lab.project))
@@ -189,4 +216,6 @@ class TakingUser:
         for command, pattern in re.findall(r"(find .* -name '(.*?)')", self.said):
             listing = self.lab.run_plainly(["sh", "-c", command], self._terminal).stdout
             found.update(map(Path, listing.splitlines()), self._find_in_stores(pattern))
+        for pattern in re.findall(r"kept beside that, in (\S+)", self.said):
+            found.update(self.lab.shared.rglob(pattern))
         return found

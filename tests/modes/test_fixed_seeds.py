@@ -20,7 +20,7 @@ SEEDS = {
     "shared peers": ("scenarios", 342, 525),
     "upgrades": ("scenarios", 178, 361, 558, 565),
     "last release": ("scenarios --release", 393),
-    "spares": ("spares", 0, 1, 2, 5, 6, 7, 9),
+    "spares": ("spares", 0, 1, 2, 5, 6, 7, 9, 10, 18),
     "searches": ("searches --without hash_on", 22),
     "OpenCL searches": ("searches", 8, 68, 78),
     "volunteers": ("volunteers", 46, 68),

@@ -127,9 +127,15 @@ class Grid(Executor):
         elif os.environ.get(ENGINE_VARIABLE) and not (where or max_workers or call_depth()):
             warn_once(ENGINE_VARIABLE, UNUSED_ENGINE)
         self._options = DEFAULT_OPTIONS if wait is None else DEFAULT_OPTIONS.change(wait=wait)
+        self._spares = None
         if self._project:
+            from zlb.api.call_spares import CallSpares
+
+            self._spares = CallSpares(self._machines)
             self._options = self._options._replace(
-                project_root=self._project.root, project_parts=self._project.parts.others
+                project_root=self._project.root,
+                project_parts=self._project.parts.others,
+                release_spare=self._spares.release,
             )
         self._pid = os.getpid()
         self._queues = GridQueues(
@@ -554,6 +560,8 @@ class Grid(Executor):
     def _shut_down(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:
         if os.getpid() == self._pid:  # a fork has no calls
             self._queues.shut_down(wait, cancel_waiting, cancel_running)
+            if wait and self._spares:
+                self._spares.finish()
         report_counts()
 
     def __exit__(

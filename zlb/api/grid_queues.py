@@ -77,7 +77,9 @@ class GridQueues:
                     from zlb.calls.client.call_queue import CallQueue
                     from zlb.calls.client.single_call import SingleCall
 
-                calls = CallQueue(self._start_runner, self._track_program(), self._machines.state_dir)
+                program = self._track_program()
+                spare_trail = program.project.trace_spares() if program.project else None
+                calls = CallQueue(self._start_runner, program, self._machines.state_dir, spare_trail)
                 calls.program.away_notice = self.away_notice
                 if self._is_shut:  # so that it refuses calls
                     calls.shutdown(wait=False, cancel_waiting=False)

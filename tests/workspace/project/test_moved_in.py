@@ -15,6 +15,7 @@ import zlb
 from tests.support.deliveries import deliver, pack, refuse, shell
 from tests.support.project_trees import write_files
 from tests.support.waiting import wait_until
+from zlb.core.limits import OUTSIDE_READS_MAX
 from zlb.workspace.change_rows import describe_file, mark_moved_in
 from zlb.workspace.directory.call_files import Writing
 from zlb.workspace.moved_in import MovedIn
@@ -162,6 +163,36 @@ def test_undo_leaves_an_output_only_if_the_removed_file_may_be_in_it(reader, cod
     call(*RUN, f"{reader} > out; rm $I/d/e/{{}}".replace("$I", str(inbox)), ":::", "f")
     call(*ZLB, "undo", code=code)
     assert Path("out").exists() == bool(code)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("steps", "argument", "is_kept"),
+    [
+        ("(I / 'x').read_text(); (I / 'd/e/f').unlink()", "", False),
+        ("(I / 'd/e/f').read_text(); (I / 'd/e/f').unlink()", "", True),
+        ("(I / 'd/e/f').read_text(); shutil.rmtree(I / 'd')", "", True),
+        ("shutil.rmtree(I / 'd')", "d/e/f", True),
+        ("[path.read_text() for path in (*I.glob('many/*'), I / 'x')]; (I / 'x').unlink()", "", True),
+    ],
+)
+def test_a_failed_call_keeps_its_files_if_it_may_have_read_what_it_has_removed(
+    steps, argument, is_kept, inbox
+):
+    write_files({f"../inbox/many/{number}": "1" for number in range(OUTSIDE_READS_MAX)})
+    program = f"""
+import shutil, zlb
+from pathlib import Path
+I = Path("{inbox}")
+def take(_):
+    {steps}
+    Path("out").write_text("last copy")
+    raise ValueError
+with zlb.Grid(1, project=True) as grid:
+    assert type(grid.submit(take, "{argument and inbox / argument}").exception()) is ValueError
+"""
+    call(sys.executable, "-c", program)
+    assert [path.read_text() for path in inbox.rglob("*.zlb-kept-*/out")] == ["last copy"] * is_kept
 
 
 @pytest.mark.slow

@@ -24,6 +24,8 @@ class AttemptLog:
     def __init__(self) -> None:
         self.lost_ns = 0
         """How long the attempts ran that were repeated."""
+        self.has_lost_machine = False
+        """Whether a machine has left during an attempt, which may have ended there unseen."""
         self._repeats: Counter[Outcome] = Counter()
         self._lock = threading.Lock()
 
@@ -34,6 +36,8 @@ class AttemptLog:
             return self._repeats.total()
 
     def add(self, batch: Batch, attempt: AttemptRecord, is_repeated: bool) -> None:
+        if attempt.outcome == MACHINE_LEFT:
+            self.has_lost_machine = True
         if is_repeated:
             with self._lock:
                 self._repeats[attempt.outcome] += batch.calls

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
     from zlb.calls.client.referee import Referee
     from zlb.drivers.step_thread import StepThread
+    from zlb.workspace.moved_in.remains import SpareTrail
     from zlb.workspace.undo.recorder import Recorder
 
 
@@ -136,8 +137,11 @@ class CallQueue:
         start: Callable[[NextBatch, OnOutput], Runner],
         program: ProgramTracker | None,
         state_dir: Path | None = None,
+        spare_trail: SpareTrail | None = None,
     ) -> None:
         self._state_dir = state_dir
+        self._spare_trail = spare_trail
+        """Set for Python calls in a project. A run of commands has its own."""
         self._program = program
         """None if another process has packed all calls."""
         self.reports = program.reports if program else None
@@ -316,8 +320,9 @@ class CallQueue:
             raise
         if wait:
             self._close()
-        if left and cancel_running and self._program and self._program.project:
-            self._program.project.trace_spares().report()
+        has_stopped_calls = left and cancel_running
+        if self._spare_trail and (has_stopped_calls or self.attempts.has_lost_machine):
+            self._spare_trail.report_calls(self.is_remote)
 
     def _close(self) -> None:
         if self._runner is not None:

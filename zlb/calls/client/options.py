@@ -56,7 +56,7 @@ class Options(NamedTuple):
     open_recorder: Callable[[], Recorder] | None = None
     """For a job: what records the changes to the user's files. Other calls share the program's record."""
     release_spare: ReleaseSpare | None = None
-    """For `zlb run`: see `ReleaseSpare`."""
+    """Set if calls run in a project: see `ReleaseSpare`."""
 
     @property
     def project(self) -> ProjectParts | None:

@@ -36,6 +36,7 @@ from zlb.workspace.model_cache import find_model_folder
 from zlb.workspace.moved_in.watch import Naming
 from zlb.workspace.outside_paths import SYSTEM_DIRECTORIES, advise_on_own_path, is_peer_path
 from zlb.workspace.path_facts import Access, PathFact, summarize_contents
+from zlb.workspace.project_paths import is_within
 
 Use = Literal["probe", "find", "read", "update", "replace", "pass"]
 """A probe depends only on whether the path exists. Only `replace` does not depend on what was there.
@@ -237,8 +238,17 @@ class PathObserver:
                 return
             if self._mentioned.get(path):
                 naming = Naming.OWN
+            elif destination is None and self._has_used(path):  # the call's files may have its contents
+                naming = Naming.COMMON
             watch.is_seen_by_submitter = self._is_same_machine
             watch.add(path, naming)
+
+    def _has_used(self, top: str) -> bool:
+        """Return whether the batch may have read this path or one below it, or has got one as an argument."""
+        if len(self._read) >= OUTSIDE_READS_MAX:  # further reads were not noted
+            return True
+        given = (path for path, version in self._mentioned.items() if version)
+        return any(is_within(path, top) for path in (*self._read, *given))
 
     def _note_command(self, program: Any, command: Any, directory: Any, environment: Any) -> None:
         """What a program does is not seen, so its arguments are looked at before it starts and after the batch."""

@@ -276,9 +276,10 @@ class WorkDirectory:
             for name in filter(self._files.find, written.keys() - returned):
                 del written[name]  # the submitter has an equal file already
         moves = ItemMoves(self.moves, written)
-        # A call's paths may be this machine's own. Only a collector then asks the peer to remove the spare.
-        is_detached_call = hides and bool(self._common_rules.spare_tag) and not notices.are_for_commands
-        leaves_spares = self._completes_moves or is_detached_call
+        leaves_spares = self._completes_moves
+        if not leaves_spares and self._common_rules.spare_tag and not notices.are_for_commands:
+            # A call's paths may be this machine's own. From here, the submitter can remove only spare directories.
+            leaves_spares = hides = True
         marks = moves.mark_outputs(returned, leaves_spares, hides, self._find_spare_store())
         mark_moved_in(files, marks, moves.second_spares)
         _warn_of_spares(moves.warnings)

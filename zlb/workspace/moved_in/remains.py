@@ -45,10 +45,9 @@ class SpareTrail:
 
     def report(self, may_still_run: bool = False) -> None:
         """Give the hint if spares remain. If items `may_still_run`, as on a peer that is cut off, nobody can tell."""
-        pattern = f"*{SPARE_MARK}{self.tag}-*"  # that of a stopped item begins with its file's name
-        folders = {
-            os.path.realpath(find_existing(folder)) for folder in self.folders
-        }  # an item may have removed one
+        pattern = self._pattern
+        existing = map(find_existing, self.folders)  # an item may have removed one
+        folders = set(map(os.path.realpath, existing))
         is_unknown = may_still_run or len(self.folders) > LISTED_FOLDERS_MAX
         if not is_unknown:
             folders = {
@@ -60,6 +59,18 @@ class SpareTrail:
             command = shlex.join(["find", *sorted(folders), "-name", pattern])
             text = "if an item has removed an outside file, its undelivered files are kept beside that"
             warn_on_stderr(pattern, f"{text}, or in its machine's store: {command}")
+
+    def report_calls(self, is_remote: bool) -> None:
+        """Give the hint for Python calls that were cut off. Only those of this machine leave a sign, in its store."""
+        if not is_remote:
+            self.report()
+            return
+        text = "if a call has removed an outside file, its undelivered files are kept beside that"
+        warn_on_stderr(self._pattern, f"{text}, in {self._pattern}")
+
+    @property
+    def _pattern(self) -> str:
+        return f"*{SPARE_MARK}{self.tag}-*"  # that of a stopped item begins with its file's name
 
 
 def _find_top(folders: Iterable[str]) -> str:
