@@ -77,6 +77,8 @@ def forget_warnings() -> None:
     """A program gets each warning once, so a test's log would depend on the tests before it."""
     if module := sys.modules.get("zlb.workspace.warned"):
         module._warned.clear()
+    if module := sys.modules.get("zlb.log_once"):
+        module._seen.clear()
 
 
 @pytest.fixture(autouse=True)

@@ -29,7 +29,6 @@ def listening(monkeypatch):
     open_ports = set()
     monkeypatch.setattr(lookup, "listens", lambda *arguments: not open_ports.isdisjoint(arguments[-1]))
     monkeypatch.setattr(ask_peers, "list_remote_endpoints", lambda record: [])
-    lookup.log_once.cache_clear()
     return open_ports
 
 

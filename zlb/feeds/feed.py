@@ -24,7 +24,6 @@ from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint
 from zlb.core.limits import FEED_CHILDREN_MAX, SECOND
 from zlb.drivers.feed_versions import feed_versions, hash_name, hash_offer
-from zlb.drivers.log_once import log_once
 from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.file_descriptors import LINK_DESCRIPTORS
 from zlb.feeds.following import FeedFollower, log_warning
@@ -33,6 +32,7 @@ from zlb.feeds.lookup import use_peer_keys
 from zlb.feeds.options import FeedOptions, find_state_dir
 from zlb.feeds.publishing import FeedPublisher
 from zlb.feeds.values import pack_value, read_value
+from zlb.log_once import log_once
 from zlb.membership.own_nodes import identify_grid
 
 log = logging.getLogger("zlb")

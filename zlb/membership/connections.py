@@ -24,8 +24,8 @@ from zlb.drivers.bus.link_guard import Keys
 from zlb.drivers.bus.link_setup import CONNECT_S, WATCHES_MAX
 from zlb.drivers.curve import KEYED, find_mechanism
 from zlb.drivers.dns import resolve_all, resolve_now
-from zlb.drivers.log_once import log_once
 from zlb.drivers.random_names import draw_node_id
+from zlb.log_once import log_once
 from zlb.membership.grid_files import GRID_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.open_ports import is_any_listening

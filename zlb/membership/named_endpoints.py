@@ -22,7 +22,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.timers import Backoff
 from zlb.drivers.dns import list_addresses
-from zlb.drivers.log_once import log_once
+from zlb.log_once import log_once
 from zlb.membership.grid_membership import GridMembership, require_grid
 from zlb.membership.host_routes import find_routes
 from zlb.membership.member_names import (

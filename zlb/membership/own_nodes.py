@@ -10,8 +10,8 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-from zlb.drivers.log_once import log_once
 from zlb.drivers.running_nodes import RunningNode, wait_for_running
+from zlb.log_once import log_once
 from zlb.membership.grid_target import GRID_FILE
 
 

@@ -17,8 +17,8 @@ from zlb.core.errors import ZlbError
 from zlb.core.formats import StoredFormat
 from zlb.core.ids import Endpoint
 from zlb.core.limits import CLUSTERS_KEPT_MAX
-from zlb.drivers.log_once import log_once
 from zlb.drivers.state_dir import State
+from zlb.log_once import log_once
 from zlb.membership.grid_files import change_record, read_record
 from zlb.membership.grid_membership import GridMembership
 

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
-from zlb.drivers.log_once import log_once
 from zlb.drivers.running_nodes import RunningNode, list_running
+from zlb.log_once import log_once
 from zlb.membership.own_nodes import find_own_nodes, identify_grid
 
 if TYPE_CHECKING:

@@ -6,6 +6,7 @@ import logging
 import sys
 
 from zlb.core.humanize import escape_controls
+from zlb.log_once import log_once
 from zlb.workspace.notices import DISCARDED_TOPIC
 
 _warned: set[str] = set()
@@ -16,12 +17,15 @@ def warn_once(topic: str, text: str, is_logged: bool = False) -> None:
 
     A warning of lost files also reaches stderr if the program logs only errors, or only to a file.
     """
-    if topic not in _warned:
+    if topic in _warned:
+        return
+    text = escape_controls(text)
+    if is_logged:
         _warned.add(topic)
-        if not is_logged:
-            logging.getLogger("zlb").warning("%s", escape_controls(text))
-        if topic.startswith(DISCARDED_TOPIC) and sys.stderr and not _shows_warnings():
-            sys.stderr.write(f"zlb: {escape_controls(text)}\n")
+    else:
+        log_once(text, topic=topic, seen=_warned)
+    if topic.startswith(DISCARDED_TOPIC) and sys.stderr and not _shows_warnings():
+        sys.stderr.write(f"zlb: {text}\n")
 
 
 def warn_on_stderr(topic: str, text: str, is_logged: bool = False) -> None:
@@ -49,8 +53,12 @@ def _shows_warnings() -> bool:
     if loggers[0].propagate:
         loggers.append(logging.root)
     handlers = [handler for logger in loggers for handler in logger.handlers]
-    return loggers[0].isEnabledFor(logging.WARNING) and any(
-        getattr(handler, "stream", None) is sys.stderr or _is_own(handler)
-        for handler in handlers or filter(None, [logging.lastResort])
-        if handler.level <= logging.WARNING
-    )
+    if not handlers and logging.lastResort:
+        handlers = [logging.lastResort]
+    return loggers[0].isEnabledFor(logging.WARNING) and any(map(_shows_on_stderr, handlers))
+
+
+def _shows_on_stderr(handler: logging.Handler) -> bool:
+    if handler.level > logging.WARNING:
+        return False
+    return getattr(handler, "stream", None) is sys.stderr or _is_own(handler)

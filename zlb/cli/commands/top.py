@@ -18,8 +18,8 @@ from zlb.cli.options.reachable_peers import find_endpoints, reaching_peers
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint, find_machine
 from zlb.core.limits import SECOND
-from zlb.drivers.log_once import log_once
 from zlb.drivers.system.signals import around_suspension
+from zlb.log_once import log_once
 
 if TYPE_CHECKING:
     from zlb.api.catalog.run_watch import RunWatch

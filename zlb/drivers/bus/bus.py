@@ -43,8 +43,8 @@ from zlb.drivers.bus.roles import RoleReview
 from zlb.drivers.bus.socket_poller import SocketPoller
 from zlb.drivers.bus.sockets import LINGER_MS, PolledSockets, bind_socket
 from zlb.drivers.dns import Resolver
-from zlb.drivers.log_once import log_once
 from zlb.drivers.system.sockets import name_remote_host
+from zlb.log_once import log_once
 from zlb.wire import codec
 from zlb.wire.bulk_lane import BulkLanes, Reassembled
 from zlb.wire.capabilities import FIRST_RELEASE, INSECURE_MARK

@@ -43,7 +43,7 @@ from zlb.drivers.bus.port_probe import PortProbe
 from zlb.drivers.bus.probation import Accepted, Probation, Watched, find_accepted
 from zlb.drivers.bus.socket_poller import SocketPoller
 from zlb.drivers.curve import KEYED, PLAIN, CurveKey, find_mechanism
-from zlb.drivers.log_once import log_once
+from zlb.log_once import log_once
 from zlb.protocols.membership.permissions import (
     ALLOWED,
     UNRESTRICTED,

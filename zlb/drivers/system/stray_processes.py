@@ -19,8 +19,8 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from zlb.drivers.log_once import log_once
 from zlb.drivers.system.process_trees import start_detached
+from zlb.log_once import log_once
 
 if TYPE_CHECKING:
     from psutil import Process

@@ -25,6 +25,7 @@ from zlb import kernels
 from zlb.kernels.hashes.codegen import search_loop
 from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant, detect_features
 from zlb.kernels.hashes.functions.registry import name_chain
+from zlb.log_once import log_once
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +35,6 @@ _CHECKSUM_BYTES = 32
 _compiling = threading.Lock()
 """Held while a loop is compiled or loaded: LLVM is used by one thread at a time."""
 _loaded: dict[search_loop.LoopSpec, Loop] = {}
-_logged: set[str] = set()
 
 
 class Loop:
@@ -91,8 +91,8 @@ def _load_code(spec: search_loop.LoopSpec) -> bytes:
     checksum, code = content[:_CHECKSUM_BYTES], content[_CHECKSUM_BYTES:]
     if code and checksum == hashlib.sha256(code).digest():
         return code
-    _log_once(logging.INFO, "compiling %s (only the first time)", _make_name(spec))
-    log.debug("... as %s", spec)
+    log_once(f"compiling {_make_name(spec)} (only the first time)", level=logging.INFO, logger=__name__)
+    log.debug("compiling %s", spec)
     started = time.perf_counter()
     code = compile_loop(spec)
     log.debug("compiled in %.2f s", time.perf_counter() - started)
@@ -116,14 +116,7 @@ def write_file(file: Path, content: bytes) -> None:
     except OSError as error:
         with suppress(OSError):
             draft.unlink(missing_ok=True)
-        _log_once(logging.WARNING, "cannot keep compiled code in %s: %s", file.parent, error.strerror)
-
-
-def _log_once(level: int, text: str, *values: object) -> None:
-    """Log a line at `level` the first time, and for debugging only when it is repeated."""
-    line = text % values
-    log.log(logging.DEBUG if line in _logged else level, "%s", line)
-    _logged.add(line)
+        log_once(f"cannot keep compiled code in {file.parent}: {error.strerror}", logger=__name__)
 
 
 def machine_for(variant: CpuVariant) -> binding.TargetMachine:
