@@ -15,6 +15,9 @@ import hypothesis
 import pytest
 
 from zlb.drivers.temporary_state import temporary_state
+from zlb.protocols.search.worker.states import Transitions
+
+Transitions.is_strict = True
 
 PERSONAL_VARIABLES = (
     "LANG", "LC_", "PYTHONIOENCODING", "PYTHONUTF8",

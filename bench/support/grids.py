@@ -37,7 +37,8 @@ from zlb.kernels.hashes.kernel import SHA256
 from zlb.nodes.local_search import LocalSearch
 from zlb.nodes.submitter import Submitter
 from zlb.protocols.search.coordinator.coordinator import Coordinator
-from zlb.protocols.search.worker.worker import Worker
+from zlb.protocols.search.coordinator.lease_server import NO_LINKS
+from zlb.protocols.search.worker.worker import Worker, knows_any_kernel
 from zlb.search.result_checker import make_oracle
 from zlb.wire import values
 from zlb.wire.messages import TaskReport, TaskRequest, TaskTransfer
@@ -156,8 +157,17 @@ def run_job(endpoints: tuple[Endpoint, ...], size: int, config: CoordinatorConfi
 def run_here(slots: int, slot_per_s: float, size: int, config: CoordinatorConfig = BY_TIME) -> float:
     """Search `size` integers on threads of this process. Return the seconds."""
     oracle = make_oracle(SHA256, PARAMS)
-    coordinator = Coordinator(NodeId("c"), 1, describe_job(size), oracle, config, random.Random(1))
-    worker = Worker(NodeId("p"), 1, WorkerConfig(slots=slots), itertools.count(1))
+    coordinator = Coordinator(
+        NodeId("c"), 1, describe_job(size), oracle, config, random.Random(1), links=NO_LINKS
+    )
+    worker = Worker(
+        NodeId("p"),
+        1,
+        WorkerConfig(slots=slots),
+        itertools.count(1),
+        links=NO_LINKS,
+        knows_kernel=knows_any_kernel,
+    )
     worker.rates[KERNEL] = slot_per_s
     node, workers = LocalSearch(coordinator, worker), Workers(slots)
     began_ns = time.monotonic_ns()

@@ -339,9 +339,9 @@ def test_a_peer_offers_jobs_only_if_its_certificate_lets_it(grid: Grid, role, ma
     bus = grid.machine("otter", role)
     peer = Peer(bus.me, 1, "", "", [], PeerConfig(measure_kernel=""), random.Random(1), {})
     reactor = Reactor(peer, bus, lambda _event: None)
-    assert peer.worker.subleasing.is_permitted() is may_sublease
+    assert peer.worker.subleasing.links.may_sublease() is may_sublease
     assert bus.keys is not None
     bus.keys.rules.certificate = grid.certify("otter", GridRole.OWNER, bus.keys.own)
-    assert peer.worker.subleasing.is_permitted(), "a new certificate counts at once"
+    assert peer.worker.subleasing.links.may_sublease(), "a new certificate counts at once"
     reactor.stop()
     reactor.run()

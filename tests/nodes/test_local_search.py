@@ -11,7 +11,8 @@ from zlb.core.limits import MS, SECOND
 from zlb.core.work import Hit, Oracle, Searched, SearchJob, SearchRange, StopRule
 from zlb.nodes.local_search import LocalSearch
 from zlb.protocols.search.coordinator.coordinator import Coordinator
-from zlb.protocols.search.worker.worker import Worker
+from zlb.protocols.search.coordinator.lease_server import NO_LINKS
+from zlb.protocols.search.worker.worker import Worker, knows_any_kernel
 
 SIZE = 1000
 HITS = 100, 700
@@ -22,8 +23,15 @@ def search(rule: StopRule = StopRule.ALL, timeout_ns: int | None = None) -> Loca
     oracle = Oracle(lambda n: b"h" if n in HITS else None)
     config = CoordinatorConfig(verify=Method.NONE)
     return LocalSearch(
-        Coordinator(NodeId("c"), 1, job, oracle, config, random.Random(1)),
-        Worker(NodeId("p"), 1, WorkerConfig(slots=2), itertools.count(1)),
+        Coordinator(NodeId("c"), 1, job, oracle, config, random.Random(1), links=NO_LINKS),
+        Worker(
+            NodeId("p"),
+            1,
+            WorkerConfig(slots=2),
+            itertools.count(1),
+            links=NO_LINKS,
+            knows_kernel=knows_any_kernel,
+        ),
         timeout_ns,
     )
 

@@ -14,7 +14,7 @@ from tests.sim_harness.mixed_work import (
 )
 from zlb.core.capacity import Capacity
 from zlb.core.limits import MS, SECOND
-from zlb.protocols.search.coordinator.coordinator import BUSY
+from zlb.protocols.search.coordinator.waits import BUSY
 
 
 def make(count, duration_ns, peers=1, slots=1, **fields):

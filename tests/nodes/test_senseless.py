@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
+from unittest import mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -17,6 +18,7 @@ from zlb.core.limits import LOAD_NS_MAX, RATE_MAX, SECOND
 from zlb.core.message import Message
 from zlb.core.work import Hit, Oracle, Searched, SearchRange, StopRule, WorkFailed
 from zlb.nodes.peer import Peer
+from zlb.protocols.search.worker.states import Transitions
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import (
     Hello,
@@ -297,5 +299,6 @@ def test_a_peer_takes_no_harm(checks: bool, steps: list[tuple[str, str, object]]
                 lab.tick(value)  # type: ignore[arg-type]
             case "rest":
                 node = lab.peer
-                lab.do(node.worker.on_rest(lab.now) if value else node.worker.on_resume(lab.now))
+                with mock.patch.object(Transitions, "is_strict", False):  # in any order, unlike a peer
+                    lab.do(node.worker.on_rest(lab.now) if value else node.worker.on_resume(lab.now))
     lab.tick(SECOND)

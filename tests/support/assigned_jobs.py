@@ -3,6 +3,7 @@
 import random
 from dataclasses import dataclass, field
 
+from tests.support.link_facts import MEMBER
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import Answered, Notice
 from zlb.core.ids import JobId, NodeId
@@ -62,7 +63,7 @@ class Office:
     def __post_init__(self) -> None:
         self.log = Sessions(self.registry, 3600 * SECOND)
         self.tracker_client = TrackerClient()
-        self.core = AssignedJobs(ME, 1, checker, self.tracker_client, random.Random(1))
+        self.core = AssignedJobs(ME, 1, checker, self.tracker_client, random.Random(1), links=MEMBER)
         self.do(self.tracker_client.on_tracker(0, T, ClusterIdentity("main")))
         for node in ("me", "v"):
             self.commit(c.Join(node, "tcp://127.0.0.1:1", 1, 1))

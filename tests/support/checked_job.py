@@ -4,6 +4,7 @@ import random
 from collections.abc import Iterable, Sequence
 
 from tests.support.coordinators import emitted
+from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.effects import Effect
 from zlb.core.events import HitFound, JobEnded, WorkerAccused
@@ -54,7 +55,7 @@ class Bench:
         )
         oracle = Oracle(digest, word)
         self.core = Coordinator(
-            NodeId("me"), 1, job, oracle, settings, random.Random(1), epoch=epoch, trust=trust
+            NodeId("me"), 1, job, oracle, settings, random.Random(1), epoch=epoch, trust=trust, links=MEMBER
         )
         self.now, self.sequence, self.effects = 0, 0, self.core.on_start(0)
         for node in nodes:

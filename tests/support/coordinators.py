@@ -3,6 +3,7 @@
 import random
 from collections.abc import Callable
 
+from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.ids import JobId, NodeId, Span
@@ -35,7 +36,7 @@ def coordinator(
     check: Callable[[int], bytes | None] = digest,
 ) -> Coordinator:
     job = SearchJob(JobId("j"), "k", b"\x80", spans, rule, wanted)
-    core = Coordinator(NodeId("me"), 1, job, Oracle(check), config, random.Random(1))
+    core = Coordinator(NodeId("me"), 1, job, Oracle(check), config, random.Random(1), links=MEMBER)
     assert core.on_start(0) == []
     return core
 

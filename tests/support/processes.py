@@ -28,7 +28,7 @@ from tests.support.reused_rates import RUN_MODULE
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.directories import default_state_dir
 from zlb.files.serving import SharingStarted, serve_directory
-from zlb.protocols.search.coordinator.coordinator import SLOW
+from zlb.protocols.search.coordinator.waits import SLOW
 
 ENOUGH_S = 60
 """Far longer than anything here takes: a test that waits so long has failed."""

@@ -5,13 +5,14 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass, field
 
+from tests.support.link_facts import MEMBER
 from zlb.core.config import WorkerConfig
 from zlb.core.effects import Effect, Emit, Publish, Run, Send
 from zlb.core.events import Notice
 from zlb.core.ids import JobId, NodeId, RunId
 from zlb.core.limits import MS
 from zlb.core.work import Hit, Oracle, Searched, SearchRange
-from zlb.protocols.search.worker.worker import Worker
+from zlb.protocols.search.worker.worker import Worker, knows_any_kernel
 from zlb.wire.codec import decode, encode
 from zlb.wire.messages import (
     JobAdvert,
@@ -53,7 +54,15 @@ class Bench:
     def __post_init__(self) -> None:
         oracle = Oracle(HITS.get, lambda n: n)
         config = WorkerConfig(slots=1)
-        self.core = Worker(W, self.incarnation, config, itertools.count(), checker=lambda *_about: oracle)
+        self.core = Worker(
+            W,
+            self.incarnation,
+            config,
+            itertools.count(),
+            checker=lambda *_about: oracle,
+            links=MEMBER,
+            knows_kernel=knows_any_kernel,
+        )
         self.core.rates["k"] = 1000.0
         for node in (C, K):
             self.core.on_neighbour(0, node)

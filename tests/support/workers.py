@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass, field
 
+from tests.support.link_facts import MEMBER
 from zlb.core.config import WorkerConfig
 from zlb.core.effects import Effect, Emit, Run, Send, Stop
 from zlb.core.events import Notice
@@ -13,7 +14,7 @@ from zlb.core.limits import (
     MS,
 )
 from zlb.core.work import Hit, Outcome, Searched, SearchRange
-from zlb.protocols.search.worker.worker import Worker
+from zlb.protocols.search.worker.worker import Worker, knows_any_kernel
 from zlb.wire.messages import (
     JobAdvert,
     JobSpec,
@@ -43,7 +44,14 @@ class Bench:
     ids: itertools.count = field(default_factory=itertools.count)  # type: ignore[type-arg]
 
     def __post_init__(self) -> None:
-        self.core = Worker(NodeId("w"), 1, WorkerConfig(slots=self.slots, subleases=False), self.ids)
+        self.core = Worker(
+            NodeId("w"),
+            1,
+            WorkerConfig(slots=self.slots, subleases=False),
+            self.ids,
+            links=MEMBER,
+            knows_kernel=knows_any_kernel,
+        )
         if self.rate:
             self.core.rates["k"] = self.rate
 

@@ -46,7 +46,7 @@ def open_bus(
     insecure: bool = False,
     is_tracker: bool = False,
     offers: Operation | None = None,
-    on_problem: Callable[[str], None] = log_once,
+    on_problem: Callable[[str], object] = log_once,
 ) -> Bus:
     """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
 
@@ -144,7 +144,7 @@ def _await_hosts(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> frozens
 
 
 def _follow_grid(
-    grid: GridMembership, dialled: tuple[Endpoint, ...], on_problem: Callable[[str], None]
+    grid: GridMembership, dialled: tuple[Endpoint, ...], on_problem: Callable[[str], object]
 ) -> Keys:
     """Return keys that stay current while the bus is open."""
     # loads cryptography, which a machine outside a grid may not need
@@ -188,7 +188,7 @@ def expand_trackers(bus: Bus, trackers: Iterable[Endpoint]) -> tuple[Endpoint, .
 
 
 def _report_missing_membership(
-    dialled: tuple[Endpoint, ...], insecure: bool, on_problem: Callable[[str], None]
+    dialled: tuple[Endpoint, ...], insecure: bool, on_problem: Callable[[str], object]
 ) -> None:
     """A grid's nodes cannot answer a machine without keys, not even to refuse it. So look at them, in threads."""
     remedy = "ask the grid's owner for an invitation (zlb grid invite), and run zlb grid join"

@@ -43,7 +43,7 @@ from zlb.mining.store import MiningStore
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.addresses import POOL, parse_address
 from zlb.protocols.mining.headers import Solution, difficulty_of, expected_hashes
-from zlb.protocols.search.coordinator.coordinator import REMEDY, SLOW
+from zlb.protocols.search.coordinator.waits import REMEDY, SLOW
 
 CONNECT_S = 5.0
 STATUS_S = 1.0

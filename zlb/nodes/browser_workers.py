@@ -19,6 +19,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Outcome, Searched, SearchRange
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
+from zlb.protocols.search.coordinator.lease_server import NO_LINKS
 from zlb.protocols.search.worker.worker import Worker
 from zlb.wire.messages import Goodbye, JobAdvert, JobClosed, JobSpec, TaskReport, TaskRequest
 
@@ -85,10 +86,6 @@ class BrowserWorkers(Core):
     def add(self, now: int, name: NodeId, slots: int, payee: Payee | None) -> None:
         self.remove(now, name)
         config = WorkerConfig(slots=slots, slice_ns=SLICE_NS, interrupts_runs=False, subleases=False)
-        worker = Worker(name, next(self._incarnations), config, self._run_ids)
-        worker.rates.update(self.rates)
-        worker.knows_kernel = self.rates.__contains__
-        browser = self.present[name] = BrowserWorker(worker, payee)
         auditor = PayoutAuditor(name, payee)
 
         def review(miner: NodeId, job: JobId, spec: JobSpec) -> tuple[bool, list[Effect]]:
@@ -98,7 +95,17 @@ class BrowserWorkers(Core):
                     browser.verdict = effect.event.text
             return accepted, effects
 
-        worker.review_mining = review
+        worker = Worker(
+            name,
+            next(self._incarnations),
+            config,
+            self._run_ids,
+            links=NO_LINKS,
+            knows_kernel=self.rates.__contains__,
+            review_mining=review,
+        )
+        worker.rates.update(self.rates)
+        browser = self.present[name] = BrowserWorker(worker, payee)
 
     def remove(self, now: int, name: NodeId) -> None:
         """Report what the browser has finished and return the rest. If that report is lost, the leases expire."""

@@ -46,9 +46,6 @@ class Miner(MonitoredNode):
         """Replaced by the owner every second, for observers."""
         self._local: deque[Message] = deque()
         """Messages between the jobs and our own worker."""
-        self._ended: list[Coordinator] = []
-        """Those of this step. Dashboards learn a browser's credit from them: a job may end between two polls."""
-        jobs.on_ended = self._ended.append
 
     def on_start(self, now: int) -> list[Effect]:
         if self.worker is not None:
@@ -72,11 +69,12 @@ class Miner(MonitoredNode):
         return self.switch(now, iter(()))
 
     def _list_coordinators(self) -> Iterable[Coordinator]:
-        return self.jobs.coordinators + self._ended
+        """Dashboards also learn a browser's credit from those that have just ended, perhaps between two polls."""
+        return self.jobs.coordinators + self.jobs.just_ended
 
     def flush(self) -> list[Effect]:
         effects = super().flush()
-        self._ended.clear()
+        self.jobs.just_ended.clear()
         return effects
 
     def _describe(self, now: int) -> NodeStatus:

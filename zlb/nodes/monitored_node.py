@@ -25,6 +25,7 @@ from zlb.protocols.jobs.access import Access, find_access
 from zlb.protocols.membership.permissions import GridRole, LocalRole, Operation, permits
 from zlb.protocols.search.coordinator.coordinator import Coordinator
 from zlb.protocols.search.coordinator.job_status import describe_job
+from zlb.protocols.search.coordinator.lease_server import LinkFacts
 from zlb.wire import codec
 from zlb.wire.capabilities import Capability
 from zlb.wire.messages import ErrorReply, Goodbye, JobAdvert, TaskReport, TaskRequest
@@ -61,6 +62,20 @@ class MonitoredNode(LinkedNode):
 
     def _describe(self, now: int) -> NodeStatus:
         return NodeStatus()
+
+    def _offer_link_facts(self) -> LinkFacts:
+        """Return what the coordinators and the worker of this node may ask about its links."""
+        return LinkFacts(
+            is_trusted_hub=self._is_trusted_hub,
+            runs_puzzles=self._runs_puzzles,
+            may_name_subworkers=self._may_name_subworkers,
+            may_sublease=lambda: permits(self.neighbours.find_own_role(), Operation.COORDINATE),
+            is_crowded=lambda: self.neighbours.is_crowded,
+        )
+
+    def _may_name_subworkers(self) -> bool:
+        """Only trackers restrict that, so a node that coordinates for them overrides this."""
+        return True
 
     def _is_trusted_hub(self, node: NodeId) -> bool:
         """Return whether a neighbour is believed about which of its subworkers searched what.

@@ -15,7 +15,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 from zlb.core.capacity import Capacity
@@ -69,7 +69,6 @@ from zlb.protocols.membership.link_quota import rank_endpoint
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import AdvertFilter, Gossip
 from zlb.protocols.membership.partial_view import PartialView
-from zlb.protocols.membership.permissions import Operation, permits
 from zlb.protocols.search.coordinator.assigned_jobs import AssignedJobs
 from zlb.protocols.search.coordinator.coordinator import Coordinator
 from zlb.protocols.search.verification.trust import Trust
@@ -179,7 +178,7 @@ class Peer(MonitoredNode):
         adverts = itertools.count(1)  # one series for all jobs: receivers know only our newest advert
         policy = setup.policy or find_policy(BALANCING_POLICY)
         self.capacity = Capacity(slots, config.memory, config.gpus, config.all_labels)
-        self.worker = Worker(me, incarnation, config.worker, run_ids, adverts, checker, rng, self.capacity)
+        self.worker = self._make_worker(rates, run_ids, adverts, checker, rng)
         self._measurement = StartMeasurement(self, self._absorb, self.worker, config.measure_kernel, run_ids)
         self.tasks = TaskQueue(me, slots, policy, BalancingConfig(), run_ids, rng, checker, self.capacity)
         self.data = TaskData(rng, self.neighbours.is_linked, dial=self._dial_suppliers)
@@ -187,28 +186,45 @@ class Peer(MonitoredNode):
         self._programs = ProgramRequests(self, self._absorb, self.neighbours, self.calls, setup.keeps_jobs)
 
         self.coordinators = AssignedJobs(
-            me, incarnation, checker, self.trackers.client, rng, adverts, self._trust
+            me,
+            incarnation,
+            checker,
+            self.trackers.client,
+            rng,
+            adverts,
+            self._trust,
+            links=self._offer_link_facts(),
         )
         self.keeper = Keeper()
-        self._configure_searches(rates)
         self.parts = self._list_parts()
 
-    def _configure_searches(self, rates: dict[str, float]) -> None:
-        kernel = self.config.measure_kernel
-        self.worker.rates.update(rates)
-        if kernel and kernel not in rates:
-            self.worker.await_rate()
-        self.worker.knows_kernel = self._setup.knows_kernel
-        self.worker.review_mining = self._setup.review_mining
-        self.worker.subleasing.is_permitted = self._may_sublease
-        self.worker.subleasing.is_crowded = lambda: self.neighbours.is_crowded
-        for part in (self.worker.subleasing, self.coordinators):
-            part.is_trusted_hub = self._is_trusted_hub
-            part.runs_puzzles = self._runs_puzzles
-        self.coordinators.may_name_subworkers = lambda: all(
-            self.neighbours.supports(tracker, Capability.LARGE_CERTIFICATES)
-            for tracker in self.trackers.client.trackers
+    def _make_worker(
+        self,
+        rates: dict[str, float],
+        run_ids: Iterator[int],
+        adverts: Iterator[int],
+        checker: Checker,
+        rng: random.Random,
+    ) -> Worker:
+        worker = Worker(
+            self.me,
+            self.neighbours.incarnation,
+            self.config.worker,
+            run_ids,
+            adverts,
+            checker,
+            rng,
+            self.capacity,
+            links=self._offer_link_facts(),
+            knows_kernel=self._setup.knows_kernel,
+            review_mining=self._setup.review_mining,
+            device_probes=self._setup.device_probes,
         )
+        worker.rates.update(rates)
+        kernel = self.config.measure_kernel
+        if kernel and kernel not in rates:
+            worker.await_rate()
+        return worker
 
     def _list_parts(self) -> tuple[TimedCore, ...]:
         working = self.worker, self.tasks, self.data, self.calls, self.keeper
@@ -492,8 +508,9 @@ class Peer(MonitoredNode):
     def _dial_suppliers(self, now: int, endpoints: list[Endpoint]) -> list[Effect]:
         return self.neighbours.keep(now, Reason.DATA, endpoints)
 
-    def _may_sublease(self) -> bool:
-        return permits(self.neighbours.find_own_role(), Operation.COORDINATE)
+    def _may_name_subworkers(self) -> bool:
+        trackers = self.trackers.client.trackers
+        return all(self.neighbours.supports(tracker, Capability.LARGE_CERTIFICATES) for tracker in trackers)
 
     def _is_peer(self, node: NodeId) -> bool:
         """Return whether a neighbour is a peer that others can dial."""

@@ -53,6 +53,7 @@ class Submitter(MonitoredNode):
         rng: random.Random,
         trust: Mapping[NodeId, Trust] | None = None,
         resumed: ResumedState = NOTHING_DONE,
+        emits_snapshots: bool = False,
     ) -> None:
         super().__init__()
         self.config = config
@@ -60,10 +61,17 @@ class Submitter(MonitoredNode):
             me, incarnation, "", publish, endpoints, config.neighbours, rng, config.explore
         )
         self.coordinator = Coordinator(
-            me, incarnation, job, oracle, config.coordinator, rng, resumed=resumed, trust=trust
+            me,
+            incarnation,
+            job,
+            oracle,
+            config.coordinator,
+            rng,
+            resumed=resumed,
+            trust=trust,
+            links=self._offer_link_facts(),
+            emits_snapshots=emits_snapshots,
         )
-        self.coordinator.supervisor.is_trusted_hub = self._is_trusted_hub
-        self.coordinator.supervisor.runs_puzzles = self._runs_puzzles
         self.parts = (self.coordinator,)
         self._denied: set[str] = set()
         """Neighbours that take no jobs from this machine."""

@@ -47,7 +47,7 @@ from zlb.protocols.calls.host.driver import HostEvent
 from zlb.protocols.membership.permissions import Operation, permits
 from zlb.protocols.mining.volunteer import Payee, PayoutAuditor
 from zlb.protocols.search.verification.trust import read_standing
-from zlb.search.local_worker import connect_devices
+from zlb.search.local_worker import make_device_probes
 from zlb.search.result_checker import checker
 from zlb.tracker.known_clusters import ClusterRecorder
 
@@ -148,7 +148,11 @@ def make_peer_reactor(
         {standing.node: read_standing(standing) for standing in state.standings()},
         hints,
         resources,
-        setup._replace(knows_kernel=knows_kernel, read_usage=UsageMeter().read),
+        setup._replace(
+            knows_kernel=knows_kernel,
+            read_usage=UsageMeter().read,
+            device_probes=make_device_probes(config.worker),
+        ),
     )
     slots = config.worker.slots
     workers = FunctionRuns(
@@ -158,7 +162,6 @@ def make_peer_reactor(
         lending,
         node.capacity,
     )
-    connect_devices(node.worker)
     reactor = Reactor(node, bus, on_event, workers, state.save)
     calls = HostedSessions(node, workers.get_pool, reactor, resources, gpus)
     calls.on_space = cache(partial(note_space, state.path))

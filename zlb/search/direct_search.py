@@ -142,8 +142,8 @@ def _prepare_for_peers(
         random.SystemRandom(),  # test samples must not be guessed
         {standing.node: read_standing(standing) for standing in state.standings()},
         resumed,
+        emits_snapshots=True,
     )
-    node.coordinator.emits_snapshots = True
     return Reactor(node, bus, watch, save=state.save)
 
 
@@ -151,6 +151,7 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
     """No rate is measured first: subjobs start small and grow quickly."""
     from zlb.nodes.local_search import LocalSearch
     from zlb.protocols.search.coordinator.coordinator import Coordinator
+    from zlb.protocols.search.coordinator.lease_server import NO_LINKS
     from zlb.search.local_worker import make_local_worker
 
     job = request.job
@@ -169,9 +170,10 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
         request.options.coordinator,
         random.SystemRandom(),
         resumed=resumed,
+        links=NO_LINKS,
+        is_local=True,
+        emits_snapshots=True,
     )
-    coordinator.emits_snapshots = True
-    coordinator.is_local = True
     node = LocalSearch(coordinator, worker, request.timeout_ns)
     if target.engine is None:
         executor = _choose_executor(config.slots, target, is_named_task(job.kernel))

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from zlb.core.effects import Effect
-from zlb.core.ids import JobId, NodeId
 from zlb.protocols.balancing.policy import Policy
-from zlb.wire.messages import JobSpec
+from zlb.protocols.search.worker.device_slots import DeviceProbes
+from zlb.protocols.search.worker.worker import ReviewMining, knows_any_kernel
 from zlb.wire.status_messages import MachineUsage
 
 
@@ -23,9 +22,10 @@ class PeerSetup(NamedTuple):
     """Whether the driver follows the events of the peer's keeper."""
     policy: Policy | None = None
     """Chooses the peer for a single task; None is the default policy."""
-    knows_kernel: Callable[[str], bool] = lambda kernel: True
-    review_mining: Callable[[NodeId, JobId, JobSpec], tuple[bool, list[Effect]]] | None = None
-    """For these two, see `Worker`."""
+    knows_kernel: Callable[[str], bool] = knows_any_kernel
+    review_mining: ReviewMining | None = None
+    device_probes: DeviceProbes | None = None
+    """For these three, see `Worker`."""
 
 
 PLAIN_SETUP = PeerSetup()

@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from msgspec import Struct, field
@@ -28,6 +28,7 @@ from zlb.protocols.membership.admission import Verify
 from zlb.protocols.mining.addresses import parse_address
 from zlb.protocols.mining.volunteer import claim_payload
 from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.coordinator.lease_server import NO_LINKS
 from zlb.protocols.search.verification.samples import CountTest
 from zlb.protocols.search.verification.trust import Trust, read_standing
 from zlb.wire.messages import JobClosed, TaskReport, TaskRequest
@@ -73,7 +74,8 @@ class JobSequence(Core):
         self._adverts = itertools.count(1)
         self._upcoming: Iterator[MiningJob] = iter(())
         self._open: dict[str, _OpenJob] = {}
-        self.on_ended: Callable[[Coordinator], None] = lambda coordinator: None
+        self.just_ended: list[Coordinator] = []
+        """Those that have ended in this step of the node, which clears the list."""
         self._neighbours: dict[NodeId, None] = {}
         self._peers: dict[NodeId, _MiningPeer] = {}
         self._cheats: dict[NodeId, None] = {}
@@ -172,8 +174,9 @@ class JobSequence(Core):
             self._rng,
             sequence=self._adverts,
             trust=self._trust,
+            links=NO_LINKS,  # mining jobs are never subleased
+            mining=job.announcement,
         )
-        coordinator.mining = job.announcement
         self._open[job.search.id] = _OpenJob(coordinator)
         self._absorb(coordinator.on_start(now))
         for node in self._neighbours:
@@ -202,7 +205,7 @@ class JobSequence(Core):
                     continue
                 case Emit(JobEnded(job, status, detail)):
                     coordinator = self._open.pop(job).coordinator
-                    self.on_ended(coordinator)
+                    self.just_ended.append(coordinator)
                     workers = coordinator.supervisor.workers
                     for node in self._neighbours:
                         if node not in workers:  # a resting peer would wait for the job to time out

@@ -24,6 +24,7 @@ from zlb.core.message import Message
 from zlb.core.node import Node
 from zlb.core.timers import NEVER
 from zlb.core.work import Record
+from zlb.protocols.search.worker.states import Transitions
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.disk import Disk
 from zlb.sim.engine.faults import Faults, stream
@@ -110,6 +111,7 @@ class World:
     """Simulated machines and their network, in virtual time. There are no faults once `faults` is None."""
 
     def __init__(self, seed: int, faults: Faults | None, watch: Watch, coded_every: int = 1) -> None:
+        Transitions.is_strict = True
         self.seed, self.faults, self.watch = seed, faults, watch
         self.observer = WorldObserver()
         self.counts: Counter[str] = Counter()

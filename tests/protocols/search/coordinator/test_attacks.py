@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.checked_job import SIZE, A, B, Bench, C, D, bare, digest, spot_bench, word
 from tests.support.coordinators import emitted, sent
+from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.events import HitFound
 from zlb.core.ids import JobId, NodeId
@@ -209,7 +210,9 @@ def resumed(loose: tuple[int, ...], hits: int, wanted: int, size: int = 1000) ->
     job = SearchJob(JobId("j"), "k", b"", ((0, size),), StopRule.COUNT, wanted)
     config = CoordinatorConfig(verify=Method.NONE, chunk_count=100)
     about = ResumedState(hits=hits, loose=loose)
-    core = Coordinator(NodeId("me"), 1, job, Oracle(digest, word), config, random.Random(1), 2, about)
+    core = Coordinator(
+        NodeId("me"), 1, job, Oracle(digest, word), config, random.Random(1), 2, about, links=MEMBER
+    )
     core.on_start(0)
     core.on_neighbour(0, A)
     return core

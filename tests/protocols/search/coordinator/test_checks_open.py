@@ -4,6 +4,7 @@ import random
 
 from tests.support.checked_job import A, B, Bench
 from tests.support.coordinators import digest, emitted, sent
+from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.events import HitFound
 from zlb.core.ids import JobId, NodeId
@@ -26,7 +27,9 @@ def test_a_hit_that_is_in_the_log_though_its_integer_is_to_be_searched_again_is_
     config = CoordinatorConfig(verify=Method.NONE, chunk_count=100)
     # 7 was found by somebody who was found out, and its integers were undone
     resumed = ResumedState(hits=1, loose=(7,))
-    core = Coordinator(NodeId("me"), 1, job, Oracle(digest), config, random.Random(1), 2, resumed)
+    core = Coordinator(
+        NodeId("me"), 1, job, Oracle(digest), config, random.Random(1), 2, resumed, links=MEMBER
+    )
     core.on_start(0)
     now = config.adopt_ns
     (transfer,) = sent(core.on_task_request(now, A, TaskRequest("j", 1, 1, 1, 0.0, True, 2)), TaskTransfer)

@@ -16,6 +16,7 @@ from tests.support.coordinators import (
     request,
     sent,
 )
+from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Emit, Publish, Send
 from zlb.core.errors import ErrorCode
@@ -352,7 +353,9 @@ def test_the_end_of_the_range_has_its_name(rule: StopRule, wanted: int, status: 
 
 def test_a_job_without_integers_ends() -> None:
     job = SearchJob(JobId("j"), "k", b"", (), StopRule.ALL, 0)
-    core = Coordinator(NodeId("me"), 1, job, Oracle(lambda n: None), CoordinatorConfig(), random.Random(1))
+    core = Coordinator(
+        NodeId("me"), 1, job, Oracle(lambda n: None), CoordinatorConfig(), random.Random(1), links=MEMBER
+    )
     (end,) = emitted(core.on_start(0), JobEnded)
     assert end.status == "complete"
 

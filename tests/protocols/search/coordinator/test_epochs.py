@@ -5,6 +5,7 @@ import random
 import pytest
 
 from tests.support.coordinators import A, B, digest, emitted, sent
+from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect, Publish, Send
 from zlb.core.errors import ErrorCode
@@ -40,7 +41,15 @@ def coordinator(
     job = SearchJob(JobId("j"), "k", b"", ((1, stop),), rule, wanted)
     config = CoordinatorConfig(chunk_count=10)
     return Coordinator(
-        NodeId("me"), 1, job, Oracle(digest), config, random.Random(1), epoch, resumed or ResumedState()
+        NodeId("me"),
+        1,
+        job,
+        Oracle(digest),
+        config,
+        random.Random(1),
+        epoch,
+        resumed or ResumedState(),
+        links=MEMBER,
     )
 
 

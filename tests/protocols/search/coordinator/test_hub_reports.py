@@ -3,6 +3,7 @@
 import pytest
 
 from tests.support.checked_job import A, B, Bench, C, bare
+from tests.support.link_facts import MEMBER
 from zlb.core.config import Method
 from zlb.wire.messages import SubworkerBan, SubworkerInterval, TaskReport
 
@@ -10,7 +11,7 @@ from zlb.wire.messages import SubworkerBan, SubworkerInterval, TaskReport
 @pytest.mark.parametrize(("is_trusted", "accused"), [(False, [A]), (True, [C, B])])
 def test_only_a_trusted_hub_can_put_the_blame_on_others(is_trusted, accused):
     bench = Bench()
-    bench.core.supervisor.is_trusted_hub = lambda _: is_trusted
+    bench.core.supervisor.links = MEMBER._replace(is_trusted_hub=lambda _: is_trusted)
     (lease,) = bench.lease(A)
     false = bench.part(lease, hits=[1], subworkers=(SubworkerInterval(0, lease.size, B),))
     bench.do(bench.core.on_task_report(0, A, TaskReport("j", 1, 9, (false,), 0, (SubworkerBan(C, "lied"),))))
@@ -20,7 +21,7 @@ def test_only_a_trusted_hub_can_put_the_blame_on_others(is_trusted, accused):
 @pytest.mark.parametrize("is_trusted", [False, True])
 def test_an_invented_team_makes_no_quorum(is_trusted):
     bench = Bench(Method.QUORUM, size=100, copies=2)
-    bench.core.supervisor.is_trusted_hub = lambda _: is_trusted
+    bench.core.supervisor.links = MEMBER._replace(is_trusted_hub=lambda _: is_trusted)
     bench.work(A)
     assert bool(bench.lease(A, team=(A, B))) == is_trusted
 
@@ -38,7 +39,7 @@ def stall(bench, team=()):
 @pytest.mark.parametrize("team", [(), (A, C)])
 def test_leases_that_are_late_together_are_one_failure(team):
     bench = Bench(Method.QUORUM, size=300, copies=2)
-    bench.core.supervisor.is_trusted_hub = lambda _: True
+    bench.core.supervisor.links = MEMBER._replace(is_trusted_hub=lambda _: True)
     bench.work(B, want=3)
     for _ in range(3):
         stall(bench, team)

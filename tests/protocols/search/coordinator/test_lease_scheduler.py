@@ -9,11 +9,13 @@ from zlb.core.config import CoordinatorConfig, Method, Scheme
 from zlb.core.effects import Send
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import MS, SECOND
+from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
 from zlb.protocols.search.coordinator.lease_scheduler import ASK_AGAIN_NS, CROWD, SPLIT_RTTS, LeaseScheduler
 from zlb.protocols.search.coordinator.ledger import Lease, Ledger
 from zlb.protocols.search.coordinator.spot_checks import SpotChecks
+from zlb.protocols.search.coordinator.stalls import StalledLeases
 from zlb.protocols.search.coordinator.voting_ledger import new_ledger
 from zlb.protocols.search.coordinator.worker_records import WorkerRecord, WorkerRecords
 from zlb.protocols.search.verification.samples import SampleChecker
@@ -34,8 +36,9 @@ class Bench:
         rng = random.Random(1)
         self.sample_checker = SampleChecker(lambda n: n * 2654435761 % 2**32, self.config.verify, rng)
         self.spot_checks = SpotChecks(self.sample_checker, rng)
+        stalls = StalledLeases(Core(), JobId("j"), self.workers, lambda record, lease: True)
         self.scheduler = LeaseScheduler(
-            JobId("j"), self.config, self.ledger, self.workers, self.sample_checker, self.spot_checks
+            JobId("j"), self.config, self.ledger, self.workers, self.sample_checker, self.spot_checks, stalls
         )
 
     def hand(self, node: NodeId, rate: float = 1000.0, rtt_ms: int = 0, slots: int = 1) -> WorkerRecord:

@@ -6,7 +6,7 @@ from zlb.core.config import Method
 from zlb.core.effects import Send
 from zlb.core.events import JobWaits
 from zlb.core.work import StopRule
-from zlb.protocols.search.coordinator.coordinator import BUSY, SLOW
+from zlb.protocols.search.coordinator.waits import BUSY, SLOW
 from zlb.wire.messages import JobAdvert, TaskCancel, TaskShrink
 
 

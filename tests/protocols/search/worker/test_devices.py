@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.support.link_facts import MEMBER
 from tests.support.workers import Bench
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.config import CoordinatorConfig, DeviceConfig, WorkerConfig
@@ -9,7 +10,8 @@ from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import DeviceLost, Measure, Measured, ReleaseDevice, Searched, SearchRange
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
-from zlb.protocols.search.worker.worker import Worker
+from zlb.protocols.search.worker.device_slots import DeviceProbes
+from zlb.protocols.search.worker.worker import Worker, knows_any_kernel
 from zlb.wire.messages import LeaseGrant, TaskRequest
 
 GPU = "opencl:0"
@@ -19,12 +21,21 @@ LEASE = LeaseGrant(0, 10**7, 1)
 COMMAND = Needs(gpus=WHOLE_DEVICE, devices=("0",))
 
 
-def make_bench(uses_cpu=True, kernel="k"):
+def make_bench(uses_cpu=True, kernel="k", probes=None):
     bench = Bench(slots=2)
     devices = DeviceConfig(((GPU, "Fast"),), frozenset({kernel}), uses_cpu)
     bench.capacity = Capacity(2, gpus=["0"])
     config = WorkerConfig(slots=2, subleases=False, devices=devices)
-    bench.core = Worker("w", 1, config, bench.ids, capacity=bench.capacity)
+    bench.core = Worker(
+        "w",
+        1,
+        config,
+        bench.ids,
+        capacity=bench.capacity,
+        links=MEMBER,
+        knows_kernel=knows_any_kernel,
+        device_probes=probes,
+    )
     bench.core.rates["k"] = CPU_RATE
     bench.do(bench.core.measure_devices(Measure(kernel, b"", 2, MS)))
     assert bench.out.pop(0).device == GPU
@@ -140,8 +151,7 @@ def test_a_device_stops_while_a_command_has_a_gpu():
 
 
 def test_a_device_yields_to_another_process_that_has_locked_a_gpu():
-    bench = make_bench()
-    bench.core.devices.is_locked = lambda: True
+    bench = make_bench(probes=DeviceProbes(is_locked=lambda: True, count_same_length=lambda *_: None))
     bench.lease(LEASE)
     assert list_runs(bench) == [("", 100)] * 4
 
@@ -210,8 +220,9 @@ def test_a_failed_device_gets_leases_again_only_after_a_trial():
     [(True, 0, 3000, 0), (True, 0, 5000, 2), (False, 0, 3000, 2), (True, 2, 3000, 2)],
 )
 def test_a_short_length_is_left_to_slots_that_can_search_it(uses_cpu, taken_slots, count, runs):
-    bench = make_bench(uses_cpu)
-    bench.core.devices.count_same_length = lambda kernel, params, n: count
+    bench = make_bench(
+        uses_cpu, probes=DeviceProbes(is_locked=lambda: False, count_same_length=lambda *_: count)
+    )
     assert bench.capacity.acquire("calls", Needs(slots=taken_slots))
     bench.lease(LEASE)
     bench.do(bench.core.on_capacity(0))
@@ -219,8 +230,7 @@ def test_a_short_length_is_left_to_slots_that_can_search_it(uses_cpu, taken_slot
 
 
 def test_an_idle_device_takes_over_from_a_slot_that_stands_still():
-    bench = make_bench()
-    bench.core.devices.count_same_length = lambda kernel, params, n: 500
+    bench = make_bench(probes=DeviceProbes(is_locked=lambda: False, count_same_length=lambda *_: 500))
     bench.lease(LeaseGrant(0, 500, 1))
     for run_id in list(bench.out):
         bench.finish(run_id)

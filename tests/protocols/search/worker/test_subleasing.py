@@ -7,6 +7,7 @@ from typing import TypeVar
 import pytest
 from msgspec.structs import replace
 
+from tests.support.link_facts import MEMBER
 from tests.support.subleases import (
     EVERY_8TH,
     HALF,
@@ -145,7 +146,7 @@ def test_a_stopping_peer_offers_nothing() -> None:
 def test_an_older_peer_gets_no_part_of_a_puzzle_that_it_cannot_run() -> None:
     it = bench()
     it.core._jobs[J].spec = replace(SPEC, kernel="md5", params=values.pack({"then": "md5"}))
-    it.core.subleasing.runs_puzzles = lambda node: node != K
+    it.core.subleasing.links = MEMBER._replace(runs_puzzles=lambda node: node != K)
     sent = it.do(it.core.on_subworker(it.now, K, TaskRequest("j", 1, 1, 1, 1.0, False)))
     assert sent == [(K, JobClosed("j", NEEDS_UPGRADE))]
     assert it.ask(L).leases
@@ -441,7 +442,7 @@ def test_what_an_earlier_process_of_ours_passed_on_is_not_taken_for_what_we_pass
 @pytest.mark.parametrize(("is_trusted", "author", "banned"), [(False, "k", []), (True, "l", ["l"])])
 def test_only_a_trusted_hub_can_name_or_accuse_another_peer(is_trusted, author, banned) -> None:
     it = bench()
-    it.core.subleasing.is_trusted_hub = lambda _: is_trusted
+    it.core.subleasing.links = MEMBER._replace(is_trusted_hub=lambda _: is_trusted)
     (grant,) = it.ask().leases
     blamed = replace(part(grant, 1010), subworkers=(SubworkerInterval(grant.start, grant.count, L),))
     it.do(it.core.on_subworker(it.now, K, TaskReport("j", 1, 999, (blamed,), 0, (SubworkerBan(L, "lied"),))))

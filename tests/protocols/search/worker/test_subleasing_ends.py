@@ -6,6 +6,7 @@ import itertools
 
 import pytest
 
+from tests.support.link_facts import MEMBER
 from tests.support.subleases import (
     EVERY_8TH,
     HALF,
@@ -25,7 +26,7 @@ from zlb.core.config import WorkerConfig
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.search.coordinator.checkpoints import ReportId
-from zlb.protocols.search.worker.worker import Worker
+from zlb.protocols.search.worker.worker import Worker, knows_any_kernel
 from zlb.wire.messages import (
     JobClosed,
     LeaseGrant,
@@ -356,7 +357,9 @@ def test_nothing_is_published_to_those_only_from_whom_we_have_it() -> None:
 
 def test_a_report_without_its_samples_is_not_taken_where_nothing_can_be_checked() -> None:
     it = Bench()
-    it.core = Worker(W, 1, WorkerConfig(slots=1), itertools.count())  # its kernel is not installed here
+    it.core = Worker(
+        W, 1, WorkerConfig(slots=1), itertools.count(), links=MEMBER, knows_kernel=knows_any_kernel
+    )  # its kernel is not installed here
     it.core.rates["k"] = 1000.0
     it.core.on_neighbour(0, K)
     it.hold(

@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from tests.support.held_leases import find_lessors
+from tests.support.link_facts import MEMBER
 from tests.support.subleases import Bench, C, D, J, K, bench, part
 from zlb.core.capacity import Capacity
 from zlb.core.config import WorkerConfig
@@ -104,10 +105,10 @@ def test_a_hub_makes_subleases_long_only_while_it_has_work_for_all_its_slots(siz
 
 def test_a_peer_advertises_only_while_its_role_may_sublease():
     hub = make_hub()
-    hub.core.subleasing.is_permitted = lambda: False
+    hub.core.subleasing.links = MEMBER._replace(may_sublease=lambda: False)
     hub.tick(3 * SECOND)
     assert hub.published == [] and hub.do(hub.core.on_neighbour(hub.now, "new")) == []
-    hub.core.subleasing.is_permitted = lambda: True
+    hub.core.subleasing.links = MEMBER._replace(may_sublease=lambda: True)
     hub.tick(SECOND)
     assert hub.published
 

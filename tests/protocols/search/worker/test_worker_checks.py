@@ -3,6 +3,9 @@
 import itertools
 import random
 
+import pytest
+
+from tests.support.link_facts import MEMBER
 from tests.support.workers import Bench as Plain
 from tests.support.workers import C
 from zlb.core.config import WorkerConfig
@@ -10,7 +13,8 @@ from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import MS, SAMPLES_PER_PART_MAX, SECOND
 from zlb.core.work import Hit, Pattern, Searched, WorkFailed
 from zlb.protocols.search.worker.held_leases import RTTS
-from zlb.protocols.search.worker.worker import Worker
+from zlb.protocols.search.worker.states import WORKING, Transitions
+from zlb.protocols.search.worker.worker import Worker, knows_any_kernel
 from zlb.wire.messages import (
     JobClosed,
     LeaseGrant,
@@ -234,7 +238,14 @@ def asked_in(bench: Bench, *waits_ms: int) -> list[TaskRequest]:
 def far_bench(limit_ms: int | None = 50) -> Bench:
     bench = Bench()
     limit = None if limit_ms is None else limit_ms * MS
-    bench.core = Worker(NodeId("w"), 1, WorkerConfig(rtt_ns_max=limit), itertools.count())
+    bench.core = Worker(
+        NodeId("w"),
+        1,
+        WorkerConfig(rtt_ns_max=limit),
+        itertools.count(),
+        links=MEMBER,
+        knows_kernel=knows_any_kernel,
+    )
     bench.core.rates["k"] = 1000.0
     return bench
 
@@ -299,6 +310,14 @@ def test_resume_asks_anew() -> None:
     assert [m.want for m in bench.tick() if isinstance(m, TaskRequest)] == [2]
     bench.transfer(LeaseGrant(0, 1000, 1))
     assert bench.out
+
+
+def test_an_unlisted_transition_fails_in_tests_and_is_ignored_in_production(monkeypatch) -> None:
+    worker = Bench().core
+    with pytest.raises(AssertionError, match="working cannot take the event 'resume'"):
+        worker.on_resume(0)
+    monkeypatch.setattr(Transitions, "is_strict", False)
+    assert worker.on_resume(0) == [] and worker.state is WORKING
 
 
 def test_a_transfer_that_comes_while_we_rest_is_given_back() -> None:

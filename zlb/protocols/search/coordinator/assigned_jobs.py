@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -28,6 +28,7 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Checker, Hit, SearchJob, Standing
 from zlb.protocols.search.coordinator.checkpoints import CheckpointDelta, ResumedState
 from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.coordinator.lease_server import LinkFacts
 from zlb.protocols.search.verification.credit import Change, add_changes, find_changes
 from zlb.protocols.search.verification.trust import Trust, read_standing
 from zlb.protocols.tracker import commands, queries
@@ -84,17 +85,14 @@ class AssignedJobs(Core):
         rng: random.Random,
         sequence: Iterator[int] | None = None,
         trust: dict[NodeId, Trust] | None = None,
+        *,
+        links: LinkFacts,
     ) -> None:
         super().__init__()
         self.me = me
         self.incarnation = incarnation
         self.tracker_client = tracker_client
-        self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
-        """See `LeaseServer.is_trusted_hub`."""
-        self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
-        """See `LeaseServer.runs_puzzles`."""
-        self.may_name_subworkers: Callable[[], bool] = lambda: True
-        """See `RowNames.may_name_subworkers`."""
+        self._links = links
         self._checker = checker
         self._rng = rng
         self._trust = {} if trust is None else trust
@@ -315,10 +313,8 @@ class AssignedJobs(Core):
             ),
             self._sequence,
             self._trust,
+            links=self._links,
         )
-        coordinator.supervisor.is_trusted_hub = self.is_trusted_hub
-        coordinator.supervisor.runs_puzzles = self.runs_puzzles
-        coordinator.supervisor.row_names.may_name_subworkers = self.may_name_subworkers
         for accusation in resumed.accused:
             coordinator.supervisor.bans.add(NodeId(accusation.node), accusation.is_browser)
         assigned.coordinator = coordinator

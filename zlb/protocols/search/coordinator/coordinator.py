@@ -30,36 +30,33 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect
 from zlb.core.errors import ErrorCode
-from zlb.core.events import HitFound, JobEnded, JobProgress, JobSnapshot, JobWaits, Notice
+from zlb.core.events import JobEnded, JobProgress, JobSnapshot, Notice
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import (
-    COUNT_MAX,
-    DRAIN_NS_MAX,
     HITS_PER_REPORT_MAX,
-    NO_PROGRESS_NS,
-    PRIORITY_DEFAULT,
     SECOND,
-    STATUS_HITS_MAX,
 )
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
-from zlb.core.work import TASK_FAMILY, Hit, Oracle, SearchJob, StopRule
+from zlb.core.work import Hit, Oracle, SearchJob, StopRule
 from zlb.protocols.search.coordinator.checkpoints import CheckpointBuffer, ReportId, ResumedState
+from zlb.protocols.search.coordinator.found_hits import FoundHits
+from zlb.protocols.search.coordinator.lease_server import LinkFacts
 from zlb.protocols.search.coordinator.ledger import Lease
+from zlb.protocols.search.coordinator.offers import JobAdverts, LeaseGate
 from zlb.protocols.search.coordinator.stalls import PROBE_NS
 from zlb.protocols.search.coordinator.voting_ledger import new_ledger
+from zlb.protocols.search.coordinator.waits import WaitWatch
 from zlb.protocols.search.coordinator.worker_supervisor import AcceptedReport, WorkerSupervisor
 from zlb.protocols.search.verification.trust import Trust
 from zlb.wire.messages import (
     ErrorReply,
-    JobAdvert,
     JobClosed,
     JobSpec,
     LeaseReport,
@@ -69,26 +66,15 @@ from zlb.wire.messages import (
     TaskRequest,
     TaskShrink,
 )
-from zlb.wire.puzzle_support import NEEDS_UPGRADE
 
 NOTHING_DONE = ResumedState()
-CROWD_ADVERT_PERIODS = 3
-"""A crowd of workers gets an advert only after this many periods, as from a hub that subleases."""
 SWEEPS = 8
 """How often silent leases are looked for within `silence_ns`: an expiry is noticed at most an eighth late, and a step
 costs O(1)."""
 SPOT_NS = 10 * SECOND
 """How long a finished job waits for its last spot checks."""
-BANNED_NS = 3 * SECOND
-"""When all peers are banned, how long to wait for another one: as long as the first peer may take."""
 SNAPSHOT_NS = SECOND
 """The interval between `JobSnapshot` events."""
-BANNED_NAMED_MAX = 4
-"""Peers with a failed check in an earlier job that a message names."""
-OR_LOCALLY = ", or search with --local"
-REMEDY = f"Start another peer{OR_LOCALLY}"
-BUSY = f"the peers are busy with other work (see zlb jobs): waiting for a free slot. {REMEDY}"
-SLOW = f"waiting for results: the peers have their parts, but may be compiling, throttled or slow. {REMEDY}"
 
 
 class Coordinator(Core):
@@ -113,83 +99,120 @@ class Coordinator(Core):
         resumed: ResumedState = NOTHING_DONE,
         sequence: Iterator[int] | None = None,
         trust: Mapping[NodeId, Trust] | None = None,
+        *,
+        links: LinkFacts,
+        mining: bytes = b"",
+        is_local: bool = False,
+        emits_snapshots: bool = False,
     ) -> None:
         super().__init__()
         self.me = me
-        self.incarnation = incarnation
+        """The node that coordinates."""
         self.job = job
+        """What is searched, and when that ends. It never changes."""
         self.config = config
+        """The sizes of leases, the checks, and all periods and timeouts."""
         self.epoch = epoch
+        """0 without trackers; else 1 for the job's first coordinator, and higher for each successor."""
+        self.mining = mining
+        """The announcement that workers get with a mining job; empty for other jobs."""
+        self.is_local = is_local
+        """Whether the only worker is in the same process, and shares its slots with nothing."""
+        self._emits_snapshots = emits_snapshots
+        """Whether the owner wants a `JobSnapshot` periodically and before `JobEnded`."""
+
         self.checkpoints = CheckpointBuffer() if epoch else None
-        self.priority = PRIORITY_DEFAULT
-        self.paused = False
-        """While it is, nothing is leased."""
-        self.mining = b""
-        """Set by a miner: the announcement that workers get with the job."""
-        self.is_local = False
-        """Set by an owner whose only worker is in the same process, and shares its slots with nothing."""
-        self.emits_snapshots = False
-        """Set by an owner that wants a `JobSnapshot` periodically and before `JobEnded`."""
+        """What is not in the tracker's log yet; None without trackers."""
         self.ledger = new_ledger(config, job.spans, resumed.done, oracle.by_vote)
+        """Which integers are unleased, leased and done."""
         self.ledger.tested = resumed.tested
         self.ledger.recomputed = resumed.recomputed
         self.supervisor = WorkerSupervisor(
-            job, oracle, config, rng, self.ledger, self.checkpoints, epoch, trust or {}, resumed.loose, me
+            job,
+            oracle,
+            config,
+            rng,
+            self.ledger,
+            self.checkpoints,
+            epoch,
+            trust or {},
+            resumed.loose,
+            me,
+            links,
         )
+        """Grants leases, checks reports, and bans workers."""
+        self.found = FoundHits(self, me, job, resumed)
+        """The hits so far."""
+        if self.found.lowest is not None:
+            self.ledger.truncate(self.found.lowest.n + 1)
+        self._gate = LeaseGate()
+        """Whether anything may be leased now."""
+        sequence = itertools.count(1) if sequence is None else sequence
+        self._adverts = JobAdverts(self, me, incarnation, sequence, self.supervisor, self._gate)
+        """Tells workers how much there is to lease."""
+        self._waits = WaitWatch(self, self.supervisor)
+        """Tells the user why nothing is searched."""
+
         self.ended: JobEnded | None = None
-        self.last_hits: deque[Hit] = deque(maxlen=STATUS_HITS_MAX)
-        self.hits = resumed.hits
-        """The number of hits that were emitted."""
-        self._lowest: HitFound | None = None
-        """Under `StopRule.LOWEST`: the best hit so far. It is held back until all integers below it are done."""
-        if resumed.lowest is not None and job.rule is StopRule.LOWEST:
-            self.hits = 0
-            self._lowest = HitFound(job.id, resumed.lowest.n, resumed.lowest.digest, me)
-            self.ledger.truncate(resumed.lowest.n + 1)
-        self._sequence = itertools.count(1) if sequence is None else sequence
-        self._advert_at = self._progress_at = self._sweep_at = NEVER
-        self._started_at = self._snapshot_at = 0
-        self._lease_from = 0
-        """A coordinator that takes over leases nothing until then, so that workers first report what they have."""
+        """How the job has ended; None while it is open or draining."""
+        self._started_at = 0
+        """The time of `on_start`. Elapsed times and rates count from it."""
+        self._progress_at = NEVER
+        """When to emit the next `JobProgress`; `NEVER` before the start and after the end."""
+        self._snapshot_at = 0
+        """The first `JobProgress` from then on is followed by a `JobSnapshot`."""
+        self._sweep_at = NEVER
+        """When to look for silent and stalled leases next; `NEVER` before the start and after the end."""
         self._checks_until = NEVER
         """Once every integer is done: when to stop waiting for the last spot checks."""
-        self._banned_since = NEVER
-        """Since when no neighbour has been eligible."""
-        self._advanced_at = 0
-        """When the job last got a result or its first peer, or was not meant to advance; see `NO_PROGRESS_NS`."""
-        self._advertised_returned = 0
-        """`ledger.returned` as of the last advert that was sent because of it."""
-        self._waits = ""
-        self._drain_until = NEVER
-        self._drain_reason = ""
 
     @property
     def has_work(self) -> bool:
         """Whether integers are left to lease."""
-        return self.ended is None and not self._is_draining and bool(self.ledger.open)
+        return self.ended is None and not self._gate.is_draining and bool(self.ledger.open)
 
     @property
-    def _is_draining(self) -> bool:
-        return self._drain_until != NEVER
+    def hits(self) -> int:
+        """The number of hits that were emitted."""
+        return self.found.count
+
+    @property
+    def paused(self) -> bool:
+        return self._gate.is_paused
+
+    @property
+    def priority(self) -> int:
+        return self._adverts.priority
+
+    @property
+    def wait_reason(self) -> str:
+        """Why the job makes no progress; empty if it does."""
+        return self._waits.reason
 
     # -- events
 
     def deadline(self) -> int:
         """Return the time in ns of the next advert, progress event, expiry or look for stragglers."""
         if self.ended is not None:
-            return self._advert_at
-        own = min(self._advert_at, self._progress_at, self._sweep_at, self._checks_until, self._drain_until)
+            return self._adverts.due_at
+        own = min(
+            self._adverts.due_at,
+            self._progress_at,
+            self._sweep_at,
+            self._checks_until,
+            self._gate.drain_until,
+        )
         return min(own, self.supervisor.deadline())
 
     def on_start(self, now: int) -> list[Effect]:
         """Advertise the job."""
         self._started_at = now
-        self._lease_from = now
-        if self.epoch > 1:
-            self._lease_from += self.config.adopt_ns
-        self._advert_at = self._progress_at = self._advanced_at = now
+        self._gate.opens_at = now + self.config.adopt_ns if self.epoch > 1 else now
+        self._adverts.hasten(now)
+        self._waits.on_advance(now)
+        self._progress_at = now
         self._sweep_at = now + self.config.silence_ns // SWEEPS
-        if self.job.rule in (StopRule.FIRST, StopRule.COUNT) and self.hits >= self.job.hits_wanted:
+        if self.found.are_enough:
             self._end(now, "found", "")
         self._end_if_done(now)
         return self.flush()
@@ -203,9 +226,9 @@ class Coordinator(Core):
                 self._fail_if_all_are_banned(now)
                 self._halt_leases()
                 self._sweep_at = now + self.config.silence_ns // SWEEPS
-            self.supervisor.on_tick(now, self._may_lease(now))
+            self.supervisor.on_tick(now, self._gate.is_open(now))
             self._finish_step(now)
-        if now >= self._advert_at:
+        if now >= self._adverts.due_at:
             self._advertise(now)
         if now >= self._progress_at:
             self._emit(self.report_progress(now))
@@ -217,10 +240,10 @@ class Coordinator(Core):
     def on_neighbour(self, now: int, node: NodeId) -> list[Effect]:
         """Send the advert to a new neighbour, which may not have subscribed yet."""
         if not self.supervisor.find_eligible():
-            self._advanced_at = now
+            self._waits.on_advance(now)
         self.supervisor.neighbours[node] = None
         if self.ended is None:
-            self._send(node, self._advert(now))
+            self._adverts.send(now, node)
         return self.flush()
 
     def on_lost(self, now: int, node: NodeId, is_silent: bool = False) -> list[Effect]:
@@ -243,7 +266,7 @@ class Coordinator(Core):
             return self.flush()
         record = self.supervisor.find_worker(now, src, message.incarnation)
         if record is not None:
-            self.supervisor.answer_request(now, record, message, self._spec(), self._may_lease(now))
+            self.supervisor.answer_request(now, record, message, self._spec(), self._gate.is_open(now))
         return self._end_step(now)
 
     def on_task_report(self, now: int, src: NodeId, message: TaskReport) -> list[Effect]:
@@ -274,7 +297,7 @@ class Coordinator(Core):
                 self.supervisor.update_lease(record, lease, part)
         self.supervisor.stalls.on_report(now, record, message)
         if any(part.done for part in message.parts):
-            self._advanced_at = now
+            self._waits.on_advance(now)
         self._acknowledge(src, message)
         return self._end_step(now)
 
@@ -295,10 +318,10 @@ class Coordinator(Core):
     def on_steered(self, now: int, paused: bool, priority: int) -> list[Effect]:
         """Pause or resume the job, or change its priority, as users have asked the tracker."""
         if (paused, priority) != (self.paused, self.priority):
-            self.paused = paused
-            self.priority = priority
+            self._gate.is_paused = paused
+            self._adverts.priority = priority
             if self.ended is None:
-                self._advert_at = now
+                self._adverts.hasten(now)
         return self.flush()
 
     def close(self, status: str) -> list[Effect]:
@@ -309,37 +332,32 @@ class Coordinator(Core):
     def on_cancel(self, now: int, reason: str) -> list[Effect]:
         """End the job before it is done."""
         if self.ended is None:
-            if self._lowest is not None:
-                self._emit(Notice(f"lowest hit so far, not proven to be the lowest: {self._lowest.n}"))
+            if self.found.lowest is not None:
+                self._emit(Notice(f"lowest hit so far, not proven to be the lowest: {self.found.lowest.n}"))
             self._end(now, "cancelled", reason)
         return self.flush()
 
     def drain(self, now: int, reason: str) -> list[Effect]:
         """Stop the workers, and cancel the job once they have reported what they searched."""
-        if self.ended is None and not self._is_draining:
-            self._drain_until = now + DRAIN_NS_MAX
-            self._drain_reason = reason
+        if self.ended is None and not self._gate.is_draining:
+            self._gate.drain(now, reason)
             self._halt_leases()
             self._finish_step(now)
         return self.flush()
 
     def _recall_stalled(self, now: int) -> None:
-        if self.is_local or not self._may_lease(now):
+        if self.is_local or not self._gate.is_open(now):
             return
         stalls = self.supervisor.stalls
         stalls.on_tick(now, is_ordered=self.job.rule is not StopRule.ALL)
-        if now - self._advanced_at >= PROBE_NS:
+        if self._waits.measure_wait_ns(now) >= PROBE_NS:
             stalls.probe(now)
 
     def _halt_leases(self) -> None:
         """Repeated while the job drains, since the message may be lost or overtake its lease."""
-        if self._is_draining:
+        if self._gate.is_draining:
             for lease in self.ledger.leases.values():
                 self._send(lease.worker, TaskShrink(self.job.id, lease.id, 0, halt=True))
-
-    @property
-    def wait_reason(self) -> str:
-        return self._waits
 
     def report_progress(self, now: int) -> JobProgress:
         """Return how much is done, and by whom."""
@@ -348,7 +366,7 @@ class Coordinator(Core):
             job=self.job.id,
             size=self.ledger.wanted.measure,
             done=self.ledger.done.measure,
-            hits=self.hits + (self._lowest is not None),
+            hits=self.hits + (self.found.lowest is not None),
             per_s=self.ledger.tested * SECOND / elapsed_ns,
             elapsed_ns=elapsed_ns,
             workers=self.supervisor.workers.list_views(),
@@ -369,24 +387,19 @@ class Coordinator(Core):
         elif message.epoch > self.epoch:
             self._send(src, ErrorReply(ErrorCode.STALE_EPOCH, f"{self.epoch} of job {self.job.id}"))
         elif message.epoch < self.epoch:
-            self._send(src, self._advert(now))  # which tells our epoch
+            self._adverts.send(now, src)  # which tells our epoch
         elif self.ended is None:
             return True
         elif self.checkpoints is None:  # with a tracker, `close` says so once the end is in its log
             self._send(src, JobClosed(self.job.id, self.ended.status))
         return False
 
-    def _may_lease(self, now: int) -> bool:
-        return now >= self._lease_from and not self.paused and not self._is_draining
-
     # -- results
 
     def _apply(self, now: int, src: NodeId, accepted: AcceptedReport) -> None:
         """Count new hits, and put what is new into the next checkpoint."""
         self.ledger.range_map.add_done(src, accepted.done)
-        hits = accepted.hits
-        if hits and self.job.rule in (StopRule.FIRST, StopRule.COUNT):
-            hits = hits[: self.job.hits_wanted - self.hits]  # with them the job is over
+        hits = self.found.drop_surplus(accepted.hits)
         if self.checkpoints is not None:
             self.checkpoints.add(accepted.done, hits, src)
         for n, digest in hits:
@@ -402,23 +415,15 @@ class Coordinator(Core):
         self._send(src, TaskAck(self.job.id, report.sequence, kept, self.supervisor.list_bans(report)))
 
     def _add_hit(self, now: int, src: NodeId, n: int, digest: bytes) -> None:
-        found = HitFound(self.job.id, n, digest, src)
+        self.found.add(src, n, digest)
         if self.job.rule is StopRule.LOWEST:
-            self._lowest = found
             self.supervisor.truncate(n + 1)
             self._out += self.supervisor.flush()
-            return
-        self._emit_hit(found)
-        if self.job.rule is not StopRule.ALL and self.hits >= self.job.hits_wanted:
+        elif self.found.are_enough:
             self._end(now, "found", "")
 
-    def _emit_hit(self, found: HitFound) -> None:
-        self.hits += 1
-        self.last_hits.append(Hit(found.n, found.digest))
-        self._emit(found)
-
     def _emit_snapshot(self, now: int) -> None:
-        if not self.emits_snapshots:
+        if not self._emits_snapshots:
             return
         done = IntervalSet(self.ledger.done)
         if self.ended is None or self.ended.status in ("cancelled", "failed"):
@@ -426,7 +431,8 @@ class Coordinator(Core):
             for leases in self.ledger.unverified.values():
                 if NO_LEASE in leases:
                     done.take_out(leases[NO_LEASE].spans)
-        lowest = None if self._lowest is None else Hit(self._lowest.n, self._lowest.digest)
+        best = self.found.lowest
+        lowest = None if best is None else Hit(best.n, best.digest)
         self._emit(JobSnapshot(self.job.id, tuple(done), lowest))
         self._snapshot_at = now + SNAPSHOT_NS
 
@@ -434,24 +440,8 @@ class Coordinator(Core):
 
     def _fail_if_all_are_banned(self, now: int) -> None:
         """Fail the job if all peers are banned and no other one has come for a while. A job at trackers waits on."""
-        supervisor = self.supervisor
-        if not supervisor.neighbours or supervisor.find_eligible():
-            self._banned_since = NEVER
-            return
-        self._banned_since = min(self._banned_since, now)
-        if self.checkpoints is not None or now - self._banned_since < BANNED_NS:
-            return
-        if outdated := self._explain_outdated():
-            self._end(now, "failed", outdated)
-            return
-        earlier = sorted(record.node for record in supervisor.workers if record.accused and not record.tested)
-        why = f"failed a check in an earlier job (see zlb grid bans): {', '.join(earlier[:BANNED_NAMED_MAX])}"
-        self._end(now, "failed", f"all peers are banned: {supervisor.last_ban or why}")
-
-    def _explain_outdated(self) -> str:
-        """Name the peers that are too old for the job; empty if there are none."""
-        nodes = sorted(filter(self.supervisor.is_too_old, self.supervisor.neighbours))
-        return f"{NEEDS_UPGRADE}: upgrade {', '.join(nodes[:BANNED_NAMED_MAX])}" if nodes else ""
+        if self.checkpoints is None and (why := self._waits.check_bans(now)):
+            self._end(now, "failed", why)
 
     def _finish_step(self, now: int) -> None:
         """End the job if it is over; else tell workers that wait for leases of new ones."""
@@ -461,19 +451,10 @@ class Coordinator(Core):
             self._end(now, "failed", supervisor.job_failure)
         if self.ended is not None:
             return
-        has_returns = self.ledger.returned > self._advertised_returned
-        if has_returns and not supervisor.scheduler.is_crowded:
-            self._advertised_returned = self.ledger.returned
-            self._advert_at = now
-        if self._may_lease(now):
-            for node in supervisor.scheduler.take_underserved(now):
-                self._send(node, self._advert(now))
+        self._adverts.announce_new_work(now)
         self._end_if_done(now)
-        if self.ended is None and self._is_draining:
-            awaits_orphans = now < self._lease_from
-            is_drained = not self.ledger.leases and not awaits_orphans
-            if is_drained or now >= self._drain_until:
-                self._end(now, "cancelled", self._drain_reason)
+        if self.ended is None and self._gate.is_drained(now, has_leases=bool(self.ledger.leases)):
+            self._end(now, "cancelled", self._gate.drain_reason)
 
     def _end_step(self, now: int) -> list[Effect]:
         self._finish_step(now)
@@ -490,9 +471,7 @@ class Coordinator(Core):
                 return
         if self.supervisor.reject_unproven_orphans():
             return
-        if self._lowest is not None:
-            self._emit_hit(self._lowest)
-            self._lowest = None
+        if self.found.release_lowest():
             self._end(now, "found", "")
         elif self.job.rule is StopRule.ALL:
             self._end(now, "complete", "")
@@ -501,6 +480,7 @@ class Coordinator(Core):
 
     def _end(self, now: int, status: str, detail: str) -> None:
         coverage = self.supervisor.coverage
+        self._gate.has_ended = True
         self.ended = JobEnded(
             job=self.job.id,
             status=status,
@@ -524,7 +504,7 @@ class Coordinator(Core):
                 self._send(lease.worker, TaskCancel(self.job.id, (lease.id,)))
         self._emit_snapshot(now)
         self._emit(self.ended)
-        self._advert_at = now
+        self._adverts.hasten(now)
         self._progress_at = NEVER
         self._sweep_at = NEVER
 
@@ -535,72 +515,12 @@ class Coordinator(Core):
     # -- adverts
 
     def _advertise(self, now: int) -> None:
-        waits = self._explain_wait(now)
-        if self.job.kernel.partition(":")[0] == TASK_FAMILY:
-            waits = waits.removesuffix(OR_LOCALLY)
-        if waits != self._waits:
-            self._waits = waits
-            self._emit(JobWaits(self.job.id, waits))
-        self._publish(self._advert(now))
-        if self.ended is not None:
-            self._advert_at = NEVER
-        elif self.supervisor.scheduler.is_crowded:
-            self._advert_at = now + CROWD_ADVERT_PERIODS * self.config.period_ns
+        if self.ended is None:
+            is_leasing = self._gate.is_open(now) and not self.ledger.is_complete
+            self._waits.review(now, expects_results=is_leasing and not self.is_local)
         else:
-            self._advert_at = now + self.config.period_ns
-        if now < self._lease_from:
-            self._advert_at = min(self._advert_at, self._lease_from)
-
-    def _explain_wait(self, now: int) -> str:
-        """Return why the job makes no progress, and what the user can do; empty if it does not wait."""
-        if self.ended is not None:
-            return ""
-        eligible = self.supervisor.find_eligible()
-        if why := self.ledger.explain_wait(eligible):
-            return why
-        if self.is_local or self.ledger.is_complete or not self._may_lease(now):
-            self._advanced_at = now
-        if now - self._advanced_at < NO_PROGRESS_NS:
-            return ""
-        family, _, task = self.job.kernel.partition(":")
-        holders = [record for record in self.supervisor.workers if record.leases]
-        if unblocked := [record for record in holders if not record.is_blocked]:
-            is_unproven = any(now - record.advanced_at < NO_PROGRESS_NS for record in unblocked)
-            if is_unproven and (why := self._waits or self._explain_busy(eligible)):
-                return why  # a worker that has just got its leases may turn out to be busy too
-            return "" if family == TASK_FAMILY else SLOW  # a task may take any time
-        if why := self._explain_busy(eligible):
-            return why
-        if not eligible and self.supervisor.neighbours:
-            return self._explain_outdated() or "all peers are banned from this job: waiting for another one"
-        if not eligible:
-            return f"no peer is connected: waiting for one. {REMEDY}"
-        if family == TASK_FAMILY:
-            return f"no free peer has the task {task} installed: waiting for one"
-        return f"all peers are paused, busy or too far away: waiting for one. {REMEDY}"
-
-    def _explain_busy(self, eligible: list[NodeId]) -> str:
-        workers = self.supervisor.workers
-        if any(workers[node].is_blocked for node in eligible if node in workers):
-            return BUSY
-        return ""
-
-    def _advert(self, now: int) -> JobAdvert:
-        unleased = 0
-        if self.ended is None and self._may_lease(now):
-            unleased = min(self.supervisor.scheduler.count_available(), COUNT_MAX)
-            if self.supervisor.stalls.has_any:
-                unleased = max(unleased, 1)
-        return JobAdvert(
-            self.me,
-            self.incarnation,
-            next(self._sequence),
-            self.job.id,
-            self.job.kernel,
-            unleased,
-            self.epoch,
-            self.priority,
-        )
+            self._waits.on_ended()
+        self._adverts.publish(now)
 
 
 def _is_about(lease: Lease, part: LeaseReport) -> bool:

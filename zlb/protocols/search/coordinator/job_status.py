@@ -49,7 +49,7 @@ def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
         tested=_saturate(ledger.tested),
         recomputed=_saturate(ledger.recomputed),
         elapsed_ns=progress.elapsed_ns,
-        last_hits=tuple(WireHit(n, digest[:HIT_DIGEST_BYTES]) for n, digest in coordinator.last_hits),
+        last_hits=tuple(WireHit(n, digest[:HIT_DIGEST_BYTES]) for n, digest in coordinator.found.last),
         workers=workers,
         cell_size=ledger.range_map.cell_size,
         cells=cells,

@@ -17,6 +17,7 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.protocols.search.coordinator.ledger import Lease, Ledger
 from zlb.protocols.search.coordinator.spot_checks import SpotChecks
+from zlb.protocols.search.coordinator.stalls import StalledLeases
 from zlb.protocols.search.coordinator.worker_records import WorkerRecord, WorkerRecords
 from zlb.protocols.search.verification.samples import SampleChecker
 from zlb.wire.messages import TaskShrink
@@ -64,6 +65,7 @@ class LeaseScheduler(Core):
         workers: WorkerRecords,
         sample_checker: SampleChecker,
         spot_checks: SpotChecks,
+        stalls: StalledLeases,
     ) -> None:
         super().__init__()
         self.job = job
@@ -72,6 +74,7 @@ class LeaseScheduler(Core):
         self.workers = workers
         self.sample_checker = sample_checker
         self.spot_checks = spot_checks
+        self._stalls = stalls
         self._underserved: dict[NodeId, int] = {}
         """Workers that got less than they asked for, and until when they need no advert."""
         self._to_back_up: LeaseId | None = None
@@ -173,7 +176,7 @@ class LeaseScheduler(Core):
         late: list[Lease] = []
         for node in sorted(self._underserved, key=lambda node: max(busy_ns.get(node, 0), 0)):
             idle = self.workers[node]
-            if idle.recalled_at and idle.leases:
+            if idle.leases and self._stalls.is_recalled(idle):
                 continue  # it only seems idle, because its leases should be done by now
             if self._split(now, idle, busy_ns, busiest):
                 continue

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from zlb.core.config import CoordinatorConfig
 from zlb.core.errors import ErrorCode
@@ -33,6 +34,31 @@ from zlb.wire.puzzle_support import NEEDS_UPGRADE
 from zlb.wire.transport_messages import TransferProgress
 
 
+class LinkFacts(NamedTuple):
+    """What searches need to know about links. Only the node that keeps the links can tell, and its answers change."""
+
+    is_trusted_hub: Callable[[NodeId], bool]
+    """Whether a worker is believed about its subworkers."""
+    runs_puzzles: Callable[[NodeId], bool]
+    """Whether a worker has `Capability.PUZZLES`."""
+    may_name_subworkers: Callable[[], bool]
+    """Whether certificates may have rows for subworkers. An old tracker cannot keep that many."""
+    may_sublease: Callable[[], bool]
+    """Whether our role may sublease. If not, each neighbour would refuse our adverts with a warning."""
+    is_crowded: Callable[[], bool]
+    """Whether we have so many neighbours that most have no other link. They need not wait for the coordinator."""
+
+
+NO_LINKS = LinkFacts(
+    is_trusted_hub=lambda node: False,
+    runs_puzzles=lambda node: True,
+    may_name_subworkers=lambda: False,
+    may_sublease=lambda: False,
+    is_crowded=lambda: False,
+)
+"""For a search without hubs, such as one within a process. It permits nothing, and finds no worker too old."""
+
+
 class LeaseServer(Core):
     """Base of the cores that lease integers, to at most `workers_max` workers.
 
@@ -40,22 +66,24 @@ class LeaseServer(Core):
     """
 
     def __init__(
-        self, job_id: JobId, config: CoordinatorConfig, workers_max: int, trust: Mapping[NodeId, Trust]
+        self,
+        job_id: JobId,
+        config: CoordinatorConfig,
+        workers_max: int,
+        trust: Mapping[NodeId, Trust],
+        links: LinkFacts,
     ) -> None:
         super().__init__()
         self.job_id = job_id
         self.config = config
         self.workers = WorkerRecords(trust)
         self.stalls = StalledLeases(self, job_id, self.workers, self._may_inherit)
-        self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
-        """Whether a worker is believed about its subworkers. The node that owns the links replaces this."""
-        self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
-        """Whether a worker has `Capability.PUZZLES`. That node replaces this too."""
+        self.links = links
         self._workers_max = workers_max
 
     def is_too_old(self, node: NodeId) -> bool:
         """Return whether a worker's release cannot run the job. This is no ban: it may come back upgraded."""
-        return not self.runs_puzzles(node) and self._is_extended()
+        return not self.links.runs_puzzles(node) and self._is_extended()
 
     def find_worker(self, now: int, src: NodeId, incarnation: int) -> WorkerRecord | None:
         """Find the record of the worker `src`, or add one; None if it is banned, or the message is of a former process.
@@ -93,7 +121,7 @@ class LeaseServer(Core):
             record.slots = message.slots
             record.rtt_ns = message.rtt_ns
             record.team = ()
-            if message.team and self.is_trusted_hub(record.node):
+            if message.team and self.links.is_trusted_hub(record.node):
                 record.team = tuple(map(NodeId, message.team))
             record.sizer.claim(message.rate)
             record.granted = ()

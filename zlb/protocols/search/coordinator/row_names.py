@@ -17,10 +17,10 @@ from zlb.protocols.search.verification.credit import OTHERS
 class RowNames:
     """The budget of one coordinator. `epoch` is 0 without trackers, and grows with each change of coordinator."""
 
-    def __init__(self, epoch: int) -> None:
+    def __init__(self, epoch: int, may_name_subworkers: Callable[[], bool]) -> None:
         # Each successor gets half as much, so that all of them together stay within the bound.
         self._rows_left = TRACKED_SUBWORKER_ROWS_MAX >> epoch if epoch else SUBWORKER_ROWS_MAX
-        self.may_name_subworkers: Callable[[], bool] = lambda: True
+        self._may_name_subworkers = may_name_subworkers
         """False while a tracker is too old to keep the further rows."""
         self._hubs: set[NodeId] = set()
         self._stops: dict[NodeId, int] = {}
@@ -29,13 +29,14 @@ class RowNames:
     def choose(self, sender: NodeId, author: NodeId, spans: Sequence[Span]) -> NodeId:
         """Return the name for these new spans, which `sender` has reported."""
         if author != sender:
-            if not self.may_name_subworkers():
+            if not self._may_name_subworkers():
                 return sender
             self._hubs.add(sender)
         if self._rows_left <= 0:
             return OTHERS if sender in self._hubs else author
         if author != sender:
             for start, stop in spans:
-                self._rows_left -= self._stops.get(author) != start
+                if self._stops.get(author) != start:
+                    self._rows_left -= 1
                 self._stops[author] = stop
         return author

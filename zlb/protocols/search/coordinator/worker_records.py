@@ -40,13 +40,6 @@ class WorkerRecord(Struct):
     """Its link was lost in this incarnation. An older process of the same name may take its place."""
     heard_at: int = 0
     reported_at: int = 0
-    asked_at: int = 0
-    advanced_at: int = 0
-    """When it last reported a result, or asked while it held nothing. See `stalls.py`, also for the next two."""
-    recalled_at: int = 0
-    """When its leases were last recalled; 0 if it has reported a result since."""
-    is_blocked: bool = False
-    """Whether it had begun none of them."""
     request: int = -1
     """Sequence number of its last request."""
     granted: tuple[LeaseId, ...] = ()

@@ -29,7 +29,7 @@ from zlb.core.work import Hit, Oracle, SearchJob
 from zlb.protocols.search.coordinator.checkpoints import CheckpointBuffer
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
 from zlb.protocols.search.coordinator.lease_scheduler import LeaseScheduler
-from zlb.protocols.search.coordinator.lease_server import LeaseServer
+from zlb.protocols.search.coordinator.lease_server import LeaseServer, LinkFacts
 from zlb.protocols.search.coordinator.ledger import Lease, Ledger, LedgerUpdate
 from zlb.protocols.search.coordinator.machine_bans import MachineBans
 from zlb.protocols.search.coordinator.quorum_ledger import QuorumLedger
@@ -82,8 +82,9 @@ class WorkerSupervisor(LeaseServer):
         trust: Mapping[NodeId, Trust],
         announced: Iterable[int],
         me: NodeId,
+        links: LinkFacts,
     ) -> None:
-        super().__init__(job.id, config, WORKERS_PER_JOB_MAX, trust)
+        super().__init__(job.id, config, WORKERS_PER_JOB_MAX, trust, links)
         self.job = job
         self.bans = MachineBans(me, config, trust)
         self.ledger = ledger
@@ -92,11 +93,11 @@ class WorkerSupervisor(LeaseServer):
         self.sample_checker = SampleChecker(oracle.word, config.verify, rng, share)
         self.spot_checks = SpotChecks(self.sample_checker, rng)
         self.scheduler = LeaseScheduler(
-            job.id, config, ledger, self.workers, self.sample_checker, self.spot_checks
+            job.id, config, ledger, self.workers, self.sample_checker, self.spot_checks, self.stalls
         )
         self.coverage = CoverageRows() if config.rows else None
         """The rows of a certificate."""
-        self.row_names = RowNames(epoch)
+        self.row_names = RowNames(epoch, links.may_name_subworkers)
         if config.rows and checkpoints is not None:
             thin = make_thinner(lambda: ledger.done.measure, share, oracle.word)
             self.coverage = checkpoints.coverage = CoverageRows(thin=thin)
@@ -164,6 +165,7 @@ class WorkerSupervisor(LeaseServer):
         gone = self.workers.forget_absent(self.neighbours)
         if gone is not None:
             self.ledger.forget(gone)
+            self.stalls.forget(gone)
         return gone is not None
 
     def find_eligible(self) -> list[NodeId]:
@@ -267,7 +269,7 @@ class WorkerSupervisor(LeaseServer):
                 record.reported_at = record.heard_at
             record.sizer.add_run(new, part.busy_ns)
         by_author = {record.node: part}
-        if part.subworkers and self.is_trusted_hub(record.node):
+        if part.subworkers and self.links.is_trusted_hub(record.node):
             by_author = split_by_author(record.node, part)
         for node, own in by_author.items():
             author = self._find_or_add_author(node)
@@ -363,7 +365,7 @@ class WorkerSupervisor(LeaseServer):
 
     def accept_bans(self, record: WorkerRecord, bans: Sequence[SubworkerBan]) -> None:
         """Accuse the subworkers that a trusted hub has caught itself: it has passed their earlier work on."""
-        if bans and self.is_trusted_hub(record.node):
+        if bans and self.links.is_trusted_hub(record.node):
             for ban in bans:
                 self._accuse(self._find_or_add_author(NodeId(ban.node)), ban.why)
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.core import humanize
 from zlb.core.config import DeviceConfig
@@ -39,6 +39,15 @@ COMPILE_S = 2
 """About how long a driver takes to compile and prove the loop for one length of message."""
 
 
+class DeviceProbes(NamedTuple):
+    """What only the driver of real devices can find out."""
+
+    is_locked: Callable[[], bool]
+    """Whether any process of this user has locked a GPU. Asking takes each lock briefly."""
+    count_same_length: Callable[[str, bytes, int], int | None]
+    """Given a kernel, its parameters and n: how many candidates are as long as the n-th; None if all are."""
+
+
 class DeviceSlots(Subcore):
     """The devices of a worker: which of them may hash, and how fast they are.
 
@@ -46,7 +55,12 @@ class DeviceSlots(Subcore):
     """
 
     def __init__(
-        self, owner: Core, config: DeviceConfig, account: DeviceAccount, run_ids: Iterator[int]
+        self,
+        owner: Core,
+        config: DeviceConfig,
+        account: DeviceAccount,
+        run_ids: Iterator[int],
+        probes: DeviceProbes | None,
     ) -> None:
         super().__init__(owner)
         self.config = config
@@ -57,10 +71,8 @@ class DeviceSlots(Subcore):
         """The runs that belong to no lease: measurements, trials and releases."""
         self.is_reserved = False
         """As of the last `refresh`."""
-        self.is_locked: Callable[[], bool] = lambda: False
-        """Set by the driver: whether any process of this user has locked a GPU. Asking takes each lock briefly."""
-        self.count_same_length: Callable[[str, bytes, int], int | None] = lambda kernel, params, n: None
-        """Set by the driver: how many candidates of a puzzle are as long as the n-th; None if all are."""
+        self._probes = probes
+        """None if the devices are simulated."""
         self._account = account
         self._run_ids = run_ids
         self._rates: dict[str, dict[str, float]] = {name: {} for name, _ in config.models}
@@ -104,7 +116,9 @@ class DeviceSlots(Subcore):
     def is_worth_compiling(self, job: HeldJob, n: int, cpu_power: float) -> bool:
         """Return whether the CPU, at `cpu_power` integers a second, needs longer for the length of candidate `n`."""
         assert job.spec is not None, "leases come with a spec"
-        count = self.count_same_length(job.kernel, job.spec.params, n)
+        if self._probes is None:
+            return True
+        count = self._probes.count_same_length(job.kernel, job.spec.params, n)
         if count is None:  # one loop serves the whole job
             return True
         if not cpu_power:
@@ -116,7 +130,7 @@ class DeviceSlots(Subcore):
         if any(self._account.used.values()):
             self.is_reserved = True
         elif asks_others:
-            self.is_reserved = self.is_locked()
+            self.is_reserved = self._probes is not None and self._probes.is_locked()
 
     def list_usable(self, kernel: str) -> list[str]:
         if self.is_reserved or kernel not in self.config.kernels:

@@ -1,12 +1,14 @@
 """The states of a worker and of each job that it holds, with their transitions.
 
-An event that a row of a table does not list leaves that state unchanged.
+A worker's table lists every event that may come in each state. Any other is a fault of the node around the worker: it
+fails in tests and in the simulator, and is ignored in production, where the peer had better go on. A job's events come
+from the network in any order, so one that its table does not list leaves the state unchanged.
 """
 
 from __future__ import annotations
 
 from enum import StrEnum, auto
-from typing import Literal
+from typing import ClassVar, Literal
 
 
 class WorkerState(StrEnum):
@@ -28,11 +30,27 @@ MEASURING, WORKING, RESTING, RESTING_UNMEASURED, STOPPING = WorkerState
 WorkerEvent = Literal["measure", "measured", "rest", "resume", "stop"]
 WORKER_TRANSITIONS: dict[WorkerState, dict[WorkerEvent, WorkerState]] = {
     MEASURING: {"measured": WORKING, "rest": RESTING_UNMEASURED, "stop": STOPPING},
-    WORKING: {"measure": MEASURING, "rest": RESTING, "stop": STOPPING},
-    RESTING: {"measure": RESTING_UNMEASURED, "resume": WORKING, "stop": STOPPING},
+    # A peer that remembers its rate works at once, and measures it anew meanwhile.
+    WORKING: {"measure": MEASURING, "measured": WORKING, "rest": RESTING, "stop": STOPPING},
+    RESTING: {"measure": RESTING_UNMEASURED, "measured": RESTING, "resume": WORKING, "stop": STOPPING},
     RESTING_UNMEASURED: {"measured": RESTING, "resume": MEASURING, "stop": STOPPING},
-    STOPPING: {},
+    # A stop is final. It includes a rest, may be repeated, and does not wait for the measurement.
+    STOPPING: {"measured": STOPPING, "rest": STOPPING, "resume": STOPPING, "stop": STOPPING},
 }
+
+
+class Transitions:
+    """Applies `WORKER_TRANSITIONS`."""
+
+    is_strict: ClassVar[bool] = False
+    """Whether an unlisted transition fails. The tests and the simulator set it for their whole process."""
+
+    @classmethod
+    def find_next(cls, state: WorkerState, event: WorkerEvent) -> WorkerState:
+        listed = WORKER_TRANSITIONS[state]
+        if cls.is_strict and event not in listed:
+            raise AssertionError(f"a worker that is {state} cannot take the event {event!r}")
+        return listed.get(event, state)
 
 
 class HeldJobState(StrEnum):

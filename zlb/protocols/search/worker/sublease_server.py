@@ -37,7 +37,7 @@ from zlb.core.work import Checker, Hit, Oracle
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.protocols.search.coordinator.checkpoints import ReportId
 from zlb.protocols.search.coordinator.lease_scheduler import BACKUP_FACTOR, SLOWER_MAX
-from zlb.protocols.search.coordinator.lease_server import LeaseServer
+from zlb.protocols.search.coordinator.lease_server import LeaseServer, LinkFacts
 from zlb.protocols.search.coordinator.worker_records import WorkerRecord
 from zlb.protocols.search.coordinator.worker_supervisor import FAILURES_MAX
 from zlb.protocols.search.verification.authors import split_by_author
@@ -103,8 +103,9 @@ class SubleaseServer(LeaseServer):
         checker: Checker,
         rng: random.Random,
         lease_ids: Iterator[int],
+        links: LinkFacts,
     ) -> None:
-        super().__init__(job.id, CoordinatorConfig(chunk_ns=config.sublease_ns), CHILDREN_MAX, {})
+        super().__init__(job.id, CoordinatorConfig(chunk_ns=config.sublease_ns), CHILDREN_MAX, {}, links)
         self.job = job
         self._queue = queue
         self._rng = rng
@@ -231,7 +232,7 @@ class SubleaseServer(LeaseServer):
             return
         if record is not None and message.incarnation < record.incarnation:
             return
-        if message.bans and self.is_trusted_hub(src):
+        if message.bans and self.links.is_trusted_hub(src):
             for ban in message.bans:
                 self._accuse(ban)
         report = ReportId(src, message.incarnation, message.sequence)
@@ -399,7 +400,10 @@ class SubleaseServer(LeaseServer):
         )
 
     def _forget_absent(self) -> bool:
-        return self.workers.forget_absent(self._counted) is not None
+        gone = self.workers.forget_absent(self._counted)
+        if gone is not None:
+            self.stalls.forget(gone)
+        return gone is not None
 
     def _end(self, sublease: Sublease) -> None:
         """End a sublease. What was not reported of it is ours again."""
@@ -482,7 +486,7 @@ class SubleaseServer(LeaseServer):
 
     def _split(self, src: NodeId, part: LeaseReport) -> dict[NodeId, LeaseReport]:
         """Return a part by author."""
-        if part.subworkers and self.is_trusted_hub(src):
+        if part.subworkers and self.links.is_trusted_hub(src):
             return split_by_author(src, part)
         return {src: part}
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from zlb.core.config import WorkerConfig
 from zlb.core.effects import Effect
@@ -25,6 +25,7 @@ from zlb.core.limits import ANCESTORS_MAX, COUNT_MAX, INTEGERS_MAX, TEAM_NAMED_M
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker
+from zlb.protocols.search.coordinator.lease_server import LinkFacts
 from zlb.protocols.search.worker.held_leases import ForwardedReport, HeldJob, HeldLease
 from zlb.protocols.search.worker.sublease_server import HUB_SLOTS, SubleaseServer
 from zlb.protocols.search.worker.work_queue import WorkQueue
@@ -51,6 +52,7 @@ class Subleasing(Core):
         sequence: Iterator[int],
         checker: Checker,
         rng: random.Random,
+        links: LinkFacts,
     ) -> None:
         super().__init__()
         self.me = me
@@ -61,14 +63,7 @@ class Subleasing(Core):
         self._sequence = sequence
         self._checker = checker
         self._rng = rng
-        self.is_permitted: Callable[[], bool] = lambda: True
-        """Whether our role may sublease. If not, each neighbour would refuse our adverts with a warning."""
-        self.is_crowded: Callable[[], bool] = lambda: False
-        """Whether we have so many neighbours that most have no other link. They need not wait for the coordinator."""
-        self.is_trusted_hub: Callable[[NodeId], bool] = lambda node: False
-        """Whether a subworker is believed about its own subworkers."""
-        self.runs_puzzles: Callable[[NodeId], bool] = lambda node: True
-        """See `LeaseServer.runs_puzzles`."""
+        self.links = links
         self._servers: dict[JobId, SubleaseServer] = {}
         self._lease_ids = itertools.count(incarnation * SUBLEASES_PER_PROCESS % INTEGERS_MAX + 1)
         self._advert_at = NEVER
@@ -115,7 +110,7 @@ class Subleasing(Core):
     def needs_leases(self, now: int, job: HeldJob) -> bool:
         """Return whether a resting peer should ask: for its subworkers, or once for the spec that an offer needs."""
         if job.id not in self._offer_at and not _is_mining(job):
-            return self._passes_on(job) and self._is_heard(job) and self.is_permitted()
+            return self._passes_on(job) and self._is_heard(job) and self.links.may_sublease()
         return bool(self.list_team(now, job))
 
     def return_unsearchable(self, now: int, job: HeldJob) -> None:
@@ -178,7 +173,7 @@ class Subleasing(Core):
     def on_leases(self, now: int, job: HeldJob) -> None:
         """Offer a job to neighbours when we have held it for a while, and tell subworkers that there is more."""
         if self.config.subleases and not _is_mining(job) and job.id not in self._offer_at:
-            self._offer_at[job.id] = at = now if self.is_crowded() else now + self.config.offer_ns
+            self._offer_at[job.id] = at = now if self.links.is_crowded() else now + self.config.offer_ns
             self._advert_at = min(self._advert_at, at)
         if job.id in self._servers:
             self._recall(self._servers[job.id])
@@ -193,10 +188,8 @@ class Subleasing(Core):
         server = self._servers.get(job.id)
         if server is None:
             server = self._servers[job.id] = SubleaseServer(
-                job, self.config, self._queue, self._checker, self._rng, self._lease_ids
+                job, self.config, self._queue, self._checker, self._rng, self._lease_ids, self.links
             )
-            server.is_trusted_hub = self.is_trusted_hub
-            server.runs_puzzles = self.runs_puzzles
         if isinstance(message, TaskRequest):
             server.on_task_request(now, src, message)
         else:
@@ -264,7 +257,7 @@ class Subleasing(Core):
     def _is_offered(self, now: int, job: HeldJob) -> bool:
         """Return whether neighbours should hear of the job now."""
         is_due = self._offer_at.get(job.id, NEVER) <= now
-        return is_due and self._passes_on(job) and self.is_permitted()
+        return is_due and self._passes_on(job) and self.links.may_sublease()
 
     def _publish_if_due(self, now: int, job: HeldJob) -> None:
         advert = self._advert(job)

@@ -36,7 +36,7 @@ from zlb.core.work import (
     is_named_task,
 )
 from zlb.protocols.search.coordinator.chunk_size import SMOOTHING, update_rate
-from zlb.protocols.search.worker.device_slots import FIRST_COUNT, RUNS_PER_DEVICE, DeviceSlots
+from zlb.protocols.search.worker.device_slots import FIRST_COUNT, RUNS_PER_DEVICE, DeviceProbes, DeviceSlots
 from zlb.protocols.search.worker.held_leases import HeldJob, HeldLease, Piece, SlicePart, StartedSlice
 
 if TYPE_CHECKING:
@@ -64,6 +64,7 @@ class WorkQueue(Core):
         rates: dict[str, float],
         capacity: Capacity,
         me: NodeId,
+        device_probes: DeviceProbes | None = None,
     ) -> None:
         super().__init__()
         self.config = config
@@ -74,7 +75,7 @@ class WorkQueue(Core):
         self.tested = 0
         self.halted = False
         """Whether no run is started, and the rest of a stopped one is not kept for later. It follows `Worker.state`."""
-        self.devices = DeviceSlots(self, config.devices, capacity.devices, run_ids)
+        self.devices = DeviceSlots(self, config.devices, capacity.devices, run_ids, device_probes)
         self._guesses: dict[RunId, int] = {}
         """When to stop each run whose size is a guess; `NEVER` once that is done."""
         self._run_ids = run_ids

@@ -39,10 +39,12 @@ from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker, Measure, Outcome, cannot_check, is_named_task
+from zlb.protocols.search.coordinator.lease_server import LinkFacts
+from zlb.protocols.search.worker.device_slots import DeviceProbes
 from zlb.protocols.search.worker.held_leases import HeldJob, HeldLease
 from zlb.protocols.search.worker.lease_reports import LeaseReporter
 from zlb.protocols.search.worker.lease_requests import LeaseRequester
-from zlb.protocols.search.worker.states import MEASURING, STOPPING, WORKER_TRANSITIONS, WORKING, WorkerEvent
+from zlb.protocols.search.worker.states import MEASURING, STOPPING, WORKING, Transitions, WorkerEvent
 from zlb.protocols.search.worker.subleasing import Subleasing
 from zlb.protocols.search.worker.work_queue import WorkQueue
 from zlb.wire.messages import (
@@ -73,12 +75,18 @@ ORPHAN_NS = 10 * SECOND
 SAMPLES_MAX = limits.SAMPLES_PER_PART_MAX // 2
 """Expected samples of one pattern of a lease, at most: by chance there may be more, and they have to fit a report."""
 
+ReviewMining = Callable[[NodeId, JobId, JobSpec], tuple[bool, list[Effect]]]
+
+
+def knows_any_kernel(kernel: str) -> bool:
+    """The `knows_kernel` of a worker that gets only the jobs of its own process, or is simulated."""
+    return True
+
 
 class Worker(Core):
     """A core that keeps `config.slots` slots busy with leases of the jobs that are advertised.
 
-    `rates` are integers a second and slot, by kernel, as far as known; `run_ids` numbers the runs of this process.
-    With a `capacity`, it shares the slots with other work.
+    `run_ids` numbers the runs of this process. With a `capacity`, it shares the slots with other work.
     """
 
     def __init__(
@@ -91,21 +99,38 @@ class Worker(Core):
         checker: Checker = cannot_check,
         rng: random.Random | None = None,
         capacity: Capacity | None = None,
+        *,
+        links: LinkFacts,
+        knows_kernel: Callable[[str], bool],
+        review_mining: ReviewMining | None = None,
+        device_probes: DeviceProbes | None = None,
     ) -> None:
         super().__init__()
         self.me = me
         self.incarnation = incarnation
         self.config = config
+        self.knows_kernel = knows_kernel
+        """Whether a job's kernel can run here. Of other jobs we take no notice."""
+        self.review_mining = review_mining
+        """Decides whether a mining job is hashed; see `PayoutAuditor.review`. None if nobody is to be paid."""
         self.rates: dict[str, float] = {}
+        """Integers a second and slot, by kernel, as far as known."""
         self.jobs_begun = 0
+        """The number of jobs of which it has got leases for its own slots."""
         self.state = WORKING
+        """Only `_advance` changes it."""
         self._jobs: dict[JobId, HeldJob] = {}
+        """Each job from its first advert until it is closed or dropped."""
         self._capacity = capacity or Capacity(config.slots)
-        self._queue = WorkQueue(config, run_ids, self.rates, self._capacity, me)
+        self._queue = WorkQueue(config, run_ids, self.rates, self._capacity, me, device_probes)
+        """Cuts leases into slices, and runs them."""
         self.devices = self._queue.devices
         sequence = sequence or itertools.count(1)
         rng = rng or random.Random(incarnation)
-        self.subleasing = Subleasing(me, incarnation, config, self._queue, self._jobs, sequence, checker, rng)
+        self.subleasing = Subleasing(
+            me, incarnation, config, self._queue, self._jobs, sequence, checker, rng, links
+        )
+        """Passes leases on to neighbours."""
         self._ended: OrderedDict[tuple[NodeId, JobId], None] = OrderedDict()
         """Jobs whose adverts we ignore, each with its coordinator or the parent that has closed it."""
         self._sequence = itertools.count(1)
@@ -120,12 +145,14 @@ class Worker(Core):
         )
         self._reporter = LeaseReporter(self, self._sequence, self._requester, self.subleasing)
         self._ask_at = NEVER
+        """When `on_tick` next considers asking for leases; `NEVER` if nothing has changed since it last did.
+
+        Every event that may create demand or supply sets it to `now`: an advert, a lease that ends, a freed slot. That
+        sends nothing by itself, so setting it needlessly is harmless, whereas an omission leaves slots idle. It lies
+        ahead while a hub batches its requests, or while a job is left to idle workers (`HEAD_START_NS`).
+        """
         self._patience_ns = config.silence_ns + ORPHAN_NS
         """How long to wait for another parent after the last advert of a silent one."""
-        self.knows_kernel: Callable[[str], bool] = lambda kernel: True
-        """Whether a job's kernel can run here. Of other jobs we take no notice."""
-        self.review_mining: Callable[[NodeId, JobId, JobSpec], tuple[bool, list[Effect]]] | None = None
-        """Decides whether a mining job is hashed; see `PayoutAuditor.review`."""
 
     # -- views
 
@@ -564,7 +591,7 @@ class Worker(Core):
     # -- helpers
 
     def _advance(self, event: WorkerEvent) -> None:
-        self.state = WORKER_TRANSITIONS[self.state].get(event, self.state)
+        self.state = Transitions.find_next(self.state, event)
         self._queue.halted = self.resting
 
     def _find_job(self, now: int, src: NodeId, job_id: str) -> HeldJob | None:

@@ -1,0 +1,109 @@
+"""Tells the user why a job makes no progress, and decides when waiting for a peer is hopeless."""
+
+from __future__ import annotations
+
+from zlb.core.events import JobWaits
+from zlb.core.ids import NodeId
+from zlb.core.limits import NO_PROGRESS_NS, SECOND
+from zlb.core.node import Core, Subcore
+from zlb.core.timers import NEVER
+from zlb.core.work import TASK_FAMILY
+from zlb.protocols.search.coordinator.worker_supervisor import WorkerSupervisor
+from zlb.wire.puzzle_support import NEEDS_UPGRADE
+
+BANNED_NS = 3 * SECOND
+"""When all peers are banned, how long to wait for another one: as long as the first peer may take."""
+BANNED_NAMED_MAX = 4
+"""Peers with a failed check in an earlier job that a message names."""
+OR_LOCALLY = ", or search with --local"
+REMEDY = f"Start another peer{OR_LOCALLY}"
+BUSY = f"the peers are busy with other work (see zlb jobs): waiting for a free slot. {REMEDY}"
+SLOW = f"waiting for results: the peers have their parts, but may be compiling, throttled or slow. {REMEDY}"
+
+
+class WaitWatch(Subcore):
+    """The part of a coordinator that watches the progress of the job of `supervisor`. It emits `JobWaits`."""
+
+    def __init__(self, owner: Core, supervisor: WorkerSupervisor) -> None:
+        super().__init__(owner)
+        self._supervisor = supervisor
+        self._family, _, self._task = supervisor.job.kernel.partition(":")
+        self.reason = ""
+        """Why the job waits, as last emitted; empty if it does not."""
+        self._advanced_at = 0
+        """When the job last got a result or its first peer, or was not meant to advance; see `NO_PROGRESS_NS`."""
+        self._banned_since = NEVER
+        """Since when no neighbour has been eligible."""
+
+    def on_advance(self, now: int) -> None:
+        self._advanced_at = now
+
+    def measure_wait_ns(self, now: int) -> int:
+        return now - self._advanced_at
+
+    def review(self, now: int, expects_results: bool) -> None:
+        """Emit the reason if it has changed. Unless the coordinator `expects_results`, their absence is none."""
+        reason = self._explain_wait(now, expects_results)
+        if self._family == TASK_FAMILY:
+            reason = reason.removesuffix(OR_LOCALLY)
+        self._announce(reason)
+
+    def on_ended(self) -> None:
+        self._announce("")
+
+    def check_bans(self, now: int) -> str:
+        """Return why the job fails, if all peers are banned and no other one has come for a while; else nothing."""
+        supervisor = self._supervisor
+        if not supervisor.neighbours or supervisor.find_eligible():
+            self._banned_since = NEVER
+            return ""
+        self._banned_since = min(self._banned_since, now)
+        if now - self._banned_since < BANNED_NS:
+            return ""
+        if outdated := self._explain_outdated():
+            return outdated
+        earlier = sorted(record.node for record in supervisor.workers if record.accused and not record.tested)
+        why = f"failed a check in an earlier job (see zlb grid bans): {', '.join(earlier[:BANNED_NAMED_MAX])}"
+        return f"all peers are banned: {supervisor.last_ban or why}"
+
+    def _announce(self, reason: str) -> None:
+        if reason != self.reason:
+            self.reason = reason
+            self._emit(JobWaits(self._supervisor.job.id, reason))
+
+    def _explain_wait(self, now: int, expects_results: bool) -> str:
+        """Return why the job makes no progress, and what the user can do; empty if it does not wait."""
+        supervisor = self._supervisor
+        stalls = supervisor.stalls
+        eligible = supervisor.find_eligible()
+        if why := supervisor.ledger.explain_wait(eligible):
+            return why
+        if not expects_results:
+            self._advanced_at = now
+        if self.measure_wait_ns(now) < NO_PROGRESS_NS:
+            return ""
+        holders = [record for record in supervisor.workers if record.leases]
+        if unblocked := [record for record in holders if not stalls.is_blocked(record)]:
+            is_unproven = any(stalls.measure_stall_ns(now, record) < NO_PROGRESS_NS for record in unblocked)
+            if is_unproven and (why := self.reason or self._explain_busy(eligible)):
+                return why  # a worker that has just got its leases may turn out to be busy too
+            return "" if self._family == TASK_FAMILY else SLOW  # a task may take any time
+        if why := self._explain_busy(eligible):
+            return why
+        if not eligible and supervisor.neighbours:
+            return self._explain_outdated() or "all peers are banned from this job: waiting for another one"
+        if not eligible:
+            return f"no peer is connected: waiting for one. {REMEDY}"
+        if self._family == TASK_FAMILY:
+            return f"no free peer has the task {self._task} installed: waiting for one"
+        return f"all peers are paused, busy or too far away: waiting for one. {REMEDY}"
+
+    def _explain_busy(self, eligible: list[NodeId]) -> str:
+        workers = self._supervisor.workers
+        records = (workers[node] for node in eligible if node in workers)
+        return BUSY if any(map(self._supervisor.stalls.is_blocked, records)) else ""
+
+    def _explain_outdated(self) -> str:
+        """Name the peers that are too old for the job; empty if there are none."""
+        nodes = sorted(filter(self._supervisor.is_too_old, self._supervisor.neighbours))
+        return f"{NEEDS_UPGRADE}: upgrade {', '.join(nodes[:BANNED_NAMED_MAX])}" if nodes else ""
