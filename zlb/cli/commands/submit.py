@@ -1,11 +1,15 @@
-"""`zlb-submit`: search ranges of integers for hits, on peers or on this machine's cores."""
+"""`zlb-submit`: search ranges of integers for hits, on peers or on this machine's cores.
+
+`submit` takes four steps. It parses the options into a `SearchRequest`, places that on trackers, peers, an engine or
+this process, reports what it has chosen, and runs the search.
+"""
 
 from __future__ import annotations
 
 import os
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import click
 
@@ -76,6 +80,16 @@ Exit codes: 0 found, 2 wrong option, 3 not found, 4 timeout, 5 unreachable, 6 fa
 """
 
 
+class _Placement(NamedTuple):
+    """A request with its final target, and what the user is told about that choice."""
+
+    request: SearchRequest
+    ignored: list[str]
+    """A warning for each option that has no effect. Even `--quiet` prints them."""
+    notes: list[str]
+    """Which peers were found, and whether verification was lowered. An empty note is not printed."""
+
+
 class SubmitCommand(shared.CliCommand):
     """A command that takes no arguments, and points to `zlb run` if it gets some: batch systems submit scripts."""
 
@@ -105,51 +119,23 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
     Each hit is a line on stdout: the integer, a tab, and its hash. Everything else goes to stderr. The search runs
     on the peers of this state directory and its grid, through their trackers if they have any, or else in this process.
     """
-    flags = SubmitFlags(ctx)
-    target = search_request.choose_target(flags)
-    if target.engine is not None:
-        from zlb.cli.options.engine import drop_conflicts
-
-        conflicts = ENGINE_CONFLICTS
-        if flags.hash_on != hash_on.CPU:
-            conflicts = conflicts | ENGINE_HAS_NO_DEVICES
-        drop_conflicts(ctx, conflicts)
-        flags = SubmitFlags(ctx)
+    flags, chosen_target = _parse(ctx)
     ignored = search_request.drop_hash_options(flags)
     if flags.words is not None:
         for line in ignored:
             warn(line)
-        ctx.exit(_search_words(flags.words, flags, target))
-    request, doubt = search_request.make_request(flags, target)
-    target, found = _resolve_target(request, flags)
-    ignored = search_request.drop_tracker_options(flags, target) + ignored
-    search_request.refuse_conflicts(flags)
-    request, note = search_request.place_request(request, target, flags)
-    if flags.simd is not None and request.target.endpoints:
-        ignored.append("--simd has no effect on the peers that run this search; give it to zlb peer")
-    for line in filter(None, (*ignored, doubt)):
-        shared.complain(ctx, f"warning: {line}")
-    for line in filter(None, (found, note, warn_of_bad_odds(request))):
-        if not flags.quiet and not flags.dry_run:
-            shared.complain(ctx, line)
-    request = request._replace(target=_connect_engine(request.target))
-    request = _add_devices(ctx, request)
+        ctx.exit(_search_words(flags.words, flags, chosen_target))
+    unplaced, doubt = search_request.make_request(flags, chosen_target)
+
+    placement = _place(unplaced, flags, ignored)
+    _report(ctx, placement, doubt, flags)
+
+    request = _attach_hardware(ctx, placement.request)
     if flags.dry_run or flags.verbose:
         _print_plan(ctx, request, flags)
     if flags.dry_run:
         ctx.exit()
-    try:
-        ctx.exit(_search(request, flags))
-    except ZlbError as error:
-        if flags.detach:
-            raise
-        fallback = find_fallback(request, error)
-        if fallback is None:
-            raise
-    request, reason = fallback
-    if not flags.quiet:
-        shared.complain(ctx, reason)
-    ctx.exit(_search(_add_devices(ctx, request), flags))
+    ctx.exit(_run(ctx, request, flags))
 
 
 def main() -> None:
@@ -158,6 +144,65 @@ def main() -> None:
 
         add_noglob_alias()
     submit(prog_name="zlb-submit")
+
+
+def _parse(ctx: click.Context) -> tuple[SubmitFlags, GridTarget]:
+    """Return the options, without those that an engine excludes, and the target that they choose."""
+    flags = SubmitFlags(ctx)
+    target = search_request.choose_target(flags)
+    if target.engine is None:
+        return flags, target
+    from zlb.cli.options.engine import drop_conflicts
+
+    conflicts = ENGINE_CONFLICTS
+    if flags.hash_on != hash_on.CPU:
+        conflicts = conflicts | ENGINE_HAS_NO_DEVICES
+    drop_conflicts(ctx, conflicts)
+    return SubmitFlags(ctx), target
+
+
+def _place(request: SearchRequest, flags: SubmitFlags, already_ignored: list[str]) -> _Placement:
+    """Find the machines that will search, and fit the options to them."""
+    target, target_note = _resolve_target(request, flags)
+    ignored = search_request.drop_tracker_options(flags, target) + already_ignored
+    search_request.refuse_conflicts(flags)
+    placed, verification_note = search_request.place_request(request, target, flags)
+    if flags.simd is not None and placed.target.endpoints:
+        ignored.append("--simd has no effect on the peers that run this search; give it to zlb peer")
+    return _Placement(placed, ignored, [target_note, verification_note])
+
+
+def _report(ctx: click.Context, placement: _Placement, doubt: str, flags: SubmitFlags) -> None:
+    """Print the warnings and notes. `doubt` says why the request is probably not what the user meant, if so."""
+    for warning in filter(None, (*placement.ignored, doubt)):
+        shared.complain(ctx, f"warning: {warning}")
+    notes = (*placement.notes, warn_of_bad_odds(placement.request))
+    if flags.quiet or flags.dry_run:
+        return
+    for note in filter(None, notes):
+        shared.complain(ctx, note)
+
+
+def _attach_hardware(ctx: click.Context, request: SearchRequest) -> SearchRequest:
+    """Connect to the engine, or add the devices of `--hash-on`."""
+    connected = request._replace(target=_connect_engine(request.target))
+    return _add_devices(ctx, connected)
+
+
+def _run(ctx: click.Context, request: SearchRequest, flags: SubmitFlags) -> ExitCode:
+    """Search, and if the target is unreachable, search once more on its substitute."""
+    try:
+        return _search(request, flags)
+    except ZlbError as error:
+        if flags.detach:
+            raise
+        fallback = find_fallback(request, error)
+        if fallback is None:
+            raise
+    substitute, reason = fallback
+    if not flags.quiet:
+        shared.complain(ctx, reason)
+    return _search(_add_devices(ctx, substitute), flags)
 
 
 def _resolve_target(request: SearchRequest, flags: SubmitFlags) -> tuple[GridTarget, str]:
