@@ -15,7 +15,8 @@ import pytest
 from tests.support.commands import split_line, zlb_run
 from tests.support.skips import needs_programs
 from zlb.calls.packing.resources import CORES_VARIABLE
-from zlb.cli.options.run_request import ALTERNATIVES, CommandLimitType
+from zlb.cli.options.run_options import CommandLimitType
+from zlb.cli.options.run_request import ALTERNATIVES
 
 pytestmark = [pytest.mark.slow, needs_programs("parallel")]
 FILES = {

@@ -194,6 +194,40 @@ def option(*names: str, heading: str = "", **attrs: Any) -> Callable[[Function],
     return click.option(*names, cls=Option, heading=heading, **attrs)
 
 
+class _Flag(Struct):
+    """The declaration of an option that does not have its name yet."""
+
+    make_decorator: Callable[[str], Any]
+    """Takes the name of the attribute."""
+
+
+def flag(*short_names: str, **attrs: Any) -> Any:
+    """Declare an option that is named after its attribute."""
+    return _Flag(lambda name: option(*short_names, f"--{name.replace('_', '-')}", **attrs))
+
+
+def named_flag(*names: str, **attrs: Any) -> Any:
+    """Declare an option with exactly these names, whatever its attribute is called."""
+    return _Flag(lambda name: option(*names, name, **attrs))
+
+
+def shared_flag(decorator: object) -> Any:
+    """Declare an option by a decorator, such as one that other commands use too."""
+    return _Flag(lambda _name: decorator)
+
+
+class Flags:
+    """A parsed command line. A subclass declares each option once, at the attribute that holds its value."""
+
+    @classmethod
+    def declare(cls, command: Function) -> Function:
+        """Add all options to a command, as a decorator."""
+        for name, value in reversed(list(vars(cls).items())):
+            if isinstance(value, _Flag):
+                command = value.make_decorator(name)(command)
+        return command
+
+
 def common_options(heading: str, quiet: str, verbose: str) -> Callable[[Function], Function]:
     """`--quiet` and `--verbose`, with what they mean here, and `--color`."""
     color = option(

@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-import math
 import os
 import re
 from collections.abc import Iterable, Sequence, Sized
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
 
 from zlb.cli.options import command as shared
-from zlb.cli.options import types
-from zlb.cli.options.run_project import complete_option, read_project
-from zlb.cli.options.run_spellings import complete_line_counts, read_escapes, resolve_alias
+from zlb.cli.options.run_options import GROUP_MAX, RunFlags
+from zlb.cli.options.run_spellings import complete_line_counts, complete_project, read_escapes, resolve_alias
 from zlb.core.devices import read_gpus
 from zlb.core.errors import ZlbError
 from zlb.core.labels import read_wanted_labels
-from zlb.core.limits import SECOND, SLOTS_MAX
+from zlb.core.limits import SECOND
 from zlb.drivers.system.gpus import refuse_gpu_variables
+from zlb.workspace import CONDA_VARIABLE, INCLUDE_VARIABLE, UNUSED_CONDA, UNUSED_INCLUDES
+from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:
     from zlb.cli.options.run_words import WordOptions
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from zlb.commands.submitter.items import ItemFormat, ItemList
     from zlb.commands.submitter.plan import CommandLine
     from zlb.commands.submitter.running import CommandRun, RunOptions
+    from zlb.workspace.project.definition import Project
 
 ARGUMENTS = "zlb.run_arguments"
 """The key in `click.Context.meta` of the command line as it was typed."""
-GROUP_MAX = 100_000
 ALTERNATIVES = {
     "-X -m --xargs": "group items with -N, as in -N 100",
     "-i --replace": "use -I {}",
@@ -81,7 +81,7 @@ class RunCommand(shared.CliCommand):
         options = [param for param in self.params if isinstance(param, click.Option)]
         valued = {name for option in options if not option.is_flag for name in option.opts}
         try:
-            rest = super().parse_args(ctx, complete_line_counts(complete_option(args), valued))
+            rest = super().parse_args(ctx, complete_line_counts(complete_project(args), valued))
         except click.NoSuchOption as error:  # click would suggest a similar name, with another meaning
             text = f"{error.option_name} is not supported"
             for names, alternative in ALTERNATIVES.items():
@@ -93,80 +93,30 @@ class RunCommand(shared.CliCommand):
         return rest
 
 
-class WaitType(types.TextType[float]):
-    """A duration in seconds, which may also be 0 or `forever`."""
-
-    name = "dur"
-
-    def parse(self, text: str) -> float:
-        special = {"0": 0.0, "0s": 0.0, "forever": math.inf, "inf": math.inf}
-        return special[text] if text in special else types.DurationType().parse(text) / SECOND
-
-
-class CommandLimit(NamedTuple):
-    """The value of `-j`."""
-
-    commands: int | None
-    """How many may run at once. With None, as many as there are slots."""
-    is_relative: bool = False
-    """Whether that was computed from the cores of this machine."""
-
-
-class CommandLimitType(types.TextType[CommandLimit]):
-    """A number, or as in GNU parallel `+N`, `-N` or `N%` of the cores."""
-
-    name = "n"
-
-    def convert(
-        self, value: object, param: click.Parameter | None, ctx: click.Context | None
-    ) -> CommandLimit:
-        if isinstance(value, int):  # the default, which earlier releases have as a number
-            value = str(value)
-        return super().convert(value, param, ctx)
-
-    def parse(self, text: str) -> CommandLimit:
-        from zlb.calls.packing.resources import cores_here
-
-        text = text.strip()
-        if text in ("+0", "-0", "100%"):
-            return CommandLimit(None)
-        if re.fullmatch(r"[+-][0-9]{1,6}", text):
-            commands = cores_here() + int(text)
-        elif re.fullmatch(r"[0-9]{1,6}(\.[0-9]+)?%", text):
-            commands = math.ceil(cores_here() * float(text[:-1]) / 100)
-        elif not text.isdigit() and os.path.isfile(text):
-            raise ValueError(f'it does not follow a file: write -j "$(cat {text})"')
-        else:
-            return CommandLimit(types.NumberType(0, SLOTS_MAX).parse(text) or None)
-        if commands > SLOTS_MAX:
-            raise ValueError(f"{text!r} means {commands} commands at once, but the limit is {SLOTS_MAX}")
-        return CommandLimit(max(1, commands), is_relative=True)
-
-
 def read_run(ctx: click.Context) -> CommandRun:
     """Raise `click.UsageError`, or `InputError` for a list."""
     from zlb.commands.submitter.items import split_words
     from zlb.commands.submitter.plan import CommandPlan
     from zlb.commands.submitter.running import CommandRun
 
-    flags = ctx.params
+    flags = RunFlags(ctx)
     try:
-        words, lists = split_words(flags["words"], flags["arg_file"])
+        words, lists = split_words(flags.words, flags.arg_file)
         _settle_options(ctx, words)
         options = _read_options(flags)._replace(items_are_commands=not words)
-        read_input = _read_blocks if flags["pipe"] else _read_lists
+        read_input = _read_blocks if flags.pipe else _read_lists
         line, items = read_input(ctx, words, lists)
         line = line._replace(
-            sends=flags["send"],
-            returns=flags["returns"],
-            shell=flags["shell"] or "",
-            workdir=flags["workdir"] or "",
-            env=flags["env"],
-            peer_paths=flags["peer_path"],
-            is_on_engine=bool(flags["engine"]),
-            tag_text=os.fsdecode(read_escapes(flags["tagstring"] or "")),
+            sends=flags.send,
+            returns=flags.returns,
+            shell=flags.shell or "",
+            workdir=flags.workdir or "",
+            env=flags.env,
+            peer_paths=flags.peer_path,
+            is_on_engine=bool(flags.engine),
+            tag_text=os.fsdecode(read_escapes(flags.tagstring or "")),
         )
-        plan = CommandPlan(line._replace(project=read_project(ctx)))
+        plan = CommandPlan(line._replace(project=_read_project(ctx)))
         if options.halt and options.halt.is_percent and not isinstance(items, Sized):
             if line.is_piped:
                 raise ValueError("--halt needs a count with --pipe, because the number of blocks is unknown")
@@ -184,20 +134,26 @@ def read_run(ctx: click.Context) -> CommandRun:
 
 def _settle_options(ctx: click.Context, words: Sequence[str]) -> None:
     """Rewrite the options whose meaning depends on others. `max_lines` then has only the meaning of xargs."""
+    flags = RunFlags(ctx)
+    if flags.line_count == 0:
+        flags.line_count = 1
+    if flags.max_lines:
+        if flags.line_count:
+            raise ValueError("-l and -L cannot be combined")
+        is_like_xargs = not flags.pipe and _passes_words(ctx, words)
+        if not is_like_xargs:
+            flags.line_count = flags.max_lines
+            flags.max_lines = None
+    if flags.line_buffer and flags.keep_order:
+        flags.line_buffer = False
+        shared.complain(ctx, "warning: with -k, a command's lines are printed only when it has ended")
+
+
+def _passes_words(ctx: click.Context, words: Sequence[str]) -> bool:
+    """Return whether `--max-lines` splits lines into words, as in xargs."""
     from zlb.cli.options.run_words import has_loose_script
 
-    flags = ctx.params
-    if flags["line_count"] == 0:
-        flags["line_count"] = 1
-    if flags["max_lines"]:
-        if flags["line_count"]:
-            raise ValueError("-l and -L cannot be combined")
-        if flags["pipe"] or not (flags["quote"] or _was_typed(ctx, "-L") or has_loose_script(words)):
-            flags["line_count"] = flags["max_lines"]
-            flags["max_lines"] = None
-    if flags["line_buffer"] and flags["keep_order"]:
-        flags["line_buffer"] = False
-        shared.complain(ctx, "warning: with -k, a command's lines are printed only when it has ended")
+    return RunFlags(ctx).quote or _was_typed(ctx, "-L") or has_loose_script(words)
 
 
 def _read_lists(
@@ -207,19 +163,19 @@ def _read_lists(
     from zlb.commands.submitter.items import read_items
     from zlb.commands.submitter.plan import CommandLine
 
-    flags = ctx.params
+    flags = RunFlags(ctx)
     if ctx.get_parameter_source("block") is ParameterSource.COMMANDLINE:
         raise ValueError("--block needs --pipe")
-    if flags["line_count"] and flags["group_size"] is not None:
+    if flags.line_count and flags.group_size is not None:
         raise ValueError("-l cannot be combined with -n or -N: leave it out")
-    size = flags["line_count"] or flags["group_size"]
+    size = flags.line_count or flags.group_size
     if size and size > GROUP_MAX:
         raise ValueError(f"without --pipe, -N must be at most {GROUP_MAX}")
     word_options = _read_word_options(ctx, lists)
     text = join_words(words, word_options)
     _check_lists(flags, lists)
     names, items = read_items(lists, _read_format(ctx, text, word_options.may_be_xargs))
-    is_split = flags["colsep"] is not None or word_options.has_max_lines
+    is_split = flags.colsep is not None or word_options.has_max_lines
     width = _count_values(len(names), len(lists), is_split, size)
     return CommandLine(text, width, size is not None, _read_syntax(ctx, text, names, width)), items
 
@@ -232,13 +188,13 @@ def _read_blocks(
     from zlb.commands.submitter.items import STDIN
     from zlb.commands.submitter.plan import CommandLine
 
-    flags = ctx.params
+    flags = RunFlags(ctx)
     if not words or [source.path for source in lists] != [STDIN] or os.isatty(0):
         raise ValueError("--pipe needs a command and data on stdin, but no list: zlb run --pipe wc -l < FILE")
     _check_lists(flags, lists)
     text = join_words(words, _read_word_options(ctx, ()))
     line = CommandLine(text, 0, syntax=_read_syntax(ctx, text, (), 0), is_piped=True)
-    return line, Blocks(BlockFormat(flags["block"], flags["group_size"] or 0, flags["line_count"] or 0))
+    return line, Blocks(BlockFormat(flags.block, flags.group_size or 0, flags.line_count or 0))
 
 
 def _was_typed(ctx: click.Context, *names: str) -> bool:
@@ -256,37 +212,37 @@ def _read_word_options(ctx: click.Context, lists: Sequence[ItemList]) -> WordOpt
     from zlb.cli.options.run_words import WordOptions
     from zlb.commands.submitter.items import SEPARATORS
 
-    flags = ctx.params
-    reads_like_xargs = len(lists) == 1 and set(SEPARATORS).isdisjoint(flags["words"])
+    flags = RunFlags(ctx)
+    reads_like_xargs = len(lists) == 1 and set(SEPARATORS).isdisjoint(flags.words)
     has_xargs_option = _was_typed(ctx, "-P", "-n", "-l", "-L", "--max-procs", "--max-args", "--max-lines")
     has_replace = _was_typed(ctx, "-I")
-    if flags["max_lines"] and (has_replace or flags["group_size"] is not None):
+    if flags.max_lines and (has_replace or flags.group_size is not None):
         raise ValueError("-L cannot be combined with -I, -n or -N: leave it out")
     return WordOptions(
-        placeholder=flags["placeholder"],
-        quotes=flags["quote"],
+        placeholder=flags.placeholder,
+        quotes=flags.quote,
         has_short_q=_was_typed(ctx, "-q") and not _was_typed(ctx, "--quiet"),
         may_be_xargs=reads_like_xargs and has_xargs_option,
         has_replace=reads_like_xargs and has_replace,
-        has_max_lines=bool(flags["max_lines"]),
+        has_max_lines=bool(flags.max_lines),
     )
 
 
 def _read_format(ctx: click.Context, text: str, may_be_xargs: bool) -> ItemFormat:
     from zlb.commands.submitter.items import ItemFormat
 
-    flags = ctx.params
-    delimiter = flags["delimiter"] or (b"\0" if flags["null"] else b"")
-    takes_lines = delimiter or flags["colsep"] or flags["header"] or _was_typed(ctx, "-I") or "{}" in text
+    flags = RunFlags(ctx)
+    delimiter = flags.delimiter or (b"\0" if flags.null else b"")
+    takes_lines = delimiter or flags.colsep or flags.header or _was_typed(ctx, "-I") or "{}" in text
     return ItemFormat(
         delimiter=delimiter,
-        column_separator=flags["colsep"],
-        has_header=bool(flags["header"]),
-        skips_blanks=flags["no_run_if_empty"],
-        links_all=flags["link"],
-        group_size=flags["group_size"] or flags["max_lines"] or flags["line_count"] or 1,
-        continues_lines=bool(flags["line_count"]),
-        splits_words=bool(flags["max_lines"]),
+        column_separator=flags.colsep,
+        has_header=bool(flags.header),
+        skips_blanks=flags.no_run_if_empty,
+        links_all=flags.link,
+        group_size=flags.group_size or flags.max_lines or flags.line_count or 1,
+        continues_lines=bool(flags.line_count),
+        splits_words=bool(flags.max_lines),
         may_be_words=may_be_xargs and not takes_lines,
     )
 
@@ -296,15 +252,15 @@ def _read_syntax(
 ) -> PlaceholderSyntax:
     from zlb.commands.line.placeholders import PlaceholderSyntax, list_literals
 
-    flags = ctx.params
-    syntax = PlaceholderSyntax(flags["placeholder"], names, flags["plus"])
+    flags = RunFlags(ctx)
+    syntax = PlaceholderSyntax(flags.placeholder, names, flags.plus)
     if ctx.get_parameter_source("placeholder") is ParameterSource.DEFAULT:
         return syntax
     syntax = syntax._replace(literals=list_literals(text, syntax, width))
     if width != 0 and not syntax.compile().search(text):
         cause = f"the command has no {syntax.whole}, so the item is appended"
         shared.complain(ctx, f"warning: {cause}: pass -N0 to leave it out, as xargs does")
-    elif (flags["group_size"] or 0) > 1 and _was_typed(ctx, "-n", "--max-args"):
+    elif (flags.group_size or 0) > 1 and _was_typed(ctx, "-n", "--max-args"):
         shared.complain(
             ctx, "warning: -n groups items even with -I, unlike in xargs: write -N, or leave it out"
         )
@@ -320,70 +276,70 @@ def _count_values(columns: int, lists: int, is_split: bool, group_size: int | No
     return (columns or lists) * (group_size or 1)
 
 
-def _read_options(flags: dict[str, Any]) -> RunOptions:
+def _read_options(flags: RunFlags) -> RunOptions:
     from zlb.commands.submitter.running import RunOptions
     from zlb.maps.halting import parse_halt
 
-    if flags["if_changed"] != "error" and flags["checkpoint"] is None:
+    if flags.if_changed != "error" and flags.checkpoint is None:
         raise ValueError("--if-changed needs --checkpoint")
-    if flags["keeper"] is not None and not flags["detach"]:
+    if flags.keeper is not None and not flags.detach:
         raise ValueError("--keeper needs --detach")
-    if flags["standby"] and not flags["detach"]:
+    if flags.standby and not flags.detach:
         raise ValueError("--standby needs --detach")
     for pair, why in CONFLICTS.items():
-        if all(flags[name] for name in pair):
+        if all(getattr(flags, name) for name in pair):
             names = " and ".join(f"--{name.replace('_', '-')}" for name in pair)
             raise ValueError(f"{names} cannot be combined{why and ': '}{why}")
-    if flags["verify"] is not None:
-        _check_verification(flags)
-    if flags["gpus"]:
-        refuse_gpu_variables(entry.partition("=")[0] for entry in flags["env"])
+    if flags.verify is not None:
+        _check_verification(flags.verify, flags.volunteers)
+    if flags.gpus:
+        refuse_gpu_variables(entry.partition("=")[0] for entry in flags.env)
     job_log, appends_to_log = _read_job_log(flags)
     return RunOptions(
-        jobs=flags["jobs"].commands,
-        timeout=flags["timeout"] and flags["timeout"] / SECOND,
-        tries=flags["retries"],
-        memory=flags["memory"],
-        cores=flags["cores"],
-        wait=flags["wait"],
-        halt=parse_halt(flags["halt"]),
-        output_bytes_max=flags["max_output"],
-        checkpoint=flags["checkpoint"],
-        if_changed=flags["if_changed"],
-        volunteers=flags["volunteers"],
-        verify=flags["verify"],
-        keeps_order=flags["keep_order"],
-        is_live=flags["line_buffer"],
-        tags_lines=flags["tag"] or bool(flags["tagstring"]),
-        gpus=read_gpus(flags["gpus"] or 0),
-        labels=read_wanted_labels(flags["label"] or ()),
+        jobs=flags.jobs.commands,
+        timeout=flags.timeout and flags.timeout / SECOND,
+        tries=flags.retries,
+        memory=flags.memory,
+        cores=flags.cores,
+        wait=flags.wait,
+        halt=parse_halt(flags.halt),
+        output_bytes_max=flags.max_output,
+        checkpoint=flags.checkpoint,
+        if_changed=flags.if_changed,
+        volunteers=flags.volunteers,
+        verify=flags.verify,
+        keeps_order=flags.keep_order,
+        is_live=flags.line_buffer,
+        tags_lines=flags.tag or bool(flags.tagstring),
+        gpus=read_gpus(flags.gpus or 0),
+        labels=read_wanted_labels(flags.label or ()),
         echo_stream=_choose_echo_stream(flags),
         job_log=job_log,
         appends_to_log=appends_to_log,
-        keeps_versions=not flags["no_undo"],
+        keeps_versions=not flags.no_undo,
     )
 
 
-def _choose_echo_stream(flags: dict[str, Any]) -> int:
-    if flags["echo"]:
+def _choose_echo_stream(flags: RunFlags) -> int:
+    if flags.echo:
         return 1
-    return 2 if flags["verbose"] else 0
+    return 2 if flags.verbose else 0
 
 
-def _read_job_log(flags: dict[str, Any]) -> tuple[bytes, bool]:
+def _read_job_log(flags: RunFlags) -> tuple[bytes, bool]:
     """Return the absolute path of `--joblog`, and whether a `+` asks to append to it."""
-    if flags["joblog"] is None:
+    if flags.joblog is None:
         return b"", False
-    appends = flags["joblog"].startswith("+")
-    name = flags["joblog"].removeprefix("+")
+    appends = flags.joblog.startswith("+")
+    name = flags.joblog.removeprefix("+")
     if name == "-":
         raise ValueError("--joblog needs the name of a file, such as /dev/stderr")
-    if appends and flags["detach"]:
+    if appends and flags.detach:
         raise ValueError(
             "--joblog cannot append with --detach, because each zlb wait writes all lines: drop the +"
         )
     path = os.path.join(os.getcwd(), name)
-    if flags["checkpoint"] and os.path.realpath(path) == os.path.realpath(flags["checkpoint"]):
+    if flags.checkpoint and os.path.realpath(path) == os.path.realpath(flags.checkpoint):
         raise ValueError("--joblog and --checkpoint need different files")
     existing = path if os.path.exists(path) else os.path.join(os.path.dirname(path), ".")
     if os.path.isdir(path) or not os.access(existing, os.W_OK):
@@ -391,32 +347,61 @@ def _read_job_log(flags: dict[str, Any]) -> tuple[bytes, bool]:
     return os.fsencode(path), appends
 
 
-def _check_verification(flags: dict[str, Any]) -> None:
+def _check_verification(level: str, uses_volunteers: bool) -> None:
     from zlb.search.request import parse_call_verification
 
     try:
-        _, share = parse_call_verification(flags["verify"])
+        _, share = parse_call_verification(level)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--verify") from None
-    if share and not flags["volunteers"]:
+    if share and not uses_volunteers:
         raise ValueError("--verify spot checks volunteers, so it needs --volunteers")
 
 
-def _check_lists(flags: dict[str, Any], lists: Sequence[ItemList]) -> None:
+def _check_lists(flags: RunFlags, lists: Sequence[ItemList]) -> None:
     from zlb.commands.submitter.items import STDIN, read_separator
 
     paths = [source.path for source in lists]
-    if flags["null"] and not any(paths):
+    if flags.null and not any(paths):
         raise ValueError("-0 is for items on stdin or in files, not for those after :::")
     if paths.count(STDIN) > 1:
         raise ValueError("stdin can be only one of the lists")
     if STDIN in paths and os.isatty(0):
         raise ValueError("there are no items: list them after :::, or pipe them to stdin")
-    if flags["header"] not in (None, ":"):
+    if flags.header not in (None, ":"):
         raise ValueError(
             "only '--header :' is supported, which takes the names of columns from the first line"
         )
-    if not flags["placeholder"].strip():
+    if not flags.placeholder.strip():
         raise ValueError("-I needs the text that stands for the item")
-    if flags["colsep"] is not None:
-        read_separator(flags["colsep"])
+    if flags.colsep is not None:
+        read_separator(flags.colsep)
+
+
+def _read_project(ctx: click.Context) -> Project | None:
+    """Raise `click.UsageError`."""
+    flags = RunFlags(ctx)
+    if not flags.project:
+        if flags.include:
+            raise click.UsageError("--include adds to a project: pass --project too")
+        if flags.conda:
+            raise click.UsageError("--conda adds to a project: pass --project too")
+        if flags.project is None and flags.conda is None and os.environ.get(CONDA_VARIABLE) == "1":
+            warn_once(CONDA_VARIABLE, UNUSED_CONDA)
+        if flags.project is None and os.environ.get(INCLUDE_VARIABLE):
+            warn_once(INCLUDE_VARIABLE, UNUSED_INCLUDES)
+        return None
+    from zlb.workspace.project.definition import ProjectError, choose_project
+
+    try:
+        if flags.workdir:
+            raise ProjectError(
+                "a project cannot be combined with --workdir: items start in their copy of this directory"
+            )
+        return choose_project(flags.project, flags.volunteers, bool(flags.engine), flags.include, flags.conda)
+    except ProjectError as error:
+        if ctx.get_parameter_source("project") is ParameterSource.ENVIRONMENT:
+            raise click.UsageError(
+                f"ZLB_PROJECT: {error}. To run without a project, pass --project="
+            ) from None
+        raise click.UsageError(str(error)) from None

@@ -47,6 +47,20 @@ def complete_line_counts(arguments: Sequence[str], valued_options: Container[str
     return completed
 
 
+def complete_project(arguments: Sequence[str]) -> list[str]:
+    """Give each `--project` a value, unless the path of a directory follows it. A plain name is a program."""
+    completed = list(arguments)
+    for index, word in enumerate(arguments):
+        if word == "--project" and not any(map(_is_directory, arguments[index + 1 : index + 2])):
+            completed[index] = "--project=."
+    return completed
+
+
+def _is_directory(word: str) -> bool:
+    is_path = os.sep in word or word in (os.curdir, os.pardir)
+    return is_path and os.path.isdir(word)
+
+
 def read_escapes(text: str) -> bytes:
     r"""Replace `\t`, `\n`, `\r`, and octal escapes with one or three digits."""
 

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import click
 from click.core import ParameterSource
-from msgspec import Struct
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import puzzle_types, types
 from zlb.cli.options.block_headers import HeaderType
-from zlb.cli.options.command import OutputOptions, option
+from zlb.cli.options.command import OutputOptions, flag, shared_flag
 from zlb.cli.options.hash_on import hash_on_option
 from zlb.cli.options.kernel_params import Given, ParamType
 from zlb.cli.options.puzzle_examples import print_examples
@@ -80,24 +78,7 @@ class SchemeType(types.TextType[tuple[Scheme, float]]):
         return Scheme.ROUND_TRIP, float(factor or 1)
 
 
-class _Flag(Struct):
-    """The declaration of an option that does not have its name yet."""
-
-    make_decorator: Callable[[str], Any]
-    """Takes the long name of the option."""
-
-
-def flag(*short_names: str, **attrs: Any) -> Any:
-    """Declare an option that is named after its attribute."""
-    return _Flag(lambda name: option(*short_names, name, **attrs))
-
-
-def shared_flag(decorator: object) -> Any:
-    """Declare an option by a decorator that other commands use too."""
-    return _Flag(lambda _name: decorator)
-
-
-class SubmitFlags:
+class SubmitFlags(shared.Flags):
     """The parsed command line. None, False and () mean that an option was not given. Durations are in ns."""
 
     like: Mapping[str, object] | None = flag(
@@ -287,14 +268,6 @@ class SubmitFlags:
     )
     verbose: bool
 
-    @classmethod
-    def declare(cls, command: shared.Function) -> shared.Function:
-        """Add all options to a command, as a decorator."""
-        for name, value in reversed(list(vars(cls).items())):
-            if isinstance(value, _Flag):
-                command = value.make_decorator(f"--{name.replace('_', '-')}")(command)
-        return command
-
     def __init__(self, ctx: click.Context) -> None:
         vars(self).update(ctx.params)
         source = ctx.get_parameter_source
@@ -303,11 +276,8 @@ class SubmitFlags:
         self.digest = self.digest or None
         self.digests = self.digests or None
         for name, value in (self.like or {}).items():
-            if (
-                name == "encoding"
-                and value == "dec"
-                and (self.encoding or self.mask or self.words) is not None
-            ):
+            has_other_form = (self.encoding or self.mask or self.words) is not None
+            if name == "encoding" and value == "dec" and has_other_form:
                 continue  # X is then encoded differently, or is a word
             if name == "encoding" and self.mask is not None:
                 raise click.UsageError(
