@@ -14,6 +14,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from tests.support.round_hooks import make_hooks
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable
@@ -66,7 +67,7 @@ def folder(tmp_path):
 
 def test_failed_item_runs_again_in_a_retry_but_not_after_a_crash(folder):
     def find_ended(round_number):
-        store = result_store.PageWriter(folder.path, round_number, FUNCTIONS, lambda: 1)
+        store = result_store.PageWriter(folder.path, round_number, FUNCTIONS, make_hooks(1))
         ended = store.find_ended([0, 1, 2])
         store.discard()
         return ended
@@ -243,7 +244,7 @@ def test_collecting_names_a_full_keeper_once_and_succeeds_although_its_copy_stay
 
 
 def test_deadline_holds_while_the_keeper_pauses(folder, monkeypatch):
-    monkeypatch.setattr("zlb.jobs.submitter.collection.PAGE_S_MIN", 0)
+    monkeypatch.setattr("zlb.jobs.submitter.keeper_contact.PAGE_S_MIN", 0)
     with pytest.raises(TimeoutError):
         collect_one_item(folder, monkeypatch, 7, [NO_REPLY], deadline=0)
 

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.offline_grid import OfflineGrid
+from tests.support.round_hooks import make_hooks
 from tests.support.waiting import wait_until
 from zlb.commands.shared_directory import DirectoryNotShared
 from zlb.core.errors import ExitCode, ZlbError
@@ -23,7 +24,7 @@ from zlb.jobs.keeper.service import KeeperService
 from zlb.jobs.recorder import describe_new_job
 from zlb.jobs.stored import format_1, formats, result_store
 from zlb.jobs.stored.file_names import PLANS
-from zlb.jobs.submitter import collection, submission
+from zlb.jobs.submitter import collection, keeper_contact, submission
 from zlb.jobs.submitter.checkpoint_jobs import collect_for_reading
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.keeper_choice import choose_keeper
@@ -82,7 +83,7 @@ def peers(monkeypatch):
 def reply(monkeypatch):
     """The future of every call to the keeper's disk."""
     reply = Future()
-    for module in (collection, submission):
+    for module in (keeper_contact, submission):
         monkeypatch.setattr(module, "open_calls", lambda *_: Mock(submit=lambda *_: reply))
     return reply
 
@@ -261,8 +262,10 @@ def test_collecting_fails_if_the_keeper_has_lost_the_job(copy, reply):
 
 def test_collecting_gives_up_on_a_runner_that_keeps_crashing(folder, monkeypatch):
     started = []
-    monkeypatch.setattr(collection, "start_runner", started.append)
-    for name in ("RUNNER_START_S", "POLL_S_MIN", "POLL_S_MAX"):
+    monkeypatch.setattr(keeper_contact, "start_runner", started.append)
+    for name in ("RUNNER_START_S", "POLL_S_MAX"):
+        monkeypatch.setattr(keeper_contact, name, 0.001)
+    for name in ("POLL_S_MIN", "POLL_S_MAX"):
         monkeypatch.setattr(collection, name, 0.001)
     with closing(collection.Collection(folder)) as job, pytest.raises(ZlbError, match="keeps crashing"):
         job.collect(waits=True, deadline=None)
@@ -309,7 +312,7 @@ def test_upload_stops_when_the_disk_fills_up(folder, monkeypatch):
 def test_store_tells_a_full_disk_from_a_broken_one(folder, monkeypatch, number, is_full):
     monkeypatch.setattr(result_store, "open_journal_file", Mock(side_effect=OSError(number, "the cause")))
     with pytest.raises(ZlbError, match="cannot be written: the cause") as raised:
-        result_store.PageWriter(folder.path, 0, FUNCTIONS, lambda: 1)
+        result_store.PageWriter(folder.path, 0, FUNCTIONS, make_hooks(1))
     assert isinstance(raised.value, result_store.DiskFull) == is_full
 
 
@@ -358,7 +361,7 @@ def test_collector_that_awaits_a_silent_keeper_names_the_way_out_and_lets_the_jo
     copy, reply, monkeypatch, caplog
 ):
     monkeypatch.setattr(collection, "RECONNECT_S", 0)
-    monkeypatch.setattr(collection, "SILENCE_S", 0)
+    monkeypatch.setattr(keeper_contact, "SILENCE_S", 0)
     monkeypatch.setattr("zlb.jobs.submitter.keeper_link.DELAY_S", 0.01)
     with closing(collection.Collection(copy)) as waiting, ThreadPoolExecutor() as threads:
         ended = threads.submit(waiting.collect, True, time.monotonic() + 60)

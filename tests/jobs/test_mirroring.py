@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tests.sim_harness.job_disks import store_attempt
 from tests.sim_harness.standby import FIRST, JOB, make_control
+from tests.support.round_hooks import make_hooks
 from tests.support.waiting import wait_until
 from zlb.api.catalog.handles import RunHandle
 from zlb.core.errors import ZlbError
@@ -53,9 +54,10 @@ def standby(tmp_path):
 
 @contextmanager
 def open_writer(folder, round_number=0):
-    writer = PageWriter(folder.path, round_number, FUNCTIONS, lambda: 1 << 40, has_standby=True)
+    writer = PageWriter(
+        folder.path, round_number, FUNCTIONS, make_hooks(1 << 40), has_standby=True, lists_pins=True
+    )
     writer.journal = Journal(FIRST)
-    writer.lists_pins = True
     try:
         yield writer
     finally:

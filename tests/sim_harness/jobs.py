@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from tests.sim_harness.fault_mixes import draw_faults
 from tests.sim_harness.job_disks import LOG, Died, JobDisks, store_attempt
 from tests.sim_harness.scenario import ScenarioOutcome, report_failure
+from tests.support.round_hooks import make_hooks
 from zlb.core.call_progress import CallProgress
 from zlb.core.effects import Effect, Emit
 from zlb.core.events import CallEvent, Event
@@ -114,10 +115,16 @@ class RunnerNode(PollingNode):
     def step(self) -> list[Event]:
         if not self._world.has_room:
             return []
-        store = PageWriter(self._world.disks.kept.path, self._round, FUNCTIONS, lambda: 1 << 40)
+        embeds_files = self._rng.random() < 0.5
+        store = PageWriter(
+            self._world.disks.kept.path,
+            self._round,
+            FUNCTIONS,
+            make_hooks(1 << 40),
+            embeds_files=embeds_files,
+            keeps_retried=True,
+        )
         store.journal = Journal(FIRST)
-        store.keeps_retried = True
-        store.embeds_files = self._rng.random() < 0.5
         try:
             return self._run_items(store)
         finally:
@@ -183,7 +190,7 @@ class CollectorNode(PollingNode):
         if self._collection is None:
             self._collection = Collection(self._world.disks.own)
             self._collection._connect = lambda: LossyLink(self._world)
-            self._collection._start_runner_at = float("inf")  # that is left to the keeper
+            self._collection._reviver._next_start_at = float("inf")  # that is left to the keeper
         try:
             if not (self._collection._collect_page(None) or self._collection.summary.is_open):
                 self.close()

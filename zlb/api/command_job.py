@@ -324,14 +324,14 @@ class CommandJob:
         def start_local(local_feed: NextBatch) -> Runner:
             return LocalRunner(self._machines.limit or cores_here(), local_feed, on_output)
 
+        def start_remote(remote_feed: NextBatch) -> Runner:
+            return self._machines.start_runner(self._calls, self._options.wait, remote_feed, on_output)
+
         may_run_here = self._options.verify is None and not self._needs_peers()
-        placement = DirectoryRunner(feed, start_local if may_run_here else None, self._machines.limit)
-        runner = self._machines.start_runner(
-            self._calls, self._options.wait, placement.take_remote, on_output
-        )
-        if isinstance(runner, LocalRunner):  # no peer has answered
-            return runner
-        placement.attach(runner)
+        limit = self._machines.limit
+        placement = DirectoryRunner(feed, start_remote, start_local if may_run_here else None, limit)
+        if isinstance(placement.remote, LocalRunner):  # no peer has answered
+            return placement.remote
         self._placement = placement
         return placement
 

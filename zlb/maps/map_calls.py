@@ -110,7 +110,6 @@ class MapCalls:
             self.journal.follow(self.buffer.tally, self._list_running)
         if self.writer:
             self.writer.journal = self.journal
-            self.writer.on_written = self._end_journal
 
     @property
     def is_cancelled(self) -> bool:
@@ -136,7 +135,7 @@ class MapCalls:
         self.queue.begin(self)
         if self.writer:
             self.buffer.is_saving = True
-            self.writer.start(self._deliver_now, self._on_saved)
+            self.writer.start(self._deliver_now, self._end_journal, self._on_saved)
 
     def can_wait(self, ahead_ns: int) -> bool:
         if self._open_max or self._ready:

@@ -41,8 +41,6 @@ class ResultWriter(ABC):
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.on_written: Callable[[], None] = lambda: None
-        """Called when all results are stored, before the last commit."""
         self._arrivals: SimpleQueue[FinishedCalls | None] = SimpleQueue()
         self._lock = threading.RLock()
         self._is_finishing = False
@@ -60,10 +58,19 @@ class ResultWriter(ABC):
         """Close the file. The owner calls this instead of `start`, if the map does not begin."""
 
     def start(
-        self, deliver: Callable[[int, MapDelivery], None], on_closed: Callable[[ZlbError | None], None]
+        self,
+        deliver: Callable[[int, MapDelivery], None],
+        on_written: Callable[[], None],
+        on_closed: Callable[[ZlbError | None], None],
     ) -> None:
-        """Both callbacks run in the writing thread. An error ends the writing, and is passed to `on_closed` at once."""
-        self._deliver, self._on_closed = deliver, on_closed
+        """The callbacks run in the writing thread.
+
+        `on_written` is called when all results are stored, before the last commit. An error ends the writing, and is
+        passed to `on_closed` at once.
+        """
+        self._deliver = deliver
+        self._on_written = on_written
+        self._on_closed = on_closed
         threading.Thread(target=self._write, name="zlb-checkpoint", daemon=True).start()
 
     def add(self, first: int, delivery: MapDelivery, written: Written, shared: Collection[str]) -> None:
@@ -113,5 +120,5 @@ class ResultWriter(ABC):
                     outputs += *arrival.outputs, *arrival.written.deleted, *arrival.written.others
                     self._store_arrival(arrival)
             if not is_open:
-                self.on_written()
+                self._on_written()
             self._commit(outputs, has_results, is_last=not is_open)

@@ -47,7 +47,7 @@ class WorkerGroup:
     """The workers and waiting batches of one run."""
 
     on_output: Callable[[Batch | None, int, bytes], None] = lambda batch, stream, data: None
-    on_wait: Callable[[str], None] = lambda reason: None
+    on_wait: Callable[[str], None] | None = None
     """Told why batches cannot start, and an empty text when they can again."""
     feed: NextBatch = lambda ahead_ns: None
     """Asked for batches when `queue` is empty."""

@@ -573,7 +573,8 @@ class WorkerPool:
                     self.cleaner.submit(partial(shutil.rmtree, group.scratch, True))
             elif (reason := group.explain_wait(now)) != group.wait_reason:
                 group.wait_reason = reason
-                self._callbacks.append((group.on_wait, reason))
+                if group.on_wait:
+                    self._callbacks.append((group.on_wait, reason))
 
     def _free_memory(self, now: int) -> None:
         for group in self._groups:

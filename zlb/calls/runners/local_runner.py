@@ -45,19 +45,22 @@ class LocalRunner(Runner):
         find_software: FindSoftware | None = None,
     ) -> None:
         self._slots = slots
-        self._group = WorkerGroup(lambda batch, stream, data: on_output(stream, data), is_at_home=is_at_home)
-        self._group.early_worker = early_worker
-        self._group.needed_python = needed_python
-        self._group.on_replaced = on_replaced
+        link = None
         if find_software:
             from zlb.calls.runners.software_answers import link_locally
 
-            self._group.link = link_locally(find_software)
-        if shares_cores:
-            self._group.core_locks = CoreLocks(max(slots, count_cores()))
-        else:
-            self._group.on_wait = _report_wait
-        self._group.capacity = Capacity(slots, memory_here())
+            link = link_locally(find_software)
+        self._group = WorkerGroup(
+            on_output=lambda batch, stream, data: on_output(stream, data),
+            on_wait=None if shares_cores else _report_wait,
+            capacity=Capacity(slots, memory_here()),
+            needed_python=needed_python,
+            on_replaced=on_replaced,
+            is_at_home=is_at_home,
+            core_locks=CoreLocks(max(slots, count_cores())) if shares_cores else None,
+            early_worker=early_worker,
+            link=link,
+        )
         self._pool = WorkerPool(slots, capacity=self._group.capacity)
         self._pool.submit(self._group, ())
         self._group.feed = feed

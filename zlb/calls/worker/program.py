@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from zlb.workspace.directory.left_files import LeftFiles
     from zlb.workspace.directory.path_observer import PathObserver
     from zlb.workspace.directory.project_copy import ProjectCopy
+    from zlb.workspace.project_paths import ProjectPaths
 
 
 def _is_valid_path(path: str) -> bool:
@@ -67,13 +68,12 @@ class WorkerProgram:
         """The working directory, if it is deleted after the run and has been empty so far."""
         self.batch_ns = 0
         self.is_on_engine = False
-        self._finder = ProgramFinder(self._modules)
+        self._project: ProjectPaths | None = None
+        """Set once the settings were applied in a project's copy."""
+        libraries = dict.fromkeys(("logging", "matplotlib", "multiprocessing"), self._import_library)
+        self._finder = ProgramFinder(self._modules, self._is_in_copy, self._import_watched, libraries)
         self._variables = ModuleVariables()
         self._changes: ModuleChanges = {}, ()
-        self._finder.around_import = self._import_watched
-        self._finder.libraries = dict.fromkeys(
-            ("logging", "matplotlib", "multiprocessing"), self._import_library
-        )
         self._log_levels: Mapping[str, int] = {}
         self._forwarder: LogForwarder | None = None
         self._plots = PlotSettingsWriter()
@@ -89,6 +89,9 @@ class WorkerProgram:
         self._report_paths_to = ""
         self.left_files: LeftFiles | None = None
         stop_search_below(os.path.dirname(scratch))
+
+    def _is_in_copy(self, path: str) -> bool:
+        return self._project is not None and self._project.contains(path)
 
     def read(self, pickled_settings: Source) -> Settings | None:
         """Unpickle the settings, and note what a project's copy must know. Named tasks have none."""
@@ -121,7 +124,7 @@ class WorkerProgram:
                 from zlb.calls.exchange.search_paths import add_search_paths
 
                 add_search_paths(settings.search_paths, running.project.to_copy)
-            self._finder.is_in_copy = running.project.contains
+            self._project = running.project
         elif has_directory:
             directory = settings.directory
             self._discarded = ""

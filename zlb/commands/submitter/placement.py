@@ -16,7 +16,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, cast
 
 from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.packing.call_batch import Batch, BatchEnd, NextBatch, Returned
@@ -45,6 +45,7 @@ from zlb.workspace.warned import warn_on_stderr
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee
+    from zlb.calls.runners.peer_runner import PeerRunner
     from zlb.core.capacity import Needs
 
 FIRST_PROOF_S = 15.0
@@ -67,14 +68,17 @@ class _OnePeer(Eligibility):
 class DirectoryRunner(Runner):
     """A `Runner` that passes everything to a remote one, until calls have to run on this machine instead.
 
-    `start_local` is None if they must not. Together, the two run at most `limit` batches at once.
+    Each of the two is started with its feed. `start_local` is None if calls must not run here. Together, the two run at
+    most `limit` batches at once.
     """
 
     def __init__(
-        self, feed: NextBatch, start_local: Callable[[NextBatch], Runner] | None, limit: int | None
+        self,
+        feed: NextBatch,
+        start_remote: Callable[[NextBatch], Runner],
+        start_local: Callable[[NextBatch], Runner] | None,
+        limit: int | None,
     ) -> None:
-        self.remote: Any = None
-        """Set by `attach`."""
         self._feed = feed
         self._start_local = start_local
         self._limit = limit
@@ -91,13 +95,11 @@ class DirectoryRunner(Runner):
         self._reason = ""
         self._remedies: set[str] = set()
         """Those that were printed."""
-
-    def attach(self, remote: Runner) -> None:
-        """Use this runner, which was started with the feed `take_remote`."""
-        self.remote = remote
-        self.is_remote = remote.is_remote
-        self.is_engine = remote.is_engine
-        self.grid_name = remote.grid_name
+        self.remote = start_remote(self._take_remote)  # last, because its thread may use the feed at once
+        """It runs on this machine after all if no peer has answered."""
+        self.is_remote = self.remote.is_remote
+        self.is_engine = self.remote.is_engine
+        self.grid_name = self.remote.grid_name
 
     @property
     def _has_moved(self) -> bool:
@@ -105,8 +107,7 @@ class DirectoryRunner(Runner):
 
     @property
     def _active(self) -> Runner:
-        runner: Runner = self._local if self._local and self._has_moved else self.remote
-        return runner
+        return self._local if self._local and self._has_moved else self.remote
 
     @property
     def slots(self) -> int:
@@ -150,7 +151,7 @@ class DirectoryRunner(Runner):
         if self.is_engine:  # its workers cannot be asked one by one
             return DirectoryAccess(proof)
         self.remote.discover()
-        peers = self.remote.list_peers()
+        peers = self._list_peers()
         answers = self._ask(queue, peers, proof)
         if answers and all(answers):
             return DirectoryAccess(proof)
@@ -173,7 +174,11 @@ class DirectoryRunner(Runner):
             return False
         with DirectoryToken(directory) as token:
             self.remote.discover()
-            return any(self._ask(queue, self.remote.list_peers(needs), token.proof))
+            return any(self._ask(queue, self._list_peers(needs), token.proof))
+
+    def _list_peers(self, needs: Needs | None = None) -> list[str]:
+        """Not for an engine."""
+        return list(cast("PeerRunner", self.remote).list_peers(needs))
 
     def _ask(self, queue: CallQueue, peers: list[str], proof: DirectoryProof) -> list[bool]:
         """Return, for each peer that has answered in time, whether it shares the directory."""
@@ -218,7 +223,7 @@ class DirectoryRunner(Runner):
         if self._local:
             self._local.kick()
 
-    def take_remote(self, ahead_ns: int) -> Batch | None:
+    def _take_remote(self, ahead_ns: int) -> Batch | None:
         with self._feeding:
             if self._probes:
                 return None if ahead_ns else _pop(self._probes)
@@ -295,7 +300,7 @@ class DirectoryRunner(Runner):
         tried = list_failed_peers(batch.history)
         if self._start_local or self.is_engine or batch.where in tried:
             return False
-        return bool(set(self.remote.list_peers(batch.resources)) - {batch.where, *tried})
+        return bool(set(self._list_peers(batch.resources)) - {batch.where, *tried})
 
     def _announce_unmet(self, error: str, where: str) -> None:
         """Print each remedy once."""

@@ -7,6 +7,7 @@ the keeper fails the submission, while the user is still there.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
@@ -27,13 +28,15 @@ from zlb.store.buffers import BUFFER_BYTES_MIN
 from zlb.wire.job_grant import JobGrant
 
 
-def link_partner(folder: JobFolder, partner: Partner, permit: JobGrant) -> KeeperLink:
+def link_partner(
+    folder: JobFolder, partner: Partner, permit: JobGrant, on_delay: Callable[[], None] | None = None
+) -> KeeperLink:
     """Return a link whose calls have the submitter's rights. The two machines need not trust each other's keys."""
     from zlb.calls.runners.machine_calls import MachineCalls
 
     endpoints = find_grid_peers(folder.state_dir)
     calls = MachineCalls(partner.machine, endpoints, folder.state_dir, MIRROR_CALL_DEPTH, permit)
-    return KeeperLink(calls, partner.state_dir, folder.job)
+    return KeeperLink(calls, partner.state_dir, folder.job, on_delay)
 
 
 def copy_inputs(state_dir: str, job: str, source: bytes) -> None:

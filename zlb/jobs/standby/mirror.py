@@ -151,8 +151,7 @@ def mirror_job(folder: JobFolder) -> None:
         if not folder.read_partner_note().is_linked:
             raise Unreachable(f"{partner.host} does not answer")
 
-    with closing(link_partner(folder, partner, pair.permit)) as link:
-        link.on_delay = check_link
+    with closing(link_partner(folder, partner, pair.permit, check_link)) as link:
         mirror = ResultMirror(folder, link, pair.permit.submitter)
         while True:
             if _copy_despite_collector(mirror):

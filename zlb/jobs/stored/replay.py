@@ -35,7 +35,7 @@ from zlb.core.timers import Backoff
 from zlb.jobs.stored.file_names import BLAKE3_FORMAT
 from zlb.jobs.stored.formats import KeptBan, KeptNotice, StoredItem
 from zlb.jobs.stored.map_files import MapReader
-from zlb.jobs.stored.result_store import PageWriter
+from zlb.jobs.stored.result_store import PageWriter, RoundHooks
 from zlb.maps.entry import MapSink, open_map
 from zlb.maps.input_reader import PackedInput, Row
 from zlb.maps.journal import ItemNote, Journal, read_exception
@@ -111,14 +111,22 @@ class Replay:
         self._splits_files = store_format >= BLAKE3_FORMAT
         grant = supervisor.read_grant()
         key = grant.submitter if grant and self._splits_files else b""
-        self._store = PageWriter(
-            folder, round_number, self._kind, supervisor.measure_room, key, supervisor.has_standby
+        self._calls: MapCalls | None = None
+        """Set just before the map starts."""
+        hooks = RoundHooks(
+            supervisor.measure_room, self._pause, self._reader.release_opened, supervisor.on_committed
         )
-        self._store.lists_pins = self._splits_files
-        self._store.embeds_files = self._rules.embeds_files
-        self._store.keeps_retried = self._rules.keeps_retried
-        self._store.on_committed = supervisor.on_committed
-        self._store.release_inputs = self._reader.release_opened
+        self._store = PageWriter(
+            folder,
+            round_number,
+            self._kind,
+            hooks,
+            key,
+            supervisor.has_standby,
+            embeds_files=self._rules.embeds_files,
+            keeps_retried=self._rules.keeps_retried,
+            lists_pins=self._splits_files,
+        )
         self._rows: dict[int, StoredItem] = {}
         """Those that the map is reading, by the number of their call."""
         last = self._store.read_last_summary()
@@ -180,8 +188,12 @@ class Replay:
                 pass
 
     def _watch(self, calls: MapCalls) -> None:
-        self._store.on_full = partial(calls.set_paused, True)
+        self._calls = calls
         self._supervisor.watch(self._journal, calls, self._store.has_room)
+
+    def _pause(self) -> None:
+        assert self._calls is not None  # only its results take room
+        self._calls.set_paused(True)
 
     def _complete_options(self, options: Options) -> Options:
         self._queue.open_output_writer()

@@ -153,39 +153,49 @@ def group_failures(db: sqlite3.Connection, round_number: int) -> tuple[FailureGr
     return tuple(groups.values())
 
 
+class RoundHooks(NamedTuple):
+    """What a `PageWriter` asks of its round, and tells it. The writing thread and the map's threads call these."""
+
+    measure_room: Callable[[], int]
+    """Returns how many more bytes may be stored."""
+    on_full: Callable[[], None]
+    """Has to keep further calls from starting. The results of those that have started are stored anyway."""
+    release_inputs: Callable[[list[int]], int]
+    """Is told the items whose success has been committed, and returns how many bytes that frees."""
+    on_committed: Callable[[], None]
+
+
 class PageWriter(ResultWriter):
     """The writer of one round of a job: its first run, or a retry. Set `journal` before it starts.
 
-    `measure_room` returns how many more bytes may be stored. Results of calls that have started are stored even beyond
-    that, so `on_full` has to keep further calls from starting. `ResultFiles` explains `key`.
+    `ResultFiles` explains `key`, and `RunRules` explains `embeds_files` and `keeps_retried`. `lists_pins` says whether
+    the submitter reads `KeptResults.pins`.
     """
 
     journal: Journal
-    embeds_files = False
-    keeps_retried = False
-    """See `RunRules` for these two."""
-    lists_pins = False
-    """Whether the submitter reads `KeptResults.pins`."""
 
     def __init__(
         self,
         folder: Path,
         round_number: int,
         kind: WorkKind,
-        measure_room: Callable[[], int],
+        hooks: RoundHooks,
         key: bytes = b"",
         has_standby: bool = False,
+        *,
+        embeds_files: bool = False,
+        keeps_retried: bool = False,
+        lists_pins: bool = False,
     ) -> None:
         super().__init__(f"the keeper's folder of {folder.name}")
-        self.on_committed: Callable[[], None] = lambda: None
-        self.on_full: Callable[[], None] = lambda: None
-        self.release_inputs: Callable[[list[int]], int] = lambda numbers: 0
-        """Is told the items whose success has been committed, and returns how many bytes that frees."""
+        self._hooks = hooks
+        self._embeds_files = embeds_files
+        self._keeps_retried = keeps_retried
+        self._lists_pins = lists_pins
         self._folder = folder
         self._files = ResultFiles(folder, key)
         self._round = round_number
         self._kind = kind
-        self._measure_room = measure_room
         self._has_failed = False
         """Whether a write has failed since the last commit. SQLite may have rolled back some of `_uncommitted`."""
         self._db_lock = threading.Lock()
@@ -242,7 +252,7 @@ class PageWriter(ResultWriter):
                 self._tails[name] = bytes(container.read(start, content.stop - start))
         name = _name_file(FAILED_MARK if has_failed else "")
         held = self._held[name] = self._files.add_container(
-            name, container, self.embeds_files, self.lists_pins
+            name, container, self._embeds_files, self._lists_pins
         )
         if held.pins:
             self._take_room(sum(pin.size for pin in held.pins))
@@ -255,19 +265,19 @@ class PageWriter(ResultWriter):
         """Return whether further calls may start. Raise `OSError`."""
         age_s = time.monotonic() - self._measured_at
         if age_s > (MEASURE_S if self._room > 0 else MEASURE_FULL_S):
-            self._room = self._measure_room()
+            self._room = self._hooks.measure_room()
             self._measured_at = time.monotonic()
         return self._room > 0
 
     def _take_room(self, size: int) -> None:
         self._room -= size
         if not self.has_room():
-            self.on_full()
+            self._hooks.on_full()
 
     def _add_pins(self, kept: KeptResults, pins: list[KeptPin]) -> None:
         self._unsynced += [pin.name for pin in pins]
         self._uncommitted.size += sum(pin.size for pin in pins)
-        if self.lists_pins:
+        if self._lists_pins:
             kept.pins = kept.pins + pins
 
     def _add_files(self, kept: KeptResults, name: str) -> None:
@@ -301,7 +311,7 @@ class PageWriter(ResultWriter):
             self._deliver(first, delivery._replace(results=emptied, failed=len(seen.errors)))
 
     def _store_retried(self, number: int, files: str) -> None:
-        if not self.keeps_retried:
+        if not self._keeps_retried:
             text = "a job from zlb 0.5.0 or older returns only the files of an item's last attempt"
             warn_once("earlier attempts", text)
             del self._held[files]
@@ -369,9 +379,9 @@ class PageWriter(ResultWriter):
             self._db.commit()
             self._uncommitted = self._begin_commit()
             succeeded = [number for number, has_failed in commit.ends if not has_failed]
-            freed = self.release_inputs(succeeded)
+            freed = self._hooks.release_inputs(succeeded)
             self._room += freed
-        self.on_committed()
+        self._hooks.on_committed()
 
     def _begin_commit(self) -> ResultCommit:
         return ResultCommit(secrets.token_hex(8), self._round, [], [])

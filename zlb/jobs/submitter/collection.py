@@ -2,7 +2,7 @@
 
 Each step is committed to `collected.db`, so collecting can begin while the job runs, and goes on where it was
 interrupted. Only then does the keeper delete its copy. Items are always yielded from `collected.db`, and a later reader
-gets them all again. `protocols/jobs/collecting.py` decides what counts.
+gets them all again. `protocols/jobs/collecting.py` decides what counts, and `keeper_contact.py` has the link.
 """
 
 from __future__ import annotations
@@ -18,34 +18,32 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.core import humanize
-from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed, Refused, Unreachable, WorkerLost
-from zlb.core.ids import Endpoint, may_be_on_machine
+from zlb.core.ids import may_be_on_machine
 from zlb.core.job_phase import Failed, Paused, Running, Waiting
-from zlb.core.limits import RUNNER_CRASHES_MAX
 from zlb.core.timers import NEVER, Backoff
 from zlb.drivers.system.durable_files import move_into_place
 from zlb.drivers.system.locks import lock_file
 from zlb.jobs import keeper_disk
-from zlb.jobs.control import advise_move, describe_lost_keeper, explain_revocation, start_runner
-from zlb.jobs.folder import COLLECTING, JobFolder, Partner
+from zlb.jobs.control import advise_move, explain_revocation
+from zlb.jobs.folder import COLLECTING, JobFolder, JobRecord
 from zlb.jobs.standby.partner_disk import mark_collected
 from zlb.jobs.stored.file_names import JOURNAL
 from zlb.jobs.stored.formats import DeliveredFiles, KeptBan, KeptNotice, KeptPin, KeptResults
 from zlb.jobs.stored.result_reader import KeptResultReader, LoadedDelivery, ReceivedItem, fail_unstored
 from zlb.jobs.submitter.collected import Collected, CollectedItem, is_uncollected
 from zlb.jobs.submitter.download import Download, copy_file, list_kept_files
-from zlb.jobs.submitter.format_1_link import open_link
 from zlb.jobs.submitter.item_cursor import ItemCursor
 from zlb.jobs.submitter.job_warnings import keep_warnings, show_warnings
-from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink, KeptPage, LocalCalls, open_calls
+from zlb.jobs.submitter.keeper_contact import PAGE_S_MIN, POLL_S_MAX, KeeperContact, RunnerReviver
+from zlb.jobs.submitter.keeper_link import KeeperDiskError, KeeperLink, KeptPage, LocalCalls
 from zlb.jobs.submitter.renamed_project import explain_missing_project, follow_project
 from zlb.jobs.submitter.spare_release import SpareRelease
 from zlb.jobs.submitter.takeover import find_takeover
 from zlb.jobs.submitter.user_files import UserFiles
 from zlb.maps.checkpoint.stored_outputs import hash_for_checkpoint
 from zlb.membership.bans import save_ban
-from zlb.membership.grid_target import find_grid_peers
 from zlb.protocols.jobs.collecting import Conclusion, ItemEnd, conclude, count_missing, replaces
 from zlb.protocols.jobs.standby import await_successor
 from zlb.store.digests import BLAKE3, hash_file
@@ -55,13 +53,7 @@ if TYPE_CHECKING:
     from zlb.jobs.submitter.pair_source import PairSource
 
 POLL_S_MIN = 0.05
-POLL_S_MAX = 1.0
 RECONNECT_S = 5.0
-PAGE_S_MIN = 15.0
-"""How long a keeper has for a page even if a deadline is nearer."""
-SILENCE_S = 30.0
-"""How long a page may take before the user is told how to leave the keeper."""
-RUNNER_START_S = 10.0
 
 log = logging.getLogger("zlb")
 
@@ -75,49 +67,54 @@ class _News(NamedTuple):
 
 
 class Collection:
-    """One process's collecting of a detached job that this machine has submitted. Raises `ZlbError`."""
+    """One process's collecting of a detached job that this machine has submitted. Raises `ZlbError`.
+
+    It has no lock: one thread at a time may use it.
+    """
 
     def __init__(self, folder: JobFolder) -> None:
         self._folder = folder
-        self._record = folder.read_record()
+        self._keeper = KeeperContact(folder)
         self._collected = Collected(folder)
+        """`collected.db`. Other processes may collect too, so each page is taken under the lock `COLLECTING`."""
         self._room = ArrivalRoom(folder.state_dir)
+        """Makes room on this machine's disks for the files of a page."""
         self.note = self._collected.read_note()
+        """Where the files go, and how far collecting has come. It is read again before each page."""
         self.summary = folder.read_summary()
         """As of the latest contact with the keeper."""
-        self._spares = SpareRelease(self._list_endpoints, folder.state_dir)
+        self._spares = SpareRelease(self._keeper.list_endpoints, folder.state_dir)
+        """Removes the spares of files that items have moved in, once those are delivered."""
         self._open_destination()
         self._has_project = True
         """False if the job's project is neither at its path nor here."""
-        self._link: KeeperLink | None = None
-        self._source: PairSource | None = None
-        """Set with the link, if the job has a standby."""
-        self._damaged: set[Partner] = set()
-        self._position: int | None = None
-        """Where the keeper's next page begins. None before the first."""
-        self._has_read_from_start = False
-        """Whether this process has gone back to the first page since the job has ended."""
         self._round = NEVER
         """How often the job has been retried. Until the keeper has told, any failure here may be outdated."""
         self._loaded: tuple[int, LoadedDelivery] | None = None
-        self._runner_starts = 0
-        self._start_runner_at = time.monotonic() + POLL_S_MAX
-        self._asked_at: float | None = None
-        """Set while a page is awaited."""
-        self._has_said_unreachable = False
-        self._has_room = True
+        """The delivery of the item that was yielded last, and its number. The next item is often in it too."""
+        self._reviver = RunnerReviver(folder)
         self._has_seen_end = False
         """Whether this process has collected the end of a round, which the checkpoint has to record."""
 
+    @property
+    def _record(self) -> JobRecord:
+        return self._keeper.record
+
+    def _connect(self) -> KeeperLink:
+        return self._keeper.connect(self.note.keeper_state_dir)
+
     def _open_destination(self) -> None:
         self._reader = KeptResultReader(self.note.destination, self._folder.path, self._spares.release)
+        """Checks deliveries, puts their files in place, and loads their results."""
         self.spool = self._reader.spool
+        """Holds the large output of commands."""
         self._user_files = UserFiles(self._collected, self.note)
+        """Decides which of the user's files a delivery may replace."""
         self._recalled = 0
         """The last delivery that the reader knows of."""
 
     def close(self) -> None:
-        self._disconnect()
+        self._keeper.disconnect()
         self._collected.close()
 
     def collect(self, waits: bool, deadline: float | None) -> None:
@@ -158,7 +155,7 @@ class Collection:
                         yield True
                         return
                     yield is_last  # what is here already
-                    self._on_unreachable(error, is_last)
+                    self._keeper.on_unreachable(error, gives_up=is_last)
                     pause_s = RECONNECT_S
                 else:
                     is_last = not has_more and not (waits and self.summary.is_open)
@@ -191,102 +188,20 @@ class Collection:
         else:
             time.sleep(pause_s)
 
-    # -- the keeper
-
-    def _on_unreachable(self, error: ZlbError, gives_up: bool) -> None:
-        self._disconnect()
-        if gives_up:
-            raise Unreachable(describe_lost_keeper(self._folder)) from None
-        self._say_unreachable(str(error))
-
-    def _say_unreachable(self, why: str) -> None:
-        if not self._has_said_unreachable:
-            self._has_said_unreachable = True
-            if self._record.holders:
-                log.warning("%s. Waiting for them", describe_lost_keeper(self._folder))
-            else:
-                log.warning("%s. Waiting for it (%s)", describe_lost_keeper(self._folder), why)
-
-    def _on_delay(self) -> None:
-        if self._folder.is_collecting_suspended():
-            raise Unreachable("another command is taking the job from it")
-        if self._source and self._source.is_outdated():
-            raise Unreachable("its standby has taken over")
-        if self._asked_at is not None and time.monotonic() - self._asked_at > SILENCE_S:
-            self._say_unreachable("it has fallen silent")
-
-    def _list_endpoints(self) -> list[Endpoint]:
-        named = self._record.known_endpoints
-        return list(dict.fromkeys([*named, *find_grid_peers(self._folder.state_dir)]))
-
-    def _connect(self) -> KeeperLink:
-        if self._link is None:
-            record = self._record
-            state_dir = self._folder.state_dir
-            if record.holders:
-                from zlb.jobs.submitter.pair_source import PairSource
-
-                source = PairSource(self._folder, self._list_endpoints, self._damaged)
-                self._link = source.connect()
-                self._source = source
-            elif record.keeper:
-                calls = open_calls(record.keeper, self._list_endpoints(), state_dir)
-                self._link = open_link(
-                    calls, self.note.keeper_state_dir, self._folder.job, record.store_format
-                )
-            else:
-                self._link = open_link(
-                    LocalCalls(), os.fspath(state_dir), self._folder.job, record.store_format
-                )
-            self._link.on_delay = self._on_delay
-        return self._link
-
-    def _disconnect(self) -> None:
-        if self._link:
-            self._link.close()
-        self._link = None
-        if self._source:  # the next link may lead to the other machine, which has other positions
-            self._source = None
-            self._position = None
-            self._has_read_from_start = False
-
-    def _keep_runner_alive(self) -> None:
-        """A job has no runner after a reboot without a peer, or if its submitter died before it could start it."""
-        is_abandoned = self.summary.phase == Waiting("runner")
-        if not is_abandoned or time.monotonic() < self._start_runner_at:
-            return
-        self._start_runner_at = time.monotonic() + RUNNER_START_S
-        if self._record.keeper:
-            from zlb.jobs.views.lookup import JobFinder
-
-            with closing(JobFinder(self._folder.state_dir, self._list_endpoints())) as finder:
-                finder.open_kept(self._folder).wake()
-            return
-        if self._runner_starts >= RUNNER_CRASHES_MAX:
-            text = f"the runner of {self._folder.job} keeps crashing: see {self._folder.path}/log"
-            raise ZlbError(text, ExitCode.FAILED)
-        self._runner_starts += 1
-        start_runner(self._folder)
-
     # -- pages
 
     def _collect_from_either(self, deadline: float | None) -> bool:
         """`_collect_page`, which turns to the other machine of a job with a standby if that now speaks for it."""
-        if self._source and self._source.is_outdated():
-            self._disconnect()
+        self._keeper.leave_if_outdated()
         try:
             return self._collect_page(deadline)
         except TimeoutError:
             raise
         except (OSError, ZlbError) as error:
-            if self._source is None:
-                raise
-            if isinstance(error, KeeperDiskError):
-                self._source.note_damage(error)
-            if not self._source.has_changed():
+            if not self._keeper.may_try_other(error):
                 raise
         self._collected.rollback()
-        self._disconnect()
+        self._keeper.disconnect()
         return True
 
     def _collect_page(self, deadline: float | None) -> bool:
@@ -306,11 +221,11 @@ class Collection:
             pages = self._read_pages(deadline)
             if pages:
                 self._take_pages(self._connect(), pages)
-                self._position = pages[-1].position
+                self._keeper.advance(pages[-1].position)
                 return True
             if not self.summary.is_open:
                 return self._conclude()
-        self._keep_runner_alive()
+        self._reviver.revive_if_abandoned(self.summary, self._keeper)
         return False
 
     def _is_replaced(self) -> bool:
@@ -332,36 +247,17 @@ class Collection:
         self.note = self._collected.read_note()
         if self.note.destination.project_root != self._reader.destination.project_root:
             self._open_destination()
-        earlier = self._record
-        self._record = self._folder.read_record()
-        if self._record.first_summary.retries != earlier.first_summary.retries:  # each move begins a round
-            self._disconnect()
-            self._position = None
-            self._has_read_from_start = False
+        self._keeper.refresh()
 
     def _read_pages(self, deadline: float | None) -> list[KeptPage]:
         """Also update the summary."""
-        link = self._connect()
-        if self._position is None:
-            self._position = 0 if link.deletes_collected else self.note.position
-        # A keeper that pauses takes the request only afterwards.
-        timeout_s = None if deadline is None else max(deadline - time.monotonic(), PAGE_S_MIN)
-        self._asked_at = time.monotonic()
-        try:
-            reply = link.read_pages(self._position, timeout_s)
-        finally:
-            self._asked_at = None
+        reply = self._keeper.read_pages(self._connect(), self.note.position, deadline)
         if reply is None:
             why = f"no longer has {self._folder.job}, or now runs your code in its sandbox"
             raise JobFailed(f"{self.summary.keeper} {why}: {advise_move(self._folder)}")
-        self._has_said_unreachable = False
-        has_room = reply.summary.phase != Waiting("room")
-        if self._has_room and not has_room and not reply.pages:
-            log.warning("%s waits, because %s", self._folder.job, reply.summary.detail)
-        self._has_room = has_room or bool(reply.pages)
         self.summary = await_successor(reply.summary)
-        if self._source:
-            self._source.note_summary(self.summary)
+        if self._keeper.pair:
+            self._keeper.pair.note_summary(self.summary)
         self._report_state()
         self._round = reply.summary.retries
         if self._record.keeper:
@@ -487,16 +383,16 @@ class Collection:
 
     def _conclude(self) -> bool:
         """The job has ended, and its keeper has no further page. Return whether to ask it again."""
-        if self._source and not self._source.confirm_end(self.summary):
+        pair = self._keeper.pair
+        if pair and not pair.confirm_end(self.summary):
             self.summary = self.summary.in_phase(Running())
             return False
-        if self._source and self._collected.count_holdings().succeeded != self.summary.progress.total:
-            self._drain_other(self._source)
+        if pair and self._collected.count_holdings().succeeded != self.summary.progress.total:
+            self._drain_other(pair)
         holdings = self._collected.count_holdings()
-        conclusion = conclude(self.summary, holdings, self._has_read_from_start)
+        conclusion = conclude(self.summary, holdings, self._keeper.has_read_from_start)
         if conclusion is Conclusion.READ_AGAIN:
-            self._has_read_from_start = True
-            self._position = 0
+            self._keeper.rewind()
             return True
         if conclusion is Conclusion.INCOMPLETE:
             missing = humanize.count(count_missing(self.summary, holdings), "result")
@@ -557,8 +453,8 @@ class Collection:
         if self._record.keeper:
             try:
                 self._connect().release()
-                if self._source:
-                    self._source.release_other()
+                if self._keeper.pair:
+                    self._keeper.pair.release_other()
             except (OSError, ZlbError) as error:
                 text = "%s is collected, but its keeper still has its inputs (%s): zlb forget %s deletes them"
                 log.warning(text, job, error, job)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from zlb.jobs import keeper_disk
@@ -36,7 +37,11 @@ class Format1Link(KeeperLink):
 
 
 def open_link(
-    calls: LocalCalls | MachineCalls, keeper_state_dir: str, job: str, store_format: int
+    calls: LocalCalls | MachineCalls,
+    keeper_state_dir: str,
+    job: str,
+    store_format: int,
+    on_delay: Callable[[], None] | None = None,
 ) -> KeeperLink:
     kind = Format1Link if store_format == 1 else KeeperLink
-    return kind(calls, keeper_state_dir, job)
+    return kind(calls, keeper_state_dir, job, on_delay)

@@ -78,15 +78,23 @@ class PageReply(NamedTuple):
 
 
 class KeeperLink:
-    """The folder of one job on its keeper. Methods raise `ZlbError`, or `OSError` for the keeper's disk."""
+    """The folder of one job on its keeper. Methods raise `ZlbError`, or `OSError` for the keeper's disk.
+
+    A cut link is awaited for 10 minutes. `on_delay` is called every second meanwhile, and may raise to end the wait.
+    """
 
     deletes_collected = True
     """Whether the keeper deletes what it is told to, so that reading can always begin at the start."""
 
-    def __init__(self, calls: LocalCalls | MachineCalls, keeper_state_dir: str, job: str) -> None:
+    def __init__(
+        self,
+        calls: LocalCalls | MachineCalls,
+        keeper_state_dir: str,
+        job: str,
+        on_delay: Callable[[], None] | None = None,
+    ) -> None:
         self.calls = calls
-        self.on_delay: Callable[[], None] = lambda: None
-        """Is called every second while an answer is awaited, and may raise. A cut link is awaited for 10 minutes."""
+        self._on_delay = on_delay
         self._state_dir = keeper_state_dir
         self._job = job
 
@@ -161,7 +169,8 @@ class KeeperLink:
         while not (future.done() or wait([future], DELAY_S).done):
             if time.monotonic() >= deadline:
                 raise TimeoutError(f"the keeper of {self._job} has not answered yet")
-            self.on_delay()
+            if self._on_delay:
+                self._on_delay()
 
     def _await(self, future: Future[T], timeout_s: float | None = None) -> T:
         """A call that no peer of the keeper has taken fails as `JobFailed`."""

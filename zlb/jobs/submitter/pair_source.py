@@ -40,9 +40,9 @@ class PairSource:
         self._holder: Partner | None = None
         self._checked_at = 0.0
 
-    def connect(self) -> KeeperLink:
+    def connect(self, on_delay: Callable[[], None]) -> KeeperLink:
         self._holder = self._list_holders()[0]
-        return self._open(self._holder)
+        return self._open(self._holder, on_delay)
 
     def note_summary(self, summary: JobSummary) -> None:
         """A keeper that hears its standby needs no check."""
@@ -69,7 +69,7 @@ class PairSource:
         """Return None if the machine that was not chosen does not answer."""
         for holder in self._list_holders():
             if holder != self._holder:
-                return self._open(holder)
+                return self._open(holder, on_delay=None)
         return None
 
     def release_other(self) -> None:
@@ -107,6 +107,6 @@ class PairSource:
         with JobPeers(self._list_endpoints(), self._folder.state_dir) as peers:
             yield JobPair(self._folder, peers)
 
-    def _open(self, holder: Partner) -> KeeperLink:
+    def _open(self, holder: Partner, on_delay: Callable[[], None] | None) -> KeeperLink:
         calls = open_calls(holder.machine, self._list_endpoints(), self._folder.state_dir)
-        return KeeperLink(calls, holder.state_dir, self._folder.job)
+        return KeeperLink(calls, holder.state_dir, self._folder.job, on_delay)

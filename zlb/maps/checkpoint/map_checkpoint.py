@@ -50,10 +50,12 @@ class MapCheckpoint(MapKeys, ResultWriter):
     def __init__(
         self, path: str | os.PathLike[str], if_changed: str, code: MapCode, is_read_only: bool = False
     ) -> None:
+        self._is_set_up = False
+        """Until then, another thread cannot take the file away."""
         note_opened(self, path, has_spool=code.hooks is not None)
         try:
             MapKeys.__init__(self, code, path)
-            store = self._store = CheckpointDatabase(path, is_read_only)
+            store = self._store = CheckpointDatabase(path, is_read_only, self._hand_over)
         except BaseException:
             note_closed(self)
             raise
@@ -86,7 +88,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
         except BaseException:
             self.discard()
             raise
-        store.hand_over = self._hand_over
+        self._is_set_up = True
 
     def _omit_own_outputs(self, code: MapCode, path: str | os.PathLike[str]) -> None:
         """A run that began with these outputs in place, or before release 0.6.0, has compared all entries."""
@@ -127,8 +129,9 @@ class MapCheckpoint(MapKeys, ResultWriter):
         self._store.commit()
 
     def _hand_over(self) -> None:
-        self._is_handed_over = True
-        self.finish()
+        if self._is_set_up:
+            self._is_handed_over = True
+            self.finish()
 
     def _check_outside_inputs(self, written: Sequence[str]) -> None:
         """Warn at once if this run changes its own common files, rather than after it has crashed."""

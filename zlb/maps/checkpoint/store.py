@@ -114,14 +114,21 @@ class CheckpointDatabase:
     All methods raise `ZlbError`. Changes take effect at `commit`. Several threads may use it.
 
     A read-only store neither creates nor changes a file, and only its reading methods may be called.
+
+    `hand_over` makes the owner close this store soon, because a newer map of this process wants the file. Without it,
+    that map waits for a while, and then fails.
     """
 
-    def __init__(self, path: str | os.PathLike[str], is_read_only: bool = False) -> None:
+    def __init__(
+        self,
+        path: str | os.PathLike[str],
+        is_read_only: bool = False,
+        hand_over: Callable[[], None] | None = None,
+    ) -> None:
         self.name = f"the checkpoint {os.fspath(path)}"
         self.path = Path(path).resolve()
         self.is_read_only = is_read_only
-        self.hand_over: Callable[[], None] = lambda: None
-        """Makes the owner close this store soon, because a newer map of this process wants the file."""
+        self._hand_over = hand_over
         self.versions: list[CodeVersion] = []
         """Those that have results, the most recently used one first."""
         self.counts: dict[int, int] = {}
@@ -150,7 +157,8 @@ class CheckpointDatabase:
         with _closed:
             _closed.wait_for(lambda: self.path not in _open_stores, BUSY_S)
             if (earlier := _open_stores.get(self.path)) and not self.is_read_only:
-                earlier.hand_over()
+                if earlier._hand_over:
+                    earlier._hand_over()
                 _closed.wait_for(lambda: self.path not in _open_stores, HAND_OVER_S)
             if self.path in _open_stores:
                 raise self._refuse(

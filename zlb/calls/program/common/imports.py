@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, suppress
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 from typing import Any, cast
@@ -57,14 +57,24 @@ def list_modules(metadata: str) -> set[str]:
     return {path.removesuffix("/__init__").replace("/", ".") for path in code}
 
 
+ImportContext = Callable[[ModuleType], AbstractContextManager[object]]
+"""Returns the context in which a module's code runs."""
+
+
 class ProgramFinder:
     """An entry of `sys.meta_path`. `directory` has the modules that the submitter has sent."""
 
-    def __init__(self, directory: str) -> None:
+    def __init__(
+        self,
+        directory: str,
+        is_in_copy: Callable[[str], bool],
+        around_import: ImportContext,
+        libraries: Mapping[str, ImportContext],
+    ) -> None:
         self._directory = directory
         self.is_at_home = True
         """Whether this is the submitter's machine, where the original files are used."""
-        self.is_in_copy: Callable[[str], bool] = lambda path: False
+        self._is_in_copy = is_in_copy
         """Whether a file is in the copy of a project. A module from there finds its data through `__file__`."""
         self.translate: Callable[[str], str] | None = None
         """Set in a portable copy with included parts. It replaces their paths in the strings of the copy's modules."""
@@ -74,9 +84,9 @@ class ProgramFinder:
         self.imported: dict[str, bytes | CodeType] = {}
         self.watched: Collection[str] = ()
         """The modules whose variables the submitter follows."""
-        self.around_import: Callable[[ModuleType], AbstractContextManager[object]] = nullcontext
+        self._around_import = around_import
         """Returns the context in which one of `watched` runs."""
-        self.libraries: dict[str, Callable[[ModuleType], AbstractContextManager[object]]] = {}
+        self._libraries = libraries
         """The same for the libraries whose settings travel."""
         self.foreign: set[str] = set()
         """Packages that were compiled for another platform, so that an installed copy is used instead."""
@@ -109,7 +119,7 @@ class ProgramFinder:
             is_source = type(spec.loader) in (SourceFileLoader, _ImportedLoader)
             if is_source and spec.origin and self._is_original(spec.origin):
                 spec.loader = _TranslatingLoader(cast(SourceFileLoader, spec.loader), self.translate)
-        context = self.around_import if name in self.watched else self.libraries.get(name)
+        context = self._around_import if name in self.watched else self._libraries.get(name)
         if context and (spec := spec or self.find_elsewhere(name, path)):
             surround_import(spec, context)
         return spec
@@ -139,7 +149,7 @@ class ProgramFinder:
         return spec
 
     def _is_original(self, origin: str) -> bool:
-        return (self.is_at_home or self.is_in_copy(origin)) and not is_installed(origin)
+        return (self.is_at_home or self._is_in_copy(origin)) and not is_installed(origin)
 
     def _find_unedited_copy(self, name: str, origin: str) -> str:
         """Return the file that was sent for a module if `origin` differs from it by now, and otherwise nothing."""

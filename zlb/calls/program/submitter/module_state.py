@@ -82,7 +82,7 @@ class ModuleWatcher:
         self._offers = Offers(self.modules, recipients, reports.env, self._doubts)
         self._packer = ChangePacker(self._doubts)
         self._reports = VariableReports(self.modules, self._offers, self._doubts, reports.has_lasting_workers)
-        reports.on_variable = self._reports.compare
+        reports.subscribe(self._reports)
 
         self._comparisons: dict[Variable, Comparison] = {}
         """All variables of the watched modules, in the order of `sys.modules`."""

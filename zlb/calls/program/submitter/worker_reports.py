@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.exchange.host_variables import belongs_to_host
 from zlb.calls.packing.pickled_calls import report_receivers
@@ -15,6 +14,9 @@ from zlb.calls.program.common.source_reports import SOURCE_MARK, UNNAMED_MARK, I
 from zlb.calls.program.submitter.environment import NamedVariables
 from zlb.core.humanize import shorten
 from zlb.workspace.warned import warn_once
+
+if TYPE_CHECKING:
+    from zlb.calls.program.submitter.variable_reports import VariableReports
 
 VARIABLES_MAX = 1024
 SOURCES_MAX = 10_000
@@ -34,8 +36,8 @@ class WorkerReports:
         """For each peer, a variable of this process that calls have read there without getting its value."""
         self.differing: dict[str, Variable] = {}
         """The module variables that calls can reach, and that workers may not share, by their names in warnings."""
-        self.on_variable: Callable[[str, str, str], None] = lambda name, digest, where: None
-        """Is told the digest of a module's variable in a worker."""
+        self._variable_reports: VariableReports | None = None
+        """None until the program has a module of its own, which workers could report on."""
         self.sources: dict[str, ImportedFile] = {}
         """The user's files that workers have imported, by module."""
         self.current_sources: dict[str, ImportedFile] = {}
@@ -49,16 +51,24 @@ class WorkerReports:
         self.env = env
         report_receivers[self.address] = self
 
+    def subscribe(self, variable_reports: VariableReports) -> None:
+        """Pass the digests of module variables to this generation of modules, instead of the previous one."""
+        self._variable_reports = variable_reports
+
     def receive(self, digests: dict[str, str], where: str) -> None:
         for name, digest in digests.items():
             if name.startswith(SOURCE_MARK):
                 self._note_source(*read_source_entry(name, digest, where))
             elif not name.startswith("$"):
-                self.on_variable(name, digest, where)
+                self._compare_variable(name, digest, where)
             elif (
                 name[1:] not in (*WORKER_VARIABLES, *self.env.names) and len(self.environment) < VARIABLES_MAX
             ):
                 self._compare(name[1:], digest, where)
+
+    def _compare_variable(self, entry: str, digest: str, where: str) -> None:
+        if self._variable_reports is not None:
+            self._variable_reports.compare(entry, digest, where)
 
     def _note_source(self, module: str, file: ImportedFile) -> None:
         """One process imports a module once, but each worker reads a file that was not sent when it first needs it."""
@@ -127,7 +137,6 @@ class LateReports(WorkerReports):
     def __init__(self, expected: Expectations) -> None:
         super().__init__(NamedVariables(expected.sent))
         self._expected = expected
-        self.on_variable = self._compare_variable
 
     def listen(self) -> None:
         report_receivers[self._expected.address] = self
