@@ -11,7 +11,7 @@ O(k / EDGES_MAX). Only what looks at a whole set (`for`, `==`) takes O(k).
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
 from zlb.core.ids import Span
@@ -89,6 +89,15 @@ class IntervalSet:
         if last & 1 == IN:
             met.append(stop)
         return _spans(met)
+
+    def select(self, numbers: Sequence[int]) -> list[int]:
+        """Return those of the ascending `numbers` that are in the set, without a lookup for each."""
+        if not numbers:
+            return []
+        selected: list[int] = []
+        for start, stop in self.overlap(numbers[0], numbers[-1] + 1):
+            selected += numbers[bisect_left(numbers, start) : bisect_left(numbers, stop)]
+        return selected
 
     def add(self, start: int, stop: int) -> list[Span]:
         """Add `[start, stop)`. Return the parts that were not in the set before, ascending."""

@@ -8,6 +8,7 @@ from zlb.core.ids import Endpoint, JobId, NodeId, Span
 from zlb.core.limits import HIT_BYTES, HIT_DIGEST_BYTES
 from zlb.kernels.interface import Hit as Hit
 from zlb.kernels.interface import Pattern as Pattern
+from zlb.kernels.interface import make_hits as make_hits
 
 if TYPE_CHECKING:  # so that commands that replicate nothing, and serve no files, do not load what others need
     from zlb.core.files import FileOperation, FileOutcome
@@ -129,6 +130,8 @@ class Oracle(NamedTuple):
     """The word of its digest that patterns are about; None: the kernel takes no samples."""
     by_vote: bool = False
     """Whether `check` cannot tell, as for results of tasks: they can only be compared, and each integer has one."""
+    confirm: Callable[[Sequence[int], list[bytes]], bool] | None = None
+    """Whether `check` gives these digests for these ascending integers. Only the built-in hashes have this shortcut."""
 
 
 Checker = Callable[[str, bytes, Sequence[Span] | None], Oracle | str]

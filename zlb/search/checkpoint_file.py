@@ -153,9 +153,14 @@ class SearchCheckpoint:
         """
 
         def listen(event: Event) -> None:
+            if isinstance(event, HitFound):
+                self._add_hit(Hit(event.n, event.digest))
+                on_event(event)
+                return
             if isinstance(event, JobEnded) and event.detail != UNREACHABLE:
                 self.replay(on_event)
-            self._update(event)
+            elif isinstance(event, JobSnapshot):
+                self._add_snapshot(event)
             on_event(event)
             if isinstance(event, NeighbourUp):
                 self.replay(on_event)
@@ -201,20 +206,20 @@ class SearchCheckpoint:
         if self.job.rule is not StopRule.LOWEST:  # the coordinator emits that one when it is proven
             self._to_replay = hits.copy()
 
-    def _update(self, event: Event) -> None:
-        match event:
-            case HitFound(_, n, digest) if self.job.rule is StopRule.LOWEST:
-                self.hits = [Hit(n, digest)]
-            case HitFound(_, n, digest):
-                self.hits.append(Hit(n, digest))
-            case JobSnapshot(_, done, lowest):
-                if lowest is not None:
-                    self.hits = [lowest]
-                self.done = done
-                if self.path is None and len(self.hits) > HITS_PER_JOB_MAX:
-                    finished = IntervalSet(done)
-                    self.hits = [hit for hit in self.hits if hit.n not in finished]
-                    self.has_all_hits = False
+    def _add_hit(self, hit: Hit) -> None:
+        if self.job.rule is StopRule.LOWEST:
+            self.hits = [hit]
+        else:
+            self.hits.append(hit)
+
+    def _add_snapshot(self, snapshot: JobSnapshot) -> None:
+        if snapshot.lowest is not None:
+            self.hits = [snapshot.lowest]
+        self.done = snapshot.done
+        if self.path is None and len(self.hits) > HITS_PER_JOB_MAX:
+            finished = IntervalSet(snapshot.done)
+            self.hits = [hit for hit in self.hits if hit.n not in finished]
+            self.has_all_hits = False
 
     def replay(self, on_event: Callable[[Event], None]) -> None:
         """Emit the hits of earlier runs, once."""

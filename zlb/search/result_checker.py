@@ -31,6 +31,10 @@ def checker(name: str, params: bytes, spans: Sequence[Span] | None) -> Oracle | 
 
 def make_oracle(kernel: Kernel, params: Mapping[str, object]) -> Oracle:
     """Return the functions that check a reported hit or sample. Raise `KernelError` for invalid `params`."""
+    from zlb.kernels.hashes.puzzles.puzzle import PuzzleChecker
+
     sampler = getattr(kernel, "sampler", None)
     word = None if sampler is None else sampler(params)
-    return Oracle(kernel.checker(params), word, getattr(kernel, "by_vote", False))
+    check = kernel.checker(params)
+    confirm = check.confirm if isinstance(check, PuzzleChecker) else None
+    return Oracle(check, word, getattr(kernel, "by_vote", False), confirm)

@@ -10,12 +10,13 @@ from functools import lru_cache
 from typing import Annotated
 
 from msgspec import Meta, Struct
+from msgspec.structs import astuple
 
 from zlb.core import limits
 from zlb.core.ids import Span
 from zlb.core.load import Load
 from zlb.core.message import Advert, Count, Key, LoadNs, Message, Name, NodeOrNone, Text, Where, Word
-from zlb.core.work import Hit, Pattern
+from zlb.core.work import Hit, Pattern, make_hits
 from zlb.wire.capabilities import UNANNOUNCED, Software
 
 FounderList = Annotated[tuple[tuple[Name, Where], ...], Meta(max_length=limits.REPLICAS_MAX)]
@@ -246,7 +247,7 @@ class LeaseReport(Struct, array_like=True, frozen=True, gc=False):
     subworkers: Annotated[tuple[SubworkerInterval, ...], Meta(max_length=limits.SUBWORKER_SPANS_MAX)] = ()
 
     def list_hits(self) -> list[Hit]:
-        return [Hit(hit.n, hit.digest) for hit in self.hits]
+        return make_hits(map(astuple, self.hits))
 
 
 class SubworkerBan(Struct, array_like=True, frozen=True, gc=False):

@@ -99,12 +99,16 @@ class TextResults:
         self.screen = screen
         self.resumed = 0
         """Integers that earlier runs searched. They do not count towards the hash rate."""
+        self._is_plain = request.has_plain_numbers
 
     def on_accepted(self, peers: int) -> None:
         """Peers have answered, and the job begins."""
 
     def hit(self, event: HitFound) -> None:
         """A hit. Of a rolled header its nonce, and the version as a third column; of a padded integer its text."""
+        if self._is_plain:
+            self.screen.write(f"{event.n}\t{event.digest.hex()}")
+            return
         request, columns = self.request, [str(event.n), event.digest.hex()]
         if (result := read_result(request.job.kernel, event.digest)) is not None:
             columns[1] = json.dumps(*result.values())

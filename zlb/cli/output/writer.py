@@ -27,6 +27,8 @@ from zlb.drivers.system.streams import wait_for_closed_pipe, write_unbuffered
 
 READER_GONE_S = 1
 """What has written its last line ends by itself within that time."""
+ATOMIC_BYTES = getattr(select, "PIPE_BUF", 512)
+"""A pipe takes this much in one piece, so the lines of programs that share it do not mix."""
 
 _Queue = SimpleQueue["tuple[_QueuedStream, bytes] | None"]
 OnFailure = Callable[[OSError], bool]
@@ -96,9 +98,20 @@ class Writer:
         self._thread.join(None if timeout_ns is None else timeout_ns / SECOND)
 
     def _work(self) -> None:
+        """Join the texts that are waiting for one stream: a system call for each line would slow a search."""
+        joined = b""
+        joined_stream = self._out
         while (item := self._queue.get()) is not None:
             stream, data = item
-            stream.deliver(data)
+            if stream is not joined_stream or len(joined) + len(data) > ATOMIC_BYTES:
+                joined_stream.deliver(joined)
+                joined = b""
+            joined += data
+            joined_stream = stream
+            if self._queue.empty():
+                stream.deliver(joined)
+                joined = b""
+        joined_stream.deliver(joined)
 
 
 @contextmanager
@@ -126,11 +139,12 @@ class _QueuedStream(io.TextIOBase):
     def __init__(self, stream: TextIO, queue: _Queue, on_failure: OnFailure) -> None:
         self._stream, self._queue, self._on_failure = stream, queue, on_failure
         self._is_broken = False
+        self._encoding = stream.encoding or "utf-8"  # a StringIO has none
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
         """Encoding of the stream."""
-        return self._stream.encoding or "utf-8"  # a StringIO has none
+        return self._encoding
 
     def isatty(self) -> bool:
         """Return whether the stream is a terminal."""
@@ -138,7 +152,7 @@ class _QueuedStream(io.TextIOBase):
 
     def write(self, text: str, /) -> int:
         """Queue the text."""
-        self._queue.put((self, text.encode(self.encoding, "backslashreplace")))
+        self._queue.put((self, text.encode(self._encoding, "backslashreplace")))
         return len(text)
 
     def deliver(self, data: bytes) -> None:

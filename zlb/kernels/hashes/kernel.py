@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from zlb.kernels.hashes.functions.registry import HASHES, name_constant
 from zlb.kernels.hashes.puzzles.chain import read_chain
-from zlb.kernels.hashes.puzzles.puzzle import Algorithm, Puzzle, read_puzzle
+from zlb.kernels.hashes.puzzles.puzzle import Algorithm, Puzzle, PuzzleChecker, read_puzzle
 from zlb.kernels.interface import KernelError, SamplingSearch
 
 
@@ -26,7 +26,7 @@ class HashKernel(Struct, frozen=True):
         return self.puzzle(params).rule.tests_per_hit()
 
     def checker(self, params: Mapping[str, object]) -> Callable[[int], bytes | None]:
-        return self.puzzle(params).check
+        return PuzzleChecker(self.puzzle(params))
 
     def sampler(self, params: Mapping[str, object]) -> Callable[[int], int]:
         return self.puzzle(params).sampler()

@@ -7,7 +7,7 @@ own digits and so its own base; a literal character is a place of base 1.
 
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from types import MappingProxyType
 
 from msgspec import Struct
@@ -84,7 +84,7 @@ class Encoding(Struct, frozen=True):
     def encode(self, n: int) -> bytes:
         """Return the bytes for `n`, which must be in [0, capacity)."""
         if self.width is None:
-            return b"%d" % n if self.base == 10 else b"%x" % n
+            return self._number_format % n
         if self.digits == _ALL_BYTES:
             return n.to_bytes(self.width, "little" if self.little else "big")
         width = self.width_min or self.width
@@ -97,6 +97,16 @@ class Encoding(Struct, frozen=True):
             n, digit = divmod(n, len(digits))
             text[at] = digits[digit]
         return bytes(text) + self.ending
+
+    def encode_all(self, numbers: Iterable[int]) -> Iterable[bytes]:
+        """Like `encode` for each, without a Python call for a plain number."""
+        if self.width is None:
+            return map(self._number_format.__mod__, numbers)
+        return map(self.encode, numbers)
+
+    @property
+    def _number_format(self) -> bytes:
+        return b"%d" if self.base == 10 else b"%x"
 
     def spell(self, n: int) -> str | None:
         """Return a candidate as users see it, or None if it is just the number. A mask's `?b` may need hex digits."""

@@ -61,9 +61,12 @@ class Puzzle(Struct, frozen=True):
 
     def digests(self, numbers: Iterable[int]) -> list[bytes]:
         """Return the digests of the messages for integers in [0, capacity)."""
-        encode, suffix = self.encoding.encode, self.suffix
         if self.versions is None:
-            return self.chain.digests(self.prefix, (encode(n) + suffix for n in numbers))
+            rests = self.encoding.encode_all(numbers)
+            if self.suffix:
+                rests = [rest + self.suffix for rest in rests]
+            return self.chain.digests(self.prefix, rests)
+        encode = self.encoding.encode
         split = (self.versions.split(n) for n in numbers)
         headers = (self.versions.prefix(version) + encode(nonce) for version, nonce in split)
         return self.chain.digests(b"", headers)
@@ -105,6 +108,21 @@ class Puzzle(Struct, frozen=True):
             raise KernelError(
                 f"a range must lie between 0 and {end} for {'these versions' if self.versions else what}"
             )
+
+
+class PuzzleChecker(Struct, frozen=True):
+    """The checker of a hash kernel. Like any other, it is called with one integer; it also confirms whole reports."""
+
+    puzzle: Puzzle
+
+    def __call__(self, n: int) -> bytes | None:
+        return self.puzzle.check(n)
+
+    def confirm(self, numbers: Sequence[int], digests: list[bytes]) -> bool:
+        """Return whether all of these ascending integers are hits, and have these digests."""
+        if numbers and not (numbers[0] >= 0 and numbers[-1] < self.puzzle.capacity):
+            return False
+        return self.puzzle.digests(numbers) == digests and all(map(self.puzzle.rule.accepts, digests))
 
 
 def read_puzzle(name: str, params: object) -> Puzzle:

@@ -164,6 +164,8 @@ def _match_words(
     size = function.word_bytes
     first = 4 * test.word % size
     ones = int.from_bytes(b"\1" * len(words))
+    columns: dict[int, int] = {}
+    """By offset in a word: that byte of all words. Most patterns test the same ones."""
     matches = []
     for pattern in (test.pattern, *patterns):
         masks = pattern.mask.to_bytes(4, test.byteorder)
@@ -171,7 +173,9 @@ def _match_words(
         differences = 0
         for at, (mask, value) in enumerate(zip(masks, values, strict=True), first):
             if mask or value:
-                differences |= (int.from_bytes(data[at::size]) & mask * ones) ^ value * ones
+                if at not in columns:
+                    columns[at] = int.from_bytes(data[at::size])
+                differences |= (columns[at] & mask * ones) ^ value * ones
         matches.append([zero.start() for zero in re.finditer(b"\0", differences.to_bytes(len(words)))])
     if test.listed:
         tested = (int.from_bytes(data[at : at + 4], test.byteorder) for at in range(first, len(data), size))

@@ -9,9 +9,12 @@ from __future__ import annotations
 
 import logging
 import threading
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cache, cached_property
+from itertools import compress
+from operator import not_
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import Struct, field
@@ -24,7 +27,7 @@ from zlb.kernels.hashes.codegen.message_rows import Layout, compute_midstate
 from zlb.kernels.hashes.functions.fips180 import SHA256
 from zlb.kernels.hashes.puzzles.puzzle import Puzzle
 from zlb.kernels.host import cpu_clock
-from zlb.kernels.interface import Found, Hit, KernelError, Pattern
+from zlb.kernels.interface import Found, Hit, KernelError, Pattern, make_hits
 from zlb.kernels.stop_flags import PlainFlagSearch, StopFlag
 from zlb.kernels.validation import PATTERNS_MAX, check_request
 
@@ -87,6 +90,13 @@ def warn_of_fallback(implementation: str, supported: str, wanted: str) -> None:
 def warn_of_fault(variant: str, function: str, fault: str, successor: str) -> None:
     """Warn once per process, like `warn_of_fallback`."""
     log.warning("the %s loop for %s %s; using %s", variant, function, fault, successor)
+
+
+def _select(offsets: Sequence[int], base: int, wanted: range) -> list[int]:
+    """Return the wanted integers that lie at these ascending offsets from `base`."""
+    first = bisect_left(offsets, wanted.start - base)
+    end = bisect_left(offsets, wanted.stop - base)
+    return [base + offset for offset in offsets[first:end]]
 
 
 class HashSearch(PlainFlagSearch):
@@ -230,9 +240,7 @@ class HashSearch(PlainFlagSearch):
             self.hashed_s += seconds
             finders.record_call(finder, candidates.stopped_at - at, seconds)
             base = self._to_integer(segment, rows.base)
-            possible_hits, *sampled = (
-                [n for offset in passed if (n := base + offset) in integers] for passed in candidates.passed
-            )
+            possible_hits, *sampled = (_select(passed, base, integers) for passed in candidates.passed)
             for samples, new in zip(found.samples, sampled, strict=True):
                 samples += new
             for first in range(0, len(possible_hits), self._slice):
@@ -385,12 +393,10 @@ class HashSearch(PlainFlagSearch):
 
     def _confirm(self, candidates: list[int]) -> list[Hit]:
         """Return those candidates that are hits. Raise RuntimeError for one that does not even pass the word test."""
-        accepts = self._puzzle.rule.accepts
-        passes = self._test.passes
-        hits = []
-        for n, digest in zip(candidates, self._puzzle.digests(candidates), strict=True):
-            if accepts(digest):
-                hits.append(Hit(n, digest))
-            elif not passes(digest):
+        digests = self._puzzle.digests(candidates)
+        are_hits = list(map(self._puzzle.rule.accepts, digests))
+        pairs = list(zip(candidates, digests, strict=True))
+        for n, digest in compress(pairs, map(not_, are_hits)):
+            if not self._test.passes(digest):
                 raise RuntimeError(f"the search loop reported {n}, which hashlib does not confirm")
-        return hits
+        return make_hits(compress(pairs, are_hits))

@@ -402,9 +402,9 @@ class Coordinator(Core):
         hits = self.found.drop_surplus(accepted.hits)
         if self.checkpoints is not None:
             self.checkpoints.add(accepted.done, hits, src)
-        for n, digest in hits:
-            if n in self.ledger.wanted and self.ended is None:
-                self._add_hit(now, src, n, digest)
+        wanted = [hit for hit in hits if hit.n in self.ledger.wanted]
+        if wanted and self.ended is None:
+            self._add_hits(now, src, wanted)
 
     def _acknowledge(self, src: NodeId, report: TaskReport) -> None:
         """With a tracker, the worker must keep its results until `on_kept` acknowledges them a second time."""
@@ -414,10 +414,10 @@ class Coordinator(Core):
             self.checkpoints.wait(ReportId(src, report.incarnation, report.sequence))
         self._send(src, TaskAck(self.job.id, report.sequence, kept, self.supervisor.list_bans(report)))
 
-    def _add_hit(self, now: int, src: NodeId, n: int, digest: bytes) -> None:
-        self.found.add(src, n, digest)
+    def _add_hits(self, now: int, src: NodeId, hits: list[Hit]) -> None:
+        self.found.add(src, hits)
         if self.job.rule is StopRule.LOWEST:
-            self.supervisor.truncate(n + 1)
+            self.supervisor.truncate(hits[0].n + 1)
             self._out += self.supervisor.flush()
         elif self.found.are_enough:
             self._end(now, "found", "")

@@ -42,23 +42,23 @@ class FoundHits(Subcore):
             return hits[: self._job.hits_wanted - self.count]
         return hits
 
-    def add(self, finder: NodeId, n: int, digest: bytes) -> None:
-        """Emit a hit, or hold it back as the `lowest`. In that case it must be below the previous one."""
-        found = HitFound(self._job.id, n, digest, finder)
+    def add(self, finder: NodeId, hits: Sequence[Hit]) -> None:
+        """Emit ascending hits, or hold the first back as the `lowest`. It must then be below the previous one."""
         if self._job.rule is StopRule.LOWEST:
-            self.lowest = found
+            self.lowest = HitFound(self._job.id, *hits[0], finder)
         else:
-            self._announce(found)
+            self._announce(finder, hits)
 
     def release_lowest(self) -> bool:
         """Emit the hit that is held back, now that all integers below it are done. Return whether there is one."""
         if self.lowest is None:
             return False
-        self._announce(self.lowest)
+        self._announce(self.lowest.worker, [Hit(self.lowest.n, self.lowest.digest)])
         self.lowest = None
         return True
 
-    def _announce(self, found: HitFound) -> None:
-        self.count += 1
-        self.last.append(Hit(found.n, found.digest))
-        self._emit(found)
+    def _announce(self, finder: NodeId, hits: Sequence[Hit]) -> None:
+        self.count += len(hits)
+        self.last.extend(hits)
+        for n, digest in hits:
+            self._emit(HitFound(self._job.id, n, digest, finder))

@@ -178,9 +178,9 @@ class Ledger:
             lost.remove(start, stop)
         return list(lost)
 
-    def find_withheld(self, worker: NodeId, hits: Iterable[int]) -> list[tuple[NodeId, int]]:
-        """Return those `hits` of `worker` that another worker must have found, too, and has not reported."""
-        late = [n for n in hits if n in self.done and n not in self._unverified_hits]
+    def find_withheld(self, worker: NodeId, hits: Sequence[int]) -> list[tuple[NodeId, int]]:
+        """Return those ascending `hits` of `worker` that another worker must have found, too, and has not reported."""
+        late = [n for n in self.done.select(hits) if n not in self._unverified_hits]
         if not late:
             return []
         withheld = []
@@ -423,8 +423,7 @@ class Ledger:
         """Note that only `worker` has searched `spans`. Return the hits in them."""
         found: list[int] = []
         if hits:
-            inside = IntervalSet(spans)
-            found = [n for n in hits if n in inside]
+            found = IntervalSet(spans).select(hits)
         if spans:
             leases = self.unverified.get(worker) or self.unverified.setdefault(worker, OrderedDict())
             if (work := leases.get(lease)) is None:

@@ -174,12 +174,17 @@ def verify_hits(oracle: Oracle, done: IntervalSet, hits: Sequence[Hit]) -> list[
     """
     if not hits and not oracle.by_vote:
         return []
-    found = sorted(set(hits))
+    found = sorted(dict.fromkeys(hits))  # unlike a set, this keeps the order, so that sorting is quick
+    numbers = [n for n, _ in found]
+    if done.select(numbers) != numbers:
+        return None
     if oracle.by_vote:
-        numbers = [n for n, _ in found]
-        complete = len(numbers) == done.measure and all(n in done for n in numbers)
-        return found if complete and len(set(numbers)) == len(numbers) else None
-    return found if all(n in done and oracle.check(n) == digest for n, digest in found) else None
+        are_true = len(numbers) == len(set(numbers)) == done.measure
+    elif oracle.confirm:
+        are_true = oracle.confirm(numbers, [digest for _, digest in found])
+    else:
+        are_true = all(oracle.check(n) == digest for n, digest in found)
+    return found if are_true else None
 
 
 def share_word(job: JobId, params: bytes) -> int:

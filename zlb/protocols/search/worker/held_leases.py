@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable
+from itertools import starmap
 from typing import Generic, NamedTuple, TypeVar
 
 from msgspec import Struct, field
@@ -548,7 +549,7 @@ def _describe(
         lease=lease.id,
         ended=ended,
         done=done,
-        hits=tuple(WireHit(hit.n, hit.digest) for hit in hits) if hits else (),
+        hits=tuple(starmap(WireHit, hits)),
         busy_ns=min(busy_ns // width, limits.LOAD_NS_MAX),
         error=lease.error if ended else "",
         samples=samples,
