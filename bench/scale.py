@@ -21,6 +21,7 @@ from pathlib import Path
 import click
 from support import common
 
+from tests.sim_harness.tracked_volunteers import TRACKERS, TrackedVolunteers
 from tests.support.grid_machines import GridMachines, Machine
 from tests.support.internet import Internet
 from zlb.core.config import SearchOptions
@@ -29,7 +30,6 @@ from zlb.nodes.tracker import Tracker
 from zlb.protocols.membership.load_gossip import AWAKE_NS
 from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.scenarios.churn import IN_MINUTES
-from zlb.sim.scenarios.tracked_volunteers import TRACKERS, TrackedVolunteers
 from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 
 PORT = 7401

@@ -345,3 +345,19 @@ def test_a_peer_offers_jobs_only_if_its_certificate_lets_it(grid: Grid, role, ma
     assert peer.worker.subleasing.links.may_sublease(), "a new certificate counts at once"
     reactor.stop()
     reactor.run()
+
+
+def test_a_node_whose_roles_are_not_wired_cannot_run_on_a_guarded_bus(grid: Grid) -> None:
+    class Unwired(Peer):
+        def attach(self, roles, expected=()) -> None:
+            pass
+
+    bus = grid.machine("otter", GridRole.OWNER)
+    peer = Unwired(bus.me, 1, "", "", [], PeerConfig(measure_kernel=""), random.Random(1), {})
+    reactor = Reactor(peer, bus, lambda _event: None)
+    reactor.stop()
+    with pytest.raises(AssertionError, match="has no roles"):
+        reactor.run()
+    for ask in (peer.neighbours.find_own_role, lambda: peer.neighbours.role_of("anybody")):
+        with pytest.raises(AssertionError, match="has no roles"):
+            ask()

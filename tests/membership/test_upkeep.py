@@ -9,6 +9,7 @@ import time
 import pytest
 
 from tests.support.offline_grid import DAY_S
+from tests.support.one_account import in_one_account
 from tests.support.ports import free_ports
 from tests.support.processes import Peer
 from tests.support.waiting import wait_until
@@ -120,7 +121,7 @@ def test_only_a_members_service_without_peers_keeps_a_contact(offline, monkeypat
 
 def test_the_contact_follows_its_endpoints_and_stops_without_any():
     wanted = ["tcp://a:1"]
-    node = GridContact("k", 1, lambda: wanted, random.Random(1))
+    node = in_one_account(GridContact("k", 1, lambda: wanted, random.Random(1)))
     effects = node.on_start(0)
     for now, wanted in ((10 * limits.SECOND, ["tcp://b:1"]), (20 * limits.SECOND, [])):  # noqa: B007 - read by the node
         while (due := node.deadline()) < now and Emit(Stopped()) not in effects:

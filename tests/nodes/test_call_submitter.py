@@ -5,6 +5,7 @@ import random
 import pytest
 
 from tests.sim_harness.call_hosts import ModelDriver
+from tests.support.one_account import in_one_account
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Emit, Send
 from zlb.core.events import FunctionsAnswered
@@ -39,7 +40,9 @@ def list_answers(effects):
 
 
 def make_submitter(**settings):
-    return CallSubmitter("me", 1, (), SchedulerConfig(SIGNER, **settings), lambda _: None, random.Random(1))
+    return in_one_account(
+        CallSubmitter("me", 1, (), SchedulerConfig(SIGNER, **settings), lambda _: None, random.Random(1))
+    )
 
 
 @pytest.fixture
@@ -48,8 +51,18 @@ def submitter():
 
 
 def link_peer(software):
-    peer = Peer(
-        "me", 1, "", "", (), PeerConfig(measure_kernel=""), random.Random(1), {}, call_driver=ModelDriver()
+    peer = in_one_account(
+        Peer(
+            "me",
+            1,
+            "",
+            "",
+            (),
+            PeerConfig(measure_kernel=""),
+            random.Random(1),
+            {},
+            call_driver=ModelDriver(),
+        )
     )
     link(peer, software)
     return peer

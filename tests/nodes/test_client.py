@@ -3,6 +3,7 @@
 import random
 from dataclasses import dataclass, field
 
+from tests.support.one_account import in_one_account
 from tests.support.tracker_room import Room, at, submit
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import Answered, NoTracker, Stopped
@@ -26,7 +27,7 @@ class AskingClient:
 
     def __post_init__(self) -> None:
         ends = [at(name) for name in self.told]
-        self.client = Client(NodeId("client"), 1, ends, random.Random(1))
+        self.client = in_one_account(Client(NodeId("client"), 1, ends, random.Random(1)))
         self.do(self.client.on_start(self.room.now))
 
     def do(self, effects: list[Effect]) -> None:
@@ -117,14 +118,16 @@ def test_a_link_with_a_tracker_lives_though_neither_side_has_anything_to_say() -
 
 
 def test_what_is_no_answer_of_a_tracker_is_not_heard() -> None:
-    client = Client(NodeId("client"), 1, [], random.Random(1))
+    client = in_one_account(Client(NodeId("client"), 1, [], random.Random(1)))
     client.on_message(0, NodeId("p"), Hello("p", 1, "", "", "", ""))
     for message in (TaskAck("j", 1), TrackerReply("x", "tcp://192.0.2.1:7000", ())):
         assert client.on_message(0, NodeId("p"), message) == []
 
 
 def test_of_several_clusters_that_with_most_of_the_named_trackers_is_asked_whoever_answers_first() -> None:
-    client = Client(NodeId("client"), 1, [Endpoint(at(name)) for name in "abc"], random.Random(1))
+    client = in_one_account(
+        Client(NodeId("client"), 1, [Endpoint(at(name)) for name in "abc"], random.Random(1))
+    )
     for number, (node, history) in enumerate((("c", "other"), ("a", "ours"), ("b", "ours"))):
         assert client.tracker_client.trackers == []
         client.on_message(number, NodeId(node), Hello(node, 1, "", "", "", "main", history))
@@ -132,7 +135,9 @@ def test_of_several_clusters_that_with_most_of_the_named_trackers_is_asked_whoev
 
 
 def test_if_no_cluster_has_most_of_the_named_trackers_the_client_does_not_wait_for_long() -> None:
-    client = Client(NodeId("client"), 1, [Endpoint(at(name)) for name in "abc"], random.Random(1))
+    client = in_one_account(
+        Client(NodeId("client"), 1, [Endpoint(at(name)) for name in "abc"], random.Random(1))
+    )
     client.on_message(0, NodeId("c"), Hello("c", 1, "", "", "", "main", "other"))
     assert client.tracker_client.trackers == []
     client.on_tick(SECOND)
@@ -140,7 +145,9 @@ def test_if_no_cluster_has_most_of_the_named_trackers_the_client_does_not_wait_f
 
 
 def test_a_cluster_is_replaced_when_it_is_gone_and_an_unrelated_one_has_most_endpoints() -> None:
-    client = Client(NodeId("client"), 1, [Endpoint(at(name)) for name in "abc"], random.Random(1))
+    client = in_one_account(
+        Client(NodeId("client"), 1, [Endpoint(at(name)) for name in "abc"], random.Random(1))
+    )
     replaced = []
     for incarnation, history in enumerate(("ours", "other"), 1):
         for node in "ab":
@@ -168,6 +175,6 @@ def test_a_client_turns_to_the_members_that_it_was_not_told_of_when_its_tracker_
 
 
 def test_stop_is_immediate() -> None:
-    client = Client(NodeId("client"), 1, [Endpoint(at("a"))], random.Random(1))
+    client = in_one_account(Client(NodeId("client"), 1, [Endpoint(at("a"))], random.Random(1)))
     client.on_message(0, NodeId("a"), Hello("a", 1, "", "", "", "main"))
     assert client.on_stop(0) == [Send(NodeId("a"), Goodbye("stopped")), Emit(Stopped())]

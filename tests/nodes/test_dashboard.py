@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig
 from zlb.core.effects import Send
 from zlb.core.events import HitFound, JobEnded, WorkerAccused
@@ -108,7 +109,7 @@ def test_browsers_get_no_work(options):
 
 @pytest.mark.parametrize(("role", "answers"), [(GridRole.SUBMITTER, 1), (GridRole.WORKER, 0)])
 def test_a_peer_answers_through_another_only_if_its_role_allows_that(role, answers):
-    peer = Peer("p0", 1, "", "", [], PeerConfig(), random.Random(0), {})
+    peer = in_one_account(Peer("p0", 1, "", "", [], PeerConfig(), random.Random(0), {}))
     peer.neighbours.find_own_role = lambda: role
     peer.on_start(0)
     peer.on_message(0, "from 1", Hello("p1", 1, PEERS["p0"], PEERS["p1"], "", software=CURRENT))

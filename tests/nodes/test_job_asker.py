@@ -3,6 +3,7 @@
 import random
 from unittest.mock import Mock
 
+from tests.support.one_account import in_one_account
 from zlb.core.effects import Emit
 from zlb.core.errors import ErrorCode
 from zlb.nodes.job_asker import JobAnswered, JobAsker
@@ -12,7 +13,7 @@ from zlb.wire.messages import ErrorReply
 
 
 def test_a_denial_answers_only_the_requests_to_that_peer():
-    asker = JobAsker("u-1", 1, (), random.Random(1))
+    asker = in_one_account(JobAsker("u-1", 1, (), random.Random(1)))
     asker.ask(0, "p-1", 1, ListRuns(""))
     asker.ask(0, "p-2", 2, ListRuns(""))
 
@@ -27,7 +28,7 @@ def test_a_denial_answers_only_the_requests_to_that_peer():
 
 
 def test_guests_and_volunteers_are_not_asked_to_keep_a_job_whatever_their_name():
-    asker = JobAsker("u-1", 1, (), random.Random(1))
+    asker = in_one_account(JobAsker("u-1", 1, (), random.Random(1)))
     roles = {"lab.a": GridRole.GUEST, "lab.b": GridRole.WORKER, "lab.c": GridRole.SUBMITTER}
     asker.neighbours = Mock(linked=roles, cluster_of=lambda node: "")
     asker.neighbours.permits = lambda node, operation: permits(roles[node], operation)

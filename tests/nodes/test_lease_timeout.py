@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import CoordinatorConfig, SubmitterConfig
 from zlb.core.limits import SECOND
 from zlb.core.work import Oracle, SearchJob, StopRule
@@ -17,7 +18,7 @@ WELCOME = Welcome("p", 1, AT, AT, "", ())
 def lease_out(timeout_s: int) -> Submitter:
     job = SearchJob("j", "k", b"", ((0, 10),), StopRule.ALL, 0)
     config = SubmitterConfig(coordinator=CoordinatorConfig(chunk_count=10, silence_ns=timeout_s * SECOND))
-    node = Submitter("s", 1, "", [AT], job, Oracle(lambda n: None), config, random.Random(1))
+    node = in_one_account(Submitter("s", 1, "", [AT], job, Oracle(lambda n: None), config, random.Random(1)))
     node.on_start(0)
     node.on_message(0, AT, WELCOME)
     node.on_message(0, "p", TaskRequest("j", 1, 1, 1, 0.0, True))

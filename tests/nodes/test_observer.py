@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import QUIET_LINKS
 from zlb.core.effects import Send
 from zlb.core.ids import Endpoint, NodeId
@@ -19,7 +20,7 @@ P, AT = NodeId("p"), Endpoint("tcp://127.0.0.1:1")
 
 
 def observer() -> Observer:
-    node = Observer(NodeId("o"), 1, [AT], random.Random(1))
+    node = in_one_account(Observer(NodeId("o"), 1, [AT], random.Random(1)))
     node.on_start(0)
     node.on_message(0, P, Welcome(P, 1, AT, AT, "", ()))
     return node
@@ -73,14 +74,16 @@ def test_who_leaves_is_forgotten() -> None:
 @pytest.mark.parametrize(
     "node",
     [
-        Observer(NodeId("o"), 1, [AT], random.Random(1)),
-        CallSubmitter(
-            NodeId("o"),
-            1,
-            [AT],
-            SchedulerConfig(RunSigner(bytes(32), bytes, "3.11")),
-            lambda _: None,
-            random.Random(1),
+        in_one_account(Observer(NodeId("o"), 1, [AT], random.Random(1))),
+        in_one_account(
+            CallSubmitter(
+                NodeId("o"),
+                1,
+                [AT],
+                SchedulerConfig(RunSigner(bytes(32), bytes, "3.11")),
+                lambda _: None,
+                random.Random(1),
+            )
         ),
     ],
 )
@@ -97,14 +100,16 @@ def test_who_lists_peers_or_gives_them_calls_dials_all_that_are_mentioned(node: 
 @pytest.mark.parametrize(
     "node",
     [
-        Observer(NodeId("o"), 1, [AT], random.Random(1)),
-        CallSubmitter(
-            NodeId("o"),
-            1,
-            [AT],
-            SchedulerConfig(RunSigner(bytes(32), bytes, "3.11")),
-            lambda _: None,
-            random.Random(1),
+        in_one_account(Observer(NodeId("o"), 1, [AT], random.Random(1))),
+        in_one_account(
+            CallSubmitter(
+                NodeId("o"),
+                1,
+                [AT],
+                SchedulerConfig(RunSigner(bytes(32), bytes, "3.11")),
+                lambda _: None,
+                random.Random(1),
+            )
         ),
     ],
 )

@@ -4,6 +4,7 @@ import random
 from unittest.mock import patch
 
 from tests.sim_harness.call_hosts import ModelDriver
+from tests.support.one_account import in_one_account
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Effect, Emit, Persist, Publish, Run, Send, Stop
 from zlb.core.errors import ErrorCode
@@ -40,16 +41,18 @@ ADVERT = JobAdvert("s", 1, 1, "j", "sha256", 100)
 
 def peer(kernel: str = "", rates: dict[str, float] | None = None, linked: bool = True) -> Peer:
     config = PeerConfig(measure_kernel=kernel)
-    node = Peer(
-        NodeId("p"),
-        1,
-        "tcp://127.0.0.1:1",
-        "",
-        [],
-        config,
-        random.Random(1),
-        rates or {},
-        call_driver=ModelDriver(),
+    node = in_one_account(
+        Peer(
+            NodeId("p"),
+            1,
+            "tcp://127.0.0.1:1",
+            "",
+            [],
+            config,
+            random.Random(1),
+            rates or {},
+            call_driver=ModelDriver(),
+        )
     )
     if linked:
         node.on_message(0, S, Hello("s", 1, "", "", "", software=CURRENT))
@@ -189,7 +192,7 @@ def test_neither_unknown_adverts_nor_the_end_leave_a_deadline_in_the_past() -> N
 
 def test_a_peer_stops_once_it_has_had_nothing_to_do_for_long_enough() -> None:
     config = PeerConfig(measure_kernel="", idle_ns_max=3 * SECOND)
-    me = Peer(NodeId("me"), 1, "tcp://me:1", "", (), config, random.Random(1), {})
+    me = in_one_account(Peer(NodeId("me"), 1, "tcp://me:1", "", (), config, random.Random(1), {}))
     me.on_start(0)
     effects: list[Effect] = []
     while Emit(Stopped()) not in effects:

@@ -2,6 +2,7 @@
 
 import random
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect, Emit, Link, Send
 from zlb.core.events import Stopped
@@ -73,7 +74,9 @@ def test_who_does_not_answer_is_probed_again_and_given_up_in_time() -> None:
 
 
 def test_a_probe_is_answered_and_links_nothing() -> None:
-    links = Links(NodeId("p"), 7, HERE, "tcp://127.0.0.1:1", (), NeighboursConfig(), random.Random(1))
+    links = in_one_account(
+        Links(NodeId("p"), 7, HERE, "tcp://127.0.0.1:1", (), NeighboursConfig(), random.Random(1))
+    )
     probe = make_probe(NodeId("u"), 1, 5)
     (answer,) = links.on_hello(99, Connection("from 1"), probe)
     assert answer == Send(

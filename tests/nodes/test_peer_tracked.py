@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Effect, Emit, Persist, Run, Send
 from zlb.core.errors import ErrorCode
@@ -45,7 +46,9 @@ class Bench:
 
     def __init__(self, trackers: int = 0) -> None:
         config = PeerConfig(measure_kernel="", trackers=trackers)
-        self.peer = Peer(NodeId("p"), 1, AT, "", [], config, random.Random(1), {"k": 1000.0}, checker)
+        self.peer = in_one_account(
+            Peer(NodeId("p"), 1, AT, "", [], config, random.Random(1), {"k": 1000.0}, checker)
+        )
         self.now = 0
         self.registry = Registry()
         self.log = Sessions(self.registry, 3600 * SECOND)

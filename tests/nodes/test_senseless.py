@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.support.checked_job import A, B, Bench, C, D, digest
+from tests.support.one_account import in_one_account
 from zlb.core.config import Method, PeerConfig, WorkerConfig
 from zlb.core.effects import Effect, Run, Send
 from zlb.core.ids import NodeId
@@ -230,7 +231,9 @@ class Laboratory:
         worker = WorkerConfig(offer_ns=0)
         config = PeerConfig(measure_kernel="", worker=worker)
         about = NodeId("w"), 1, "", "", [], config, random.Random(1), {"k": 1000.0}
-        self.peer = Peer(*about, lambda _k, params, _s: oracle if checks and not params else "unknown")
+        self.peer = in_one_account(
+            Peer(*about, lambda _k, params, _s: oracle if checks and not params else "unknown")
+        )
         self.now, self.runs, self.requests = 0, dict[int, SearchRange](), list[TaskRequest]()
         self.numbers = itertools.count(1)
         self.do(self.peer.on_start(0))

@@ -2,6 +2,7 @@
 
 import random
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import CoordinatorConfig, SubmitterConfig
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.errors import ErrorCode
@@ -36,7 +37,9 @@ REQUEST = TaskRequest("j", 1, 1, 1, 0.0, True)
 def submitter(linked: bool = True, **options: int) -> Submitter:
     job = SearchJob(JobId("j"), "k", b"", ((0, 10),), StopRule.ALL, 0)
     config = SubmitterConfig(coordinator=CoordinatorConfig(chunk_count=10), **options)
-    node = Submitter(NodeId("s"), 1, "", [AT], job, Oracle(lambda n: None), config, random.Random(1))
+    node = in_one_account(
+        Submitter(NodeId("s"), 1, "", [AT], job, Oracle(lambda n: None), config, random.Random(1))
+    )
     node.on_start(0)
     if linked:
         node.on_message(0, P, WELCOME)

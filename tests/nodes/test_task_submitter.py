@@ -4,6 +4,8 @@ import random
 
 import pytest
 
+from tests.support.given_tasks import list_given
+from tests.support.one_account import in_one_account
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.events import FalseResult, Notice, Stopped, TaskEnded
 from zlb.core.ids import Endpoint, NodeId
@@ -22,7 +24,9 @@ LOAD = 0, 0.0, 0
 def submitter() -> TaskSubmitter:
     """One that knows a single peer, and that 7 is the only hit."""
     oracle = Oracle(lambda n: b"seven" if n == 7 else None)
-    return TaskSubmitter(NodeId("s"), 1, [AT], [TASK], lambda *_: oracle, random.Random(1), 3 * SECOND)
+    return in_one_account(
+        TaskSubmitter(NodeId("s"), 1, [AT], [TASK], lambda *_: oracle, random.Random(1), 3 * SECOND)
+    )
 
 
 def link(node: TaskSubmitter, slots: int = 1) -> list[Effect]:
@@ -102,10 +106,12 @@ def test_it_gives_up_if_no_peer_answers() -> None:
 @pytest.mark.slow
 def test_a_long_list_is_handed_out_in_a_bounded_window() -> None:
     tasks = [TASK._replace(id=str(number)) for number in range(2 * TASKS_WINDOW)]
-    node = TaskSubmitter(NodeId("s"), 1, [AT], tasks, lambda *_: "", random.Random(1), 3 * SECOND)
+    node = in_one_account(
+        TaskSubmitter(NodeId("s"), 1, [AT], tasks, lambda *_: "", random.Random(1), 3 * SECOND)
+    )
     link(node)
     seen = []
-    while outstanding := node.queue.list_given(P):
+    while outstanding := list_given(node.queue, P):
         assert len(outstanding) <= TASKS_WINDOW + TASKS_WINDOW_PER_SLOT
         results = tuple(TaskResult(task, (), 5, "", P) for task in outstanding[:200])
         seen += events(node.on_message(SECOND, P, TasksDone(results, 0)))

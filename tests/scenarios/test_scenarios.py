@@ -29,6 +29,7 @@ from pathlib import Path
 import pytest
 from msgspec import DecodeError, msgpack
 
+from tests.support.one_account import in_one_account
 from tests.support.replica_records import fold
 from zlb.core.config import (
     CoordinatorConfig,
@@ -182,16 +183,18 @@ class Stage:
         worker = WorkerConfig(slots=int(slots), subleases=bool(offers), offer_ns=offer_ns)
         config = PeerConfig(worker=worker, measure_kernel="", links=0)
         rates = {"sha256": float(rate)} if float(rate) else {}
-        self.makers[name] = lambda incarnation: Peer(
-            NodeId(name),
-            incarnation,
-            f"inproc://{name}",
-            "",
-            self._ends(dials),
-            config,
-            random.Random(1),
-            dict(rates),
-            lambda *_about: Oracle(lambda n: b"\1"),
+        self.makers[name] = lambda incarnation: in_one_account(
+            Peer(
+                NodeId(name),
+                incarnation,
+                f"inproc://{name}",
+                "",
+                self._ends(dials),
+                config,
+                random.Random(1),
+                dict(rates),
+                lambda *_about: Oracle(lambda n: b"\1"),
+            )
         )
 
     def do_tracker(self, name: str, voters: str) -> None:
@@ -199,20 +202,22 @@ class Stage:
         ends = dict(zip(names, self._ends(voters), strict=True))
         self.disks[name] = fold(Saved(), make_first_snapshot(Configuration(tuple(names)), "1"))
         config = RAFT
-        self.makers[name] = lambda incarnation: Tracker(
-            NodeId(name),
-            incarnation,
-            f"inproc://{name}",
-            "main",
-            ends,
-            self.disks[name],
-            config,
-            random.Random(f"{name}:{incarnation}"),
+        self.makers[name] = lambda incarnation: in_one_account(
+            Tracker(
+                NodeId(name),
+                incarnation,
+                f"inproc://{name}",
+                "main",
+                ends,
+                self.disks[name],
+                config,
+                random.Random(f"{name}:{incarnation}"),
+            )
         )
 
     def do_client(self, name: str, dials: str = "") -> None:
-        self.makers[name] = lambda incarnation: Client(
-            NodeId(name), incarnation, self._ends(dials), random.Random(1)
+        self.makers[name] = lambda incarnation: in_one_account(
+            Client(NodeId(name), incarnation, self._ends(dials), random.Random(1))
         )
 
     def do_submit(self, name: str, job: str, span: str, chunk: str = "0") -> None:
@@ -243,15 +248,17 @@ class Stage:
         of = SearchJob(JobId(job), "sha256", b"", ((start, stop),), StopRule(rule), count)
         coordinator = CoordinatorConfig(chunk_count=int(chunk) if chunk else None, progress_ns=NEVER)
         config = SubmitterConfig(coordinator=coordinator, explore=explores == "yes")
-        self.makers[name] = lambda incarnation: Submitter(
-            NodeId(name),
-            incarnation,
-            "",
-            self._ends(dials),
-            of,
-            Oracle(lambda n: b"\1"),
-            config,
-            random.Random(1),
+        self.makers[name] = lambda incarnation: in_one_account(
+            Submitter(
+                NodeId(name),
+                incarnation,
+                "",
+                self._ends(dials),
+                of,
+                Oracle(lambda n: b"\1"),
+                config,
+                random.Random(1),
+            )
         )
 
     def do_start(self, name: str) -> None:

@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import FeedConfig, Polling
 from zlb.core.events import Event, FeedTaken
 from zlb.core.ids import Endpoint, NodeId
@@ -59,7 +60,9 @@ def test_a_source_that_came_later_hears_that_the_name_is_taken(
 
 def test_a_follower_says_which_parent_claims_to_be_below_it() -> None:
     at, liar, rng = Endpoint("inproc://liar"), NodeId("liar"), random.Random(1)
-    node = FeedNode(NodeId("me"), 1, "inproc://me", (at,), FeedSink(NodeId("me"), 1, "t", CONFIG, rng), rng)
+    node = in_one_account(
+        FeedNode(NodeId("me"), 1, "inproc://me", (at,), FeedSink(NodeId("me"), 1, "t", CONFIG, rng), rng)
+    )
     node.on_start(0)
     node.on_message(0, at, Welcome(liar, 1, at, at, "", ()))
     node.on_message(0, liar, FeedServer("t", liar, 1, 1, at))

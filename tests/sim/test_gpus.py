@@ -33,7 +33,7 @@ def test_a_crashed_driver_costs_only_its_device(verify):
     hits = list(range(7, size, size // 50))
     grid = Volunteers(fleet, size, hits)
     grid.run(5 * SECOND)
-    grid.volunteers["p3"].cpu.lose_device()
+    grid.volunteers["p3"].cpu.is_lost = True
     before = grid.count_reported("p3")
     run = grid.run(30 * SECOND)
     assert (run.status, grid.ended.hits, grid.accused) == ("complete", len(hits), [])

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
+from tests.sim_harness.tracked_volunteers import TrackedVolunteers
 from zlb.core.config import Method
 from zlb.core.limits import SECOND
 from zlb.sim.engine.world import WorldObserver
-from zlb.sim.scenarios.tracked_volunteers import TrackedVolunteers
 from zlb.sim.scenarios.volunteers import Fleet, Topology
 from zlb.wire.messages import JobAdvert
 

@@ -20,6 +20,7 @@ from unittest.mock import Mock
 
 from tests.sim_harness.call_hosts import CheckedHost
 from tests.sim_harness.scenario import ScenarioFailure, ScenarioOutcome
+from tests.support.one_account import in_one_account
 from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.client.options import Options
 from zlb.calls.client.single_call import SingleCall
@@ -87,8 +88,8 @@ class SimulatedRunner(Runner):
         self._night = night
         self._batches = BatchTracker(self, feed, lambda stream, data: None, PeerRunOptions())
         config = SchedulerConfig(RunSigner(bytes(32), lambda data: bytes(64), "3.11"))
-        self.node = CallSubmitter(
-            SUBMITTER, 1, [], config, self._batches.take, stream(night.seed, "submitter")
+        self.node = in_one_account(
+            CallSubmitter(SUBMITTER, 1, [], config, self._batches.take, stream(night.seed, "submitter"))
         )
         self.scheduler = self.node.calls
 

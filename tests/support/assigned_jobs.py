@@ -87,7 +87,7 @@ class Office:
 
     def roster(self) -> list[Effect]:
         """The registry's roster comes."""
-        return self.do(self.core.on_roster(self.now, make_roster(self.registry)))
+        return self.do(self.core.on_roster(self.now, make_roster(self.registry, lambda *_: True)))
 
     def do(self, effects: list[Effect]) -> list[Effect]:
         for effect in effects:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from tests.support.one_account import in_one_account
 from tests.support.replica_records import fold
 from zlb.core.config import RaftConfig
 from zlb.core.effects import Effect, Emit, Multicast, Persist, Send
@@ -77,16 +78,18 @@ class Room:
     ) -> Tracker:
         """A process, with what its disk holds; it is told where all trackers listen, or only those named."""
         ends: Mapping[NodeId, Endpoint] = {NodeId(other): at(other) for other in told or self.names}
-        self.nodes[name] = node = Tracker(
-            NodeId(name),
-            incarnation,
-            listen or at(name),
-            cluster,
-            ends,
-            self.saved.setdefault(name, Saved()),
-            RaftConfig(),
-            random.Random(f"{name}:{incarnation}"),
-            list_founders(self.saved[name], NodeId(name), ends) if compares else None,
+        self.nodes[name] = node = in_one_account(
+            Tracker(
+                NodeId(name),
+                incarnation,
+                listen or at(name),
+                cluster,
+                ends,
+                self.saved.setdefault(name, Saved()),
+                RaftConfig(),
+                random.Random(f"{name}:{incarnation}"),
+                list_founders(self.saved[name], NodeId(name), ends) if compares else None,
+            )
         )
         self.perform(name, node.on_start(self.now))
         return node

@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.effects import Send
 from zlb.core.limits import SECOND
 from zlb.nodes.dashboard import DashboardNode
@@ -27,8 +28,8 @@ def report(dashboard: DashboardNode, second: int, *trackers: str) -> set[str]:
 
 @pytest.mark.parametrize(("cluster", "may_be_tracker"), [("main", True), ("main", False), ("", True)])
 def test_only_a_real_tracker_is_used_and_only_while_peers_name_it(cluster, may_be_tracker):
-    dashboard = DashboardNode(
-        "u", 1, [PEER], random.Random(1), lambda node: node != "t" or may_be_tracker, {}
+    dashboard = in_one_account(
+        DashboardNode("u", 1, [PEER], random.Random(1), lambda node: node != "t" or may_be_tracker, {})
     )
     dashboard.on_start(0)
     dashboard.on_message(0, PEER, welcome("p", PEER))

@@ -1,7 +1,7 @@
 """The interface of nodes, and the base of the cores that they are composed of: events in, ordered effects out."""
 
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Iterable, Sequence
+from typing import Any, Protocol
 
 from zlb.core.effects import Effect, Emit, Multicast, Persist, Publish, Run, Send, Stop
 from zlb.core.events import Event
@@ -66,6 +66,24 @@ class Core:
         """Return the effects since the last call."""
         out, self._out = self._out, []
         return out
+
+
+class Roles(Protocol):
+    """Who the ends of a node's links are. The answers are `permissions.Role`, which drivers only pass on."""
+
+    def role_of(self, node: NodeId) -> Any:
+        """Return the role of a neighbour, as its connection has proved it."""
+
+    def find_own_role(self) -> Any:
+        """Return the role that other machines give to ours."""
+
+
+class GuardedNode(Core):
+    """A node that decides by roles. Only the world that runs it knows them, so it cannot start before `attach`."""
+
+    def attach(self, roles: Roles, expected: Iterable[str] = ()) -> None:
+        """Take the `roles` of a bus or a simulation, and the machines that are `expected` to be up."""
+        raise NotImplementedError
 
 
 class Subcore(Core):

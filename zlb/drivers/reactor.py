@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, cast
 from zlb.core.effects import Effect, Emit, HangUp, Link, Multicast, Persist, Publish, Run, Send, Stop
 from zlb.core.events import Event, Stopped
 from zlb.core.limits import MS, SHUTDOWN_NS_MAX
-from zlb.core.node import Node
+from zlb.core.node import GuardedNode, Node
 from zlb.core.timers import NEVER
 from zlb.core.work import Record
 from zlb.drivers.run_executor import RunExecutor
@@ -53,6 +53,9 @@ class Reactor:
     `on_event` gets every event the node emits, in this thread; `workers` performs runs; `save` makes records durable
     before it returns. Records of all that came in at once are saved at once: what follows the first of them in the
     effects, also of later steps, waits until then.
+
+    The constructor connects the three: a `GuardedNode` gets the roles that the bus has verified, `workers` wake the
+    loop when a run ends, and the bus `yields` the CPU to them while it polls.
     """
 
     def __init__(
@@ -65,9 +68,8 @@ class Reactor:
     ) -> None:
         self.node, self.on_event, self.workers, self.save = node, on_event, workers, save
         self.bus = cast("Bus", NoBus()) if bus is None else bus
-        if bus is not None and (links := getattr(node, "neighbours", None)) is not None:
-            links.role_of, links.find_own_role = bus.guard.role_of, bus.guard.find_own_role
-            links.expected = set(bus.expected)
+        if bus is not None and isinstance(node, GuardedNode):
+            node.attach(bus.guard, bus.expected)
         self._wakeup = Wakeup()
         self._steps: deque[Step] = deque()
         self._resume_at = NEVER

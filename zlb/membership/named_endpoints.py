@@ -72,7 +72,7 @@ class NamedEndpoints:
     `report` gets each new reason why one cannot be dialled, in any thread.
     """
 
-    def __init__(self, state_dir: Path, report: Callable[[str], None]) -> None:
+    def __init__(self, state_dir: Path, report: Callable[[str], object]) -> None:
         self._state_dir = state_dir
         self._report = report
         self._client = NameClient()

@@ -36,6 +36,7 @@ from zlb.membership.connections import open_bus
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import is_signed
 from zlb.nodes.miner import Miner
+from zlb.protocols.membership.permissions import OneAccount
 from zlb.protocols.mining.accounts import MiningSummary
 from zlb.protocols.mining.headers import HASHES, HeaderTemplate, Solution
 from zlb.protocols.mining.job_sequence import JobSequence, MiningJob
@@ -89,6 +90,7 @@ class Hashers:
             slots = target.slots or count_cores()
             worker = make_local_worker(LOCAL, incarnation, WorkerConfig(slots=slots), target)
             self._node = Miner(JobSequence(me, incarnation, rng, is_signed, {}), (), rng, worker)
+            self._node.attach(OneAccount())
             workers = Workers(slots, devices=target.devices)
             reactor = Reactor(self._node, None, self._forward, workers, save=lambda standings: None)
         self._thread = ReactorThread(reactor, "zlb-miner")

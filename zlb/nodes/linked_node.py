@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from zlb.core.effects import Effect, Emit
@@ -10,7 +10,7 @@ from zlb.core.errors import ErrorCode
 from zlb.core.events import Event, Stopped
 from zlb.core.ids import Address, Endpoint, NodeId, RunId
 from zlb.core.message import Message
-from zlb.core.node import Core
+from zlb.core.node import GuardedNode, Roles
 from zlb.core.timers import Timers
 from zlb.core.work import Outcome
 from zlb.protocols.membership.distance import is_probe
@@ -30,7 +30,7 @@ class TimedCore(Protocol):
     def on_tick(self, now: int) -> list[Effect]: ...
 
 
-class LinkedNode(Core):
+class LinkedNode(GuardedNode):
     """Passes messages about links to `neighbours`, and other messages of neighbours to `_on_linked`.
 
     A tick handles the `timers` that are due, then `neighbours`, then the other cores in the order of `parts`.
@@ -42,6 +42,9 @@ class LinkedNode(Core):
     def __init__(self) -> None:
         super().__init__()
         self.timers = Timers()
+
+    def attach(self, roles: Roles, expected: Iterable[str] = ()) -> None:
+        self.neighbours.attach(roles, expected)
 
     def deadline(self) -> int:
         earliest = min(self.neighbours.deadline(), self.timers.next())

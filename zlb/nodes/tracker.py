@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
-from functools import partial
 
 from zlb.core.config import GossipConfig, NeighboursConfig, RaftConfig
 from zlb.core.effects import Effect, Emit, Send
@@ -31,22 +30,21 @@ from zlb.core.limits import CLUSTERS_TOLD_MAX, SECOND
 from zlb.core.message import Message
 from zlb.core.replica import Configuration, Saved
 from zlb.nodes.linked_node import LinkedNode
+from zlb.nodes.tracker_parts import Leadership, MemberLinks
 from zlb.protocols.feeds.names import NeighbourFeeds
-from zlb.protocols.membership.cluster_identity import ClusterIdentity, draw_history
-from zlb.protocols.membership.dialler import Reason
+from zlb.protocols.membership.cluster_identity import ClusterIdentity
 from zlb.protocols.membership.distance import is_probe
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import Gossip
 from zlb.protocols.raft.admission import must_abstain
 from zlb.protocols.raft.majority import members
 from zlb.protocols.raft.replica import Replica
-from zlb.protocols.raft.sessions import Sessions, repeatable
+from zlb.protocols.raft.sessions import Sessions
 from zlb.protocols.raft.state_machine import Refusal, Role
 from zlb.protocols.tracker.cluster_admin import ClusterAdmin
 from zlb.protocols.tracker.cluster_start import read_endpoints
-from zlb.protocols.tracker.commands import Command, Establish, pack, unpack_result
 from zlb.protocols.tracker.founding import Founders, Founding
-from zlb.protocols.tracker.leader_duties import LeaderDuties, may_coordinate
+from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
 from zlb.protocols.tracker.request_handler import RequestHandler
 from zlb.protocols.tracker.roster import RosterService
@@ -66,8 +64,6 @@ PATIENCE_NS = 5 * SECOND
 """A query that could not be answered by then is forgotten: its asker has asked again, or somebody else."""
 LOOK_NS = SECOND // 4
 """The time between two looks of a leader at its cluster."""
-QUIET_ELECTIONS = 3
-"""After this many elections without a result, a tracker says what prevents one."""
 
 
 class Tracker(LinkedNode):
@@ -91,46 +87,57 @@ class Tracker(LinkedNode):
     ) -> None:
         super().__init__()
         self.me, self.listen = me, listen
+        """Our name in the cluster, and where others can dial us."""
         self.registry = Registry()
+        """The replicated state: peers, jobs and trackers, as far as the log is applied."""
         sessions = Sessions(self.registry)
         self.replica = Replica(me, saved, Configuration(()), sessions, config, rng, must_abstain(saved))
-        self._listed = endpoints
-        """Where the members listen according to --cluster."""
-        self._endpoints = {**endpoints, **read_endpoints(saved.entries)}
-        """The same, corrected by the log."""
+        """Raft: the log, elections and the configuration."""
+        self.parts = (self.replica,)
         identity = ClusterIdentity(cluster, self.registry.history)
         self.neighbours = Links(
             me, incarnation, listen, "", (), NeighboursConfig(), rng, cluster=identity, has_quota=True
         )
         self._founding = Founding(founders or {}, saved.refused, self.neighbours, self.replica, self.registry)
+        """Keeps founders apart that were given different lists of members."""
         self._upgrade = Upgrade(self.neighbours, self.replica, self.registry)
-        self._rng = rng
+        """Decides which releases may be members."""
         self._admin = ClusterAdmin(
             self.neighbours, self.replica, self.registry, self._founding, self._upgrade
         )
+        """Answers requests about the cluster itself, such as adding a member."""
+        logged = read_endpoints(saved.entries)
+        self._members = MemberLinks(
+            self._absorb, self.neighbours, self.replica, self.registry, endpoints, logged
+        )
+        """Dials the other trackers."""
         self._roster = RosterService(self, self.neighbours, self.replica, self.registry, self.timers)
+        """Takes the heartbeats of peers, and sends them the roster."""
+        self._roster_version = self.registry.version
+        """The version of the registry for which a roster was last planned."""
         self._feeds = NeighbourFeeds(self.neighbours)
+        """Tells where a feed is published."""
         self.gossip = Gossip(me, incarnation, GossipConfig(hearsay=0))
         """The loads of peers. A tracker publishes none."""
-        self.duties: LeaderDuties | None = None
-        """The duties of a leader; only while we lead."""
+        self.leadership = Leadership(self.neighbours, self.replica, self.registry, self.gossip, rng)
+        """Proposes what only a leader may."""
         self._requests = RequestHandler(
             self.replica, self.registry, self._on_admin_request, self._admin.why_no_leader
         )
-        self.parts = (self.replica,)
-        self._own: dict[int, Command] = {}
-        """Commands we proposed as leader, by index in the log."""
-        self._roster_version = self.registry.version
-        self._notices: dict[str, None] = {}
-        """What `_emit_once` has said. Trackers of another cluster keep reconnecting, and would repeat it."""
-        self._led = False
-        """Whether we have ever led. That tells a leader that has removed itself from a tracker not yet added."""
-        self._stopped = False
-        self._elections = 0
-        """The elections that we have started since we last knew a leader."""
+        """The requests of clients that wait for the log or for a read."""
         self.grid_peers: tuple[Endpoint, ...] = ()
         """Peers that a leader dials while none has registered. That is how a grid learns of a new cluster."""
         self._described = ClusterKnown("", ())
+        """The last such event."""
+        self._notices: dict[str, None] = {}
+        """What `_emit_once` has said. Trackers of another cluster keep reconnecting, and would repeat it."""
+        self._stopped = False
+        """Whether `Stopped` was emitted."""
+
+    @property
+    def duties(self) -> LeaderDuties | None:
+        """The duties of a leader; only while we lead."""
+        return self.leadership.duties
 
     # -- events
 
@@ -140,18 +147,18 @@ class Tracker(LinkedNode):
         self._absorb(now, self._founding.on_start())
         if not members(self.replica.configuration):
             add = f"zlb tracker add {self.me}={shown(self.listen)}"
-            for node, endpoint in self._listed.items():
+            for node, endpoint in self._members.listed.items():
                 if node != self.me:  # on this machine, the command would otherwise ask only us
                     add += f" --tracker {endpoint}"
             self._emit(Notice(f"{self.me} is not in its --cluster list, and waits for '{add}'"))
-        self._call_trackers(now)
+        self._members.dial(now)
         self._absorb(now, self.replica.on_start(now))
         self._settle(now)
         return self.flush()
 
     def on_stop(self, now: int) -> list[Effect]:
         """Hand leadership over if another member can take it, and leave within a second."""
-        if self._hand_over(now):
+        if self.leadership.hand_over(now):
             self.timers.set("stop", now + SECOND)
         else:
             self._end(now)
@@ -230,7 +237,7 @@ class Tracker(LinkedNode):
             super()._on_refused(now, src, message)
             return
         ours, known = self.neighbours.cluster, members(self.replica.configuration)
-        if self.me not in known and not self._led:
+        if self.me not in known and not self.leadership.has_led:
             return  # we wait to be added
         if ours.history and self.neighbours.identity_of(NodeId(src)) == ours:
             self._emit(Notice(f"{self.me} is not a member of the cluster any more: {message.detail}"))
@@ -256,17 +263,6 @@ class Tracker(LinkedNode):
             self._requests.reply(src, ask.number, *reply)
 
     # -- leading
-
-    def _hand_over(self, now: int) -> bool:
-        """Begin to transfer leadership. Return False if we do not lead, or no other voter can take over."""
-        if self.duties is None:
-            return False
-        voters = self.replica.configuration.voters
-        successor = self.duties.find_successor(node for node in self.neighbours.linked if node in voters)
-        if successor is None:
-            return False
-        refusal = self.replica.transfer(now, successor)
-        return refusal is None
 
     def _look(self, now: int) -> None:
         """As leader, update members and their endpoints, and let learners vote that have caught up."""
@@ -294,7 +290,7 @@ class Tracker(LinkedNode):
         leader = self.replica.leader
         is_registry_current = leader is not None and self.replica.committed >= leader.noop
         if self.duties is not None and is_registry_current:
-            self._propose(now, self.duties.propose(now))
+            self.leadership.propose_due(now)
             self.timers.set("duties", self.duties.deadline())
         if self.neighbours.cluster.history != self.registry.history:
             self._announce_cluster(now)
@@ -302,7 +298,7 @@ class Tracker(LinkedNode):
         if self._roster_version != self.registry.version:
             self._roster_version = self.registry.version
             self._roster.schedule_broadcast(now)
-            self._call_trackers(now)
+            self._members.dial(now)
         followed = self.replica.known_leader
         self._describe_cluster(has_leader=followed is not None)
         self._out += self._requests.settle("" if followed is None else self._admin.endpoint_of(followed))
@@ -315,15 +311,6 @@ class Tracker(LinkedNode):
             self._described = ClusterKnown(history, members)
             self._emit(self._described)
 
-    def _call_trackers(self, now: int) -> None:
-        """Keep links with all members: where the log says, or before it does, where we were told at the start."""
-        known = self.registry.trackers
-        unlisted = set(self._endpoints) - {self.me, *known}
-        if known:  # the list from our start may name members that were removed since
-            unlisted &= set(members(self.replica.configuration))
-        configured = [at for node, at in self._endpoints.items() if node in unlisted]
-        self._absorb(now, self.neighbours.keep(now, Reason.TRACKER, (*known.values(), *configured)))
-
     def _announce_cluster(self, now: int) -> None:
         """Save the id of our cluster, which is committed now, and tell all neighbours."""
         snapshot = self.replica.log.snapshot
@@ -335,15 +322,6 @@ class Tracker(LinkedNode):
         self._absorb(now, self.neighbours.join(now, cluster))
         for node in self.neighbours.linked:
             self._send(node, ErrorReply(ErrorCode.NOT_LINKED, "repeat HELLO: the cluster now has an id"))
-
-    def _propose(self, now: int, commands: list[Command]) -> None:
-        assert self.duties is not None
-        for command in commands:
-            placed = self.replica.propose(now, repeatable(pack(command)))
-            if isinstance(placed, Refusal):
-                self.duties.retry(command)
-            else:
-                self._own[placed[0]] = command
 
     # -- what the parts tell
 
@@ -359,7 +337,7 @@ class Tracker(LinkedNode):
                 continue
             match effect.event:
                 case CommandApplied(log_index, term, result):
-                    self._on_applied(log_index, result)
+                    self.leadership.on_applied(log_index, result)
                     self._requests.on_applied(now, log_index, term, result)
                 case ReadConfirmed(token):
                     self._requests.on_confirmed(now, token)
@@ -380,37 +358,20 @@ class Tracker(LinkedNode):
                 case _:
                     self._out.append(effect)
 
-    def _on_applied(self, log_index: int, result: object) -> None:
-        """Handle the result of a command that we proposed as leader. It may have had no effect."""
-        own = self._own.pop(log_index, None)
-        if own is not None and self.duties is not None:
-            assert isinstance(result, bytes), "what a leader proposes needs no session"
-            if not unpack_result(result)[0]:
-                self.duties.on_denied(own)
-
     def _clients(self) -> list[NodeId]:
         """Return the linked nodes that are not trackers."""
         return [node for node in self.neighbours.linked if not self.neighbours.cluster_of(node)]
 
     def _on_role(self, now: int, role: str) -> None:
-        if self.replica.known_leader is not None:
-            self._elections = 0
-        elif role == Role.PRE_CANDIDATE:
-            self._elections += 1
-            if self._elections > QUIET_ELECTIONS:
-                self._on_stalled(now)
+        if self._members.is_stalled_after(role):
+            self._on_stalled(now)
         if role == Role.LEADER:
-            self._led = True
-            is_permitted = partial(may_coordinate, self.neighbours)
-            self.duties = LeaderDuties(self.me, self.registry, self.gossip.view, is_permitted)
-            if not self.registry.history:  # the first entry behind our no-op: clients' commands come later
-                self._propose(now, [Establish(draw_history(self._rng))])
+            self.leadership.begin(now)
             self.timers.set("look", now)
             return
-        self.duties = None
+        self.leadership.end()
         self.timers.cancel("duties")
         self._requests.on_deposed()
-        self._own.clear()
         if role == Role.FOLLOWER and "stop" in self.timers:
             self._end(now)
 
@@ -418,11 +379,7 @@ class Tracker(LinkedNode):
         """Say why elections fail. Members may have left the addresses in the log, which only a leader can change."""
         if why := self._admin.explain_empty_logs() or self._admin.explain_missing_majority():
             self._emit_once(why)
-        for node in self._admin.list_missing():
-            listed = self._listed.get(node)
-            logged = self.registry.trackers.get(node) or self._endpoints.get(node)
-            if listed is not None and listed != logged:
-                self._absorb(now, self.neighbours.try_dialling(now, listed))
+        self._members.try_listed(now, self._admin.list_missing())
 
     def _end(self, now: int) -> None:
         if not self._stopped:

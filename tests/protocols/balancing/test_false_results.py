@@ -5,6 +5,7 @@ import random
 
 import pytest
 
+from tests.support.given_tasks import list_given
 from zlb.core.config import BalancingConfig
 from zlb.core.effects import Emit, Run, Send
 from zlb.core.events import TaskEnded
@@ -58,7 +59,7 @@ def make_relay(**options):
     queue = make_queue(1, **options)
     queue.on_load(0, FORGER, 0)
     forward(queue, "t")
-    assert queue.list_given(FORGER) == ["t"]
+    assert list_given(queue, FORGER) == ["t"]
     return queue
 
 
@@ -84,7 +85,7 @@ def test_a_task_outlasts_any_number_of_forgers():
     for _ in range(6):
         (holder,) = queue.count_given()
         assert not list_ended(answer(queue, holder, FALSE))
-    assert queue.list_given(HONEST) == ["t"]
+    assert list_given(queue, HONEST) == ["t"]
 
 
 def test_peers_take_turns_when_all_are_distrusted():
@@ -92,7 +93,7 @@ def test_peers_take_turns_when_all_are_distrusted():
     queue.on_load(0, HONEST, SECOND)
     answer(queue, FORGER, FALSE)
     answer(queue, HONEST, FALSE)
-    assert queue.list_given(FORGER) == ["t"]
+    assert list_given(queue, FORGER) == ["t"]
     queue.submit(0, [make_task("next")])
     assert queue.count_given().total() == 2, "new tasks still go out"
     assert "not a hit" in list_ended(answer(queue, FORGER, FALSE))[0].error
@@ -109,7 +110,7 @@ def test_distrust_survives_reconnecting_and_good_searches_but_expires():
     queue.submit(DISTRUST_NS - 1, [make_task("after a search")])
     queue.on_load(DISTRUST_NS, FORGER, 0)
     queue.submit(DISTRUST_NS, [make_task("later")])
-    assert queue.list_given(FORGER) == ["later"]
+    assert list_given(queue, FORGER) == ["later"]
 
 
 def test_a_peer_reruns_the_task_instead_of_passing_a_false_result_on():
@@ -136,7 +137,7 @@ def test_with_trust_a_forger_can_neither_steal_tasks_nor_have_them_forwarded(pol
     queue = make_relay(policy=policy)
     answer(queue, FORGER, FALSE)
     forward(queue, "forwarded")
-    assert queue.list_given(FORGER) == ([] if is_avoided else ["forwarded"])
+    assert list_given(queue, FORGER) == ([] if is_avoided else ["forwarded"])
     queue.submit(0, [make_task(f"t{number}") for number in range(3)])
     assert bool(list_sent(queue.on_message(0, FORGER, TasksWanted(1, 0)), TasksMove)) != is_avoided
 

@@ -6,6 +6,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from tests.support.given_tasks import list_given
 from zlb.core.config import BalancingConfig
 from zlb.core.effects import Effect, Emit, Run, Send, Stop
 from zlb.core.events import TaskEnded
@@ -377,7 +378,7 @@ def test_a_task_that_stays_is_not_passed_on() -> None:
     owner.on_load(0, ME, 0)
     staying = [task._replace(stays=True) for task in tasks(8)]
     assert not sent(peer.on_message(0, A, move(owner.submit(0, staying))) or [], TasksMove)
-    assert owner.count_given() == {ME: 8} and owner.list_given(ME) == [task.id for task in staying]
+    assert owner.count_given() == {ME: 8} and list_given(owner, ME) == [task.id for task in staying]
 
 
 def idle(node: str) -> Hearsay:

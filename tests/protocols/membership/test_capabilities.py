@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Emit, Send
 from zlb.core.errors import ErrorCode
@@ -19,7 +20,7 @@ TOO_NEW = Software("9.0.0", 7, 7)
 
 @pytest.fixture
 def links() -> Links:
-    return Links("me", 1, "", "", [AT], NeighboursConfig(), random.Random(0))
+    return in_one_account(Links("me", 1, "", "", [AT], NeighboursConfig(), random.Random(0)))
 
 
 def test_both_ends_learn_what_the_other_runs(links: Links) -> None:

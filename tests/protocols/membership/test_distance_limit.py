@@ -2,6 +2,7 @@
 
 import random
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.errors import ErrorCode
@@ -19,7 +20,9 @@ ALLOWED = 100 * MS
 
 
 def links(*endpoints: Endpoint) -> Links:
-    return Links(NodeId("me"), 5, "l", "p", endpoints, NeighboursConfig(rtt_ns_max=ALLOWED), random.Random(1))
+    return in_one_account(
+        Links(NodeId("me"), 5, "l", "p", endpoints, NeighboursConfig(rtt_ns_max=ALLOWED), random.Random(1))
+    )
 
 
 def sent(effects: list[Effect]) -> list[tuple[Address, Message]]:

@@ -3,6 +3,7 @@
 import random
 from collections import Counter
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import WIDE_LINKS, NeighboursConfig
 from zlb.core.effects import Send
 from zlb.core.errors import ErrorCode
@@ -21,7 +22,9 @@ class IdleDialler:
     """A node that is linked with `PEERS`, which answer HELLO and report their load."""
 
     def __init__(self, config=WIDE_LINKS, software=CURRENT):
-        self.links = Links("me", 1, "", "", [HUB], config, random.Random(1), explore=config.uses_relays)
+        self.links = in_one_account(
+            Links("me", 1, "", "", [HUB], config, random.Random(1), explore=config.uses_relays)
+        )
         self.now, self.software, self.reporting = 0, software, set(PEERS.values())
         self.sent, self.sent_at = Counter(), {}
         self._answer(self.links.on_start(0) + self.links.keep(0, Reason.VIEW, PEERS))
@@ -69,7 +72,7 @@ def test_a_peer_whose_load_goes_over_its_links_sends_only_a_rare_hello():
 
 
 def test_a_peer_does_not_hurry_a_busy_hub_for_the_answer_to_a_routine_hello():
-    links = Links("me", 1, "", "", [HUB], NeighboursConfig(), random.Random(1))
+    links = in_one_account(Links("me", 1, "", "", [HUB], NeighboursConfig(), random.Random(1)))
     links.has_heartbeat = True
     links.on_start(0)
     links.on_welcome(0, Welcome("p0", 1, HUB, HUB, "", (), software=CURRENT))
@@ -104,7 +107,7 @@ def test_hello_is_repeated_when_it_has_news_or_may_be_forgotten():
     assert peer.sent["p6", Hello] == 1
     peer.run(4)
     assert peer.sent["p7", Hello] == 1
-    peer.links.accepts_circuits = True
+    peer.links.greetings.accepts_circuits = True
     peer.run(4.1)
     assert min(peer.count(Hello)) == 1
 
@@ -117,7 +120,7 @@ def test_a_peer_that_seeks_a_coordinator_keeps_asking_all_relays():
 
 
 def test_keep_alives_do_not_keep_a_link_that_nobody_needs():
-    links = Links("me", 1, "", "", [], NeighboursConfig(), random.Random(1))
+    links = in_one_account(Links("me", 1, "", "", [], NeighboursConfig(), random.Random(1)))
     links.keep(0, Reason.VIEW, [HUB])
     links.on_welcome(0, Welcome("p0", 1, HUB, HUB, "", ()))
     links.keep(0, Reason.VIEW, [])
@@ -128,7 +131,7 @@ def test_keep_alives_do_not_keep_a_link_that_nobody_needs():
 
 
 def test_the_deadline_follows_each_change_of_the_endpoints():
-    links = Links("me", 1, "", "", [], NeighboursConfig(), random.Random(1))
+    links = in_one_account(Links("me", 1, "", "", [], NeighboursConfig(), random.Random(1)))
     assert links.deadline() == NEVER
     links.keep(0, Reason.VIEW, [HUB])
     assert links.deadline() < SECOND

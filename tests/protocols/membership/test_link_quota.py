@@ -4,14 +4,14 @@ import random
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import NeighboursConfig, PeerConfig
 from zlb.core.effects import Emit, Publish, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.limits import SECOND
 from zlb.nodes.peer import Peer
 from zlb.protocols.membership.distance import make_probe
-from zlb.protocols.membership.link_quota import rank_endpoint
-from zlb.protocols.membership.links import CROWDED
+from zlb.protocols.membership.link_quota import CROWDED, rank_endpoint
 from zlb.protocols.membership.permissions import GridRole, LocalRole
 from zlb.wire.messages import (
     ErrorReply,
@@ -33,7 +33,7 @@ WORSE, BETTER = sorted(("tcp://10.0.0.1:1", "tcp://10.0.0.2:1"), key=lambda at: 
 def make_peer(role, linked=0, dialled=()):
     """Return a peer with `linked` volunteers. Its other neighbours have `role`."""
     config = PeerConfig(NeighboursConfig(neighbours_max=LIMIT), measure_kernel="")
-    peer = Peer("me", 1, "", "", dialled, config, random.Random(1), {})
+    peer = in_one_account(Peer("me", 1, "", "", dialled, config, random.Random(1), {}))
     peer.neighbours.role_of = lambda node: GridRole.WORKER if node.startswith("v") else role
     peer.on_start(0)
     for number in range(linked):

@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect, Emit, HangUp, Link, Send
 from zlb.core.errors import ErrorCode
@@ -39,16 +40,18 @@ def links(
     *endpoints: Endpoint, explore: bool = False, cluster: str = "", history: str = "", me: str = "me"
 ) -> Links:
     config = NeighboursConfig(hello_ns_max=HELLO_NS_MAX, silence_ns=SILENCE_NS, unused_ns=UNUSED_NS)
-    core = Links(
-        NodeId(me),
-        5,
-        "",
-        "p",
-        endpoints,
-        config,
-        random.Random(1),
-        explore,
-        ClusterIdentity(cluster, history),
+    core = in_one_account(
+        Links(
+            NodeId(me),
+            5,
+            "",
+            "p",
+            endpoints,
+            config,
+            random.Random(1),
+            explore,
+            ClusterIdentity(cluster, history),
+        )
     )
     core.on_start(0)
     return core
@@ -99,7 +102,7 @@ def wait(core: Links, since: int, until: int, alive: tuple[NodeId, ...] = ()) ->
 
 
 def test_hello_comes_first_and_is_repeated_backing_off() -> None:
-    core = Links(NodeId("me"), 1, "l", "p", [AT], NeighboursConfig(), random.Random(1))
+    core = in_one_account(Links(NodeId("me"), 1, "l", "p", [AT], NeighboursConfig(), random.Random(1)))
     assert core.on_start(0) == [Send(AT, Hello("me", 1, AT, "l", "p", software=CURRENT))]
     waits, now, told = [], 0, list[Event]()
     for _ in range(10):
@@ -470,7 +473,9 @@ def test_what_a_user_named_is_called_for_ever_and_what_was_mentioned_is_not() ->
 
 
 def test_all_endpoints_that_a_user_names_are_dialled() -> None:
-    core = Links(NodeId("me"), 1, "", "", map(at, range(1, 101)), NeighboursConfig(), random.Random(1))
+    core = in_one_account(
+        Links(NodeId("me"), 1, "", "", map(at, range(1, 101)), NeighboursConfig(), random.Random(1))
+    )
     assert len(called(core.on_start(0))) == 100
 
 

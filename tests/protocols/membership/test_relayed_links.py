@@ -2,6 +2,7 @@
 
 import random
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import QUIET_LINKS, WIDE_LINKS, NeighboursConfig
 from zlb.core.effects import Emit, HangUp, Link, Send
 from zlb.core.events import Notice
@@ -13,7 +14,7 @@ HUB, DIRECT, RELAYED = "tcp://hub:1", "tcp://home:1", f"relay://{'A' * 43}@hub/h
 
 
 def hear_of_home(config: NeighboursConfig = WIDE_LINKS, sought: tuple[str, ...] = ()) -> Links:
-    links = Links("me", 1, "", "", [HUB], config, random.Random(1), explore=True)
+    links = in_one_account(Links("me", 1, "", "", [HUB], config, random.Random(1), explore=True))
     links.sought = frozenset(sought)
     links.on_start(0)
     links.on_welcome(0, Welcome("hub", 1, HUB, "", "", (DIRECT,), relayed=("relay://malformed", RELAYED)))
@@ -31,7 +32,7 @@ def test_only_nodes_that_need_the_peer_use_a_relay() -> None:
 
 
 def test_a_host_that_is_known_to_be_up_is_awaited_until_it_links() -> None:
-    links = Links("me", 1, "", "", [HUB], WIDE_LINKS, random.Random(1))
+    links = in_one_account(Links("me", 1, "", "", [HUB], WIDE_LINKS, random.Random(1)))
     links.expected = {"hub"}
     links.on_start(0)
     assert links.awaits_peers
@@ -40,8 +41,8 @@ def test_a_host_that_is_known_to_be_up_is_awaited_until_it_links() -> None:
 
 
 def test_a_peer_offers_circuits_to_a_node_that_dials_it() -> None:
-    links = Links("me", 1, DIRECT, "", [], QUIET_LINKS, random.Random(1))
-    links.accepts_circuits = True
+    links = in_one_account(Links("me", 1, DIRECT, "", [], QUIET_LINKS, random.Random(1)))
+    links.greetings.accepts_circuits = True
     effects = links.on_hello(0, "from 1", Hello("hub", 1, DIRECT, "", ""))
     assert [effect.message.accepts_circuits for effect in effects if isinstance(effect, Send)] == [True]
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from types import SimpleNamespace
 
+from tests.support.one_account import in_one_account
 from zlb.core.config import NeighboursConfig
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import SECOND
@@ -48,7 +49,9 @@ class Throne:
     log_time: itertools.count = field(default_factory=itertools.count)  # type: ignore[type-arg]
 
     def __post_init__(self) -> None:
-        self.duties = LeaderDuties(NodeId("t1"), self.registry, lambda now: self.loads)
+        self.duties = LeaderDuties(
+            NodeId("t1"), self.registry, lambda now: self.loads, may_coordinate=lambda *_: True
+        )
 
     def beat(self, node: str, incarnation: int = 1, listen: str = AT, slots: int = 1) -> None:
         self.duties.on_beat(self.now, Beat(node, incarnation, listen, slots))
@@ -339,7 +342,7 @@ def test_a_peer_whose_role_forbids_it_is_not_appointed_and_is_replaced() -> None
 
 def test_an_insecure_peer_coordinates_searches_only() -> None:
     throne = Throne()
-    links = Links(NodeId("t1"), 1, AT, "", (), NeighboursConfig(), random.Random(1))
+    links = in_one_account(Links(NodeId("t1"), 1, AT, "", (), NeighboursConfig(), random.Random(1)))
     links.on_hello(0, "from p1", Hello("p1", 1, "", "", ""))
     links.role_of = lambda _: LocalRole.INSECURE
     is_permitted = partial(may_coordinate, links)
@@ -354,7 +357,10 @@ def test_an_insecure_peer_coordinates_searches_only() -> None:
 
 
 def test_a_follower_tells_the_leader_who_may_not_coordinate() -> None:
-    links, owner = Links(NodeId("t2"), 1, AT, "", (), NeighboursConfig(), random.Random(1)), Core()
+    links, owner = (
+        in_one_account(Links(NodeId("t2"), 1, AT, "", (), NeighboursConfig(), random.Random(1))),
+        Core(),
+    )
     links.on_hello(0, "from p1", Hello("p1", 1, "", "", ""))
     links.role_of = lambda _: GridRole.WORKER
     service = RosterService(owner, links, SimpleNamespace(me="t2", known_leader="t1"), Registry(), Timers())
@@ -380,7 +386,7 @@ def fill_queue(slots: int = 1) -> tuple[Throne, list[str]]:
 def test_queued_jobs_start_in_order_as_others_end() -> None:
     throne, started = fill_queue()
     assert started == [f"j{number}" for number in range(16)]
-    assert len(make_roster(throne.registry).jobs) == 16
+    assert len(make_roster(throne.registry, lambda *_: True).jobs) == 16
     throne.commit(Finish("j3", 1, Status.COMPLETE, ""), Steer("j4", Status.PAUSED))
     assert list_started(throne) == ["j16", "j17"]
 

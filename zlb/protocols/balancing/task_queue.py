@@ -126,10 +126,6 @@ class TaskQueue(Core):
         """Return how many tasks each node has from us."""
         return Counter(held.to for held in self._tasks.given.values())
 
-    def list_given(self, node: NodeId) -> list[str]:
-        """Return the tasks that `node` has from us."""
-        return [task for task, held in self._tasks.given.items() if held.to == node]
-
     def estimate_wait_ns(self, now: int) -> int:
         """Estimate how long a new task would wait here for others."""
         left_ns = self._tasks.waiting_ns + self._runs.count_left_ns(now)

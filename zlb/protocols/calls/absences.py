@@ -21,7 +21,6 @@ from zlb.core.capacity import Needs
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.node import Core, Subcore
-from zlb.core.timers import NEVER
 from zlb.protocols.calls.call_attempt import CallAttempt
 from zlb.protocols.calls.events import CallsNotice
 from zlb.protocols.calls.placement import list_suitable
@@ -36,9 +35,12 @@ IDLE_SLOT_FACTOR, WANTED_SLOT_FACTOR = 0.5, 10
 
 def list_movable(now: int, session: PeerSession, overtakes: bool) -> list[CallAttempt]:
     """Return the stalled batches that have waited long enough. With `overtakes`, other calls may want the slot."""
-    if now - session.detached_at < SILENT_NS_MIN and now - session.frozen_at < FROZEN_NS_MIN:
+    if (
+        now - session.presence.detached_at < SILENT_NS_MIN
+        and now - session.presence.frozen_at < FROZEN_NS_MIN
+    ):
         return []
-    stalled_ns = now - session.stalled_at
+    stalled_ns = now - session.presence.stalled_at
     factor = WANTED_SLOT_FACTOR if overtakes else IDLE_SLOT_FACTOR
     return [
         attempt
@@ -79,7 +81,7 @@ class Absences(Subcore):
 
     def report_returns(self, sessions: Mapping[NodeId, PeerSession]) -> None:
         for node in [node for node in self._missed if node in sessions]:
-            if sessions[node].detached_at == NEVER:
+            if not sessions[node].is_detached:
                 del self._missed[node]
                 self._emit(CallsNotice(f"{node} is back", is_passing=True))
 

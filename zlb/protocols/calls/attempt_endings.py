@@ -105,11 +105,12 @@ class AttemptEndings(Subcore):
         if not assignment.is_prefetched:
             session.measure_rtt(now - assignment.sent_at - outcome.busy_ns)
         if outcome.done and len(self._peers.sessions) > 1:  # the times serve only to compare peers
-            session.measure_calls(now, key, outcome.done + outcome.failed, outcome.busy_ns)
+            calls = outcome.done + outcome.failed
+            session.functions.measure_calls(now, key, calls, outcome.busy_ns, session.slots)
         if outcome.import_failed and not outcome.is_declined:
-            session.unloadable.add(key)
+            session.functions.unloadable.add(key)
         else:
-            session.unloadable.discard(key)
+            session.functions.unloadable.discard(key)
 
         # `attempt.failures` can keep an error for later only if the message itself holds it.
         if outcome.load_failed and not find_results_blob(ended):
@@ -118,7 +119,7 @@ class AttemptEndings(Subcore):
             self._on_failed(now, session, attempt, ended)
         else:
             if outcome.done:
-                session.is_succeeding[attempt.name] = True
+                session.functions.is_succeeding[attempt.name] = True
                 if self._peers.quarantine.streaks:
                     self._peers.quarantine.on_success(session.node, attempt)
             self.report(attempt, AttemptEnded(session.node, ended, assignment.sent_at))
@@ -147,7 +148,7 @@ class AttemptEndings(Subcore):
         if not isinstance(ended.outcome, Recalled):
             attempt.failures += ((session.node, ended),)
             if not _concerns_one_batch(ended.outcome):
-                session.unloadable.add(attempt.batch.function_key)
+                session.functions.unloadable.add(attempt.batch.function_key)
         self.take_back(attempt)
 
     def _on_outdated(self, now: int, session: PeerSession) -> None:
@@ -157,7 +158,7 @@ class AttemptEndings(Subcore):
 
     def _on_failed(self, now: int, session: PeerSession, attempt: CallAttempt, ended: BatchEnded) -> None:
         if not attempt.history:  # a repeat is expected to fail
-            session.is_succeeding[attempt.name] = False
+            session.functions.is_succeeding[attempt.name] = False
         blames_peer = self._is_fault_of_peer(session, attempt, ended.outcome)
         ran_ns = session.measure_run(now, attempt)
         event = AttemptEnded(session.node, ended, attempt.assignment.sent_at, ran_ns, blames_peer)
@@ -173,7 +174,7 @@ class AttemptEndings(Subcore):
         sessions = self._peers.sessions
         if outcome.import_failed:
             key = attempt.batch.function_key
-            has_other = any(key not in other.unloadable for other in sessions.values())
+            has_other = any(key not in other.functions.unloadable for other in sessions.values())
         elif outcome.store_failed:
             tried = session.node, *list_failed_peers(attempt.history)
             has_other = any(node not in tried for node in sessions)

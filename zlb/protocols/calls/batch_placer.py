@@ -124,7 +124,7 @@ class BatchPlacer(Subcore):
     def _may_prefetch(self, now: int, session: PeerSession, attempt: CallAttempt) -> bool:
         """Return whether a batch can go to this peer without the cost of comparing all of them."""
         batch = attempt.batch
-        if batch.function_key in session.unloadable:
+        if batch.function_key in session.functions.unloadable:
             return False
         if attempt.reused:  # another peer may have its arguments
             return False
@@ -140,8 +140,8 @@ class BatchPlacer(Subcore):
     def _is_straggler(
         self, now: int, session: PeerSession, others: Collection[PeerSession], attempt: CallAttempt
     ) -> bool:
-        times = session.times.get(attempt.batch.function_key)
-        if times is None or times.is_negligible(session.calls + attempt.calls):
+        times = session.functions.times.get(attempt.batch.function_key)
+        if times is None or times.is_negligible(session.load.calls + attempt.calls):
             return False
         if attempt.has_alternatives:
             return False  # its peers may do different work, and it is for the first that is free

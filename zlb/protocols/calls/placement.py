@@ -14,7 +14,7 @@ from zlb.protocols.calls.session import PeerSession
 
 AVOID_NS = 30 * SECOND
 """A retry waits this long for a peer on which it has not failed. The last one waits as long as there is such a peer."""
-_get_unloadable = attrgetter("unloadable")
+_get_unloadable = attrgetter("functions.unloadable")
 
 
 def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttempt) -> list[PeerSession]:
@@ -29,7 +29,7 @@ def list_suitable(now: int, sessions: Iterable[PeerSession], attempt: CallAttemp
     if batch.cores or batch.memory or batch.gpus or batch.labels:
         able = [session for session in able if not session.explain_misfit(batch.needs)]
     if any(map(_get_unloadable, able)):
-        able = [session for session in able if batch.function_key not in session.unloadable] or able
+        able = [session for session in able if batch.function_key not in session.functions.unloadable] or able
     if not attempt.history:
         return able
     if attempt.options.is_last or now - attempt.taken_at < AVOID_NS:
@@ -51,7 +51,7 @@ def list_with_devices(
     open_peers = [session for session in suitable if session.slots and session.node not in kept]
     emptiest = max(open_peers, key=_count_free_gpus, default=None)
     attempt.kept_peer = emptiest.node if emptiest else None
-    return [session for session in open_peers if session.devices.choose(attempt.batch.gpus)]
+    return [session for session in open_peers if session.load.devices.choose(attempt.batch.gpus)]
 
 
 def skip_busy(ready: list[PeerSession], suitable: Collection[PeerSession]) -> list[PeerSession]:
@@ -65,7 +65,7 @@ def skip_busy(ready: list[PeerSession], suitable: Collection[PeerSession]) -> li
 
 
 def _count_free_gpus(session: PeerSession) -> int:
-    return sum(WHOLE_DEVICE - used for used in session.devices.used.values())
+    return sum(WHOLE_DEVICE - used for used in session.load.devices.used.values())
 
 
 def is_straggler(
@@ -82,12 +82,12 @@ def is_straggler(
     Therefore a peer is passed over only until calls have been held back, for `held_ns`, twice as long as it needs.
     """
     key = attempt.batch.function_key
-    times = session.times[key]
+    times = session.functions.times[key]
     if now > times.expires_at:
         return False
     own_calls = attempt.calls
     if not session.has_room:
-        own_calls += session.calls // session.slots
+        own_calls += session.load.calls // session.slots
     own_ns = times.median_ns * own_calls
     if held_ns > 2 * own_ns:
         return False
@@ -95,19 +95,19 @@ def is_straggler(
     for other in others:
         if not other.slots or other.status.reason:
             continue
-        theirs = other.times.get(key)
+        theirs = other.functions.times.get(key)
         if theirs and times.is_slower_than(theirs):
             at_once = other.slots / max(attempt.batch.cores, 1)
             if attempt.batch.gpus:
                 at_once = min(at_once, other.status.gpus * WHOLE_DEVICE / attempt.batch.gpus)
             calls_per_ns += at_once / theirs.median_ns
-            backlog += other.calls
+            backlog += other.load.calls
     return backlog < own_ns * calls_per_ns
 
 
 def rank(session: PeerSession, attempt: CallAttempt) -> tuple[bool, bool, int, float, int]:
     """Return a key that is least for the peer on which a batch starts first, given where its arguments are."""
-    load = session.used_slots / session.slots
+    load = session.load.slots / session.slots
     held = session.blobs.count_held_bytes(attempt.reused) if attempt.reused else 0
     return (
         bool(session.status.reason),

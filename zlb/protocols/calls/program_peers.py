@@ -73,14 +73,14 @@ class ProgramPeers:
     def restart_grace(self, now: int) -> None:
         """Give the silent peers their whole time to return again, because the outage was probably ours."""
         for session in self.sessions.values():
-            if session.detached_at != NEVER:
-                session.detached_at = now
+            if session.is_detached:
+                session.presence.detached_at = now
 
     # -- the peers that are here
 
     def list_silent(self) -> set[NodeId]:
         """Return the peers that have a session, and no link."""
-        return {node for node, session in self.sessions.items() if session.detached_at != NEVER}
+        return {node for node, session in self.sessions.items() if session.is_detached}
 
     def list_fitting(self, needs: Needs) -> list[NodeId]:
         """Return the peers that could run a call with these options. For any thread."""

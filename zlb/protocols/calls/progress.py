@@ -18,7 +18,6 @@ import msgspec
 from zlb.core.call_progress import ProgramProgress
 from zlb.core.ids import NodeId
 from zlb.core.limits import PROGRESS_PEERS_MAX, SECOND, STATUS_PROGRAMS_MAX
-from zlb.core.timers import NEVER
 from zlb.protocols.calls.session import PeerSession
 from zlb.wire.call_messages import RunProgress
 from zlb.wire.status_messages import ProgramLink, ProgramStatus
@@ -45,7 +44,7 @@ class ProgressSender:
     def send(self, sessions: Iterable[PeerSession]) -> None:
         if (report := self.read()) is None:
             return
-        able = (one for one in sessions if one.detached_at == NEVER and self._may_read(one.node))
+        able = (one for one in sessions if not one.is_detached and self._may_read(one.node))
         sent, self._sent = self._sent, dict.fromkeys(islice(able, PROGRESS_PEERS_MAX), report)
         for session in self._sent:
             if sent.get(session) is not report:

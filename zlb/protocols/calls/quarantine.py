@@ -138,7 +138,7 @@ class Quarantine(Subcore):
         ]
 
     def _succeeds_elsewhere(self, name: str) -> bool:
-        return any(session.is_succeeding.get(name) for session in self._list_references(name))
+        return any(session.functions.is_succeeding.get(name) for session in self._list_references(name))
 
     # -- ends
 

@@ -21,7 +21,6 @@ from zlb.core import limits
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
 from zlb.core.node import Core
-from zlb.core.timers import NEVER
 from zlb.protocols.calls.channel import ID_BYTES
 from zlb.protocols.calls.events import FetchFailed, SegmentFetched
 from zlb.protocols.calls.session import PeerSession
@@ -57,7 +56,7 @@ class ResultFetches(Core):
 
     def _choose_source(self) -> tuple[PeerSession, FileFetches] | None:
         for session in self._sessions.values():
-            if session.detached_at == NEVER:
+            if not session.is_detached:
                 return session, FileFetches(self._data, session.node, read=lambda blob, offset, size: b"")
         return None
 
@@ -99,7 +98,7 @@ class ResultFetches(Core):
     def advance(self, now: int) -> list[Effect]:
         if self._source is not None:
             session, files = self._source
-            if session.detached_at == NEVER and self._sessions.get(session.node) is session:
+            if not session.is_detached and self._sessions.get(session.node) is session:
                 self._out += files.advance(now)
             else:
                 for blob in list(self.offsets):

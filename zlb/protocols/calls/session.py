@@ -7,7 +7,7 @@ because another program has taken the slots.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Literal
 
 from msgspec.structs import replace
@@ -48,6 +48,98 @@ VACANCIES_NS = 5 * MS, 40 * MS, 300 * MS, 1000 * MS
 """See `work_stealer.py`; by the number of earlier visits. They cover the round trips of distant programs."""
 
 
+class SessionLoad:
+    """What the batches that were sent to a peer with this many `gpus` take there, running or waiting."""
+
+    def __init__(self, gpus: int) -> None:
+        self.slots = self.memory = self.calls = 0
+        self.devices = DeviceAccount(map(str, range(gpus)))
+        """What they take of its GPUs. The peer makes its own choice, among all programs."""
+        self._weight_ns = 0
+        """Their expected work."""
+        self._unpredictable = 0
+        """The slots of those whose duration is unknown. Nothing is prefetched behind them."""
+
+    def add(self, attempt: CallAttempt, sign: int = 1) -> None:
+        share = attempt.assignment.share
+        self.slots += sign * share.slots
+        self.calls += sign * attempt.calls
+        if share.memory:
+            self.memory += sign * share.memory
+        if share.gpus:
+            self.devices.add(share.devices, share.gpus, sign)
+        if attempt.assignment.weight_ns:
+            self._weight_ns += sign * attempt.assignment.weight_ns
+        else:
+            self._unpredictable += sign * share.slots
+
+    def remove(self, attempt: CallAttempt) -> None:
+        self.add(attempt, -1)
+
+    def falls_short(self, peer_slots: int, lead_ns: int) -> bool:
+        """Return whether a further batch is needed, and allowed, to queue `lead_ns` of work for each slot."""
+        slots = peer_slots - self._unpredictable
+        batches = self.slots - self._unpredictable
+        if slots <= 0 or batches >= limits.PREFETCHED_BATCHES_MAX:
+            return False
+        queued = batches - slots
+        # A batch takes `_weight_ns / batches` on average.
+        return queued * self._weight_ns <= slots * lead_ns * batches
+
+    def is_sum_of(self, attempts: Iterable[CallAttempt]) -> bool:
+        slots = memory = calls = weight_ns = 0
+        for attempt in attempts:
+            slots += attempt.assignment.share.slots
+            memory += attempt.assignment.share.memory
+            calls += attempt.calls
+            weight_ns += attempt.assignment.weight_ns
+        return (self.slots, self.memory, self.calls, self._weight_ns) == (slots, memory, calls, weight_ns)
+
+
+class FunctionHistory:
+    """How the functions of a program have fared on one peer. Placement prefers peers where they ran well."""
+
+    def __init__(self) -> None:
+        self.times: dict[int, CallTimes] = {}
+        """By function key; at most `FUNCTIONS_TIMED_MAX`, oldest first."""
+        self.is_succeeding: dict[str, bool] = {}
+        """By the name of a function: whether its latest call has succeeded here."""
+        self.unloadable: set[int] = set()
+        """Keys of functions that the peer has failed to load."""
+
+    def measure_calls(self, now: int, key: int, calls: int, busy_ns: int, slots: int) -> None:
+        """Note the time that a peer with this many `slots` has spent on calls of one function."""
+        call_ns = max(1, busy_ns // calls)
+        if (times := self.times.get(key)) is None:
+            if len(self.times) >= FUNCTIONS_TIMED_MAX:
+                del self.times[next(iter(self.times))]
+            times = self.times[key] = CallTimes(call_ns, slots)
+        times.add(now, call_ns, busy_ns)
+
+
+class PeerPresence:
+    """Whether the batches on a peer are known to make progress."""
+
+    def __init__(self) -> None:
+        self.detached_at = NEVER
+        """Since when the peer is silent; `NEVER` while it has a link."""
+        self.frozen_at = NEVER
+        """Since when it has frozen its batches; `NEVER` while they may run."""
+
+    @property
+    def stalled_at(self) -> int:
+        """Since when it is silent or frozen; `NEVER` if it is neither."""
+        return min(self.detached_at, self.frozen_at)
+
+    def update_frozen(self, now: int, is_frozen: bool) -> int:
+        """Note the peer's status. If that ends a freeze, return how long it has lasted; else 0."""
+        if is_frozen:
+            self.frozen_at = min(self.frozen_at, now)
+            return 0
+        since, self.frozen_at = self.frozen_at, NEVER
+        return 0 if since == NEVER else now - since
+
+
 class PeerSession:
     """A program's session on one peer, as its submitter sees it. `blobs` moves the data that its batches need."""
 
@@ -55,64 +147,61 @@ class PeerSession:
         self, node: NodeId, token: bytes, opened: RunOpened, rtt_ns: int, sources: BlobSources
     ) -> None:
         self.node = node
+        """The peer."""
         self.peer_token = derive_token(token)
         """What the peer's messages carry. Those of an earlier session have another."""
-        self.status = opened.status
-        self.rtt_ns = rtt_ns
         self.reports_starts = opened.reports_starts
+        """Whether the peer says when a batch starts. If not, see `presume_starts`."""
         self.platform = opened.platform
         """None for a peer before 0.7.0."""
-        self.software = SoftwareRequests()
-        self.preparation: Literal["pending", "ready", "failed"] = "pending"
-        """What the peer has reported of the run's software."""
-        self._obstructed_at = 0
-        """When `presume_starts` last saw a reason for batches to wait."""
-        self.channel = CallChannel(token)
-        self.blobs: SessionBlobs = SessionBlobs(self, opened, sources)
-        self.attempts: dict[int, CallAttempt] = {}
-        """In the order sent. Presumably the first ones are running, as many as fit."""
-        self.used_slots = self.used_memory = self.calls = 0
-        """The sums over `attempts`."""
-        self.devices = DeviceAccount(map(str, range(opened.status.gpus)))
-        """What `attempts` take of its GPUs. The peer makes its own choice, among all programs."""
-        self.has_advanced = False
-        """Whether an attempt has left, so that others may have started. Whoever acts on that resets it."""
-        self.times: dict[int, CallTimes] = {}
-        """By function key."""
-        self.detached_at = self.frozen_at = NEVER
-        """Since when the peer is silent, and since when it has frozen its batches."""
-        self.is_succeeding: dict[str, bool] = {}
-        """By the name of a function: whether its latest call has succeeded here."""
-        self.ended_at = 0
-        """When a batch last ended."""
-        self.slots = self.status.slots
-        """0 while the peer is detached or paused."""
-        self.unloadable: set[int] = set()
-        """Keys of functions that the peer has failed to load."""
-        self.results: dict[int, BatchEnded | None] = {}
-        """By blob: an end that waits for its results, or None for results that wait for their end."""
-        self._setup: RunSetup | None = None
-        """The latest one that was sent. None has it sent again with the next batch."""
-        self._weight_ns = 0
-        """The expected work of `attempts`."""
-        self._unpredictable = 0
-        """The slots of those whose duration is unknown. Nothing is prefetched behind them."""
         self.filter: VolunteerFilter | None = None
         """Set if the peer is a volunteer."""
+
+        self.status = opened.status
+        """What the peer has last reported of its resources, and of why batches wait."""
+        self.slots = self.status.slots
+        """0 while the peer is detached or paused."""
         self._is_outdated = False
+        """Whether it was upgraded in place. From then on, `status` has no slots."""
+        self.presence = PeerPresence()
+        """Whether it is silent or frozen."""
+        self.rtt_ns = rtt_ns
+        """The estimated round trip."""
+        self._obstructed_at = 0
+        """When `presume_starts` last saw a reason for batches to wait."""
+
+        self.channel = CallChannel(token)
+        """Delivers our items to it, in order and once."""
+        self.blobs: SessionBlobs = SessionBlobs(self, opened, sources)
+        self._setup: RunSetup | None = None
+        """The latest one that was sent. None has it sent again with the next batch."""
+        self.software = SoftwareRequests()
+        """What it has asked for of the run's software."""
+        self.preparation: Literal["pending", "ready", "failed"] = "pending"
+        """What it has reported of that software."""
+
+        self.attempts: dict[int, CallAttempt] = {}
+        """In the order sent. Presumably the first ones are running, as many as fit."""
+        self.load = SessionLoad(opened.status.gpus)
+        """The sums over `attempts`."""
+        self.has_advanced = False
+        """Whether an attempt has left, so that others may have started. Whoever acts on that resets it."""
+        self.ended_at = 0
+        """When a batch last ended."""
+        self.results: dict[int, BatchEnded | None] = {}
+        """By blob: an end that waits for its results, or None for results that wait for their end."""
+        self.functions = FunctionHistory()
+        """How each function has fared there."""
 
     def validate_state(self) -> None:
         """Assert that the sums agree with `attempts`. See `CallScheduler.validate_state`."""
-        slots = memory = calls = weight_ns = 0
         for number, attempt in self.attempts.items():
             assert attempt.stage in (SENT, RUNNING), f"batch {number} is on {self.node}, but {attempt.stage}"
-            assignment = attempt.assignment
-            slots += assignment.share.slots
-            memory += assignment.share.memory
-            calls += attempt.calls
-            weight_ns += assignment.weight_ns
-        counted = self.used_slots, self.used_memory, self.calls, self._weight_ns
-        assert counted == (slots, memory, calls, weight_ns), f"the sums of {self.node} are wrong"
+        assert self.load.is_sum_of(self.attempts.values()), f"the sums of {self.node} are wrong"
+
+    @property
+    def is_detached(self) -> bool:
+        return self.presence.detached_at != NEVER
 
     @property
     def is_volunteer(self) -> bool:
@@ -124,14 +213,11 @@ class PeerSession:
         self.status = replace(self.status, reason=clean_text(self.status.reason))
         self.blobs.distrust()
 
-    @property
-    def stalled_at(self) -> int:
-        """Since when its batches are not known to make progress; NEVER if they are."""
-        return min(self.detached_at, self.frozen_at)
-
     def measure_run(self, now: int, attempt: CallAttempt) -> int:
         """Return how long a batch is known to have run."""
-        return max(0, min(now, self.stalled_at) - attempt.assignment.sent_at - attempt.assignment.frozen_ns)
+        return max(
+            0, min(now, self.presence.stalled_at) - attempt.assignment.sent_at - attempt.assignment.frozen_ns
+        )
 
     def mark_outdated(self, now: int) -> None:
         """The peer was upgraded in place, and cannot start workers. It counts as draining until it is restarted."""
@@ -142,12 +228,9 @@ class PeerSession:
         if self._is_outdated and status.slots:
             status = replace(status, slots=0, reason=REPLACED, is_draining=True)
         self.status = status
-        if status.is_frozen:
-            self.frozen_at = min(self.frozen_at, now)
-        elif self.frozen_at != NEVER:
+        if frozen_ns := self.presence.update_frozen(now, status.is_frozen):
             for attempt in self.attempts.values():
-                attempt.assignment.frozen_ns += now - self.frozen_at
-            self.frozen_at = NEVER
+                attempt.assignment.frozen_ns += frozen_ns
 
     def note_interruption(self, number: int) -> None:
         """Called when the end of a batch arrives while the peer has no slots."""
@@ -166,7 +249,7 @@ class PeerSession:
     @property
     def has_room(self) -> bool:
         """A batch that needs more than is free is sent too and waits there, or small ones would overtake it."""
-        return self.used_slots < self.slots and self.used_memory <= self.status.memory
+        return self.load.slots < self.slots and self.load.memory <= self.status.memory
 
     def has_queue(self) -> bool:
         """Return whether batches presumably wait on a peer that is neither silent nor paused."""
@@ -174,15 +257,15 @@ class PeerSession:
             return False
         if self.status.reason:
             return True
-        return self.used_slots > self.slots or self.used_memory > self.status.memory
+        return self.load.slots > self.slots or self.load.memory > self.status.memory
 
     def can_start(self, attempt: CallAttempt) -> bool:
         share = self._find_share(attempt.batch)
-        if self.used_slots + share.slots > self.slots:
+        if self.load.slots + share.slots > self.slots:
             return False
         if share.gpus and not share.devices:
             return False
-        return self.used_memory + share.memory <= self.status.memory
+        return self.load.memory + share.memory <= self.status.memory
 
     def explain_misfit(self, needs: Needs) -> str:
         """Return why this peer can never run a call with these options; empty if it can."""
@@ -199,21 +282,13 @@ class PeerSession:
         if batch.cores or batch.memory or batch.slots_percent:
             share = find_needs(self.status.slots_max, batch.cores, batch.slots_percent, batch.memory)
         if batch.gpus:
-            share = share._replace(gpus=batch.gpus, devices=self.devices.choose(batch.gpus))
+            share = share._replace(gpus=batch.gpus, devices=self.load.devices.choose(batch.gpus))
         return share
 
     @property
     def prefetch_ns(self) -> int:
         """The longest batch that may be prefetched now; 0 if there is enough work to cover a round trip."""
-        if self.status.reason:
-            return 0
-        slots = self.slots - self._unpredictable
-        batches = self.used_slots - self._unpredictable
-        if slots <= 0 or batches >= limits.PREFETCHED_BATCHES_MAX:
-            return 0
-        queued = batches - slots
-        wanted_ns = slots * (2 * self.rtt_ns + LEAD_NS)
-        if queued * self._weight_ns > wanted_ns * batches:  # a batch takes `_weight_ns / batches` on average
+        if self.status.reason or not self.load.falls_short(self.slots, 2 * self.rtt_ns + LEAD_NS):
             return 0
         return max(limits.PREFETCHED_CALL_NS_MAX, PREFETCHED_RTTS_MAX * self.rtt_ns)
 
@@ -239,11 +314,11 @@ class PeerSession:
         weight_ns = 0
         if batch.cost_ns:
             weight_ns = batch.cost_ns + NS_PER_BYTE * (len(batch.tail) + blob_bytes)
-        is_prefetched = self.used_slots >= self.slots
+        is_prefetched = self.load.slots >= self.slots
         attempt.assignment = PeerAssignment(now, self._find_share(batch), weight_ns, is_prefetched)
         attempt.advance("send")
         self.attempts[batch.number] = attempt
-        self._count(attempt, 1)
+        self.load.add(attempt)
 
     def supply(self, now: int, answer: SoftwareSupplied, blob: BlobData | None = None) -> None:
         self.software.unanswered.discard(answer.wanted)
@@ -255,21 +330,8 @@ class PeerSession:
     def remove(self, attempt: CallAttempt) -> None:
         """Free what an attempt has occupied. The caller passes it on to its next stage."""
         del self.attempts[attempt.batch.number]
-        self._count(attempt, -1)
+        self.load.remove(attempt)
         self.has_advanced = True
-
-    def _count(self, attempt: CallAttempt, sign: int) -> None:
-        share = attempt.assignment.share
-        self.used_slots += sign * share.slots
-        self.calls += sign * attempt.calls
-        if share.memory:
-            self.used_memory += sign * share.memory
-        if share.gpus:
-            self.devices.add(share.devices, share.gpus, sign)
-        if attempt.assignment.weight_ns:
-            self._weight_ns += sign * attempt.assignment.weight_ns
-        else:
-            self._unpredictable += sign * share.slots
 
     def recall(self, attempts: Collection[CallAttempt], running: bool, may_clean_up: bool = False) -> None:
         for attempt in attempts:
@@ -308,14 +370,6 @@ class PeerSession:
         if self.status.reason:
             return attempts
         return attempts[len(self.list_running()) :]
-
-    def measure_calls(self, now: int, key: int, calls: int, busy_ns: int) -> None:
-        call_ns = max(1, busy_ns // calls)
-        if (times := self.times.get(key)) is None:
-            if len(self.times) >= FUNCTIONS_TIMED_MAX:
-                del self.times[next(iter(self.times))]
-            times = self.times[key] = CallTimes(call_ns, self.slots)
-        times.add(now, call_ns, busy_ns)
 
     def measure_rtt(self, sample_ns: int) -> None:
         """Rise slowly, because samples include starting workers and sending data."""

@@ -43,7 +43,6 @@ from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.ids import NodeId, find_machine
-from zlb.core.timers import NEVER
 from zlb.protocols.calls.channel import ID_BYTES, BlobData, CallChannel
 from zlb.wire.call_messages import (
     BlobCached,
@@ -124,8 +123,10 @@ class BlobSession(Protocol):
 
     node: NodeId
     channel: CallChannel
-    detached_at: int
     blobs: SessionBlobs
+
+    @property
+    def is_detached(self) -> bool: ...
 
 
 class BlobSources(NamedTuple):
@@ -235,7 +236,7 @@ class SessionBlobs:
 
     @property
     def _is_attached(self) -> bool:
-        return self._session.detached_at == NEVER
+        return not self._session.is_detached
 
     # -- sending
 

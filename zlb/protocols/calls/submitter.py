@@ -144,7 +144,7 @@ class CallScheduler(Core):
                 session.blobs.send_named(now)
             if session.blobs.awaited:
                 session.blobs.resolve_awaited(now)
-            if session.detached_at == NEVER:
+            if not session.is_detached:
                 for message in session.channel.poll(now):
                     self._send(session.node, message)
         return self.flush()
@@ -176,7 +176,7 @@ class CallScheduler(Core):
         for session in self.sessions.values():
             if attempt := session.attempts.get(number):
                 attempt.change_wish("withdraw")
-                session.recall([attempt], running, may_clean_up=session.detached_at == NEVER)
+                session.recall([attempt], running, may_clean_up=not session.is_detached)
                 if running:  # the program must not wait for a peer that may be unreachable
                     session.remove(attempt)
                     self._endings.end(attempt, Finished(b"", 0, interrupted=True), session.node)
@@ -200,7 +200,7 @@ class CallScheduler(Core):
     def deadline(self) -> int:
         earliest = self._tick_at
         for session in self.sessions.values():
-            if session.detached_at == NEVER:
+            if not session.is_detached:
                 due_at = session.channel.deadline()
                 if due_at < earliest:  # `min` is slower, and this runs after every step
                     earliest = due_at
@@ -225,7 +225,7 @@ class CallScheduler(Core):
         self.waits.on_tick(now)
 
     def _check_session(self, now: int, session: PeerSession) -> None:
-        silent_ns = now - session.detached_at  # negative while it has a link
+        silent_ns = now - session.presence.detached_at  # negative while it has a link
         is_unconfirmed = session.slots != session.status.slots  # it has not answered since it lost its link
         is_awaited = session.attempts or not session.slots  # a resting peer may have restarted
         is_probe_due = is_awaited and now >= self._probe_at
@@ -258,16 +258,18 @@ class CallScheduler(Core):
         if session is None:
             self.peers.opener.open(now, node, is_volunteer=node in self.peers.volunteers)
             return
-        if all(other.detached_at != NEVER for other in self.sessions.values()):
+        if all(other.is_detached for other in self.sessions.values()):
             self.peers.restart_grace(now)
         session.channel.probe(now)
-        session.detached_at = NEVER  # its slots count again once it has shown that it knows the session
+        session.presence.detached_at = (
+            NEVER  # its slots count again once it has shown that it knows the session
+        )
 
     def on_silent(self, now: int, node: NodeId) -> None:
         """Called when a link is lost. The session and its batches stay for `RUN_GRACE_NS`."""
         self.peers.opener.abandon(node)
         if session := self.sessions.get(node):
-            session.detached_at = now
+            session.presence.detached_at = now
             session.slots = 0
 
     def on_gone(self, now: int, node: NodeId) -> None:

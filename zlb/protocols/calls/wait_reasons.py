@@ -73,7 +73,7 @@ class WaitReasons(Subcore):
     def _explain_peer(self, now: int, session: PeerSession) -> str:
         if not session.attempts and not self._unplaced.attempts:
             return ""
-        if session.detached_at != NEVER:
+        if session.is_detached:
             return f"{session.node}: it does not answer, and has {limits.RUN_GRACE_NS // SECOND} s to return"
         if session.status.reason:
             return f"{session.node}: {session.status.reason}"
@@ -104,7 +104,7 @@ def _describe_limit(wait_ns: int) -> str:
 
 
 def _is_hindered(session: PeerSession) -> bool:
-    if session.unloadable:
+    if session.functions.unloadable:
         return True
     if session.channel.is_sending_blobs or session.blobs.awaited:
         return True

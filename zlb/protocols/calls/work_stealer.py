@@ -49,7 +49,9 @@ class WorkStealer:
 
     def on_tick(self) -> None:
         sessions = self._peers.sessions.values()
-        self.stalled = [session for session in sessions if session.attempts and session.stalled_at != NEVER]
+        self.stalled = [
+            session for session in sessions if session.attempts and session.presence.stalled_at != NEVER
+        ]
 
     def recall_queued(self, now: int, only_alternatives: bool = False) -> None:
         """Recall the later half of each queue, or all of it if its peer reports that batches are held up.
@@ -99,7 +101,7 @@ class WorkStealer:
     def _give_up(self, now: int, session: PeerSession, attempt: CallAttempt) -> None:
         session.recall([attempt], running=True)
         session.remove(attempt)
-        if session.detached_at == NEVER:
+        if not session.is_detached:
             self._endings.lose(now, session, attempt, Died(f"{PEER_PAUSED})"))
         else:
             self._endings.lose(now, session, attempt, PEER_LOST)
@@ -107,7 +109,7 @@ class WorkStealer:
     def _list_thieves(self) -> dict[PeerSession, int]:
         """Return the peers that could start a batch, each with its free slots."""
         return {
-            session: session.slots - session.used_slots
+            session: session.slots - session.load.slots
             for session in self._peers.sessions.values()
             if session.has_room and not session.status.reason
         }

@@ -73,7 +73,7 @@ class Announcer(Core):
         """Rounds of offers since a peer last answered."""
         self._rivals: set[str] = set()
         """Other publishers of our name, of which the user has been warned."""
-        links.is_service = True
+        links.greetings.is_service = True
 
     def deadline(self) -> int:
         return self._offer_at
@@ -83,7 +83,7 @@ class Announcer(Core):
             return []
         self._offer_at = now + OFFER_NS
         peers = self._list_peers()
-        self._links.contacts.update(peers)
+        self._links.greetings.contacts.update(peers)
         self._out += self._links.keep(now, Reason.FEED, peers)
         for endpoint in peers:
             self._out += self.on_welcome(endpoint)
@@ -94,7 +94,7 @@ class Announcer(Core):
 
     def on_welcome(self, endpoint: Endpoint) -> list[Effect]:
         node = self._links.node_at(endpoint)
-        if node is None or endpoint not in self._links.contacts:
+        if node is None or endpoint not in self._links.greetings.contacts:
             return []
         if not self._links.supports(node, Capability.FEED_NAMES):
             return []

@@ -10,26 +10,85 @@ HELLO would be refused whoever sent it.
 ```
 
 A member ranks the endpoints that it dials by a hash of them and its own id (rendezvous hashing), and calls a link
-*spare* if it has a better one with a peer that can sublease. A crowded peer refuses spare links. So each volunteer ends
-up at its best reachable member that has room, evenly and without any coordination, and moves on when that one fails.
+*surplus* if it has a better one with a peer that can sublease. A crowded peer refuses surplus links. So each volunteer
+ends up at its best reachable member that has room, evenly and without any coordination, and moves on when that fails.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import partial
 from hashlib import blake2b
+from typing import TYPE_CHECKING
 
+from zlb.core.endpoints import is_relayed
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import LINKS_RESERVED, SECOND
 from zlb.protocols.membership.permissions import GridRole, Operation, Role, permits
 from zlb.wire.messages import Hello
 
+if TYPE_CHECKING:
+    from zlb.protocols.membership.dialler import DialState
+    from zlb.protocols.membership.links import Links
+
+CROWDED = "this link is spare, and others need the room"
+"""Why a surplus link is refused or ended. The other end compares this text."""
 CROWDED_SHARE = 4
 """A peer is crowded when it has a quarter of its links. Smaller grids keep their redundant links."""
 SMALL_GRID_LINKS = 32
 """A peer with more links does not mention trackers to its neighbours. Every volunteer would register there, and then
 dial the coordinator of each job instead of working for the member that it is linked with."""
-SPARE_RETRY_NS = 60 * SECOND
-"""A spare link that was refused is tried again after this time, or as soon as another link is lost."""
+SURPLUS_RETRY_NS = 60 * SECOND
+"""A surplus link that was refused is tried again after this time, or as soon as another link is lost."""
+
+
+class LinkQuota:
+    """The part of `links` that decides for whom there is room. `calls` are the endpoints that we dial."""
+
+    def __init__(self, links: Links, calls: Mapping[Endpoint, DialState], applies: bool) -> None:
+        self._links = links
+        self._calls = calls
+        self.applies = applies
+        """If not, there is only the limit of `neighbours_max`, which is the same for all."""
+
+    @property
+    def is_crowded(self) -> bool:
+        links = self._links
+        is_peer = self.applies and not links.cluster.name
+        return is_peer and links.count > links.config.neighbours_max // CROWDED_SHARE
+
+    def explain_no_room(self, node: NodeId, hello: Hello) -> str:
+        """Return why a further link is refused; empty if there is room for it."""
+        links = self._links
+        limit = links.config.neighbours_max
+        if self.is_dispensable(node, hello):
+            return CROWDED
+        if links.count < limit:
+            return ""
+        why = f"it has reached its limit of {limit} links"
+        if not self.applies:
+            return why
+        if links.count < limit + count_reserved(links.role_of(node), hello):
+            return ""
+        return f"{why}: {advise_on_full(is_tracker=bool(links.cluster.name))}"
+
+    def is_dispensable(self, node: NodeId, hello: Hello) -> bool:
+        """Return whether a node that dials us calls the link surplus, and others need the room."""
+        return hello.is_spare and self.is_crowded and not self._links.permits(node, Operation.COORDINATE)
+
+    def is_surplus(self, endpoint: Endpoint) -> bool:
+        """Return whether we have a better link than that with `endpoint`, with a peer that can sublease."""
+        links = self._links
+        others = [
+            other
+            for other, call in self._calls.items()
+            if call.node is not None
+            and links.is_working(call.node)
+            and is_backbone(links.role_of(call.node))
+            and not is_relayed(other)
+        ]
+        rank = partial(rank_endpoint, links.me)
+        return bool(others) and max(map(rank, others)) > rank(endpoint)
 
 
 def count_reserved(role: Role, hello: Hello) -> int:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
-from functools import partial
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -30,17 +29,18 @@ from zlb.core.events import (
     NeighbourUp,
 )
 from zlb.core.ids import Address, Endpoint, NodeId, find_machine, is_endpoint
-from zlb.core.limits import NEIGHBOURS_TOLD_MAX
 from zlb.core.message import Advert, Message
-from zlb.core.node import Core
+from zlb.core.node import Core, Roles
 from zlb.core.timers import NEVER
 from zlb.protocols.membership import link_quota
 from zlb.protocols.membership.cluster_identity import NO_CLUSTER, ClusterIdentity, explain_conflict
 from zlb.protocols.membership.dialler import HELLO_NS_MIN, Dialler, DialState, Reason
 from zlb.protocols.membership.distance import DistanceLimit, is_probe
 from zlb.protocols.membership.failure_detector import FailureDetector
+from zlb.protocols.membership.greetings import Greetings
 from zlb.protocols.membership.keep_alive import HelloTurns, find_period_ns
-from zlb.protocols.membership.permissions import LocalRole, Operation, Role, permits
+from zlb.protocols.membership.link_quota import CROWDED, LinkQuota
+from zlb.protocols.membership.permissions import Operation, Role, permits
 from zlb.wire.capabilities import (
     CURRENT,
     FIRST_RELEASE,
@@ -53,7 +53,6 @@ from zlb.wire.capabilities import (
 from zlb.wire.messages import ErrorReply, Goodbye, Hello, KeepAlive, LoadUpdate, Welcome
 
 ABOUT_JOBS = (ErrorCode.NOT_YOURS, ErrorCode.NOT_A_COORDINATOR, ErrorCode.STALE_EPOCH)
-CROWDED = "this link is spare, and others need the room"
 
 
 class _Neighbour(Struct):
@@ -77,7 +76,8 @@ class Links(Core):
 
     `listen` is where we can be dialled, `publish` where we can be subscribed to; either may be empty. With `explore`,
     endpoints that neighbours mention are dialled, too. A tracker names its `cluster`, whose id it may learn later
-    (`join`), and keeps no link with trackers of another. `hints` are endpoints that worked once.
+    (`join`), and keeps no link with trackers of another. `hints` are endpoints that worked once. Peers and trackers
+    share out their links (`has_quota`); other nodes refuse all alike when they are full.
     """
 
     def __init__(
@@ -96,46 +96,86 @@ class Links(Core):
         accepts_circuits: bool = False,
         has_quota: bool = False,
         has_heartbeat: bool = False,
-        is_working: Callable[[NodeId], bool] = lambda node: False,
+        is_working: Callable[[NodeId], bool] | None = None,
     ) -> None:
         super().__init__()
-        self.me, self.incarnation, self.config = me, incarnation, config
-        self.listen, self.publish, self.explore, self.cluster = listen, publish, explore, cluster
-        self._rng = rng
-        self.role_of: Callable[[NodeId], Role] = lambda node: LocalRole.SELF
-        """The role of a neighbour, as its connection has proved it. A driver with real sockets replaces this."""
-        self.find_own_role: Callable[[], Role] = lambda: LocalRole.SELF
-        """The role that other machines give to ours. The driver replaces this too."""
-        self.accepts_circuits = accepts_circuits
-        """Whether others may reach us through our neighbours."""
-        self.contacts: set[Endpoint] = set()
-        """Peers that a node of another kind dials. Neither end learns where the other listens, or whom it knows:
-        each would take the other for one of its own kind."""
-        self.hidden_from: set[Endpoint] = set()
-        """Further nodes that are not told where we listen."""
-        self.is_service = False
-        """Whether those who know our id may reach us through `contacts`."""
-        self.has_quota = has_quota
-        """Whether `link_quota` applies, as for peers and trackers. Other nodes refuse all alike when they are full."""
+        self.me, self.incarnation = me, incarnation
+        """The node whose links these are, and which of its processes."""
+        self.config = config
+        """Bounds and timeouts. `use_relays` replaces it."""
+        self.listen = listen
+        self.explore = explore
+        self.cluster = cluster
+        """`NO_CLUSTER` unless we are a tracker."""
         self.has_heartbeat = has_heartbeat
         """Whether our node reports its load over all links, which does as well as KEEP_ALIVE."""
-        self.is_working = is_working
-        """Whether a neighbour is a peer that is not resting. Before 0.8.0, only those pass jobs on."""
+        self._is_working = is_working
+        """Whether a neighbour is a peer that is not resting; None if our node follows no loads."""
+        self._roles: Roles | None = None
+        """None until `attach`. Until then the links cannot start, and nobody has a role."""
         self.sought: frozenset[str] = frozenset()
         """Nodes to reach through a relay if need be, even without `config.uses_relays`."""
         self.expected: set[str] = set()
         """Machines that the driver knows to be up, until their first link."""
+        self._linked: dict[NodeId, _Neighbour] = {}
+        """Each neighbour from its handshake until it is lost, oldest first."""
+        self.greetings = Greetings(self, publish, accepts_circuits, rng)
+        """What we tell others about ourselves and our neighbours."""
         self._dialler = Dialler(
             self, endpoints, hints, explore, config, rng, self._send_hello, self._find_listener
         )
-        self._turns = HelloTurns(self._dialler.calls, config, explore)
+        """The endpoints that we dial, each with its reasons and the time of its next HELLO."""
         self._dial_at: int | None = None
         """The dialler's deadline, which takes a pass over its endpoints; None if it may have changed."""
+        self._quota = LinkQuota(self, self._dialler.calls, applies=has_quota)
+        """For whom there is room."""
+        self._turns = HelloTurns(self._dialler.calls, config, explore)
+        """Which link gets a full HELLO instead of KEEP_ALIVE."""
         self._distance_limit = DistanceLimit(me, incarnation, config.rtt_ns_max)
-        self._linked: dict[NodeId, _Neighbour] = {}
+        """Holds a HELLO back until the round trip is known to be short enough."""
         self._detector: FailureDetector[NodeId] = FailureDetector(config.silence_ns, config.pause_ns)
-        self._dialable: list[str] | None = None
-        """Where others can dial our neighbours; None if that has to be computed again."""
+        """When each neighbour was last heard."""
+
+    # -- roles
+
+    def attach(self, roles: Roles, expected: Iterable[str] = ()) -> None:
+        """See `GuardedNode.attach`."""
+        self._roles = roles
+        self.expected = set(expected)
+
+    @property
+    def is_attached(self) -> bool:
+        return self._roles is not None
+
+    def role_of(self, node: NodeId) -> Role:
+        """Return the role of a neighbour, as its connection has proved it."""
+        role: Role = self._require_roles().role_of(node)
+        return role
+
+    def find_own_role(self) -> Role:
+        """Return the role that other machines give to ours."""
+        role: Role = self._require_roles().find_own_role()
+        return role
+
+    def permits(self, node: NodeId, operation: Operation | None) -> bool:
+        """Return whether the role of a neighbour allows `operation`."""
+        return permits(self.role_of(node), operation)
+
+    def _require_roles(self) -> Roles:
+        if self._roles is None:
+            raise AssertionError(f"{self.me} has no roles: its driver must call `attach` first")
+        return self._roles
+
+    # -- views
+
+    @property
+    def count(self) -> int:
+        """The number of linked nodes."""
+        return len(self._linked)
+
+    @property
+    def is_crowded(self) -> bool:
+        return self._quota.is_crowded
 
     @property
     def linked(self) -> list[NodeId]:
@@ -158,6 +198,10 @@ class Links(Core):
     def is_dialling(self) -> bool:
         """Whether any endpoint has yet to answer, including those that neighbours have mentioned."""
         return any(call.node is None for call in self._dialler.calls.values())
+
+    def is_working(self, node: NodeId) -> bool:
+        """Return whether a neighbour is a peer that is not resting. Before 0.8.0, only those pass jobs on."""
+        return self._is_working is not None and self._is_working(node)
 
     def is_linked(self, node: NodeId) -> bool:
         return node in self._linked
@@ -185,10 +229,6 @@ class Links(Core):
     def supports(self, node: NodeId, capability: Capability) -> bool:
         """Return whether `node` is linked and has announced the capability."""
         return capability in self.software_of(node).capabilities
-
-    def permits(self, node: NodeId, operation: Operation | None) -> bool:
-        """Return whether the role of a neighbour allows `operation`."""
-        return permits(self.role_of(node), operation)
 
     def cluster_of(self, node: NodeId) -> str:
         """Return the name of the cluster of a linked tracker; empty for other nodes."""
@@ -242,6 +282,7 @@ class Links(Core):
         return super().flush()
 
     def on_start(self, now: int) -> list[Effect]:
+        self._require_roles()
         self._dialler.start(now)
         return self.flush()
 
@@ -255,8 +296,10 @@ class Links(Core):
             if call.node is not None and self._linked[call.node].route != endpoint:
                 call.hello_at, call.said = NEVER, None
                 self._out.append(HangUp(endpoint))
-            elif call.was_full and not call.is_put_off and self._is_spare(endpoint):  # it would refuse again
-                self._dialler.put_off(now, endpoint, link_quota.SPARE_RETRY_NS)
+            elif (
+                call.was_full and not call.is_put_off and self._quota.is_surplus(endpoint)
+            ):  # it would refuse again
+                self._dialler.put_off(now, endpoint, link_quota.SURPLUS_RETRY_NS)
             elif not self._keep_alive(now, endpoint, call, turn):
                 self._dialler.retry(now, endpoint, call)
         if now >= self._dialler.cleanup_at:
@@ -283,7 +326,8 @@ class Links(Core):
         known, theirs = self._linked.get(node), ClusterIdentity(message.cluster, message.history)
         if is_probe(message):
             limit = self.config.neighbours_max
-            self._welcome(connection, message, (), limit if len(self._linked) >= limit else 0)
+            full_at = limit if len(self._linked) >= limit else 0
+            self._send(connection, self.greetings.make_welcome(message, (), full_at))
         elif why := explain_incompatibility(self.me, f"the connecting node {node}", message.software):
             self._send(connection, ErrorReply(ErrorCode.VERSION, why))
             self._dialler.report_refusal(node, ErrorCode.VERSION, why)
@@ -291,55 +335,23 @@ class Links(Core):
             self._refuse_cluster(now, node, connection, message.incarnation, why)
         elif node == self.me:
             self._resolve_name_conflict(connection, message)
-        elif known is None and (why := self._explain_no_room(node, message)):
-            self._send(connection, ErrorReply(ErrorCode.FULL, why, self._choose_mentions(message.listen)))
+        elif known is None and (why := self._quota.explain_no_room(node, message)):
+            self._send(
+                connection, ErrorReply(ErrorCode.FULL, why, self.greetings.choose_mentions(message.listen))
+            )
         elif known is not None and message.incarnation < known.incarnation:
             self._refuse_older_process(now, node, known)
-        elif known is not None and known.route == connection and self._is_dispensable(node, message):
+        elif known is not None and known.route == connection and self._quota.is_dispensable(node, message):
             self._send(node, Goodbye(CROWDED))
             self._lose(now, node, CROWDED)
         elif known is None and not self._distance_limit.admits(now, connection, message):
             self._out += self._distance_limit.flush()
         else:
-            self._attach(node, connection, message)
-            self._welcome(connection, message, self._choose_mentions(message.listen))
+            self._choose_route(node, connection, message)
+            mentions = self.greetings.choose_mentions(message.listen)
+            self._send(connection, self.greetings.make_welcome(message, mentions))
             self._remember(now, node, connection, message, message.listen)
         return self.flush()
-
-    def _explain_no_room(self, node: NodeId, hello: Hello) -> str:
-        """Return why a further link is refused; empty if there is room for it."""
-        limit = self.config.neighbours_max
-        if self._is_dispensable(node, hello):
-            return CROWDED
-        if len(self._linked) < limit:
-            return ""
-        why = f"it has reached its limit of {limit} links"
-        if not self.has_quota:
-            return why
-        if len(self._linked) < limit + link_quota.count_reserved(self.role_of(node), hello):
-            return ""
-        return f"{why}: {link_quota.advise_on_full(is_tracker=bool(self.cluster.name))}"
-
-    @property
-    def is_crowded(self) -> bool:
-        is_peer = self.has_quota and not self.cluster.name
-        return is_peer and len(self._linked) > self.config.neighbours_max // link_quota.CROWDED_SHARE
-
-    def _is_dispensable(self, node: NodeId, hello: Hello) -> bool:
-        return hello.is_spare and self.is_crowded and not self.permits(node, Operation.COORDINATE)
-
-    def _is_spare(self, endpoint: Endpoint) -> bool:
-        """Return whether we have a better link than that with `endpoint`, with a peer that can sublease."""
-        others = [
-            other
-            for other, call in self._dialler.calls.items()
-            if call.node is not None
-            and self.is_working(call.node)
-            and link_quota.is_backbone(self.role_of(call.node))
-            and not is_relayed(other)
-        ]
-        rank = partial(link_quota.rank_endpoint, self.me)
-        return bool(others) and max(map(rank, others)) > rank(endpoint)
 
     def on_welcome(self, now: int, message: Welcome) -> list[Effect]:
         """Link with the listener at the endpoint `message.dialled`, which has accepted us."""
@@ -357,8 +369,8 @@ class Links(Core):
         elif known is not None and message.incarnation < known.incarnation:
             self._refuse_older_process(now, node, known)
         else:
-            self._attach(node, endpoint, message)
-            is_contact = endpoint in self.contacts
+            self._choose_route(node, endpoint, message)
+            is_contact = endpoint in self.greetings.contacts
             self._remember(now, node, endpoint, message, "" if is_contact else message.listen or endpoint)
             call.node, call.wait_ns, call.tries, call.refusal = node, HELLO_NS_MIN, 0, ""
             call.was_full = False
@@ -420,15 +432,15 @@ class Links(Core):
         elif message.code in ABOUT_JOBS:  # they happen when jobs change hands, and mend themselves
             pass
         elif message.detail == CROWDED:
-            if call is not None and call.node is None and self._is_spare(Endpoint(where)):
-                self._dialler.put_off(now, Endpoint(where), link_quota.SPARE_RETRY_NS)
+            if call is not None and call.node is None and self._quota.is_surplus(Endpoint(where)):
+                self._dialler.put_off(now, Endpoint(where), link_quota.SURPLUS_RETRY_NS)
         else:
             self._dialler.report_refusal(where, message.code, message.detail)
             if message.code == ErrorCode.WRONG_CLUSTER and where in self._linked:
                 self._lose(now, NodeId(where), message.detail)
             if call is not None:
                 call.hello_at = now + self.config.hello_ns_max
-                call.was_full = call.node is None and self.has_quota and bool(message.elsewhere)
+                call.was_full = call.node is None and self._quota.applies and bool(message.elsewhere)
             if linked := self._find_call(where):  # it may have been restarted, and not know our role
                 linked.said = None
         return self.flush()
@@ -472,14 +484,11 @@ class Links(Core):
         return not self.sought <= self._linked.keys()
 
     def _make_hello(self, endpoint: Endpoint) -> Hello:
-        if endpoint in self.contacts or endpoint in self.hidden_from:
-            return Hello(
-                self.me, self.incarnation, endpoint, "", "", software=CURRENT, is_service=self.is_service
-            )
-        mine = self.me, self.incarnation, endpoint, self.listen, self.publish
-        circuits = self.accepts_circuits, self.config.uses_relays or self._is_seeking
-        is_spare = self.has_quota and self._is_spare(endpoint)
-        return Hello(*mine, *self.cluster, CURRENT, (), *circuits, is_spare)
+        if self.greetings.is_hidden_from(endpoint):
+            return self.greetings.make_bare_hello(endpoint)
+        wants_relays = self.config.uses_relays or self._is_seeking
+        is_surplus = self._quota.applies and self._quota.is_surplus(endpoint)
+        return self.greetings.make_hello(endpoint, wants_relays, is_surplus)
 
     def _send_hello(self, now: int, endpoint: Endpoint, is_linked: bool) -> None:
         hello = self._dialler.calls[endpoint].said = self._make_hello(endpoint)
@@ -521,14 +530,7 @@ class Links(Core):
 
     # -- links
 
-    def _welcome(
-        self, connection: Address, hello: Hello, mentions: tuple[str, ...], full_at: int = 0
-    ) -> None:
-        mine = self.me, self.incarnation, hello.dialled, self.listen, self.publish
-        welcome = Welcome(*mine, mentions, *self.cluster, CURRENT, (), (), full_at, self.accepts_circuits)
-        self._send(connection, welcome)
-
-    def _attach(self, node: NodeId, connection: Address, message: Hello | Welcome) -> None:
+    def _choose_route(self, node: NodeId, connection: Address, message: Hello | Welcome) -> None:
         """Have the driver send to `node` over `connection`, unless the present one is to stay."""
         known = self._linked.get(node)
         is_same = known is not None and message.incarnation == known.incarnation
@@ -564,7 +566,7 @@ class Links(Core):
             self._emit(NeighbourUp(node))
             self.expected.discard(find_machine(node))
         if known is None or known.listen != listen:
-            self._dialable = None
+            self.greetings.on_neighbours_changed()
         self._detector.hear(now, node)
         since, used_at = (now, now) if known is None else (known.since, known.used_at)
         reported_at = None if known is None else known.reported_at
@@ -575,32 +577,13 @@ class Links(Core):
     def _lose(self, now: int, node: NodeId, reason: str) -> None:
         del self._linked[node]
         self._detector.forget(node)
-        self._dialable = None
+        self.greetings.on_neighbours_changed()
         if reason != RESTARTED:  # else its new process is linked already
             self._out.append(HangUp(node))
         self._emit(NeighbourLost(node, reason))
         self._dialler.on_lost(now, node, reason)
         if reason != CROWDED:
             self._dialler.resume(now)
-
-    def _choose_mentions(self, asker: str) -> tuple[str, ...]:
-        """Return some neighbours that others can dial, without the one that asks; different ones each time."""
-        if self._dialable is None:
-            names_trackers = bool(self.cluster.name) or len(self._linked) <= link_quota.SMALL_GRID_LINKS
-            listens = {
-                node: neighbour.listen
-                for node, neighbour in self._linked.items()
-                if neighbour.listen.startswith(("tcp://", "ipc://"))
-                and (names_trackers or not neighbour.cluster.name)
-            }
-            # A few reachable members would be lost among hundreds of volunteers.
-            useful = self.is_crowded and [
-                listen for node, listen in listens.items() if link_quota.is_backbone(self.role_of(node))
-            ]
-            self._dialable = useful or list(listens.values())
-        count = min(len(self._dialable), NEIGHBOURS_TOLD_MAX + 1)
-        chosen = [listen for listen in self._rng.sample(self._dialable, count) if listen != asker]
-        return tuple(chosen[:NEIGHBOURS_TOLD_MAX])
 
     def _refuse_cluster(
         self, now: int, node: NodeId, connection: Address, incarnation: int, why: str

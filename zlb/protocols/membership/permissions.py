@@ -22,6 +22,7 @@ import msgspec
 from msgspec import Struct
 
 from zlb.core.files import Mutation
+from zlb.core.ids import NodeId
 from zlb.core.message import Message
 from zlb.core.work import is_named_task
 from zlb.wire import balancing_messages as balancing
@@ -68,6 +69,16 @@ class LocalRole(Enum):
 
 
 Role = GridRole | LocalRole
+
+
+class OneAccount:
+    """The `Roles` where no connection can be a stranger's: in a simulation, or in a process without sockets."""
+
+    def role_of(self, node: NodeId) -> Role:
+        return LocalRole.SELF
+
+    def find_own_role(self) -> Role:
+        return LocalRole.SELF
 
 
 class Operation(Enum):

@@ -48,7 +48,8 @@ class LeaderDuties:
         me: NodeId,
         registry: Registry,
         view_loads: Callable[[int], Mapping[NodeId, Load]] = lambda now: {},
-        may_coordinate: MayCoordinate = lambda node, kernel: True,
+        *,
+        may_coordinate: MayCoordinate,
     ) -> None:
         self.me = me
         self.registry = registry

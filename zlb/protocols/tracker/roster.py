@@ -37,7 +37,7 @@ REFRESH_NS = SECOND
 """The time between two passes over all peers: ten thousand take a millisecond."""
 
 
-def make_roster(registry: Registry, is_permitted: MayCoordinate = lambda node, kernel: True) -> Roster:
+def make_roster(registry: Registry, is_permitted: MayCoordinate) -> Roster:
     """Return where the trackers are, which jobs are open, and who coordinates each.
 
     Jobs that have never had a coordinator concern no peer, so the length of the queue costs no traffic.

@@ -44,11 +44,8 @@ class GpuMachine(Cpu):
         super().__init__(slots, speed, known_hits)
         self.device = _FastSlot(device_rate, known_hits)
         self._device_runs: set[RunId] = set()
-        self._is_lost = False
-
-    def lose_device(self) -> None:
-        """Let the driver crash: its runs, and all until it is released, end at once and without a result."""
-        self._is_lost = True
+        self.is_lost = False
+        """Whether the driver has crashed: its runs, and all until it is released, end at once and without a result."""
 
     def count_hashed(self, now: int) -> int:
         return super().count_hashed(now) + self.device.count_hashed(now)
@@ -59,7 +56,7 @@ class GpuMachine(Cpu):
             self._stopped[run_id] = DeviceReleased()
         elif isinstance(work, SearchRange | Measure) and work.device:
             self._device_runs.add(run_id)
-            if not self._is_lost:
+            if not self.is_lost:
                 self.device.run(now, run_id, work)
         else:
             super().run(now, run_id, work)
@@ -76,7 +73,7 @@ class GpuMachine(Cpu):
         if self._find_device_end() != self.next_at():
             return super().finish(now)
         outcome: Outcome
-        if self._is_lost:
+        if self.is_lost:
             run_id, outcome = min(self._device_runs), CRASH
         else:
             run_id, outcome = self.device.finish(now)
@@ -88,9 +85,9 @@ class GpuMachine(Cpu):
         self._device_runs.clear()
         self._hashed_by_ended += self.device.count_hashed(now)
         self.device = _FastSlot(self.device.speed.rate, self._known_hits)
-        self._is_lost = False
+        self.is_lost = False
 
     def _find_device_end(self) -> int | None:
-        if self._is_lost:
+        if self.is_lost:
             return 0 if self._device_runs else None
         return self.device.next_at()

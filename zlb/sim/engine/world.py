@@ -24,6 +24,8 @@ from zlb.core.message import Message
 from zlb.core.node import Node
 from zlb.core.timers import NEVER
 from zlb.core.work import Record
+from zlb.nodes.linked_node import LinkedNode
+from zlb.protocols.membership.permissions import OneAccount
 from zlb.protocols.search.worker.states import Transitions
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.disk import Disk
@@ -33,7 +35,10 @@ from zlb.sim.engine.protocol_thread import ProtocolThread
 from zlb.sim.engine.transcript import Transcript
 
 Boot = Callable[[int, list[Record], random.Random], Node]
-"""Makes a node from its incarnation, the records on its disk, and a generator of random numbers."""
+"""Makes a node from its incarnation, the records on its disk, and a generator of random numbers.
+
+Unless it attaches other roles to the node, all machines belong to one account.
+"""
 Watch = Callable[[NodeId, Event], None]
 """Called with the events that nodes emit."""
 
@@ -320,6 +325,8 @@ class World:
         machine.incarnation = ids.next_incarnation(max(clock, 0), machine.incarnation)
         machine.cpu = machine.make_cpu()
         machine.node = machine.boot(machine.incarnation, machine.disk.read(), rng)
+        if isinstance(machine.node, LinkedNode) and not machine.node.neighbours.is_attached:
+            machine.node.attach(OneAccount())
         self.transcript.add(self.now, machine.name, "start")
         self._perform(machine, machine.node.on_start(self.now))
 

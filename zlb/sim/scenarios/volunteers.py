@@ -13,6 +13,7 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -228,6 +229,19 @@ def scale_configuration(fleet: Fleet) -> tuple[PeerConfig, SubmitterConfig]:
     return peer, SubmitterConfig(neighbours=links, coordinator=lead, connect_ns=NEVER)
 
 
+class _InvitedRoles(NamedTuple):
+    """The `Roles` that the machine `me` sees in an invited grid."""
+
+    me: NodeId
+    get_role: Callable[[NodeId], GridRole]
+
+    def role_of(self, node: NodeId) -> GridRole:
+        return self.get_role(node)
+
+    def find_own_role(self) -> GridRole:
+        return self.role_of(self.me)
+
+
 class Volunteers:
     """A submitter, its job of `size` integers, and the machines of `fleet`, of which those in `cheats` cheat."""
 
@@ -283,8 +297,7 @@ class Volunteers:
             rates = {record.kernel: record.per_s for record in disk if isinstance(record, Rate)}
             peer = self._make_peer(name, incarnation, rng, rates)
             if fleet.is_invited:
-                peer.neighbours.role_of = self._get_role
-                peer.neighbours.find_own_role = lambda: self._get_role(name)
+                peer.attach(_InvitedRoles(name, self._get_role))
             return peer
 
         def make_cpu() -> Cpu:
