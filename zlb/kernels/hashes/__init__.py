@@ -1,15 +1,20 @@
-"""Searches for integers whose message has a given kind of digest.
+"""Searches for integers whose message has a given kind of digest. Start with `searching/numba_search.py`.
 
-A puzzle is candidates (`encoding`), a chain of hashes (`chain`) and a test (`matching`).
+```
+ puzzles/      what is searched for: candidates, a chain of hashes, and a test
+ functions/    the hash functions, each written once as in its standard
+ codegen/      turns a puzzle and its functions into a loop of LLVM vector code
+ searching/    runs that code over a range, and confirms what it proposes with hashlib
+```
 
-Each hash is written once, in Python, against abstract word operations (`words`). Run on integers, that code computes a
-digest; run on `partial_evaluation`, it emits LLVM vector code for one message layout, with everything that does not
-depend on the integer hoisted out of the loop. So zlb needs no C compiler and no hand-written code per hash and CPU.
-Compiled code only proposes candidates, and hashlib confirms them; `loop_proof.py` checks that it misses none. Read
-`search.py` first, then `search_loop.py`; `early_reject.py` and `bit_slices.py` are optional shortcuts, and
-`registry.py` says how to add a hash.
+Beside them, `kernel.py` and `bitcoin.py` are the kernels that jobs name, and `numba_functions.py` offers the hashes to
+users' own numba code.
 
-Peers search SHA-256 with the numba kernel in `numba_search.py`. Other searches call the generated loop directly, which
-saves numba's start-up time. The rounds are generated in both cases, because numba reorders additions, and compiles only
-for the host CPU, which prevents testing other variants.
+A hash is written against abstract word operations. Run on integers, that code computes a digest. Run by `codegen/`, it
+emits vector code for one message layout, with everything that does not depend on the integer hoisted out of the loop.
+So zlb needs no C compiler, and no hand-written code for each hash and CPU.
+
+Peers search SHA-256 with the numba kernel. Other searches call a generated loop directly, which saves numba's start-up
+time. The rounds are generated in both cases, because numba reorders additions, and compiles only for the host CPU,
+which prevents testing other variants.
 """

@@ -60,6 +60,8 @@ of their variables are the same for all integers."""
 SHA1_FORWARD_ROUNDS = SHA1_UNDONE_ROUNDS.start - 4
 """The rounds that then remain: the variable e is a rotation of the a of four rounds earlier."""
 
+RECORD_HEAD_WORDS = 3
+"""A record begins with its row, its index in the row, and its set of versions. The tested words follow."""
 FRAME = (
     "rows",
     "row_count",
@@ -201,7 +203,7 @@ class LoopSpec(Struct, frozen=True):
     @property
     def record_words(self) -> int:
         """The length of a record in words: row, index, set of versions, and the tested word of each lane and stream."""
-        return 3 + max(QUAD.count, self.streams * self.lanes)
+        return RECORD_HEAD_WORDS + max(QUAD.count, self.streams * self.lanes)
 
 
 def build(spec: LoopSpec) -> ir.Module:

@@ -1,1 +1,4 @@
-"""Runs compiled loops over a range, and confirms their candidates with hashlib. Start with `numba_search.py`."""
+"""Runs compiled loops over a range. Start with `numba_search.py`.
+
+`search.py` chooses the loop, and confirms its candidates with hashlib. `loop_proof.py` checks that it misses none.
+"""

@@ -16,6 +16,7 @@ from zlb.kernels.hashes.codegen.cpu_variants import SHANI_SHA1, CpuVariant
 from zlb.kernels.hashes.codegen.digest_filter import get_filter
 from zlb.kernels.hashes.codegen.early_reject import can_gain
 from zlb.kernels.hashes.codegen.message_rows import Layout, Rows
+from zlb.kernels.hashes.codegen.search_loop import RECORD_HEAD_WORDS
 from zlb.kernels.hashes.functions.hash_function import HashFunction
 from zlb.kernels.hashes.functions.words import Words, get_address
 from zlb.kernels.hashes.puzzles.chain import Chain
@@ -132,7 +133,14 @@ class CompiledFinder:
     def _read_numbers(
         self, spec: search_loop.LoopSpec, rows: Rows, records: Words, matches: list[int]
     ) -> list[int]:
-        """Return the numbers whose words are at these indices of `records`, as in `Candidates.passed`."""
+        """Return the numbers whose words are at these indices of `records`, as in `Candidates.passed`.
+
+        ```
+         a record:  row │ first index │ set of versions │ place 0 │ place 1 │ … │ padding
+        ```
+
+        Each place holds the tested word of one digest: `step` consecutive numbers, then the same for the next version.
+        """
         if not matches:
             return []
         size, step, streams, versions = spec.record_words, spec.step, spec.streams, spec.versions
@@ -141,14 +149,16 @@ class CompiledFinder:
         end = rows.stop - rows.base
         numbers = []
         for at in matches:
-            place = at % size - 3
-            if not 0 <= place < places:  # not a word of a digest
+            place = at % size - RECORD_HEAD_WORDS
+            if not 0 <= place < places:  # the head of a record, or its padding
                 continue
-            row, index, version_set = records[at - place - 3 : at - place]
-            index += place % step
+            head_end = at - place
+            row, first_index, version_set = records[head_end - RECORD_HEAD_WORDS : head_end]
+            index = first_index + place % step
             number = row * span + index
             if index < span and number < end:  # the last group of a row also hashes numbers beyond its end
-                numbers.append(number * versions + version_set * streams + place // step)
+                version = version_set * streams + place // step
+                numbers.append(number * versions + version)
         return sorted(numbers)
 
 

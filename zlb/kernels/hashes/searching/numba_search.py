@@ -1,7 +1,16 @@
 """The numba kernel, with which peers search SHA-256 and double SHA-256. To understand zlb's kernels, start here.
 
-`search` does in a few lines of Python what `search_loop` emits as LLVM instructions. The hashing is the intrinsic
-`hash_batch`, which runs vector code from the same generator.
+The task: among a range of numbers, find those whose message has a digest of a wanted kind, such as one that begins with
+20 zero bits. In plain Python that is `for n in range(start, stop): test(sha256(message(n)))`. `search` is that loop,
+with three changes that make it fast:
+
+* Numbers that differ only in their last digits form a *row*. What their messages share is prepared once.
+* A *batch* of numbers is hashed in one call of `hash_batch`, several at a time in the CPU's vector registers.
+* Only one 32-bit word of each digest is kept and tested. That leaves few matches, which `search.py` confirms with
+  hashlib.
+
+Read `search` and `any_matches` first. The rest connects them to zlb: `hash_batch` calls the vector code that `codegen/`
+generates, and `NumbaFinder` prepares the arguments.
 
 Importing this module compiles the kernel, or loads it from numba's cache. That is slow, so a peer does it in the
 background, and a local search only with `ZLB_SIMD=numba`.
@@ -30,52 +39,81 @@ BATCH_BLOCKS = 4096
 """About so many blocks are hashed in a batch: enough to hide the call, while its words fit the first-level cache."""
 MATCHES_MAX = 1 << 14
 """`search` returns after the batch that reaches this many matches, which bounds its memory."""
+FIRST_INDEX, INDEX_COUNT = -2, -1
+"""The last two columns of a row say which of its numbers to test. The others are only for `hash_batch`."""
+HIT_TEST = 0
+"""The first test selects possible hits. The others select samples, which prove to a coordinator that we searched."""
 
 
 @njit(nogil=True, cache=True)
 def search(
     code: Any, rows: Any, span: int, batch: int, order: Any, tests: Any, stop_flag: Any, enough: int
 ) -> tuple[int, list[tuple[int, int]]]:
-    """Return the first untested number, and (test, message) for each digest word with `word & mask == value`.
+    """Test the numbers of `rows`. Return the first untested number, and a (test, message) for each match.
 
-    A row stands for up to `span` numbers with the same leading digits. Each number has a message for each version of a
-    block header, otherwise one. Word i of a batch belongs to its message `order[i]`. Test 0 selects possible hits.
+    code        the generated code for `hash_batch`
+    rows, span  index i of row r stands for the number `r * span + i`
+    batch       how many numbers to hash at once
+    order       word i of a batch belongs to its message `order[i]`
+    tests       pairs (mask, value); a word matches if `word & mask == value`
+    stop_flag   another thread sets its only byte to end the search
+    enough      the search ends with the batch that reaches this many possible hits
+
+    A number has one message, except in mining: there it has one for each version of the block header.
     """
     words = np.empty(len(order), np.uint32)
     versions = len(order) // batch
-    matches = [(0, 0)][:0]  # numba needs the type
-    for row in range(len(rows)):
-        start: Any = np.int64(rows[row, -2])
-        stop = start + rows[row, -1]
-        for first in range(start, stop, batch):
-            number = row * span + first
-            if stop_flag[0] or enough <= 0 or len(matches) >= MATCHES_MAX:
+    matches: list[tuple[int, int]] = []
+    possible_hits = 0
+    for row_number in range(len(rows)):
+        row = rows[row_number]
+        start: Any = np.int64(row[FIRST_INDEX])
+        stop = start + row[INDEX_COUNT]
+        for index in range(start, stop, batch):
+            number = row_number * span + index
+            if stop_flag[0] or possible_hits >= enough or len(matches) >= MATCHES_MAX:
                 return number, matches
-            count = min(batch, stop - first)
-            hashed = words[: hash_batch(code, rows[row], first, count, words)]
+
+            count = min(batch, stop - index)
+            word_count = hash_batch(code, row, index, count, words)
+            hashed = words[:word_count]
+
             for test, (mask, value) in enumerate(tests):
-                if any_matches(hashed, mask, value):
-                    for i, word in enumerate(hashed):
-                        if word & mask == value and order[i] < count * versions:
-                            matches.append((test, number * versions + order[i]))
-                            enough -= test == 0
+                if not any_matches(hashed, mask, value):
+                    continue  # nearly always
+                for i, word in enumerate(hashed):
+                    is_in_range = order[i] < count * versions  # the last vector may reach beyond `stop`
+                    if word & mask == value and is_in_range:
+                        matches.append((test, number * versions + order[i]))
+                        if test == HIT_TEST:
+                            possible_hits += 1
     return len(rows) * span, matches
 
 
 @njit(nogil=True, cache=True)
 def any_matches(words: Any, mask: Any, value: Any) -> bool:
-    """Has no early exit, so that it is vectorised. A minimum stays in 32-bit lanes, where Booleans need packing."""
+    """Return `any(word & mask == value for word in words)`, written so that the compiler vectorises it.
+
+    So it has no early exit, and keeps a minimum: that stays in 32-bit lanes, whereas Booleans would need packing.
+    """
     least: Any = np.uint32(1)
     for i in range(len(words)):
-        least = min(least, np.uint32(words[i] & mask ^ value))
+        wrong_bits = np.uint32((words[i] & mask) ^ value)
+        least = min(least, wrong_bits)
     return bool(least == 0)
 
 
 def _hash_batch(typing: Any, code: Any, row: Any, first: Any, count: Any, words: Any) -> Any:
+    """Give numba the signature of `hash_batch`, and a function that emits a call of it as LLVM instructions."""
+
     def emit(context: Any, b: ir.IRBuilder, signature: Any, values: Any) -> ir.Value:
-        entry, frame = (b.extract_value(values[0], at) for at in (0, 1))
-        row, words = (context.make_array(signature.args[at])(context, b, values[at]).data for at in (1, 4))
-        arguments = b.inttoptr(frame, POINTER), row, values[2], values[3], words
+        def point_to(array_type: Any, array: ir.Value) -> ir.Value:
+            return context.make_array(array_type)(context, b, array).data
+
+        addresses, row_array, first_index, index_count, words_array = values
+        entry = b.extract_value(addresses, 0)
+        frame = b.inttoptr(b.extract_value(addresses, 1), POINTER)
+        arguments = frame, point_to(row, row_array), first_index, index_count, point_to(words, words_array)
         # llvmlite cannot call through an opaque pointer, so take the type that it gives to such a function.
         prototype = declare(b, "zlb.hash_batch", I64, *(argument.type for argument in arguments))
         return b.call(b.inttoptr(entry, prototype.type), arguments)
@@ -84,8 +122,9 @@ def _hash_batch(typing: Any, code: Any, row: Any, first: Any, count: Any, words:
 
 
 hash_batch: Any = intrinsic(_hash_batch)
-"""Calls generated code, see `LoopSpec.only_hashes`. `code` is its address and that of its frame.
+"""Hashes `count` numbers of `row` from index `first` on, stores one word of each digest, and returns how many.
 
+It calls generated code, see `LoopSpec.only_hashes`. `code` is the address of that code and of its fixed arguments.
 Inlining it would gain nothing at this batch size, and numba would have to compile `search` for every message layout.
 """
 
@@ -113,21 +152,30 @@ class NumbaFinder(CompiledFinder):
         layout, spec = self.layout, self.choose_spec(test, patterns)
         frame = self._make_frame(rows)
         code = compile_cache.load(spec).address, get_address(frame)
-        groups = max(1, BATCH_BLOCKS // (spec.step * (self.chain.hash_count + len(layout.tail))))
-        # Words come by group, then by version, then by number; messages count by number, then by version.
-        order = (
-            np.arange(groups * spec.step * spec.versions, dtype=np.int64)
-            .reshape(groups, spec.step, -1)
-            .swapaxes(1, 2)
-            .ravel()
-        )
+        # A group is the `spec.step` numbers that the generated code hashes at the same time.
+        blocks_per_group = spec.step * (self.chain.hash_count + len(layout.tail))
+        groups = max(1, BATCH_BLOCKS // blocks_per_group)
+        batch = groups * spec.step
+        order = _order_messages(groups, spec)
         tests = np.array([test.pattern, *patterns], np.uint32)
         if test.byteorder == "little":
             tests = tests.byteswap()
-        batch = groups * spec.step
         table = np.asarray(rows.table).reshape(rows.height, -1)
+
         tested, matches = search(code, table, layout.span, batch, order, tests, np.asarray(stop_flag), enough)
+
         passed: list[list[int]] = [[] for _ in tests]
-        for number, message in sorted(matches):
-            passed[number].append(message)
+        for test_number, message in sorted(matches):
+            passed[test_number].append(message)
         return Candidates(min(rows.stop, rows.base + tested), passed)
+
+
+def _order_messages(groups: int, spec: LoopSpec) -> Any:
+    """Return the message of each word of a batch. With one version, that is 0, 1, 2, ...
+
+    Messages count by number, then by version. Words come by group, then by version, then by number.
+    """
+    messages = np.arange(groups * spec.step * spec.versions, dtype=np.int64)
+    by_number = messages.reshape(groups, spec.step, spec.versions)
+    by_version = by_number.swapaxes(1, 2)
+    return by_version.ravel()
