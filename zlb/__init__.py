@@ -1,6 +1,14 @@
 """zlb is a peer-to-peer compute grid over ZeroMQ for hash searches, mining, functions and commands.
 
-`zlb.Grid` runs your Python functions. Names are loaded when they are first used, so that `import zlb` costs nothing.
+`zlb.Grid` runs your Python functions. Public names are loaded when they are first used, so `import zlb` is quick, and
+starts no thread and opens no socket. It does change the interpreter:
+
+* It adds a finder to `sys.meta_path`, which records the state of each of the program's own modules when its import
+  ends. That is how a call later gets the variables that the program has changed. Own modules that were imported
+  earlier are recorded at once.
+* It adds a few forwarding modules to `sys.modules`, for the names in stored pickles (`pickled_names.py`).
+* In a packaged program, such as PyInstaller's, it takes over a process that zlb has started as a worker, and does not
+  return there.
 """
 
 import sys

@@ -1,21 +1,8 @@
-"""Carries one node's messages over ZeroMQ, so that the node itself needs no socket and can run in the simulator.
+"""The path of a message through the bus. The package's first page draws the sockets.
 
-A node thinks in neighbours, but ZeroMQ offers sockets that hide their connections: they reconnect by themselves, and
-queue or drop silently. Many volunteers are behind NAT and can only dial out. So each link is one connection that either
-side has dialled, and carries both directions:
-
-```
- ROUTER         the nodes that dial us          XPUB, SUB   load and job adverts outside a grid (`publications`)
- DEALER each    the endpoints that we dial      ROUTER      the nodes that come through a relay (`tunnels`)
-```
-
-The node decides which connection belongs to which neighbour and when it ends (`link`, `hang_up`); the bus keeps that
-table. Nothing here blocks: a message that cannot be sent is lost and counted, as any message may be lost. Each incoming
-message is decoded, then checked by `link_guard`, and only then yielded; an invalid one is counted and answered, never
-raised. Large messages go in paced fragments (`wire.bulk_lane`). See docs/protocol.md, "Links".
-
-`Bus` itself holds only the path of a message. `dealers` dials, `circuits` arranges relays, `floods` slows
-down floods, and `roles` follows certificates and revocations.
+Nothing here blocks: a message that cannot be sent is lost and counted, as any message may be lost. Each incoming
+message is read, decoded, checked by `link_guard`, and only then yielded; an invalid one is counted and answered, never
+raised. Large messages go in paced fragments (`wire.bulk_lane`).
 """
 
 from __future__ import annotations
@@ -194,9 +181,10 @@ class Bus:
             self._send_paced(route, message, frame, content)
             return
         is_sent = self._transmit(route, frame, content)
-        if to in self._dealers.at and (
-            not is_sent or (type(message) is Hello and self.guard.count_hello(route))
-        ):
+        if to not in self._dealers.at:
+            return
+        may_be_dead = not is_sent or (type(message) is Hello and self.guard.count_hello(route))
+        if may_be_dead:
             self._drop_if_dead(Endpoint(to))
 
     def multicast(self, to: Iterable[Address], message: Message) -> None:
@@ -334,32 +322,40 @@ class Bus:
 
     # -- receiving
 
-    def receive(self, socket: Socket | int) -> Iterator[Arrival]:
-        """Yield the messages of a readable socket, up to a bound. Invalid ones are counted and left out.
+    def receive(self, socket: Socket | int) -> Iterable[Arrival]:
+        """Return the messages of a readable socket, up to a bound. Invalid ones are counted and left out.
 
         The source is the node that was linked with that connection, else the connection. That of a HELLO or WELCOME is
         always the connection: it says anew who is there.
         """
         if isinstance(socket, int):
             self._circuits.tunnels.on_ready(time.monotonic_ns(), socket)
-            return
+            return ()
         if socket in self.guard.sockets:
             self.guard.on_ready()
-            return
+            return ()
+        return self._read(socket)
+
+    def _read(self, socket: Socket) -> Iterator[Arrival]:
+        """Read frames until the socket is empty or has had its turn. `_admit` decodes, and `_floods` keeps account.
+
+        This loop runs for each message, so it calls as few functions as it can.
+        """
         is_tunnel = socket is self._circuits.router
-        routed = is_tunnel or socket is self._router
-        began_ns, size, paced, samples = time.monotonic_ns(), 0, 0, []
+        is_routed = is_tunnel or socket is self._router
+        has_subscriptions = socket is self._publications.xpub
+        most, most_bytes = self._floods.find_allowance(socket)
+        began_ns = time.monotonic_ns()
+        size = paced = 0  # the bytes read, and those of them that were bulk data
+        samples = []
         route: Route = socket
-        most, most_bytes = limits.DRAIN_MAX, limits.DRAIN_BYTES_MAX
-        if socket in self._floods.busy_ns:  # it was flooded
-            most, most_bytes = limits.FLOOD_DRAIN_MAX, limits.FLOOD_BYTES_MAX
         for count in range(most):
             if size > most_bytes:
                 break
             try:
                 if count == 1 and self._was_quiet and not self._floods.busy_ns and not is_readable(socket):
                     return
-                if routed:
+                if is_routed:
                     routing_id = socket.recv(DONTWAIT)
                     route = Tunnelled(routing_id) if is_tunnel else routing_id
                 part = socket.recv(DONTWAIT, False)  # An uncopied frame knows whether more follow.
@@ -369,13 +365,13 @@ class Bus:
                 self._was_quiet = count <= 1
                 if count >= limits.FLOOD_BURST:
                     break
-                self._floods.busy_ns.pop(socket, None)
+                self._floods.on_calm(socket)
                 return
             frame = part.bytes if len(part) < codec.LARGE_BYTES else part.buffer
             size += len(frame)
             if not count % SAMPLED:
                 samples.append(route)
-            if socket is self._publications.xpub:
+            if has_subscriptions:
                 self._publications.on_subscription(part.bytes)
                 continue
             try:
@@ -391,7 +387,7 @@ class Bus:
             self.received += 1
             yield arrival
         if 2 * paced > size:  # a transfer, not a flood
-            self._floods.busy_ns.pop(socket, None)
+            self._floods.on_calm(socket)
         elif self.yields:
             self._floods.on_full(socket, began_ns, samples)
 

@@ -24,9 +24,19 @@ class FloodControl:
         self._nodes = nodes
         self._counts = counts
         self.busy_ns: dict[Socket, int] = {}
-        """Time spent on sockets that have been full of messages of one link. The bus removes those that run empty."""
+        """Time spent on sockets that have been full of messages of one link. To be read only."""
         self.resting: dict[Socket, int] = {}
         """Sockets that are left alone, and until when, in ns. To be read only."""
+
+    def find_allowance(self, socket: Socket) -> tuple[int, int]:
+        """Return how many messages and bytes the bus may read from a socket in one turn."""
+        if socket in self.busy_ns:
+            return limits.FLOOD_DRAIN_MAX, limits.FLOOD_BYTES_MAX
+        return limits.DRAIN_MAX, limits.DRAIN_BYTES_MAX
+
+    def on_calm(self, socket: Socket) -> None:
+        """Called when a socket has run empty early in its turn, or was filled by a paced transfer."""
+        self.busy_ns.pop(socket, None)
 
     def on_full(self, socket: Socket, began_ns: int, samples: list[Route]) -> None:
         """Leave a socket alone for a while if most of its messages come from one of several links, and go on and on."""
