@@ -76,7 +76,7 @@ class Pool:
     def __init__(self, workers: Workers, idling: Idling) -> None:
         self.workers, self.idling = workers, idling
         self._rung = threading.Semaphore(0)
-        workers.wake = self._rung.release
+        workers.subscribe(self._rung.release)
 
     def outcome(self) -> tuple[int, Outcome]:
         assert self._rung.acquire(timeout=ENOUGH_S)

@@ -26,7 +26,7 @@ class Hall:
     def __init__(self) -> None:
         self.workers = Workers(SLOTS)
         self.awake = threading.Event()
-        self.workers.wake = self.awake.set
+        self.workers.subscribe(self.awake.set)
         self.answers: dict[int, Outcome] = {}
         self.asked = 0
 

@@ -36,7 +36,7 @@ def start(monkeypatch):
         workers = Workers(1, LendingPolicy(nice=1), uses_numba=uses_numba)
         started.append(workers)
         ended = threading.Semaphore(0)
-        workers.wake = ended.release
+        workers.subscribe(ended.release)
         digests = [hashlib.new(kernel.removesuffix("d"), b"%d" % n).digest() for n in NUMBERS]
         if kernel == "sha256d":
             digests = [hashlib.sha256(digest).digest() for digest in digests]

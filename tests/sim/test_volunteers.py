@@ -59,10 +59,12 @@ def test_who_dies_is_replaced_and_what_it_did_since_its_report_is_done_again() -
 def test_a_run_ends_with_its_job() -> None:
     told: list[tuple[int, int, int]] = []
     room = Volunteers(FLEET, FLEET.estimate_tests(0.5 / 60))
-    room.watch = lambda _node, event: (
-        told.append((room.world.now, room.world.steps, room.world.transcript.count))
-        if type(event).__name__ == "JobEnded"
-        else None
+    room.watchers.append(
+        lambda _node, event: (
+            told.append((room.world.now, room.world.steps, room.world.transcript.count))
+            if type(event).__name__ == "JobEnded"
+            else None
+        )
     )
     looks: list[int] = []
     done = room.run(90 * SECOND, lambda room: looks.append(room.world.now))
@@ -89,7 +91,7 @@ def test_volunteers_who_come_and_go_finish_all_the_same() -> None:
     found = []
     fleet = replace(FLEET, churn=often, disturbed=True)
     room = Volunteers(fleet, fleet.estimate_tests(1 / 60), hits)
-    room.watch = lambda _node, event: found.append(event)
+    room.watchers.append(lambda _node, event: found.append(event))
     done = room.run(5 * MINUTE)
     assert done.status == "complete" and done.departures >= 5
     assert sorted(event.n for event in found if type(event).__name__ == "HitFound") == hits

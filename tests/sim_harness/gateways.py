@@ -25,9 +25,15 @@ class _Scenario:
     def __init__(self, seed):
         self.rng: random.Random = stream(seed, "gateways")
         rng = self.rng
-        self.fleet = GatewayFleet(seed, rng.randint(2, 5), rng.randint(1, 3), rng.randint(1, 3), 4 * SECOND)
+        self.fleet = GatewayFleet(
+            seed,
+            rng.randint(2, 5),
+            rng.randint(1, 3),
+            rng.randint(1, 3),
+            4 * SECOND,
+            on_start=self._check_limit,
+        )
         self.world = self.fleet.world
-        self.fleet.on_start = self._check_limit
         self.apart = []
         """The gateways on the other side of a partition."""
         self.started = []

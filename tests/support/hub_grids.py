@@ -18,7 +18,7 @@ class HubGrid(Volunteers):
         size = fleet.estimate_tests(5 / 3600)
         super().__init__(fleet, size, list(range(7, size, size // 300)), cheats=cheats)
         self.events = []
-        self.watch = lambda _, event: self.events.append(event)
+        self.watchers.append(lambda _, event: self.events.append(event))
         if layout == "nested hubs":
             self.world.network.is_cut = lambda *ends: (
                 "p0" not in ends if SUBMITTER in ends else "p1" not in ends

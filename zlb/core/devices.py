@@ -44,17 +44,16 @@ def _count_devices(amount: int) -> int:
 class DeviceAccount:
     """How much of each device the calls of one peer or local grid have taken."""
 
-    def __init__(self, names: Iterable[str] = ()) -> None:
+    def __init__(self, names: Iterable[str] = (), is_available: Callable[[str], bool] | None = None) -> None:
         self.used = dict.fromkeys(names, 0)
-        self.is_available: Callable[[str], bool] = lambda name: True
-        """Set by the driver. False while another process of the user has the device."""
+        self.is_available = is_available
+        """False while another process of the user has the device. None if only this account hands them out."""
         self._last_users: dict[str, Hashable] = {}
         """By device: the run whose idle worker may still have a model on it."""
 
     def copy(self) -> DeviceAccount:
-        account = DeviceAccount()
+        account = DeviceAccount(is_available=self.is_available)
         account.used = self.used.copy()
-        account.is_available = self.is_available
         return account
 
     def choose(self, amount: int, user: Hashable = None) -> tuple[str, ...]:
@@ -70,7 +69,8 @@ class DeviceAccount:
         if user is not None:
             fitting.sort(key=rank)
         count = _count_devices(amount)
-        chosen = set(islice(filter(self.is_available, fitting), count))
+        available = fitting if self.is_available is None else filter(self.is_available, fitting)
+        chosen = set(islice(available, count))
         if len(chosen) < count:
             return ()
         return tuple(name for name in self.used if name in chosen)

@@ -72,16 +72,19 @@ class Reactor:
             node.attach(bus.guard, bus.expected)
         self._wakeup = Wakeup()
         self._steps: deque[Step] = deque()
+        """What other threads have asked for through `call`."""
         self._resume_at = NEVER
         """When the readers that are paused are polled again."""
         self._readers: dict[object, Step] = {}
+        """By watched descriptor."""
         self._held: list[Effect] = []
         """Effects from the first `Persist` on that is not durable yet."""
         self._stopped = False
         self._stop_by = NEVER
+        """After `stop`: when the loop ends even if the node has not emitted `Stopped`."""
         self._poll_ms_max = POLL_MS_MAX
         if workers is not None:
-            workers.wake = self._wakeup.ring
+            workers.subscribe(self._wakeup.ring)
             self.bus.yields = True
 
     def call(self, step: Step) -> None:
@@ -217,13 +220,15 @@ class Reactor:
 
 
 class ReactorThread:
-    """A reactor in a thread of its own, for nodes beside a program. `join` raises the exception that ended it early."""
+    """A reactor in a thread of its own, for nodes beside a program. `join` raises the exception that ended it early.
 
-    def __init__(self, reactor: Reactor, name: str) -> None:
+    `on_failure` is called in that thread, once there is such a `failure`.
+    """
+
+    def __init__(self, reactor: Reactor, name: str, on_failure: Callable[[], None] | None = None) -> None:
         self.reactor = reactor
         self.failure: BaseException | None = None
-        self.on_failure: Callable[[], None] = lambda: None
-        """Called in that thread, once there is a failure."""
+        self._on_failure = on_failure
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
@@ -239,4 +244,5 @@ class ReactorThread:
             self.reactor.run()
         except BaseException as error:  # noqa: BLE001 - raised by `join`
             self.failure = error
-            self.on_failure()
+            if self._on_failure is not None:
+                self._on_failure()

@@ -14,9 +14,17 @@ class RunExecutor(ABC):
     """Answers each run once through `take`, also a stopped one."""
 
     def __init__(self) -> None:
-        self.wake: Callable[[], None] = lambda: None
-        """Called whenever there is something to take, from any thread."""
+        self._subscribers: list[Callable[[], None]] = []
         self._done: deque[tuple[RunId, Outcome]] = deque()
+
+    def subscribe(self, wake: Callable[[], None]) -> None:
+        """Have `wake` called whenever there is something to `take`, from any thread."""
+        self._subscribers.append(wake)
+
+    def wake(self) -> None:
+        """Tell the subscribers that there is something to take."""
+        for wake in self._subscribers:
+            wake()
 
     @abstractmethod
     def run(self, run_id: RunId, work: Work) -> None:

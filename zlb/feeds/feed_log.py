@@ -42,8 +42,7 @@ class FeedLog:
         self._feed, self._on_rows, self._on_event = feed, on_rows, on_event
         self._queue: SimpleQueue[tuple[Rows, bool]] = SimpleQueue()
         self._is_closing = False
-        self._trackers = Trackers(trackers, state_dir=state_dir)
-        self._trackers.unwanted = lambda: self._is_closing
+        self._trackers = Trackers(trackers, state_dir=state_dir, unwanted=lambda: self._is_closing)
         try:
             self._trackers.ask(ListSinks(feed))
         except ZlbError:

@@ -83,8 +83,7 @@ def run_agent(
     try:
         node = AgentNode(bus.me, time.time_ns(), peers, random.Random())
         reactor = Reactor(node, bus, on_event)
-        thread = ReactorThread(reactor, "agent link")
-        thread.on_failure = is_over.set
+        thread = ReactorThread(reactor, "agent link", on_failure=is_over.set)
 
         def dial(endpoint: Endpoint) -> None:
             reactor.call(lambda now: node.try_dialling(now, endpoint))

@@ -54,8 +54,9 @@ class GatewayDirectory:
         self._together_at = time.monotonic_ns()
         self._complain_of_limit = Complaint(say)
         self._is_closing = threading.Event()
-        self._trackers = Trackers(trackers, PATIENCE_NS, state_dir=state_dir)
-        self._trackers.unwanted = self._is_closing.is_set
+        self._trackers = Trackers(
+            trackers, PATIENCE_NS, state_dir=state_dir, unwanted=self._is_closing.is_set
+        )
         try:
             self._look()
         except ZlbError:
@@ -68,7 +69,7 @@ class GatewayDirectory:
         """Remove ourselves from the log, and end the thread."""
         self._is_closing.set()
         self._thread.join()
-        self._trackers.unwanted = lambda: False
+        self._trackers.unwanted = None
         with suppress(ZlbError):
             if self._listen is not None:
                 self._put(make_row(self._listen, is_there=False))

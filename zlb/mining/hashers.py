@@ -93,8 +93,7 @@ class Hashers:
             self._node.attach(OneAccount())
             workers = Workers(slots, devices=target.devices)
             reactor = Reactor(self._node, None, self._forward, workers, save=lambda standings: None)
-        self._thread = ReactorThread(reactor, "zlb-miner")
-        self._thread.on_failure = lambda: self._post(on_failure)
+        self._thread = ReactorThread(reactor, "zlb-miner", on_failure=lambda: self._post(on_failure))
 
     def switch(self, work: HashingWork | None) -> None:
         """Hash `work` from now on, or nothing. Solutions of earlier work may still arrive."""

@@ -59,6 +59,9 @@ class PoolMining:
         self._answered.set()
         self._reviewed: tuple[PoolSession, int] | None = None
         """The connection and share target that were last reported."""
+        self._newest: tuple[PoolSession, asyncio.StreamWriter, int] | None = None
+        """The connection and share target of the job that is hashed; None while no pool is active."""
+        rig.status_listeners.append(self._on_status)
 
     async def run(self) -> None:
         drained = asyncio.Event()
@@ -113,7 +116,7 @@ class PoolMining:
             if self._active == rank:
                 self._active = None
                 self._answered.set()
-                self._rig.on_status = lambda: None
+                self._newest = None
                 self._rig.switch(None)
             if time.monotonic() - started > BACKOFF_S_MAX:
                 backoff.reset()
@@ -153,7 +156,7 @@ class PoolMining:
                             asyncio.get_running_loop().time() + limits.POOL_SILENCE_NS_MAX / limits.SECOND
                         )
                         self._activate(rank, url)
-                        self._rig.on_status = partial(self._review_difficulty, session, writer, newest.target)
+                        self._newest = session, writer, newest.target
                         submit = partial(self._submit, session, reader, writer, newest)
                         self._rig.switch(
                             HashingWork(
@@ -173,6 +176,10 @@ class PoolMining:
             while len(self._dialled) > rank + 1:
                 self._dialled.pop().cancel()
             self._rig.report.say(f"mining for {url}")
+
+    def _on_status(self) -> None:
+        if self._newest is not None:
+            self._review_difficulty(*self._newest)
 
     def _review_difficulty(self, session: PoolSession, writer: asyncio.StreamWriter, target: int) -> None:
         """Pools start at a difficulty for ASICs, and many lower it only after a share."""

@@ -84,8 +84,10 @@ class Rig:
         self.status = RigStatus(chain)
         self.is_local = False
         self.block_s_min = 0.0
-        self.on_forfeit: Callable[[], None] = lambda: None
-        self.on_status: Callable[[], None] = lambda: None
+        self.forfeit_listeners: list[Callable[[], None]] = []
+        """Called when a worker has lost its credit."""
+        self.status_listeners: list[Callable[[], None]] = []
+        """Called after each regular report of the status."""
         self.has_estimated = False
         """Whether the hash rate has been measured for long enough to act on it."""
         self._hashers: Hashers | None = None
@@ -167,7 +169,8 @@ class Rig:
     async def report_regularly(self) -> None:
         while not await wait_until(self.stopping, STATUS_S):
             self.report_status()
-            self.on_status()
+            for listener in self.status_listeners:
+                listener()
             self.store.save()
             if self._hashers is not None:
                 self._hashers.publish(MiningSummary(asdict(self.status), self.store.accounts.list_credit()))
@@ -214,7 +217,8 @@ class Rig:
                 self._addresses.pop(node, None)
                 self.store.forfeit(node)
                 self.report.warn(f"{node} {why}: it is banned and forfeits its unpaid credit")
-                self.on_forfeit()
+                for listener in self.forfeit_listeners:
+                    listener()
             case NeighbourUp():
                 self._linked.set()
             case NeighbourLost(node, reason) if node in self._addresses:

@@ -105,7 +105,8 @@ class SoloMining:
         self._version, self._refresh_at = ("", ""), 0.0
         self._wake = asyncio.Event()
         self._poll: asyncio.Task[BlockTemplate | None] | None = None
-        rig.block_s_min, rig.on_forfeit = options.every_s, self._refresh
+        rig.block_s_min = options.every_s
+        rig.forfeit_listeners.append(self._refresh)
 
     async def run(self) -> None:
         """Mine until enough blocks are accepted or the rig is stopped."""

@@ -162,7 +162,7 @@ class TrackedSearch(OpenSearch):
 
     def cancel(self, on_event: Listener) -> JobEnded:
         """Cancel the job. If it has ended meanwhile, return that result instead."""
-        self.trackers.unwanted = lambda: False
+        self.trackers.unwanted = None
         try:
             self.trackers.cancel(self._job)
         except TrackersRefuse as refusal:
@@ -247,7 +247,7 @@ class TrackedSearch(OpenSearch):
     def write_certificate(self, ended: JobEnded) -> None:
         if self.request.certificate is None:
             return
-        self.trackers.unwanted = lambda: False  # the timeout applied only while the job was open
+        self.trackers.unwanted = None  # the timeout applied only while the job was open
         rows = list[Row]()
         while True:
             page = self.trackers.ask(ReadEvidence(ended.job, len(rows)))

@@ -69,13 +69,22 @@ class Trackers:
     """
 
     def __init__(
-        self, endpoints: tuple[Endpoint, ...], patience_ns: int = PATIENCE_NS, state_dir: Path | None = None
+        self,
+        endpoints: tuple[Endpoint, ...],
+        patience_ns: int = PATIENCE_NS,
+        state_dir: Path | None = None,
+        *,
+        unwanted: Callable[[], bool] | None = None,
+        on_delay: Callable[[str], None] | None = None,
     ) -> None:
         self.endpoints, self.patience_ns = endpoints, patience_ns
         self.state_dir = state_dir or default_state_dir()
-        self.unwanted: Callable[[], bool] = lambda: False
-        """Asked while a method waits: once it returns true, the method gives up, as if no tracker answered."""
-        self.on_delay: Callable[[str], None] = lambda line: None
+        self.unwanted = unwanted
+        """Asked while a method waits: once it returns true, the method gives up, as if no tracker answered.
+
+        An owner may replace it between two requests, for instance by None for a last one that must get through.
+        """
+        self.on_delay = on_delay
         """Called once per outage, when a request has been waiting for `DELAY_NS`."""
         self._delayed = False
         self._answers: SimpleQueue[Answered] = SimpleQueue()
@@ -205,7 +214,8 @@ class Trackers:
             delayed_at = max(delayed_at, progress_at + DELAY_NS)
             if now >= delayed_at and self.linked and not self._delayed:
                 self._delayed = True
-                self.on_delay(f"waiting for the trackers: {self._failure()}")
+                if self.on_delay is not None:
+                    self.on_delay(f"waiting for the trackers: {self._failure()}")
             try:
                 answered = self._answers.get(timeout=min(by - now, LOOK_NS) / SECOND)
             except Empty:
@@ -225,7 +235,8 @@ class Trackers:
 
     def _pointless(self, now: int) -> bool:
         """Return whether no answer will come, or the caller wants none any more."""
-        if self.unwanted() or self._thread.failure is not None or self.is_denied:
+        is_unwanted = self.unwanted is not None and self.unwanted()
+        if is_unwanted or self._thread.failure is not None or self.is_denied:
             return True
         if self.linked:
             return False

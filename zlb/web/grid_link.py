@@ -101,8 +101,7 @@ class GridLink:
         """The callbacks run in the node's thread."""
         reactor = Reactor(self.node, self._bus, on_event, runs)
         self.call = reactor.call
-        self._thread = ReactorThread(reactor, "dashboard")
-        self._thread.on_failure = on_failure
+        self._thread = ReactorThread(reactor, "dashboard", on_failure)
 
     def close(self) -> None:
         for search in self.hosted.values():

@@ -67,8 +67,7 @@ class DeviceServer:
         from zlb.kernels.opencl.device import Device
         from zlb.kernels.opencl.pipeline import Pipeline
 
-        device = Device(info)
-        device.on_compile = replies.on_compile
+        device = Device(info, replies.on_compile)
         self._info = info
         self._replies = replies
         self._pipeline = Pipeline(device)

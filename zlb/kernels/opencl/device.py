@@ -133,13 +133,13 @@ class KernelLaunch:
 class Device:
     """An open device. Launches run in order. Methods may raise `DeviceError` or any error of pyopencl."""
 
-    def __init__(self, wanted: DeviceInfo) -> None:
+    def __init__(self, wanted: DeviceInfo, on_compile: Callable[[], None] | None = None) -> None:
         handle = next((handle for info, handle in list_devices() if info == wanted), None)
         if handle is None:
             raise DeviceError("the driver no longer lists it")
         self.info = wanted
         self.items_wanted = wanted.units * (GPU_ITEMS_PER_UNIT if wanted.is_gpu else CPU_ITEMS_PER_UNIT)
-        self.on_compile: Callable[[], None] = lambda: None
+        self._on_compile = on_compile
         """Called before the driver compiles, which may take seconds."""
         self._handle = handle
         self._context = cl.Context([handle])
@@ -162,7 +162,8 @@ class Device:
         return KernelLaunch([searched, read], records, self._free)
 
     def _compile(self, loop: DeviceLoop) -> tuple[Any, int]:
-        self.on_compile()
+        if self._on_compile is not None:
+            self._on_compile()
         started = time.monotonic()
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", cl.CompilerWarning)  # remarks about unused variables

@@ -62,10 +62,10 @@ class Network:
         """The number of messages for which there was no connection."""
         self.has_links = True
         """Whether nodes introduce themselves with HELLO. If not, receivers always know the sender."""
-        self.is_cut: Callable[[NodeId, NodeId], bool] = lambda _src, _receiver: False
-        """Returns whether messages from one node to another are lost, because of a partition."""
-        self.get_latency_ns: Callable[[NodeId, NodeId], int] = lambda _src, _receiver: CALM_DELAY_NS
-        """Returns the latency from one node to another when there are no faults."""
+        self.is_cut: Callable[[NodeId, NodeId], bool] | None = None
+        """Returns whether messages from one node to another are lost, because of a partition; None if there is none."""
+        self.get_latency_ns: Callable[[NodeId, NodeId], int] | None = None
+        """Returns the latency from one node to another when there are no faults; None for `CALM_DELAY_NS`."""
         self.bandwidth: Bandwidth[SimulatedConnection] | None = None
         """None while all bandwidth is unlimited, which is much faster to simulate."""
         self._clock = clock
@@ -236,16 +236,17 @@ class Network:
     ) -> None:
         faults, rng = self.faults, self._rng
         self.sent += 1
-        if self.is_cut(src, receiver) or (
-            connection is not None and connection.in_flight >= SEND_QUEUE_MAX + RECEIVE_QUEUE_MAX
-        ):
+        is_cut = self.is_cut is not None and self.is_cut(src, receiver)
+        is_full = connection is not None and connection.in_flight >= SEND_QUEUE_MAX + RECEIVE_QUEUE_MAX
+        if is_cut or is_full:
             self.lost += 1
             return
         queued_ns = 0 if self.bandwidth is None else self.bandwidth.occupy_uplink(src, message)
         if faults is None:
             if connection is not None:
                 connection.in_flight += 1
-            self._deliver(queued_ns + self.get_latency_ns(src, receiver), src, receiver, message, connection)
+            latency_ns = CALM_DELAY_NS if self.get_latency_ns is None else self.get_latency_ns(src, receiver)
+            self._deliver(queued_ns + latency_ns, src, receiver, message, connection)
             return
         copies = 0 if rng.random() < faults.loss else 1 + (rng.random() < faults.double)
         if not copies:

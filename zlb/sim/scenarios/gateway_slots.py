@@ -81,7 +81,8 @@ class SimulatedGateway(GatewayNode):
             request.started = now
             request.backend = queued.route.address
             heappush(self.running, (now + request.work_ns, queued.route.number, queued.route, request))
-            self._fleet.on_start(request)
+            if self._fleet.on_start is not None:
+                self._fleet.on_start(request)
 
     def _emit(self, event: Event) -> None:
         if isinstance(event, GatewayHeard | GatewayMet):
@@ -108,6 +109,7 @@ class GatewayFleet:
         slots: int,
         timeout_ns: int = 60 * SECOND,
         is_star: bool = False,
+        on_start: Callable[[SimulatedRequest], None] | None = None,
     ) -> None:
         self.world = World(seed, None, self._watch, coded_every=17)
         self.names = [NodeId(f"g{number}") for number in range(gateways)]
@@ -116,7 +118,7 @@ class GatewayFleet:
         self.slots = slots
         self.timeout_ns = timeout_ns
         self.warnings: list[str] = []
-        self.on_start: Callable[[SimulatedRequest], None] = lambda request: None
+        self.on_start = on_start
         """Called with each request that gets a slot."""
         for name in self.names:
             self._add(name)

@@ -264,7 +264,8 @@ class Volunteers:
         self.ended_at = 0
         self.accused: list[NodeId] = []
         """Machines that were accused of wrong results, in that order."""
-        self.watch: Callable[[NodeId, Event], None] = lambda _node, _event: None
+        self.watchers: list[Callable[[NodeId, Event], None]] = []
+        """Each is told of every event of every node."""
         self.volunteers: dict[NodeId, _Volunteer] = {}
         self.submitter: Submitter
         """The node that owns the job. It is set when the simulation starts."""
@@ -455,4 +456,5 @@ class Volunteers:
             self.world.halt()
         if isinstance(event, WorkerAccused):
             self.accused.append(event.node)
-        self.watch(node, event)
+        for watch in self.watchers:
+            watch(node, event)

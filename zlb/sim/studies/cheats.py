@@ -183,7 +183,7 @@ def _run_job(tally: _Tally, cheat: SimulatedCheat, fleet: Fleet, minutes: float)
         elif isinstance(event, HitFound):
             found.append(event.n)
 
-    scenario.watch = watch
+    scenario.watchers.append(watch)
     scenario.run(int(20 * minutes * 60 * SECOND))
     liars = fleet.names[1::2]
     records = [counter.of.get(name, _PeerRecord()) for name in liars]

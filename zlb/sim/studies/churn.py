@@ -57,7 +57,7 @@ def measure(name: str, fleet: Fleet, hours: float) -> ChurnRow:
         if isinstance(event, HitFound):
             found.append(event.n)
 
-    scenario.watch = watch
+    scenario.watchers.append(watch)
     run = scenario.run(int(PATIENCE * hours * 3600 * SECOND))
     covered = run.done == size and sorted(found) == hits
     return ChurnRow(

@@ -13,7 +13,7 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from queue import SimpleQueue
 
@@ -58,7 +58,8 @@ class WindowsWorker:
         self.pid = self._process.pid
         self.unsent = bytearray()
         self._is_rung = self._has_exited = False
-        self.notify: Callable[[], None] = lambda: None
+        self.watcher: WindowsEvents | None = None
+        """Is woken when there is something to `poll`; None until the pool watches this worker."""
         self._new_tickets = tickets[1]
         self._interrupts = interrupts[1]
         self._last_issued = 0
@@ -147,11 +148,15 @@ class WindowsWorker:
         self.kill()  # its descendants
         self._their_ends.close()  # which ends `_listen` and a blocked `_send`
         self._has_exited = True
-        self.notify()
+        self._wake_watcher()
 
     def _ring(self) -> None:
         self._is_rung = True
-        self.notify()
+        self._wake_watcher()
+
+    def _wake_watcher(self) -> None:
+        if self.watcher is not None:
+            self.watcher.wake()
 
 
 class WindowsEvents:
@@ -170,7 +175,7 @@ class WindowsEvents:
 
     def watch(self, process: WindowsWorker, *events: int) -> None:
         self._watched.setdefault(process, set()).update(events)
-        process.notify = self.wake
+        process.watcher = self
 
     def ignore(self, process: WindowsWorker, *events: int) -> None:
         if remaining := self._watched.get(process, set()).difference(events):
