@@ -35,7 +35,9 @@ def use_peer_keys(options: FeedOptions, is_chosen: bool) -> FeedOptions:
     """
     own = options.state_dir
     peers_own = os.environ.get(PEER_STATE_VARIABLE)
-    if own is None or not peers_own or (is_chosen and identify_grid(own)):
+    if own is None or not peers_own:
+        return options
+    if is_chosen and identify_grid(own):
         return options
     if options.peers:
         is_local = not any(map(endpoints.needs_key, options.peers))

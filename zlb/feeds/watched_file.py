@@ -97,7 +97,7 @@ class WatchedFile:
         with self._path.open("rb") as file:
             before = os.fstat(file.fileno())
             content = file.read(self._bytes_max + 1)
-            # Asking delays writers for a moment, so a file at rest is spared.
+            # Asking delays writers for a moment, so a file at rest is left alone.
             is_at_rest = self._is_returned(content) and not self._replacements and not self._is_kept_open
             has_writer = None if is_at_rest else is_open_for_writing(file.fileno())
             after = os.fstat(file.fileno())

@@ -98,11 +98,9 @@ def remove_leftover(connection: FileConnection, path: bytes, handle: files.Handl
 
 def is_failure(error: BaseException | None) -> bool:
     """Return False for no exception, and for those that end a program or generator normally."""
-    return not (
-        error is None
-        or isinstance(error, GeneratorExit)
-        or (isinstance(error, SystemExit) and not error.code)
-    )
+    if isinstance(error, SystemExit):
+        return bool(error.code)
+    return error is not None and not isinstance(error, GeneratorExit)
 
 
 def find_new_failure(earlier: BaseException | None) -> BaseException | None:

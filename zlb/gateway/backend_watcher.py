@@ -44,7 +44,7 @@ class BackendWatcher:
         self._complain = complain
         self._complain_of_options = Complaint(complain)
         self._lists = self._read()
-        self._apply(-SLOW_START_NS, merge_lists(self._lists))  # all are new: none needs to be spared
+        self._apply(-SLOW_START_NS, merge_lists(self._lists))  # all are new: none needs a slow start
         self._states = dict.fromkeys(router.backends, "up")
 
     def reload(self, now: int) -> None:

@@ -233,7 +233,9 @@ class _Rewriter(ast.NodeTransformer):
     def visit_Call(self, node: ast.Call) -> ast.AST:
         self.generic_visit(node)
         is_power = isinstance(node.func, ast.Name) and self._outside.get(node.func.id) is pow
-        return (len(node.args) == 2 and is_power and _call(ast.Pow(), *node.args)) or node
+        if len(node.args) != 2 or not is_power:
+            return node
+        return _call(ast.Pow(), *node.args) or node
 
     def visit_AugAssign(self, node: ast.AugAssign) -> ast.AST:
         self.generic_visit(node)

@@ -136,7 +136,8 @@ def admit_own(
         if known is None:
             authority.release_name(request.name, request.host)
         reply = authority.admit(now_s, curve, request)
-        if isinstance(reply, str) or (known is not None and (not known.is_own or known.role < least_role)):
+        needs_promotion = known is not None and (not known.is_own or known.role < least_role)
+        if isinstance(reply, str) or needs_promotion:
             role = least_role if known is None else GridRole(max(known.role, least_role))
             invitation = authority.invite(secrets.token_bytes(8), role, 1, now_s + 1, is_own=True)
             reply = authority.admit(now_s, curve, replace(request, invitation=invitation))

@@ -158,7 +158,7 @@ class CallSubmitter(LinkedNode):
         return [node for node, session in self.calls.sessions.items() if session.blobs.can_supply(blob)]
 
     def offer_blob(self, now: int, blob: BlobData, is_common: bool) -> bytes:
-        """Spare our uplink if a peer has made a blob, or many need it. That costs hashing."""
+        """Relieve our uplink if a peer has made a blob, or many need it. That costs hashing."""
         if blob.id in self._offered or blob.is_streamed or blob.size > TASK_DATA_BYTES_MAX:
             return self._offered.get(blob.id, b"")
         maker = blob.origin.node if blob.origin and blob.origin.node in self.calls.sessions else None
@@ -176,7 +176,9 @@ class CallSubmitter(LinkedNode):
                 is_common or blob.is_lent or any(session.blobs.has(blob.id) for session in sessions.values())
             )
         is_remote = not all(map(self._is_local, filter(self.neighbours.is_linked, sessions)))
-        return blob.is_lent and is_remote and (len(sessions) > 1 or self.calls.peers.expects_peers(now))
+        if not blob.is_lent or not is_remote:
+            return False
+        return len(sessions) > 1 or self.calls.peers.expects_peers(now)
 
     def _is_local(self, node: NodeId) -> bool:
         route = self.neighbours.route_of(node)

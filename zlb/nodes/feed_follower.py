@@ -225,8 +225,8 @@ class FollowerPart(FeedPart):
     def _choose_endpoints(self) -> tuple[tuple[Endpoint, ...], bool]:
         """Return where to ask for the feed, and whether it is pushed there."""
         sources = self._list_sources()
-        has_head_start = DIRECT in self._timers
-        if not sources or _is_ambiguous(sources) or (self._known.local and has_head_start):
+        has_head_start = self._known.local and DIRECT in self._timers
+        if not sources or _is_ambiguous(sources) or has_head_start:
             return self._known.local, self._known.is_pushed
         found = list(self._known.local)
         for source in sources:

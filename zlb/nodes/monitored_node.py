@@ -152,15 +152,13 @@ class MonitoredNode(LinkedNode):
 
     def _admits_browser(self, dashboard: NodeId, browser: NodeId) -> bool:
         """A browser's name must carry its dashboard's key fingerprint, and must not be that of a neighbour."""
-        return (
-            dashboard in self._dashboards
-            and browser.startswith(BROWSER_PREFIX)
-            and browser.isascii()
-            and browser.replace("-", "").replace(".", "").isalnum()
-            and browser.split(".")[1:-1] == dashboard.split(".")[1:-1]
-            and not self.neighbours.is_linked(browser)
-            and (browser in self._browsers or len(self._browsers) < WORKERS_PER_JOB_MAX)
-        )
+        if dashboard not in self._dashboards or not browser.startswith(BROWSER_PREFIX):
+            return False
+        is_plain = browser.isascii() and browser.replace("-", "").replace(".", "").isalnum()
+        has_fingerprint = browser.split(".")[1:-1] == dashboard.split(".")[1:-1]
+        if not is_plain or not has_fingerprint or self.neighbours.is_linked(browser):
+            return False
+        return browser in self._browsers or len(self._browsers) < WORKERS_PER_JOB_MAX
 
     def _on_status_request(self, now: int, dashboard: NodeId, via: NodeId, request: StatusRequest) -> None:
         if dashboard not in self._dashboards and len(self._dashboards) >= DASHBOARDS_MAX:

@@ -452,7 +452,9 @@ def _advertise_in(options: PeerOptions, listen: Endpoint) -> Endpoint:
     """Return where others are told to dial a peer that listens there; empty if only this machine reaches it."""
     if options.grid is None:
         dials_out = options.insecure and not all(map(endpoints.is_local, options.peers + options.trackers))
-        return options.advertise or (Endpoint("") if dials_out and endpoints.is_local(listen) else listen)
+        if options.advertise:
+            return options.advertise
+        return Endpoint("") if dials_out and endpoints.is_local(listen) else listen
     if not endpoints.needs_key(listen):
         return Endpoint("")
     return endpoints.with_key(options.advertise, options.grid.curve.public) if options.advertise else listen

@@ -61,7 +61,7 @@ from zlb.tracker.tracker_client import Trackers, TrackersRefuse
 from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 
 PERIOD_NS_MIN, PERIOD_NS_MAX = 20 * MS, 500 * MS
-"""The polling interval starts short, so that short jobs return quickly, and grows to spare the trackers."""
+"""The polling interval starts short, so that short jobs return quickly, and grows to relieve the trackers."""
 WAITS_NS = 3 * SECOND
 """After this long without progress, look for a reason."""
 ASK_NS = NO_PROGRESS_NS + SECOND

@@ -47,7 +47,9 @@ def check_wal(file: Path) -> None:
             ends = frames[:, 4:8].any(axis=1)
             sums = kept[-1].tobytes()
             for is_right, is_ours, is_end in np.stack([right, ours, ends], axis=1).tolist():
-                ended = ended or not sound or not (is_right and is_ours)
+                is_valid = sound and is_right and is_ours
+                if not is_valid:
+                    ended = True
                 if ended and is_ours:
                     if committed:
                         raise ValueError("its write-ahead log fails a checksum")

@@ -40,7 +40,9 @@ IDLE_S = 15.0
 
 
 def is_loopback(host: str | None) -> bool:
-    return host == "localhost" or (_is_ip_address(host) and ip_address(host or "").is_loopback)
+    if host is None or not _is_ip_address(host):
+        return host == "localhost"
+    return ip_address(host).is_loopback
 
 
 def _is_ip_address(host: str | None) -> bool:

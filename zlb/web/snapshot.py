@@ -186,6 +186,7 @@ class SnapshotBuilder:
             )
         has_peers = any(peer["state"] != "dead" for peer in peers)
         credit = self._untracked_credit + Counter({line.node: line.integers for line in tracked.credit})
+        silence = "" if has_peers or tracked.state else "no peer answers"
         snapshot = GridSnapshot(
             peers=peers,
             jobs=jobs,
@@ -214,7 +215,7 @@ class SnapshotBuilder:
             may_poll=seen.may_poll,
             reporters=[job.line.coordinator for job in seen.programs],
             totals=dict(self._totals.grid),
-            problem=tracked.error or ("" if has_peers or tracked.state else "no peer answers"),
+            problem=tracked.error or silence,
         )
         self._log_changes(self.latest, snapshot)
         snapshot.events = list(self._events)
@@ -436,8 +437,10 @@ class SnapshotBuilder:
         title = job["job"] if job["kind"] == "commands" else job["name"]  # a command may fill many lines
         # An event bears the present time, which would be wrong for a failure before our start.
         is_older = (job["submitted"] or self._began) < self._began
-        is_history = old is None and (is_older or (status not in OPEN and not calls["traceback"]))
-        if calls["failed"] and not (is_history or (old and old["calls"]["failed"])):
+        has_ended_unexplained = status not in OPEN and not calls["traceback"]
+        is_history = old is None and (is_older or has_ended_unexplained)
+        had_failed = old and old["calls"]["failed"]
+        if calls["failed"] and not is_history and not had_failed:
             error = summarize_traceback(calls["traceback"])[:LOGGED_ERROR_CHARACTERS]
             self._log("bad", f"{title}: first failure: {error}".removesuffix(": "))
         is_notable = status != "complete" or job["elapsed_s"] >= LOGGED_MAP_S

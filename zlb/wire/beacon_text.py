@@ -36,4 +36,5 @@ def read_beacon(datagram: bytes, grid: bytes, sender: str) -> Endpoint | None:
         is_ours = bool(parts.key)
     else:  # then nobody is dialled beyond this machine
         is_ours = not parts.key and endpoints.is_local(endpoint) and endpoints.is_local(f"tcp://{sender}:1")
-    return Endpoint(endpoint) if is_ours and parts.transport == "tcp" and parts.port != "*" else None
+    is_dialable = parts.transport == "tcp" and parts.port != "*"
+    return Endpoint(endpoint) if is_ours and is_dialable else None

@@ -19,6 +19,8 @@ def os_error(number: int, path: object = None) -> OSError:
 
 def is_closed_pipe(error: OSError) -> bool:
     """Return whether a write failed because its reader has gone. Windows reports a bare EINVAL."""
-    if sys.platform == "win32" and error.errno == errno.EINVAL and not (error.filename or error.winerror):
-        return True
+    if sys.platform == "win32" and error.errno == errno.EINVAL:
+        is_bare = not error.filename and not error.winerror
+        if is_bare:
+            return True
     return isinstance(error, BrokenPipeError)

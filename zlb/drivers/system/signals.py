@@ -33,7 +33,7 @@ def list_stop_signals() -> list[signal.Signals]:
 
 
 def list_drain_signals() -> list[signal.Signals]:
-    """Return the signals that let a peer finish its calls before it exits. Windows has none to spare."""
+    """Return the signals that let a peer finish its calls before it exits. Windows has no free one."""
     if sys.platform == "win32":
         return []
     return [signal.SIGUSR1]
@@ -134,7 +134,9 @@ def wait_interruptibly(wait: Callable[[float | None], bool], timeout_s: float | 
 
 def limit_wait(timeout_s: float | None = None) -> float | None:
     """Like `limit_poll`, for a wait whose caller checks its condition and deadline again."""
-    return SLICE_S if _is_deaf() and (timeout_s is None or timeout_s > SLICE_S) else timeout_s
+    if not _is_deaf():
+        return timeout_s
+    return SLICE_S if timeout_s is None else min(timeout_s, SLICE_S)
 
 
 def limit_poll(wait_ms: int) -> int:

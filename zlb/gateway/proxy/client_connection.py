@@ -88,7 +88,8 @@ class ClientConnection(ProxyConnection):
         elif requests and not self.is_congested:
             self._exchange = HttpExchange(self._proxy, self, requests[0])
             self._exchange.dispatch()
-        if self._unparsed or not self.is_reading or (requests and requests[0].body):
+        has_upload = requests and requests[0].body
+        if self._unparsed or not self.is_reading or has_upload:
             self.limit_input()
 
     def eof_received(self) -> None:

@@ -499,7 +499,8 @@ class HttpExchange:
         response = connection.reader.response
         # A backend that refuses an upload closes without reading it, which causes a reset.
         is_refusal = self._request.has_body and response is not None and response.status >= 300
-        if response is not None and response.ends_at_eof and (is_refusal or not is_reset):
+        is_orderly = is_refusal or not is_reset
+        if response is not None and response.ends_at_eof and is_orderly:
             response.is_complete = True
             self.on_response(connection.reader)
         elif response is None and connection.idle_since and self._request.is_repeatable:

@@ -91,7 +91,9 @@ def _make_overload(function: HashFunction) -> Callable[[Any], Any]:
 def _check_batch(messages: Any, digests: Any) -> None:
     if digests.shape != (len(messages), DIGEST_BYTES):
         raise ValueError("sha256_batch needs a digests array of shape (len(messages), 32)")
-    if len(messages) and (digests.strides[1] != 1 or (messages.shape[1] > 1 and messages.strides[1] != 1)):
+    messages_have_gaps = messages.shape[1] > 1 and messages.strides[1] != 1
+    has_gaps = digests.strides[1] != 1 or messages_have_gaps
+    if len(messages) and has_gaps:
         raise ValueError("sha256_batch needs arrays whose rows are contiguous")
 
 

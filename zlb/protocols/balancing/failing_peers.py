@@ -67,7 +67,9 @@ class FailingPeers(Subcore):
         if failures and any(failure.result.worker == node for failure in failures):
             return False
         record = self._records.get((node, kernel))
-        return record is None or not record.probe_ns or (now >= record.probe_at and not failures)
+        if record is None or not record.probe_ns:
+            return True
+        return now >= record.probe_at and not failures
 
     def has_just_failed(self, node: NodeId, kernel: str) -> bool:
         record = self._records.get((node, kernel))

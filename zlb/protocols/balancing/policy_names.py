@@ -48,7 +48,9 @@ def find_policy(name: str, more: Mapping[str, Policy] | None = None) -> Policy:
         if part not in known:
             raise ValueError(f"unknown policy {part!r}; known: {', '.join((*known, TRUST))}")
         policy = known[part]
-        if (policy.route and found.route) or (policy.move and found.move):
+        both_route = policy.route and found.route
+        both_move = policy.move and found.move
+        if both_route or both_move:
             raise ValueError(
                 f"{name!r}: two of these policies are of the same kind; combine a routing and a migration policy"
             )

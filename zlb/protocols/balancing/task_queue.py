@@ -577,9 +577,8 @@ class TaskQueue(Core):
         if has_tasks and not self._is_watching:
             self._detector.excuse(now)
         self._is_watching = has_tasks
-        may_move = self._tasks.waiting or (
-            self.slots and self.policy.move is not None and self._view.has_busy_others
-        )
+        can_take_over = self.slots and self.policy.move is not None
+        may_move = self._tasks.waiting or (can_take_over and self._view.has_busy_others)
         if self._move_at == NEVER and may_move:
             self._move_at = now + int(self.config.period_ns * self._rng.uniform(1 - JITTER, 1 + JITTER))
 

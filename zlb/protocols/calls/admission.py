@@ -117,10 +117,9 @@ class SessionAdmission:
         """Start nothing, and lend the slots. Memory and GPUs cannot be lent, so batches that have some go on."""
         self._capacity.withdraw(self, self.level)
         needs = self._sum_held()
-        if (
-            not (self.is_suspended or needs.memory or self.devices)
-            and 0 < needs.slots <= self._capacity.slots
-        ):
+        if self.is_suspended or needs.memory or self.devices:
+            return
+        if 0 < needs.slots <= self._capacity.slots:
             self.is_suspended = True
             self._capacity.release(self, needs)
 

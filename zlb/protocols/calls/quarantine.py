@@ -90,9 +90,8 @@ class Quarantine(Subcore):
 
     def list_admitted(self, now: int, attempt: CallAttempt, may_probe: bool = True) -> list[PeerSession]:
         """Return the peers that are healthy or due for a probe. A probe must be able to afford a failure."""
-        may_probe = may_probe and not (
-            attempt.history or attempt.options.is_last or attempt.options.eligibility
-        )
+        if attempt.history or attempt.options.is_last or attempt.options.eligibility:
+            may_probe = False
         admitted = []
         for node, session in self._sessions.items():
             streak = self.suspects.get((node, attempt.name))

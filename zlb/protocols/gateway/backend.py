@@ -353,7 +353,7 @@ class Backend:
         """Return how long it needs for its work from others.
 
         What they have told counts less with its age: most of that work is done by then, and if all believed old news,
-        all would run after the same server. The weight is a bell curve: it spares fresh reports, and has no tail.
+        all would run after the same server. The weight is a bell curve: fresh reports keep it, and it has no tail.
         """
         if not self.heard:
             return 0

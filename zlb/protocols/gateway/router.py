@@ -92,7 +92,7 @@ class Router:
         self._settings: Mapping[str, BackendSettings] = {}
         self._announced: dict[str, str] = {}
         """Servers that came with their agents, by agent."""
-        self.set_backends(-SLOW_START_NS, addresses)  # all are new: none needs to be spared
+        self.set_backends(-SLOW_START_NS, addresses)  # all are new: none needs a slow start
 
     def set_backends(
         self,

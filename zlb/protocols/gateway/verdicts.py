@@ -27,4 +27,8 @@ def judge_status(status: int) -> Verdict:
         return Verdict.OK
     if status in (502, 503, 504):
         return Verdict.FAILED
-    return Verdict.ERROR if status == 429 or (status >= 500 and status not in (501, 505)) else Verdict.REFUSED
+    if status in (501, 505):
+        return Verdict.REFUSED
+    if status == 429 or status >= 500:
+        return Verdict.ERROR
+    return Verdict.REFUSED

@@ -109,12 +109,11 @@ class Admission:
 
     def is_owners_signer(self, signing: bytes, now_s: int) -> bool:
         """Return whether a certificate that we have seen gives that Ed25519 key to one of the owner's own machines."""
-        return any(
-            member.signing == signing
-            and (member.is_own or member.role == GridRole.OWNER)
-            and self.find_role(key, now_s) > GridRole.GUEST
-            for key, (_, member) in self._members.items()
-        )
+        for key, (_, member) in self._members.items():
+            is_owners = member.is_own or member.role == GridRole.OWNER
+            if member.signing == signing and is_owners and self.find_role(key, now_s) > GridRole.GUEST:
+                return True
+        return False
 
     def find_role(self, key: bytes, now_s: int) -> GridRole:
         """Return the role of the machine with that CURVE key."""
@@ -164,8 +163,8 @@ class Admission:
     def may_use_name(self, key: bytes, node: str) -> bool:
         """Return whether the machine may use that node id. A tracker has its machine's name, or the default."""
         member = self.find_member(key)
-        return is_of_key(node, key) or (
-            member is not None
-            and permits(member.role, Operation.REPLICATE)
-            and node in (member.name, LONE_TRACKER)
-        )
+        if is_of_key(node, key):
+            return True
+        if member is None or not permits(member.role, Operation.REPLICATE):
+            return False
+        return node in (member.name, LONE_TRACKER)

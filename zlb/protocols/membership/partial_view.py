@@ -97,7 +97,7 @@ class PartialView:
             self._choose_at = min(self._choose_at, now + self._jitter(PERIOD_NS))
 
     def retry_full(self, now: int) -> None:
-        """Try at once those that had no room: our last link is lost, and they may have refused only a spare one."""
+        """Try at once those that had no room: our last link is lost, and they may have refused only a surplus one."""
         for known in self._known.values():
             if known.was_full:
                 known.was_full, known.try_at, self._choose_at = False, now, now

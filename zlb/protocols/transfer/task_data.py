@@ -8,7 +8,7 @@
 ```
 
 Left to itself, a fetch takes whatever the source can send, and nine peers would get a third of their pieces from it. A
-fetch that *spares* its source asks it only for pieces that it has sent to nobody. It dials the suppliers that the
+fetch that *relieves* its source asks it only for pieces that it has sent to nobody. It dials the suppliers that the
 source names, gets the rest from them, and returns to the source when its `SourcePatience` ends.
 
 The segments of input files travel in the same way, but are kept on disk: see `shared_files.py`.
@@ -95,7 +95,7 @@ class _Fetch:
     from_others: int = 0
     """Bytes that did not come from `source`."""
     patience: SourcePatience | None = None
-    """Set if it spares its source. The other fields are used only then."""
+    """Set if it relieves its source. The other fields are used only then."""
     is_forsaken: bool = False
     """Whether nobody is left to wait for."""
     wake_at: int = NEVER
@@ -343,7 +343,7 @@ class TaskData(Core):
                 self._begin(now, name, fetch, message)
         elif fetch.has_begun or fetch.spares_source:
             if src not in fetch.holders:
-                # Later fetchers that spare the source depend on us, so more of them are let in.
+                # Later fetchers that relieve the source depend on us, so more of them are let in.
                 if len(fetch.holders) > (
                     limits.DATA_HOLDERS_TOLD_MAX if fetch.spares_source else limits.DATA_HOLDERS_MAX
                 ):

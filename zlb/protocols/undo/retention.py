@@ -50,13 +50,13 @@ class Expendables:
         if step.after.kind is Kind.FILE and (step.action is Action.PUT or is_from_zlb):
             self._delivered.add((step.path, step.after.size, step.after.mtime_ns))
 
-    def list_oldest(self, disk: int, spared: Container[str]) -> Iterator[str]:
+    def list_oldest(self, disk: int, exempt: Container[str]) -> Iterator[str]:
         """Yield what `take_oldest` would return, without taking it."""
-        return takewhile(lambda version: version not in spared, self._queues[disk])
+        return takewhile(lambda version: version not in exempt, self._queues[disk])
 
-    def take_oldest(self, disk: int, spared: Container[str]) -> str | None:
-        """`spared` are among the latest."""
+    def take_oldest(self, disk: int, exempt: Container[str]) -> str | None:
+        """`exempt` are among the latest."""
         queue = self._queues[disk]
-        if queue and queue[0] not in spared:
+        if queue and queue[0] not in exempt:
             return queue.popleft()
         return None

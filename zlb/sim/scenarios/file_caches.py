@@ -132,11 +132,7 @@ class LeasingServer(FileServer):
             for client, lease in self._leases[number].items():
                 if client != message.client:
                     self._send(lease.src, Recall(number))
-        if (
-            number in self._writing.values()
-            or any(number == _get_number(request) for _, request in self._held.values())
-            or (isinstance(message.operation, WriteFile) and self._find_end_of_leases(message) > now)
-        ):
+        if self._must_hold(now, number, message):
             self._held[key] = src, message
             return self.flush()
         if isinstance(message.operation, ReadFile):
@@ -146,6 +142,14 @@ class LeasingServer(FileServer):
             if isinstance(effect, Run) and isinstance(effect.work, WriteFile):
                 self._writing[effect.run_id] = number
         return effects
+
+    def _must_hold(self, now: int, number: int, message: FileRequest) -> bool:
+        """Return whether a request waits for a write, for an earlier request, or for the leases on its file."""
+        if number in self._writing.values():
+            return True
+        if any(number == _get_number(request) for _, request in self._held.values()):
+            return True
+        return isinstance(message.operation, WriteFile) and self._find_end_of_leases(message) > now
 
     def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> list[Effect]:
         """Perform the requests that waited for this write."""

@@ -408,7 +408,9 @@ class Volunteers:
 
     def _get_latency_ns(self, src: NodeId, to: NodeId) -> int:
         """Return the latency of the farther end: the submitter and the reachable machines are near the backbone."""
-        return self._delays[to if src == SUBMITTER or (src in self._listens and to != SUBMITTER) else src]
+        is_from_hub = src in self._listens and to != SUBMITTER
+        farther = to if src == SUBMITTER or is_from_hub else src
+        return self._delays[farther]
 
     def _get_role(self, node: NodeId) -> GridRole:
         return GridRole.SUBMITTER if node == SUBMITTER or node in self._listens else GridRole.WORKER

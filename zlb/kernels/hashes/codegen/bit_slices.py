@@ -101,9 +101,9 @@ class SlicedCompressor(UnrolledCompressor):
         last = len(self._function.constants) - 1
         absorbed = self._slice(absorb_block(e, state, block))
         with loop(b, I64(0), I64(last + whole), 1, [absorbed, *self._buffers]) as iteration:
-            source, target, spare = iteration.carried
+            source, target, reserve = iteration.carried
             self._store_round(self._do_round(source, iteration.index), target)
-            iteration.carried = [target, spare, target]
+            iteration.carried = [target, reserve, target]
         result = iteration.carried[0]
         if whole:
             self._convert(b, result, range(STATE_WORDS), self._to_streams)

@@ -152,7 +152,7 @@ def _emit_row_compression(module: ir.Module) -> ir.Function:
     compressor = make_compressor(e, SHA256, variant)
     with loop(b, I64(0), count, e.lanes * e.streams) as group:
         numbers = [b.add(group.index, I64(at)) for at in range(e.lanes * e.streams)]
-        # Spare lanes of the last group repeat its first row.
+        # Surplus lanes of the last group repeat its first row.
         numbers = [b.select(b.icmp_unsigned("<", number, count), number, group.index) for number in numbers]
         before, blocks, after = (
             [locate(b, I8, data, b.mul(number, stride)) for number in numbers]

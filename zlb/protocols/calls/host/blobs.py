@@ -1,7 +1,7 @@
 """Which blobs of one session are on this peer, and how the others are getting here.
 
 A blob is a pickle, a buffer or a file that batches refer to by number. A batch must not take a slot before all its
-blobs are here. The submitter chooses each blob's route, so as to spare its uplink (`../session_blobs.py`):
+blobs are here. The submitter chooses each blob's route, so as to relieve its uplink (`../session_blobs.py`):
 
 | It sends                 | The blob comes                                                           | Meanwhile |
 |--------------------------|--------------------------------------------------------------------------|-----------|

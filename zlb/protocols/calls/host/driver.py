@@ -63,7 +63,7 @@ class HostDriver:
         return True
 
     def has_disk_room(self) -> bool:
-        """Return whether the temporary directory can spare the room for kept results."""
+        """Return whether the temporary directory has enough room for kept results."""
         return True
 
     def list_running(self, session: int) -> list[int]:

@@ -6,6 +6,15 @@ never return, so its calls are suspended while other programs need their slots, 
 
 A `HostedSession` passes the submitter's items (`receive`) and the driver's reports (`on_report`, `on_ended`) to its
 blobs, batches and software. They put their answers into the channel, and `transmit` sends them at the end of each step.
+
+Three rules span several parts, so the session applies them:
+
+* **Room** is space on the peer's disk (`room.py`). The room holds back the look-up of a file until a batch that needs
+  it has reserved space. It is None for a submitter that does not announce its files.
+* A fetch is **parked** while no batch here needs its file, as after a recall. It keeps what has arrived, and the next
+  batch that needs the file resumes it.
+* A result is **handed** to a keeper on this machine by its path. We keep it until the keeper has linked its files, or
+  send its bytes if the keeper cannot.
 """
 
 from __future__ import annotations
@@ -195,9 +204,7 @@ class HostedSession(Subcore):
         for item in self.channel.receive(now, message):
             match item:
                 case CallBatch():
-                    is_waiting = self.batches.add(self._setup, item)
-                    if is_waiting and self.blobs.files.has_parked:  # see `_recall`
-                        self.blobs.files.resume(self._setup.blobs + item.blobs)
+                    self._add_batch(item)
                 case RunSetup():
                     self._setup = item
                     self._prepare_software(now)
@@ -210,15 +217,11 @@ class HostedSession(Subcore):
                 case SmallBlob() | BlobPiece():
                     self.blobs.receive(item)
                 case BlobCached():
-                    if room and room.holds_back(item):
-                        continue  # until `reserve_room` finds it due
-                    self.blobs.look_up(item)
+                    self._look_up(item)
                 case BlobNearby():
                     self.blobs.link_nearby(item)
                 case ReleaseBlobs():
-                    self.blobs.release(now, item)
-                    if room:
-                        room.forget(item.blobs)
+                    self._release_blobs(now, item)
                 case FileSizes() if room:
                     room.add_sizes(item)
                 case BlobOffered():
@@ -226,11 +229,32 @@ class HostedSession(Subcore):
                 case BlobInResult():
                     self.blobs.take_from_result(now, item)
                 case ReleaseResult(result):
-                    self._host.results.drop(self.number, result)
-                    self._handed.pop(result, None)
+                    self._release_result(result)
                 case BlobWanted(result) if result in self._handed:  # the keeper could not link it
                     self.channel.put_blob(self._handed.pop(result))
         self._queue_complete(now)
+
+    def _add_batch(self, batch: CallBatch) -> None:
+        """Queue a batch, and resume the parked fetches of its files."""
+        is_waiting = self.batches.add(self._setup, batch)
+        if is_waiting and self.blobs.files.has_parked:
+            self.blobs.files.resume(self._setup.blobs + batch.blobs)
+
+    def _look_up(self, question: BlobCached) -> None:
+        """Look for a file in the store, unless it has no room yet. Then `reserve_room` does so later."""
+        room = self.batches.room
+        if not (room and room.holds_back(question)):
+            self.blobs.look_up(question)
+
+    def _release_blobs(self, now: int, release: ReleaseBlobs) -> None:
+        self.blobs.release(now, release)
+        if room := self.batches.room:
+            room.forget(release.blobs)
+
+    def _release_result(self, result: int) -> None:
+        """Forget a result, whether it was kept for later calls or handed to a keeper."""
+        self._host.results.drop(self.number, result)
+        self._handed.pop(result, None)
 
     def _recall(self, now: int, recall: RecallBatches) -> None:
         """Return or stop batches, and park the fetches of the files that only they have needed."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from zlb.core.limits import MS
-from zlb.core.timers import NEVER
+from zlb.core.timers import NEVER, Backoff
 
 LOOK_NS = 25 * MS
 LOOK_NS_MAX = 400 * MS
@@ -24,16 +24,16 @@ class StartReports:
         self.unreported: set[int] = set()
         self.look_at = NEVER
         """When to call `take`."""
-        self._period_ns = LOOK_NS
+        self._periods = Backoff(LOOK_NS, LOOK_NS_MAX)
 
     def add(self, now: int, number: int) -> None:
         self.unreported.add(number)
-        self._period_ns = LOOK_NS
+        self._periods.reset()
         self.look_at = min(self.look_at, now + LOOK_NS)
 
     def on_ended(self, now: int, number: int) -> None:
         self.unreported.discard(number)
-        self._period_ns = LOOK_NS
+        self._periods.reset()
         self.look_at = now if self.unreported else NEVER
 
     def take(self, now: int) -> tuple[int, ...]:
@@ -42,6 +42,6 @@ class StartReports:
             return ()
         started = tuple(number for number in self._list_running() if number in self.unreported)
         self.unreported.difference_update(started)
-        self.look_at = now + self._period_ns if self.unreported else NEVER
-        self._period_ns = min(2 * self._period_ns, LOOK_NS_MAX)
+        period_ns = self._periods.take()
+        self.look_at = now + period_ns if self.unreported else NEVER
         return started

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 
 from zlb.core.limits import SECOND
-from zlb.core.timers import NEVER
+from zlb.core.timers import NEVER, Backoff
 from zlb.core.work import DeviceLost, Outcome
 
 IDLE_NS = 30 * SECOND
@@ -54,7 +54,7 @@ class DeviceLife:
         """The end of `IDLE` or `FAILED`."""
         self._release = release
         self._runs = 0
-        self._retry_ns = RETRY_NS_MIN
+        self._retries = Backoff(RETRY_NS_MIN, RETRY_NS_MAX)
         self._well_since = 0
 
     @property
@@ -93,9 +93,8 @@ class DeviceLife:
             self._enter(DevicePhase.MISCOMPUTING)
             return
         if now - self._well_since >= RETRY_NS_MAX:
-            self._retry_ns = RETRY_NS_MIN
-        self._enter(DevicePhase.FAILED, now + self._retry_ns)
-        self._retry_ns = min(2 * self._retry_ns, RETRY_NS_MAX)
+            self._retries.reset()
+        self._enter(DevicePhase.FAILED, now + self._retries.take())
 
     def _enter(self, phase: DevicePhase, until: int = NEVER) -> None:
         if self.phase in WITH_PROCESS and phase not in WITH_PROCESS:
