@@ -425,7 +425,8 @@ def test_a_volunteers_answer_fails_if_its_files_cannot_be_stored(runner, monkeyp
 
 
 def test_closing_a_map_releases_the_consumer_before_its_calls_have_stopped():
-    buffer = map_buffer.MapBuffer(MapInput(([1],), "abs", None), Mock(), None, True, Mock(), Mock())
+    sizer = map_buffer.BatchSizer(1, is_alone=False)
+    buffer = map_buffer.MapBuffer(MapInput(([1],), "abs", None), Mock(), None, True, Mock(), Mock(), sizer)
     buffer.read(0, None)
     assert buffer.take(1)
     buffer.close()

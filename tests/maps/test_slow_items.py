@@ -11,7 +11,10 @@ from zlb.maps.input_reader import MapInput
 
 def count_calls(items, buffersize=None, result=b"", slow=0):
     """Return how many calls start if nobody takes results, and call number `slow` never ends."""
-    buffer = map_buffer.MapBuffer(MapInput((items,), "f", None), Mock(), buffersize, True, Mock(), Mock())
+    sizer = map_buffer.BatchSizer(1, is_alone=False)
+    buffer = map_buffer.MapBuffer(
+        MapInput((items,), "f", None), Mock(), buffersize, True, Mock(), Mock(), sizer
+    )
     started = 0
     buffer.read(0, None)
     while rows := buffer.take(slots=2):

@@ -11,7 +11,6 @@ from zlb.calls.client.lifecycle import CallPacking, CallSpec, pack_spec
 from zlb.calls.client.options import Options
 from zlb.calls.client.tally import CallTally
 from zlb.calls.exchange.unpickling import IS_MAP
-from zlb.calls.unread_failures import MapFailures
 from zlb.maps.input_reader import MapInput
 from zlb.maps.map_calls import MapCalls
 from zlb.maps.plan import MapPlan
@@ -46,7 +45,6 @@ def open_map(queue: CallQueue, plan: MapPlan, spec: CallSpec, rows: MapInput, si
             sink.writer.discard()
         raise
     buffer = calls.buffer
-    buffer.is_alone |= order is not None
     if sink.watch:
         sink.watch(calls)
     calls.begin()
@@ -66,13 +64,10 @@ def open_map(queue: CallQueue, plan: MapPlan, spec: CallSpec, rows: MapInput, si
 
 def _assemble(queue: CallQueue, plan: MapPlan, spec: CallSpec, rows: MapInput, sink: MapSink) -> MapCalls:
     calls = MapCalls(queue, plan, spec, rows, sink.writer, sink.journal)
-    if plan.kind.logs_unread_failures and not rows.is_packed:  # a keeper leaves them to the submitter
-        calls.buffer.unread = MapFailures(spec.name)
     if plan.halt:
         from zlb.maps.halting import HaltCounter
 
         calls.halt = HaltCounter(plan.halt, calls.buffer.tally.read())
-        calls.buffer.is_alone = calls.buffer.skips_cancelled = True
     return calls
 
 

@@ -7,6 +7,10 @@ of bytes. Three kinds of threads meet here, under one condition variable:
 * The runner's thread takes rows, in batches whose size follows how long calls take, and delivers results.
 * A reader thread keeps the calls going while the consumer is busy, if the input is a large collection. It alone reads
   a `BlockingInput`.
+
+    input ──read──► _PendingRows ──take──► workers ──deliver──► _ReadyResults ──wait──► consumer
+
+`_ReadWindow` says how far the first step may go, and `BatchSizer` how many rows the second one takes.
 """
 
 from __future__ import annotations
@@ -67,113 +71,84 @@ class _WaitingRows:
     rows: deque[Row]
 
 
-class MapBuffer:
-    """The rows and results of a map that wait in memory.
+class BatchSizer:
+    """Chooses how many calls travel together, from how long they take. The runner's thread uses it."""
 
-    `kick` tells the runner that there are rows, or that all is over. `stop` interrupts the calls that have left.
+    def __init__(self, chunksize: int, is_alone: bool) -> None:
+        self._chunksize = chunksize
+        """The smallest batch that the program wants."""
+        self.is_alone = is_alone
+        """Whether each call needs a batch, and so a delivery, of its own."""
+        self.call_ns = 0.0
+        """A moving average of the time of one call. It is 0 until a batch has ended."""
+        self._previous = 0
+        """The latest size that was chosen from `call_ns`."""
+
+    def measure(self, call_ns: float) -> None:
+        self.call_ns = (self.call_ns + call_ns) / 2 if self.call_ns else call_ns
+
+    def on_overrun(self) -> None:
+        """A batch was too slow to be finished, so the program's minimum no longer holds."""
+        self._chunksize = 1
+
+    def may_wait(self, ahead_ns: int) -> bool:
+        """Whether new calls may queue at a busy slot."""
+        return 0 < self.call_ns * self._chunksize <= ahead_ns
+
+    def choose_count(self, available: int, slots: int) -> int:
+        if self.is_alone:
+            return 1
+        if not self.call_ns:
+            return self._chunksize
+        count = min(self._previous * GROWTH, int(BATCH_NS / self.call_ns))
+        self._previous = max(min(count, available // (SHARES_PER_SLOT * slots)), self._chunksize)
+        return self._previous
+
+
+class _PendingRows:
+    """The rows that were read and have no result yet. Changes need the buffer's lock.
+
+    `MapBuffer.is_over` reads the counts without it, so a row that moves is counted in its new place first.
     """
 
-    def __init__(
-        self,
-        source: MapInput,
-        tally: CallTally,
-        read_ahead: int | None,
-        ordered: bool,
-        kick: Callable[[], None],
-        stop: Callable[[], None],
-    ) -> None:
-        self.size = source.size
-        self.ordered = ordered
-        self.tally = tally
-        self._input = source
-        self._kick = kick
-        self._stop = stop
-        self._is_bounded = read_ahead is not None
-        self._read_ahead: float = read_ahead or MAP_READ_AHEAD
-        """Infinite after `read_rest`, when only the rows that wait are bounded."""
-        self._changed = threading.Condition()
-        self._reading = threading.RLock()
-        """Held by the thread that reads the input."""
-        self._reader: threading.Thread | None = None
-        self._waiting: deque[_WaitingRows] = deque()
-        self._waiting_rows = self._waiting_bytes = 0
-        self._read = self._taken = 0
-        """Rows that were read, and results that the consumer has taken."""
-        self._out = 0
-        """Calls that have left `_waiting` and have not been delivered."""
-        self._results: dict[int, MapDelivery] = {}
-        """By the number of the first call."""
-        self._result_bytes = 0
-        self._result_bytes_max: float = memory_here() * RESULTS_SHARE
-        self._input_state: InputState = "open"
-        self._consumer: ConsumerState = "taking"
-        self._end_error: BaseException | None = None
-        """Why the input has ended early. It follows the last result."""
-        self.input_error: BaseException | None = None
-        """What the input has raised. The map has then failed, and was not cancelled."""
-        self.is_saving = False
-        """Whether a `ResultWriter` is open. The consumer's last step waits until all is committed."""
-        self._save_error: BaseException | None = None
-        self.unread: MapFailures | None = None
-        """Set before the map starts, if failures that the consumer never gets are to be logged."""
-        self.is_alone = False
-        """Whether each call needs a batch, and so a delivery, of its own."""
-        self.skips_cancelled = False
-        """Whether the results behind a cancelled call are still taken, in order."""
-        self.call_ns = 0.0
-        self.chunksize = 1
-        """The smallest batch that the program wants."""
-        self._batch = 0
+    def __init__(self) -> None:
+        self._runs: deque[_WaitingRows] = deque()
+        """Those that wait for a slot. Rows that were put back come first."""
+        self.waiting = 0
+        """The number of rows in `_runs`."""
+        self.waiting_bytes = 0
+        """Their size. Only a `PackedRow` has one."""
+        self.out = 0
+        """Calls that have left `_runs` and have not been delivered."""
 
     @property
-    def has_further_rows(self) -> bool:
-        return self._input_state == "open" or bool(self._waiting)
+    def next_number(self) -> int:
+        """That of the call which `take` returns first."""
+        return self._runs[0].first
 
-    @property
-    def is_over(self) -> bool:
-        """Whether nothing is left to run."""
-        return self._input_state != "open" and not (self._waiting or self._out)
+    def add(self, first: int, rows: list[Any]) -> None:
+        """The caller adds their size to `waiting_bytes`, since the input has measured them."""
+        last = self._runs[-1] if self._runs else None
+        if last is not None and last.first + len(last.rows) == first:
+            last.rows.extend(rows)
+        elif rows:
+            self._runs.append(_WaitingRows(first, deque(rows)))
+        self.waiting += len(rows)
 
-    @property
-    def is_complete(self) -> bool:
-        """Whether all of the input has been run."""
-        return self.is_over and not (self._end_error or self._save_error)
+    def take(self, count_max: int) -> CallRows:
+        """Return at least one row. Some must be waiting."""
+        run = self._runs[0]
+        rows = self._pop(run.rows, min(count_max, len(run.rows)))
+        taken = CallRows(run.first, rows)
+        run.first += len(rows)
+        if not run.rows:
+            self._runs.popleft()
+        self.out += len(rows)
+        self.waiting -= len(rows)
+        return taken
 
-    @property
-    def backlog(self) -> int:
-        """About how many calls have not been taken, including those not read yet."""
-        if self._input_state != "open":
-            unread = 0
-        elif self.size is None:
-            unread = MAP_READ_AHEAD
-        else:
-            unread = self.size - self._read
-        return self._waiting_rows + max(0, unread)
-
-    # -- for the runner
-
-    def take(self, slots: int) -> CallRows | None:
-        """Return the next calls to run together, if there are any now."""
-        with self._changed:
-            if not self._waiting:
-                return None
-            waiting = self._waiting[0]
-            # The consumer may need rows that were put back before it can take the results behind them.
-            if self._is_full() and waiting.first > max(self._results):
-                return None
-            rows = self._pop_rows(waiting.rows, min(self._choose_count(slots), len(waiting.rows)))
-            taken = CallRows(waiting.first, rows)
-            waiting.first += len(rows)
-            if not waiting.rows:
-                self._waiting.popleft()
-            self._waiting_rows -= len(rows)
-            self._out += len(rows)
-            return taken
-
-    def _pop_rows(self, waiting: deque[Row], count: int) -> list[Row]:
-        if self._waiting_bytes or self._read_ahead == math.inf:
-            self._changed.notify_all()  # there will be room to read
-        if not self._waiting_bytes:  # all are plain
+    def _pop(self, waiting: deque[Row], count: int) -> list[Row]:
+        if not self.waiting_bytes:  # all are plain
             return list(starmap(waiting.popleft, repeat((), count)))
         rows: list[Row] = []
         size = 0
@@ -184,26 +159,192 @@ class MapBuffer:
                 size += row.size
                 count = 1 if row.is_alone else count
             rows.append(waiting.popleft())
-        self._waiting_bytes -= size
+        self.waiting_bytes -= size
         return rows
 
-    def _is_full(self) -> bool:
-        return self._result_bytes > self._result_bytes_max
+    def put_back(self, rows: CallRows) -> None:
+        self._runs.appendleft(_WaitingRows(rows.first, deque(rows.rows)))
+        self.waiting += len(rows.rows)
+        self.out -= len(rows.rows)
+        self.waiting_bytes += sum(row.size for row in rows.rows if isinstance(row, PackedRow))
 
-    def may_wait(self, ahead_ns: int) -> bool:
-        """Whether new calls may queue at a busy slot."""
-        return 0 < self.call_ns * self.chunksize <= ahead_ns
+    def drop_waiting(self) -> None:
+        self._runs.clear()
+        self.waiting = self.waiting_bytes = 0
 
-    def _choose_count(self, slots: int) -> int:
-        if self.is_alone or not self.call_ns:
-            return 1 if self.is_alone else self.chunksize
-        count = min(self._batch * GROWTH, int(BATCH_NS / self.call_ns))
-        available = int(min(self.backlog, self._read_ahead))
-        self._batch = max(min(count, available // (SHARES_PER_SLOT * slots)), self.chunksize)
-        return self._batch
 
-    def measure(self, call_ns: float) -> None:
-        self.call_ns = (self.call_ns + call_ns) / 2 if self.call_ns else call_ns
+class _ReadyResults:
+    """The results that the consumer has not taken yet, and the memory that they may fill. Changes need the lock."""
+
+    def __init__(self) -> None:
+        self.by_first: dict[int, MapDelivery] = {}
+        """By the number of the first call, in the order of arrival."""
+        self._bytes = 0
+        self._bytes_max: float = memory_here() * RESULTS_SHARE
+
+    def add(self, first: int, delivery: MapDelivery) -> None:
+        self.by_first[first] = delivery
+        self._bytes += delivery.size
+
+    def pop(self, first: int) -> MapDelivery:
+        delivery = self.by_first.pop(first)
+        self._bytes -= delivery.size
+        return delivery
+
+    def clear(self) -> None:
+        self.by_first.clear()
+        self._bytes = 0
+
+    def lift_limit(self) -> None:
+        self._bytes_max = math.inf
+
+    def is_full(self) -> bool:
+        return self._bytes > self._bytes_max
+
+    def may_pile_up(self) -> bool:
+        """Return whether there is room even if the overhead of each delivery counts."""
+        return self._bytes + DELIVERY_BYTES * len(self.by_first) <= self._bytes_max
+
+    def list_unchecked(self, machine: str) -> list[int]:
+        """Return the keys of the deliveries from this machine that nobody has verified."""
+        return [
+            first
+            for first, delivery in self.by_first.items()
+            if delivery.unchecked_rows and find_machine(delivery.where) == machine
+        ]
+
+
+class _ReadWindow:
+    """How many rows the input may be read ahead of the consumer. Changes need the buffer's lock."""
+
+    def __init__(self, size: int | None, read_ahead: int | None) -> None:
+        self._size = size
+        """The length that the input has claimed."""
+        self._is_bounded = read_ahead is not None
+        """Whether the program has chosen `rows_max`."""
+        self.rows_max: float = read_ahead or MAP_READ_AHEAD
+        """Infinite after `lift_limit`, when only the rows that wait are bounded."""
+        self.read = 0
+        """The number of rows that were read, which is that of the next call."""
+        self.taken = 0
+        """The number of results that the consumer has taken."""
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether it holds even behind a slow call: the program has bounded it, or the input may be endless."""
+        return self._is_bounded or self._size is None
+
+    def estimate_unread(self) -> int:
+        return MAP_READ_AHEAD if self._size is None else max(0, self._size - self.read)
+
+    def count_room(self, pending: _PendingRows, may_overtake: bool) -> int:
+        """With `may_overtake`, results that wait for the consumer do not count."""
+        if self.rows_max == math.inf:
+            return MAP_READ_AHEAD - pending.waiting
+        if may_overtake:
+            return int(self.rows_max) - pending.waiting - pending.out
+        return int(self.rows_max) - (self.read - self.taken)
+
+    def lift_limit(self) -> bool:
+        """Let all rows be read. Refuse, and return False, if the input may be endless."""
+        may_be_endless = self._is_bounded or (self._size is None and self.taken > 0)
+        if not may_be_endless:
+            self.rows_max = math.inf
+        return not may_be_endless
+
+
+class MapBuffer:
+    """The rows and results of a map that wait in memory."""
+
+    def __init__(
+        self,
+        source: MapInput,
+        tally: CallTally,
+        read_ahead: int | None,
+        ordered: bool,
+        kick: Callable[[], None],
+        stop: Callable[[], None],
+        sizer: BatchSizer,
+        unread: MapFailures | None = None,
+        skips_cancelled: bool = False,
+    ) -> None:
+        # These are never replaced, so any thread may read them.
+        self.size = source.size
+        """The length that the input has claimed, which may be wrong. None if it has none."""
+        self.ordered = ordered
+        """Whether the consumer gets results in the order of the input."""
+        self._skips_cancelled = skips_cancelled
+        """Whether the results behind a cancelled call are still taken, in order."""
+        self.tally = tally
+        """Counts deliveries for progress reports. It has its own lock."""
+        self.unread = unread
+        """Set if failures that the consumer never gets are to be logged."""
+        self.sizer = sizer
+        self._kick = kick
+        """Tells the runner that there are rows, or that all is over. Called without `_changed`."""
+        self._stop = stop
+        """Interrupts the calls that have left. Called without `_changed`."""
+
+        # These belong to whichever thread reads the input: the consumer or `_reader`.
+        self._reading = threading.RLock()
+        """Held by that thread. It is taken before `_changed`."""
+        self._input = source
+        self.input_error: BaseException | None = None
+        """What the input has raised. The map has then failed, and was not cancelled."""
+
+        # All three kinds of threads change these.
+        self._changed = threading.Condition()
+        """Guards the fields below, and is notified when rows, results or room may have appeared."""
+        self._window = _ReadWindow(source.size, read_ahead)
+        self._pending = _PendingRows()
+        self._results = _ReadyResults()
+        self._reader: threading.Thread | None = None
+        """Started at most once, when the consumer alone cannot keep the calls going."""
+        self._input_state: InputState = "open"
+        self._consumer: ConsumerState = "taking"
+        self._end_error: BaseException | None = None
+        """Why the input has ended early. It follows the last result."""
+        self.is_saving = False
+        """Whether a `ResultWriter` is open. The consumer's last step waits until its thread has committed all."""
+        self._save_error: BaseException | None = None
+        """Why that writer has failed. The consumer gets it at once."""
+
+    @property
+    def has_further_rows(self) -> bool:
+        return self._input_state == "open" or self._pending.waiting > 0
+
+    @property
+    def is_over(self) -> bool:
+        """Whether nothing is left to run."""
+        return self._input_state != "open" and not (self._pending.waiting or self._pending.out)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all of the input has been run."""
+        return self.is_over and not (self._end_error or self._save_error)
+
+    @property
+    def backlog(self) -> int:
+        """About how many calls have not been taken, including those not read yet."""
+        unread = self._window.estimate_unread() if self._input_state == "open" else 0
+        return self._pending.waiting + unread
+
+    # -- for the runner
+
+    def take(self, slots: int) -> CallRows | None:
+        """Return the next calls to run together, if there are any now."""
+        with self._changed:
+            pending = self._pending
+            if not pending.waiting:
+                return None
+            # The consumer may need rows that were put back before it can take the results behind them.
+            if self._results.is_full() and pending.next_number > max(self._results.by_first):
+                return None
+            rows_max = self._window.rows_max
+            if pending.waiting_bytes or rows_max == math.inf:
+                self._changed.notify_all()  # there will be room to read
+            available = int(min(self.backlog, rows_max))
+            return pending.take(self.sizer.choose_count(available, slots))
 
     def deliver(self, first: int, delivery: MapDelivery) -> None:
         if delivery.is_resumed:
@@ -213,11 +354,10 @@ class MapBuffer:
         else:
             self.tally.add(delivery.calls, delivery.where, delivery.failed, delivery.last_error)
         with self._changed:
-            self._out -= delivery.calls
+            self._pending.out -= delivery.calls
             self._note_failures(first, delivery)
             if self._consumer == "taking":
-                self._results[first] = delivery
-                self._result_bytes += delivery.size
+                self._results.add(first, delivery)
             self._changed.notify_all()
 
     def _note_failures(self, first: int, delivery: MapDelivery) -> None:
@@ -232,28 +372,20 @@ class MapBuffer:
             if self._input_state == "withdrawn":
                 self.drop(len(rows.rows))
                 return
-            self._out -= len(rows.rows)
-            self._waiting.appendleft(_WaitingRows(rows.first, deque(rows.rows)))
-            self._waiting_rows += len(rows.rows)
-            self._waiting_bytes += sum(row.size for row in rows.rows if isinstance(row, PackedRow))
-            self.chunksize = 1
+            self._pending.put_back(rows)
+            self.sizer.on_overrun()
 
     def retract(self, machine: str) -> bool:
         """Put back the calls whose unchecked results from `machine` wait for the consumer. Return whether any do."""
         with self._changed:
             if self.is_over or self._input_state == "withdrawn":
                 return False
-            suspects = [
-                first
-                for first, delivery in self._results.items()
-                if delivery.unchecked_rows and find_machine(delivery.where) == machine
-            ]
+            suspects = self._results.list_unchecked(machine)
             for first in sorted(suspects, reverse=True):
                 delivery = self._results.pop(first)
                 if self.unread:
                     self.unread.remove(first)
-                self._result_bytes -= delivery.size
-                self._out += delivery.calls
+                self._pending.out += delivery.calls
                 self.tally.retract(delivery.calls)
                 self.put_back(CallRows(first, list(delivery.unchecked_rows)))
             return bool(suspects)
@@ -261,7 +393,7 @@ class MapBuffer:
     def drop(self, count: int) -> None:
         """Note that calls were cancelled."""
         with self._changed:
-            self._out -= count
+            self._pending.out -= count
             self._end_error = CancelledError()
             self._changed.notify_all()
 
@@ -269,26 +401,23 @@ class MapBuffer:
 
     def _count_room(self) -> int:
         """Return how many rows may be read now."""
-        if self._input_state != "open" or self._waiting_bytes >= MAP_INPUT_BYTES_MAX or self._is_full():
+        pending = self._pending
+        if self._input_state != "open":
             return 0
-        if self._read_ahead == math.inf:
-            return MAP_READ_AHEAD - self._waiting_rows
-        if self._results and self._may_overtake():
-            return int(self._read_ahead) - self._waiting_rows - self._out
-        return int(self._read_ahead) - (self._read - self._taken)
+        if pending.waiting_bytes >= MAP_INPUT_BYTES_MAX or self._results.is_full():
+            return 0
+        may_overtake = bool(self._results.by_first) and self._may_overtake()
+        return self._window.count_room(pending, may_overtake)
 
     def _may_overtake(self) -> bool:
-        """Return whether the results wait for a slow call, and so are limited only by their size.
-
-        That does not hold for an input that the program has bounded, or that may be endless.
-        """
-        if not self.ordered or self._taken in self._results or self._is_bounded or self.size is None:
+        """Return whether the results wait for a slow call, and so are limited only by their size."""
+        if not self.ordered or self._window.taken in self._results.by_first or self._window.is_strict:
             return False
-        return self._result_bytes + DELIVERY_BYTES * len(self._results) <= self._result_bytes_max
+        return self._results.may_pile_up()
 
     def _should_read(self) -> bool:
         """Reading a quarter of the read-ahead at a time makes for full batches."""
-        return self._count_room() >= max(1, min(self._read_ahead, MAP_READ_AHEAD) // 4)
+        return self._count_room() >= max(1, min(self._window.rows_max, MAP_READ_AHEAD) // 4)
 
     def read(self, wanted: int | None, deadline: float | None) -> None:
         """Read as far ahead as is allowed. A slow iterator is left once the result `wanted` is there or overdue."""
@@ -305,7 +434,7 @@ class MapBuffer:
                     continue
                 if self._find(wanted) is not None or (deadline is not None and now > deadline):
                     break
-        if self._waiting_bytes >= MAP_INPUT_BYTES_MAX:
+        if self._pending.waiting_bytes >= MAP_INPUT_BYTES_MAX:
             self._start_reader()
 
     def _read_rows(self, count_max: int) -> None:
@@ -325,34 +454,28 @@ class MapBuffer:
                     self._add_stored(list(group))
                 else:
                     self._add_waiting(list(group))
-            self._waiting_bytes += size
+            self._pending.waiting_bytes += size
             # A length may be wrong, so it ends the input only where the next row must not be read.
-            if not rows or (self._read == self.size and self._count_room() <= 0):
+            if not rows or (self._window.read == self.size and self._count_room() <= 0):
                 self._input_state = "read"
                 self._changed.notify_all()
             # The end of a short batch kicks soon enough. Waking the runner for each row would make batches of one.
-            is_kick_due = self._input_state != "open" or not (
-                self._out and 0 < self.call_ns < MS and len(rows) == 1
-            )
+            ends_soon = self._pending.out > 0 and 0 < self.sizer.call_ns < MS
+            is_kick_due = self._input_state != "open" or len(rows) != 1 or not ends_soon
         if is_kick_due:
             self._kick()
 
     def _add_waiting(self, rows: list[Any]) -> None:
-        last = self._waiting[-1] if self._waiting else None
-        if last is not None and last.first + len(last.rows) == self._read:
-            last.rows.extend(rows)
-        elif rows:
-            self._waiting.append(_WaitingRows(self._read, deque(rows)))
-        self._read += len(rows)
-        self._waiting_rows += len(rows)
+        self._pending.add(self._window.read, rows)
+        self._window.read += len(rows)
 
     def _add_stored(self, stored: list[Any]) -> None:
-        groups = [[hit] for hit in stored] if self.is_alone else [stored]
+        groups = [[hit] for hit in stored] if self.sizer.is_alone else [stored]
         for group in groups:
             results = Unpacked([hit.value for hit in group], {}, sum(hit.size for hit in group))
-            self._out += len(group)
-            self.deliver(self._read, MapDelivery(len(group), results, is_resumed=True))
-            self._read += len(group)
+            self._pending.out += len(group)
+            self.deliver(self._window.read, MapDelivery(len(group), results, is_resumed=True))
+            self._window.read += len(group)
 
     def _start_reader(self) -> None:
         with self._changed:
@@ -374,32 +497,31 @@ class MapBuffer:
         An input that the program has bounded, or that may be endless, is cut off instead.
         """
         with self._changed:
-            self._result_bytes_max = math.inf
-            may_be_endless = self._is_bounded or (self.size is None and self._taken > 0)
-            if not may_be_endless:
-                self._read_ahead = math.inf
-            elif wait and self._input_state == "open":
+            self._results.lift_limit()
+            reads_all = self._window.lift_limit()
+            if not reads_all and wait and self._input_state == "open":
                 self._input_state = "read"
                 self._end_error = RuntimeError("the grid was shut down before this map had read its input")
             self._changed.notify_all()
         self._kick()
         if wait:
             self._read_all()
-        elif not may_be_endless:
+        elif reads_all:
             self._start_reader()
 
     # -- for the consumer
 
     def _find(self, number: int) -> int | None:
         """Return the first call of the results that the consumer may take next, if they are there."""
-        if self.ordered and not self.skips_cancelled:
-            return number if number in self._results else None
+        ready = self._results.by_first
+        if self.ordered and not self._skips_cancelled:
+            return number if number in ready else None
         with self._changed:
             if not self.ordered:
-                return next(iter(self._results), None)
+                return next(iter(ready), None)
             if self.is_over and self._input_state == "withdrawn":  # a gap stays for good
-                return min(self._results, default=None)
-            return number if number in self._results else None
+                return min(ready, default=None)
+            return number if number in ready else None
 
     def wait(self, number: int, deadline: float | None) -> tuple[int, MapDelivery] | None:
         """Return the results that begin with that call, or with any if order does not matter; None after the last."""
@@ -409,10 +531,9 @@ class MapBuffer:
                 if self._save_error:
                     raise self._save_error
                 if (first := self._find(number)) is not None:
+                    was_full = self._results.is_full()
                     found = self._results.pop(first)
-                    was_full = self._is_full()
-                    self._result_bytes -= found.size
-                    self._taken += found.calls
+                    self._window.taken += found.calls
                     if self.unread:
                         self.unread.remove(first)
                     if self._reader is not None:
@@ -457,9 +578,8 @@ class MapBuffer:
         with self._changed:
             if self._consumer == "taking":
                 self._consumer = "abandoned"
-            was_full = self._is_full()
+            was_full = self._results.is_full()
             self._results.clear()
-            self._result_bytes = 0
         if was_full:
             self._kick()
         self._log_lost_error()
@@ -479,11 +599,10 @@ class MapBuffer:
     def withdraw(self) -> None:
         """Start no more calls. The results of those that have started can still be taken."""
         with self._changed:
-            if self._waiting or self._input_state == "open":
+            if self._pending.waiting or self._input_state == "open":
                 self._end_error = CancelledError()
             self._input_state = "withdrawn"
-            self._waiting.clear()
-            self._waiting_rows = self._waiting_bytes = 0
+            self._pending.drop_waiting()
             self._changed.notify_all()
 
     def close(self) -> None:
@@ -493,7 +612,6 @@ class MapBuffer:
                 return
             self._consumer = "closed"
             self._results.clear()
-            self._result_bytes = 0
             self.withdraw()
         self._stop()
         self.finish_tally()

@@ -15,10 +15,11 @@ from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import format_error
 from zlb.calls.exchange.command_errors import FIRST_ROUND, LAST_ROUND
 from zlb.calls.packing.call_batch import Batch, BatchEnd, Returned
+from zlb.calls.unread_failures import MapFailures
 from zlb.core import humanize
 from zlb.drivers.system.this_process import DirectoryReader
 from zlb.maps.input_reader import MapInput, PackedRow, pack_rows
-from zlb.maps.map_buffer import CallRows, MapBuffer
+from zlb.maps.map_buffer import BatchSizer, CallRows, MapBuffer
 from zlb.maps.plan import MapPlan
 from zlb.maps.slot_numbers import choose_slot, replace_mark, write_slot
 from zlb.protocols.calls.attempts import AttemptRecord, History
@@ -35,6 +36,20 @@ if TYPE_CHECKING:
     from zlb.store.blobs import Blob
 
 NO_OUTPUTS = Written()
+
+
+def _needs_single_calls(plan: MapPlan, spec: CallSpec) -> bool:
+    """Return whether each call needs a batch of its own."""
+    is_reordered = plan.ordered and plan.order is not None
+    if plan.halt or plan.numbers_slots or is_reordered:
+        return True
+    options = spec.options
+    return bool(
+        not may_prefetch(options)
+        or options.project_root
+        or spec.files
+        or spec.program.setup.max_tasks_per_child
+    )
 
 
 class MapCalls:
@@ -66,7 +81,19 @@ class MapCalls:
         if options.spool:
             queue.open_output_writer()
         tally = queue.tallies.add_map(humanize.title(self.spec.name), source.size)
-        self.buffer = MapBuffer(source, tally, plan.buffersize, plan.ordered, self._kick, self._stop)
+        # A keeper leaves unread failures to the submitter.
+        logs_unread = plan.kind.logs_unread_failures and not source.is_packed
+        self.buffer = MapBuffer(
+            source,
+            tally,
+            plan.buffersize,
+            plan.ordered,
+            self._kick,
+            self._stop,
+            BatchSizer(plan.chunksize, _needs_single_calls(plan, spec)),
+            MapFailures(spec.name) if logs_unread else None,
+            skips_cancelled=bool(plan.halt),
+        )
         self._is_queued = False
         self.is_paused = False
         self._calls: dict[_MapCall, None] = {}
@@ -88,18 +115,11 @@ class MapCalls:
         That is too early if the call may halt the map, holds a slot number, or could be overtaken before its retry.
         """
         self._numbers_slots = plan.numbers_slots
-        if plan.halt or plan.numbers_slots or (plan.limit == 1 and options.tries > 1):
+        retries_in_order = plan.limit == 1 and options.tries > 1
+        if plan.halt or plan.numbers_slots or retries_in_order:
             self._open_max = plan.limit or math.inf
         if plan.numbers_slots and not (plan.limit or queue.is_remote):
             self._open_max = queue.count_slots()
-        self.buffer.chunksize = plan.chunksize
-        self.buffer.is_alone = bool(
-            not may_prefetch(options)
-            or plan.numbers_slots
-            or options.project_root
-            or self.spec.files
-            or spec.program.setup.max_tasks_per_child
-        )
         if options.check and not writer:  # what a writer has stored counts as delivered
             options.check.referee.watch(self._redo_results)
         self._connect_journal()
@@ -140,14 +160,14 @@ class MapCalls:
     def can_wait(self, ahead_ns: int) -> bool:
         if self._open_max or self._ready:
             return False
-        return may_prefetch(self.options) and self.buffer.may_wait(ahead_ns)
+        return may_prefetch(self.options) and self.buffer.sizer.may_wait(ahead_ns)
 
     def take(self) -> Batch | None:
         self._is_queued = False
         while not self.is_paused:
             if self._ready:
                 call = self._ready.popleft()
-                if batch := call.make_batch(self.buffer.call_ns * call.count):
+                if batch := call.make_batch(self.buffer.sizer.call_ns * call.count):
                     batch.backlog = self.buffer.backlog
                     if self._open_max:
                         batch.may_hold = False  # further calls would start meanwhile
@@ -467,7 +487,7 @@ class _MapCall(Call):
         buffer = self._owner.buffer
         first, rows = self._rows
         if busy_ns:
-            buffer.measure(busy_ns / count)
+            buffer.sizer.measure(busy_ns / count)
         if count < self.count:
             buffer.put_back(CallRows(first + count, rows[count:]))
 
