@@ -20,7 +20,7 @@ from zlb.calls.packing.call_batch import Returned
 from zlb.calls.packing.volunteer_results import DataResults
 from zlb.calls.pool import confined_worker, environments
 from zlb.calls.pool.helper_processes import holds_memory
-from zlb.calls.pool.worker_handle import WorkerHandle
+from zlb.calls.pool.worker_handle import WorkerHandle, _PipeDecoder
 from zlb.calls.runners import local_runner
 from zlb.core import limits
 from zlb.core.work import SearchRange
@@ -97,7 +97,7 @@ def worker(confinement, monkeypatch):
     """A sandboxed worker that has one batch, and no process."""
 
     def start(self, *_):
-        vars(self).update(pid=None, batches=[Mock()], _received=bytearray(), kill=Mock())
+        vars(self).update(pid=None, batches=[Mock()], _decoder=_PipeDecoder(), kill=Mock())
 
     monkeypatch.setattr(WorkerHandle, "__init__", start)
     monkeypatch.setattr(confined_worker, "lower_group_priority", Mock())

@@ -88,7 +88,7 @@ class ConfinedWorker(WorkerHandle):
         self._peak = 0
         self._abort_cause = ""
         self._result: Blob | None = None
-        """The large result that is arriving. Meanwhile its reply waits in `_received`."""
+        """The large result that is arriving. Meanwhile its reply waits in `_decoder`."""
         self._result_offset = 0
         self._result_file: FileFromPipe | None = None
         """Set while a result arrives that is worth bypassing `_unchecked`."""
@@ -227,7 +227,7 @@ class ConfinedWorker(WorkerHandle):
         return not self._abort_cause
 
     def _check_next(self) -> bool:
-        """Move one reply to `_received`. Return whether it is complete."""
+        """Move one reply to `_decoder`. Return whether it is complete."""
         unchecked = self._unchecked
         if self._result is None:
             if len(unchecked) < REPLY.size:
@@ -238,8 +238,8 @@ class ConfinedWorker(WorkerHandle):
             if len(unchecked) < end:
                 return False
             busy_ns = min(busy_ns, time.monotonic_ns() - self._began)
-            self._received += REPLY.pack(kind, flags, busy_ns, size, done, failed, error_size)
-            self._received += unchecked[REPLY.size : end]
+            self._decoder.received += REPLY.pack(kind, flags, busy_ns, size, done, failed, error_size)
+            self._decoder.received += unchecked[REPLY.size : end]
             del unchecked[:end]
             if not flags & messages.IN_FILE:
                 return True

@@ -61,18 +61,106 @@ OVERDUE_NS = 20 * MS
 _tickets = itertools.count(1)
 
 
+_Reply = tuple[int, int, int, int, int, int, str, bytes]
+"""The first six fields of `REPLY`, the error and the data. It is a plain tuple because each batch has one."""
+
+
+class _PipeDecoder:
+    """Cuts what arrives from a worker into whole replies, and its output into whole characters."""
+
+    def __init__(self) -> None:
+        self.received = bytearray()
+        """The replies that were read and not taken yet. The last one may be incomplete."""
+        self.ending_bytes = REPLY.size
+        """The size of the latest reply that has ended a batch."""
+        self._text_decoders = {
+            stream: codecs.getincrementaldecoder("utf-8")("surrogateescape") for stream in (STDOUT, STDERR)
+        }
+
+    def take_reply(self) -> _Reply | None:
+        """Return None if the next one is incomplete."""
+        received = self.received
+        if len(received) < REPLY.size:
+            return None
+        kind, flags, busy_ns, size, done, failed, error_size = REPLY.unpack_from(received)
+        start = REPLY.size + error_size
+        end = start + (0 if flags & messages.IN_FILE else size)
+        if len(received) < end:
+            return None
+        error = received[REPLY.size : start].decode(errors="ignore") if error_size else ""
+        data = bytes(received[start:end])
+        del received[:end]
+        if kind == END:
+            self.ending_bytes = end
+        return kind, flags, busy_ns, size, done, failed, error, data
+
+    def align_output(self, stream: int, data: bytes) -> bytes:
+        """Hold back the start of a UTF-8 character until its end has arrived."""
+        return self._text_decoders[stream].decode(data).encode(errors="surrogateescape")
+
+
+class _BatchMemory:
+    """The memory of a worker's running batch: its peak, and its limit."""
+
+    def __init__(self) -> None:
+        self.watch: MemoryWatch | None = None
+        """Set while a batch with a memory limit is running, once the worker has said that it applies."""
+        self._samples: MemorySamples | None = None
+        """What the pool has seen from outside. None until the batch has run for `SAMPLED_NS_MIN`."""
+        self._peak_bytes = 0
+        """Known when the worker reports it, just before the batch ends."""
+
+    def sample(self, now: int, thread: StepThread, pid: int, workers: int) -> None:
+        self._samples = self._samples or MemorySamples()
+        self._samples.request(now, thread, pid, workers)
+
+    def note_peak(self, command_kib: int, worker_kib: int) -> None:
+        """Take the worker's report. The samples complete only a figure for the worker itself."""
+        self._peak_bytes = 1024 * (command_kib or worker_kib)
+        if worker_kib and not command_kib and self._samples:
+            self._peak_bytes = max(self._peak_bytes, self._samples.peak_bytes)
+
+    def end_batch(self) -> int:
+        """Return its peak in bytes, and start afresh for the next one."""
+        peak_bytes = self._peak_bytes
+        self._peak_bytes = 0
+        self._samples = None
+        self.watch = None
+        return peak_bytes
+
+
+class _CallProcesses:
+    """The processes that a worker's calls have started. They must be found while it lives, and die with it."""
+
+    def __init__(self, worker_pid: int) -> None:
+        self._worker_pid = worker_pid
+        self._kill_noted: Callable[[], None] | None = None
+        """Kills the processes that its call had when it was first told to stop."""
+        self.helpers: frozenset[Process] = frozenset()
+        """Those that `kill_helpers` has killed. They may hold memory of a GPU for a while longer."""
+
+    def note(self) -> None:
+        self._kill_noted = self._kill_noted or find_descendants(self._worker_pid)
+
+    def kill_noted(self) -> None:
+        if self._kill_noted:
+            self._kill_noted()
+
+    def kill_helpers(self) -> None:
+        self.helpers |= kill_helpers(self._worker_pid)
+
+
 class WorkerHandle(WorkerProcess):
     """A worker process. Large results arrive as files in `scratch`.
 
-    It takes over the process of `early`, if that suits. See `plan_launch` for the other arguments.
+    It takes over the process of `early`, if that suits. See `plan_launch` for the other arguments. Whichever thread
+    holds the pool's lock may use the fields: the pool's own, or one that submits, stops or collects batches.
     """
 
     is_confined = False
     gpus = 0
     devices: tuple[str, ...] = ()
     """Those of all its batches, because a process cannot move to other GPUs."""
-    helpers: frozenset[Process] = frozenset()
-    """If it has GPUs: the processes that were killed with it."""
 
     def __init__(
         self,
@@ -96,37 +184,40 @@ class WorkerHandle(WorkerProcess):
         else:
             self.__dict__ = started.__dict__  # not a copy, because on Windows its threads go on using it
         self.generation = setup.generation
+        """Of the program whose modules it imports. It serves no other."""
         self._cores = cores
+        """The thread count that its libraries were given."""
+        self._tasks_max = setup.max_tasks_per_child or NEVER
+        """It retires after answering this many batches."""
+        self._scratch = scratch
+        """As the worker names it. It never changes, so `remove_files` needs no lock."""
+
         self.batches: deque[Batch] = deque()
-        """The running one first."""
+        """Those that were added and have not ended, the running one first."""
         self.since = time.monotonic_ns()
         """When the running batch began, or the worker became idle."""
         self.kill_at = NEVER
+        """Set when the running batch is interrupted: the pool kills the worker unless it has answered by then."""
         self.answered = 0
+        """The number of batches that it has ended."""
         self.is_ready = False
         """Whether its set-up, including the initializer, is done."""
-        self._is_frozen = False
-        self._runs_commands = False
         self.is_retired = False
         """It gets no more batches, and is killed once it has none."""
-        self._kill_descendants: Callable[[], None] | None = None
-        """Kills the processes that its call had when it was first told to stop."""
-        self._memory_watch: MemoryWatch | None = None
-        """Set while a batch with a memory limit is running."""
+        self._is_frozen = False
+        """Whether its processes are stopped, because its run or its peer is paused or limited."""
+        self._runs_commands = False
+        """Whether it has said so. A command is stopped in another way than a Python call."""
         self._decline_reason = DeclineReason.UNLOADABLE
         """Counts if the running batch fails to load."""
-        self._peak_bytes = 0
-        self._samples: MemorySamples | None = None
-        """Of the running batch: what the worker has reported, and what `sample_memory` has seen."""
-        self._tasks_max = setup.max_tasks_per_child or NEVER
-        self._scratch = scratch
+
         self._program: Program | None = None
+        """That of the latest request. A batch with the same one need not carry it."""
         self._unissued: list[int] = []
-        self._received = bytearray()
-        self._last_reply_bytes = REPLY.size
-        self._decoders = {
-            stream: codecs.getincrementaldecoder("utf-8")("surrogateescape") for stream in (STDOUT, STDERR)
-        }
+        """The tickets of the requests that were added since the last `flush`."""
+        self._decoder = _PipeDecoder()
+        self._memory = _BatchMemory()
+        self._call_processes = _CallProcesses(self.pid)
         memory_kept = int(memory_here() / slots * MEMORY_SHARE)
         uses_files = bool(setup.settings)  # named tasks need their results as bytes
         self._queue((scratch, setup.generation, uses_files, memory_kept, nice, self.is_confined))
@@ -135,6 +226,11 @@ class WorkerHandle(WorkerProcess):
     def overdue_at(self) -> int:
         """When the running batch has turned out to be too slow for others to wait behind it."""
         return self.since + 2 * self.batches[0].cost_ns + OVERDUE_NS
+
+    @property
+    def helpers(self) -> frozenset[Process]:
+        """If it has GPUs: the processes that were killed with it."""
+        return self._call_processes.helpers
 
     def suits(self, batch: Batch) -> bool:
         """Libraries read their thread counts only once, so a worker serves one value of `cores`."""
@@ -162,7 +258,7 @@ class WorkerHandle(WorkerProcess):
 
     def estimate_slack_ns(self) -> int:
         """Return how long its pipes can be left alone: until half of its queue is done, or its replies fill one."""
-        count = min(len(self.batches) // 2, READ_BYTES // self._last_reply_bytes)
+        count = min(len(self.batches) // 2, READ_BYTES // self._decoder.ending_bytes)
         if self.unsent or count < GATHERED_MIN:
             return 0
         return min(count * self.batches[-1].cost_ns, LEAD_NS // 2)
@@ -201,7 +297,7 @@ class WorkerHandle(WorkerProcess):
         return self._runs_commands and any(batch.stopped and batch.may_clean_up for batch in self.batches)
 
     def interrupt(self) -> None:
-        self._kill_descendants = self._kill_descendants or find_descendants(self.pid)
+        self._call_processes.note()
         if not self._runs_commands:
             super().interrupt()
         elif self.is_cleaning_up:
@@ -212,23 +308,20 @@ class WorkerHandle(WorkerProcess):
 
     def kill(self) -> None:
         if self.gpus:
-            self.helpers |= kill_helpers(self.pid)
-        if self.batches and not self._kill_descendants:
-            self._kill_descendants = find_descendants(self.pid)
+            self._call_processes.kill_helpers()
+        if self.batches:
+            self._call_processes.note()
         super().kill()
-        if self._kill_descendants:
-            self._kill_descendants()
+        self._call_processes.kill_noted()
 
     def sample_memory(self, now: int, thread: StepThread, workers: int) -> None:
         """See `MemorySamples.request`."""
-        if now - self.since < SAMPLED_NS_MIN:
-            return
-        self._samples = self._samples or MemorySamples()
-        self._samples.request(now, thread, self.find_interpreter(), workers)
+        if now - self.since >= SAMPLED_NS_MIN:
+            self._memory.sample(now, thread, self.find_interpreter(), workers)
 
     def enforce_memory(self, now: int) -> int:
         """Kill it if its batch exceeds `memory`. Return when to call again."""
-        if (watch := self._memory_watch) is None:
+        if (watch := self._memory.watch) is None:
             return now + POLL_NS_MIN if self.batches and self.batches[0].memory else NEVER
         watch.poll(now)
         if watch.excess:
@@ -238,8 +331,9 @@ class WorkerHandle(WorkerProcess):
 
     def end_excess(self, on_end: Callable[[Batch, Returned], None]) -> None:
         """Called after its exit. If `enforce_memory` has killed it, pass the running batch to `on_end`."""
-        if self._memory_watch and self._memory_watch.excess and self.batches:
-            on_end(self.batches.popleft(), self._memory_watch.excess)
+        watch = self._memory.watch
+        if watch and watch.excess and self.batches:
+            on_end(self.batches.popleft(), watch.excess)
 
     def flush(self) -> None:
         self._issue()
@@ -256,29 +350,21 @@ class WorkerHandle(WorkerProcess):
     def read_replies(self, on_end: Callable[[Batch, Returned | Died], None]) -> bool:
         """Pass all answered batches to `on_end`. Return False if the connection is closed."""
         while data := self.read(REPLIES):
-            self._received += data
+            self._decoder.received += data
             if len(data) < READ_BYTES:
                 break
         self._end_answered(on_end)
         return data is not None
 
     def _end_answered(self, on_end: Callable[[Batch, Returned | Died], None]) -> None:
-        received = self._received
-        while len(received) >= REPLY.size:
-            kind, flags, busy_ns, size, done, failed, error_size = REPLY.unpack_from(received)
-            start = REPLY.size + error_size
-            end = start + (0 if flags & messages.IN_FILE else size)
-            if len(received) < end:
-                break
+        while reply := self._decoder.take_reply():
+            kind, flags, busy_ns, size, done, failed, error, data = reply
             if kind != END:
-                self._on_interim_reply(kind, done, failed, bytes(received[start:end]))
-                del received[:end]
+                self._on_interim_reply(kind, done, failed, data)
                 continue
-            self._memory_watch = None
-            batch, self._last_reply_bytes = self.batches.popleft(), end
-            results: bytes | Blob = bytes(received[start:end])
-            error = received[REPLY.size : start].decode(errors="ignore") if error_size else ""
-            del received[:end]
+            peak_bytes = self._memory.end_batch()
+            batch = self.batches.popleft()
+            results: bytes | Blob = data
             if flags & messages.IN_FILE:
                 results = self._take_result(batch, size)
                 if flags & messages.HAS_OUTPUTS:
@@ -299,14 +385,12 @@ class WorkerHandle(WorkerProcess):
                 failed,
                 error,
                 flags & messages.STORE_FAILED > 0,
-                self._peak_bytes,
+                peak_bytes,
                 self._take_decline_reason() if flags & messages.LOAD_FAILED else 0,
             )
             if flags & messages.CLEANED and not flags & messages.INTERRUPTED:
                 ending = Died(FILES_CLEANED)
             on_end(batch, ending)
-            self._peak_bytes = 0
-            self._samples = None
             self.answered += 1
             self.is_retired |= (
                 flags & (messages.GROWN | messages.INTERRUPTED | messages.CLEANED) > 0
@@ -320,15 +404,12 @@ class WorkerHandle(WorkerProcess):
         """Handle a reply that ends no batch. `exchange/messages.py` says what its fields mean."""
         match kind:
             case ReplyKind.PEAK:
-                command_kib, worker_kib = first, second
-                self._peak_bytes = 1024 * (command_kib or worker_kib)
-                if worker_kib and not command_kib and self._samples:
-                    self._peak_bytes = max(self._peak_bytes, self._samples.peak_bytes)
+                self._memory.note_peak(command_kib=first, worker_kib=second)
             case ReplyKind.TAIL:
                 self.batches[0].keep_tail(first, data)
             case ReplyKind.LIMITED:
                 if limit := self.batches[0].memory:
-                    self._memory_watch = MemoryWatch(self.find_interpreter(), limit, data)
+                    self._memory.watch = MemoryWatch(self.find_interpreter(), limit, data)
             case ReplyKind.READY:
                 self.is_ready = True
                 self.since = time.monotonic_ns()
@@ -356,7 +437,7 @@ class WorkerHandle(WorkerProcess):
     def read_output(self, stream: int) -> bytes | None:
         """Like `read`, but never split a UTF-8 character."""
         data = self.read(stream)
-        return data and self._decoders[stream].decode(data).encode(errors="surrogateescape")
+        return data and self._decoder.align_output(stream, data)
 
     def remove_files(self, ticket: int) -> None:
         """Delete its working directory, and the result of the batch that it had when it died. For any thread."""
