@@ -424,10 +424,7 @@ def _hide(value: object) -> bytes:
 def _open_project(project: Project, transfers: Transfers) -> ProjectFiles:
     from zlb.workspace.project.project_files import ProjectFiles
 
-    files = ProjectFiles(project, transfers.common)
-    files.keeps_failed = True
-    files.is_for_commands = True
-    return files
+    return ProjectFiles(project, transfers.common, is_for_commands=True)
 
 
 def _choose_directory(workdir: str, has_transfers: bool) -> str:

@@ -56,10 +56,56 @@ UNLOCKED = (
 """POSIX drops a process's locks on a file when that closes any of its descriptors for it."""
 
 
+class _Scanner:
+    """Makes the scans of a project, and knows for how long the latest one can be trusted."""
+
+    def __init__(self, project: Project) -> None:
+        self._project = project
+        self.is_frozen = False
+        """Whether a scan is trusted for ever. Nothing is watched then."""
+        self._watch: DirectoryWatch | None = None
+        """Reports changes in the directories of the latest scan. Made by the first scan that may be outdated."""
+        self._expires_at = 0.0
+        """From then on, the latest scan is outdated even if the watch has seen nothing."""
+        self.scan_s = 0.0
+        """How long the latest scan has taken."""
+        self._unwatched_s = 0.0
+        """The time of all scans that a working watch would have saved."""
+
+    def scan(self, own_paths: Sequence[str], ways: Iterable[str] | None) -> ProjectScan:
+        """Leave out `own_paths`. See `ProjectScan.add_ways` for `ways`."""
+        if not self.is_frozen:
+            self._watch = self._watch or DirectoryWatch()
+            self._watch.forget_all()
+        began = time.monotonic()
+        scan = ProjectScan(self._project, own_paths, self._watch.add if self._watch else None)
+        if ways is not None:
+            scan.add_ways(ways)
+        self.scan_s = time.monotonic() - began
+        self._expires_at = time.monotonic() + SCAN_LIFETIME * self.scan_s
+        return scan
+
+    def expire(self) -> None:
+        self._expires_at = 0.0
+
+    def is_current(self, scan: ProjectScan) -> bool:
+        """Return whether nothing that matters has changed since the latest scan. Each change is seen only once."""
+        if self.is_frozen:
+            return True
+        if self._watch is None or time.monotonic() >= self._expires_at:
+            return False
+        if not self._watch.is_working:
+            self._unwatched_s += self.scan_s
+            if self._unwatched_s > UNWATCHED_S_MAX:
+                warn_once(UNWATCHED, UNWATCHED)
+        names = self._watch.take_names()
+        return names is not None and all(map(scan.is_omitted, names))
+
+
 class ProjectFiles(CommonFiles):
     """The common files of a grid with a project. Its `files` are those that `files=` or `--send` add.
 
-    `own_paths` are zlb's, and are left out. Any thread may call the methods, which raise `ZlbError`.
+    Any thread may call the methods, which raise `ZlbError`.
     """
 
     is_project = True
@@ -71,45 +117,50 @@ class ProjectFiles(CommonFiles):
         project: Project,
         added: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] = (),
         own_paths: Sequence[str] = (),
+        is_for_commands: bool = False,
     ) -> None:
         super().__init__(added)
+        # These never change.
+        self._project = project
         self.root = project.root
         self.parts = find_parts(project)
+        """The root and the included paths outside it."""
         self.conda = list_conda_prefixes(project)
+        """The conda environment that is activated for items, if any, and the further ones."""
         self.included = [
             os.path.normpath(path) if os.path.realpath(os.path.normpath(path)) == real else path
             for path, real in list_included(project).items()
         ]
         """Absolute, but through the links that the user has named. Remedies repeat these."""
         self.peer_paths = list_peer_paths(project)
-        self.is_mirrored = bool(self.included)
-        """Whether items reach the parts by all their spellings, including `~`."""
-        self.service = ""
-        """See `ManifestRules`."""
-        self.is_for_commands = False
-        """Whether remedies name the options of `zlb run`."""
-        self.is_quiet = False
-        """Whether to omit the line with its size."""
-        self.keeps_failed = False
-        """See `ManifestRules`."""
-        self._project = project
-        self.own_paths = own_paths
+        """Outside paths of which each peer has its own, so they are not sent."""
         self.aliases = list_aliases(project)
+        """Other spellings of the root, through links."""
         self._ways = [*list_included(project), *self.aliases]
         """The paths by which the user has named the parts."""
         self.home = _find_home([*self._ways, *self.parts.paths])
         """See `ManifestRules`."""
+        self._is_for_commands = is_for_commands
+        """Whether remedies name the options of `zlb run`, and failed items return their files too."""
+
+        # `zlb run` adjusts these in its main thread, before the first scan.
+        self.is_mirrored = bool(self.included)
+        """Whether items reach the parts by all their spellings, including `~`."""
+        self.service = ""
+        """See `ManifestRules`."""
+        self.is_quiet = False
+        """Whether to omit the line with its size."""
+        self.own_paths = own_paths
+        """zlb's own files and directories, which are left out."""
+
+        # Whichever thread submits changes these, under `gate.lock`.
+        self._scanner = _Scanner(project)
         self._scan: ProjectScan | None = None
+        """The latest one. None if it has failed, or its files could not be read."""
         self._snapshot: ProjectSnapshot | None = None
-        self._is_loaded = False
-        """Whether `_snapshot` is that of `_scan`."""
-        self._directory = ""
-        """The working directory of `_snapshot`."""
-        self._is_frozen = False
-        self._watch: DirectoryWatch | None = None
-        self._expires_at = 0.0
-        self._scan_s = 0.0
-        self._unwatched_s = 0.0
+        """The latest one, which may be of an earlier scan. The next one reuses what has not changed."""
+        self._snapshot_basis: tuple[list[FileSnapshot], str] | None = None
+        """The added files and the working directory of `_snapshot`. None unless that was made from `_scan`."""
 
     @property
     def spare_tag(self) -> str:
@@ -126,7 +177,7 @@ class ProjectFiles(CommonFiles):
 
     def freeze(self) -> ProjectScan:
         """Scan now and never again, for a program that runs only one map."""
-        self._is_frozen = True
+        self._scanner.is_frozen = True
         return self._scan_again()
 
     def scan_now(self) -> ProjectScan:
@@ -158,53 +209,32 @@ class ProjectFiles(CommonFiles):
                     tries_left -= 1
                     if not (tries_left and isinstance(error, FileNotFoundError | NotADirectoryError)):
                         raise ProjectError(humanize.text(f"the project cannot be sent: {error}")) from error
-            if not self._is_frozen:
-                gate.note_submission(self._scan_s)
+            if not self._scanner.is_frozen:
+                gate.note_submission(self._scanner.scan_s)
             return snapshot
 
     def _update(self) -> ProjectSnapshot:
         scan = self._scan
-        if scan is None or not (self._is_frozen or self._is_current(scan)):
+        if scan is None or not self._scanner.is_current(scan):
             scan = self._scan_again()
         added = [file.snapshot() for file in self.files]
-        directory = os.getcwd()
-        if self._snapshot and self._is_loaded and (added, directory) == (self._snapshots, self._directory):
+        basis = added, os.getcwd()
+        if self._snapshot and basis == self._snapshot_basis:
             return self._snapshot
         self._snapshot = self._describe(scan, added).load(self._snapshot)
-        self._snapshots = added
-        self._directory = directory
-        self._is_loaded = True
+        self._snapshot_basis = basis
         return self._snapshot
-
-    def _is_current(self, scan: ProjectScan) -> bool:
-        if self._watch is None or time.monotonic() >= self._expires_at:
-            return False
-        if not self._watch.is_working:
-            self._unwatched_s += self._scan_s
-            if self._unwatched_s > UNWATCHED_S_MAX:
-                warn_once(UNWATCHED, UNWATCHED)
-        names = self._watch.take_names()
-        return names is not None and all(map(scan.is_omitted, names))
 
     def _scan_again(self) -> ProjectScan:
         self._scan = None
-        self._is_loaded = False
-        if not self._is_frozen:
-            self._watch = self._watch or DirectoryWatch()
-            self._watch.forget_all()
-        began = time.monotonic()
-        scan = self._scan = ProjectScan(
-            self._project, self.own_paths, self._watch.add if self._watch else None
-        )
-        if self.is_mirrored:
-            scan.add_ways(filter(None, [*self._ways, self.home]))
-        self._scan_s = time.monotonic() - began
-        self._expires_at = time.monotonic() + SCAN_LIFETIME * self._scan_s
+        self._snapshot_basis = None
+        ways = filter(None, [*self._ways, self.home]) if self.is_mirrored else None
+        scan = self._scan = self._scanner.scan(self.own_paths, ways)
         for path in filter(self.has_file, list_mapped()):
             if path.endswith(INDEX_SUFFIX):
                 warn_once(UNLOCKED, UNLOCKED % name_database(path))
             expose_writes(path)
-            self._expires_at = 0.0
+            self._scanner.expire()
         self.named = NamedPaths(scan)
         if self._snapshot is None:
             self._announce(scan)
@@ -224,7 +254,7 @@ class ProjectFiles(CommonFiles):
             aliases=self.aliases,
             avoids_overlay=os.environ.get(OVERLAY_VARIABLE) == "0" or bool(self.service),
             writable=tuple(place_added(scan, workdir, file.name, locate_file(file)) for file in writable),
-            keeps_failed=self.keeps_failed,
+            keeps_failed=self._is_for_commands,
             parts=self.parts.others,
             home=self.home,
             service=self.service,
@@ -251,7 +281,7 @@ class ProjectFiles(CommonFiles):
         if scan.links:
             from zlb.workspace.project.lost_links import report_lost_links
 
-            report_lost_links(scan, self.files, self.is_for_commands, self.peer_paths)
+            report_lost_links(scan, self.files, self._is_for_commands, self.peer_paths)
 
 
 def _find_home(paths: Sequence[str]) -> str:
