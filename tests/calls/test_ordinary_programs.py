@@ -419,7 +419,7 @@ def test_a_value_that_is_too_large_to_record_is_still_right(peers, make_program,
     program = make_program("TABLE = [0] * 100", change, "config.TABLE[0]")
     with open_grid(peers, "peer") as grid:
         assert repr(grid.submit(program.script.call, 0).result()) == program.expect()[0]
-        assert bool(grid._calls.program._watcher.capture()[1]) == bool(change)
+        assert bool(grid._calls.program._modules.watcher.capture()[1]) == bool(change)
     assert not caplog.messages
 
 

@@ -6,11 +6,11 @@ import os
 import pickle
 import sys
 import threading
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from operator import call, getitem, methodcaller
 from pkgutil import resolve_name
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -55,8 +55,242 @@ if TYPE_CHECKING:
 SCANNED_MAX = 1024
 
 
+class _Reach(NamedTuple):
+    """Where the workers of one generation are."""
+
+    is_remote: bool = False
+    """Whether they need copies of the program's modules."""
+    uses_engine: bool = False
+    stays_here: bool = False
+    """See `ProgramTracker` for these two."""
+
+
+class _ModuleTracker:
+    """The program's own modules that calls can reach: which are watched, and which are sent.
+
+    It finds them by the names in pickles. Within a generation, they only become more. The tracker's lock guards it.
+    """
+
+    def __init__(self, reports: WorkerReports, project: ProjectFiles | None) -> None:
+        self._reports = reports
+        self._project = project
+        self._reach = _Reach()
+        self.watcher: ModuleWatcher | NoModules = NoModules()
+        """Follows their variables."""
+        self.packer = ModulePacker()
+        """Makes their archives, and remembers the files that it has read."""
+        self.archives: dict[str, Blob] = {}
+        """What workers get, by top-level name. `IMPORTED` has the code of those that this process has imported."""
+        self.has_news = False
+        """Whether `archives` has changed since the tracker has last made a program."""
+        self.places = self.watcher.places
+        """See `ProgramTracker.places`."""
+        self._followed: ModuleChanges | None = None
+        """The latest changes whose values were searched for further modules."""
+        self._scanned: set[tuple[int, int]] = set()
+        """The key of each function that was searched, with the length of `sys.modules` at that time."""
+
+    def start_generation(self, reach: _Reach) -> None:
+        self._reach = reach
+        self.watcher.finish()
+        self.watcher = NoModules()
+        self.archives.clear()
+        self.packer = ModulePacker(self._project.has_file if self._project else None)
+        self._scanned.clear()
+        self._reports.current_sources.clear()
+
+    def capture(
+        self, function: PackedFunction, arguments: PackedArguments | None, initializer: tuple[Blob, ...]
+    ) -> ModuleChanges:
+        """Add the modules that a call can reach, and return the changes to the variables of all."""
+        if (scan := (function.key, len(sys.modules))) not in self._scanned:
+            self._scan_function(scan, (function.blobs[0], *initializer[:1]))
+        # A pickle without this opcode names no module.
+        if arguments and (arguments.head or pickle.STACK_GLOBAL in arguments.tail):
+            self.add_argument_modules(arguments)
+        variables = self.watcher.capture()
+        if variables is self._followed:
+            return variables
+        return self.follow_variables(variables)
+
+    def _scan_function(self, scan: tuple[int, int], pickles: tuple[Blob, ...]) -> None:
+        if len(self._scanned) >= SCANNED_MAX:
+            self._scanned.clear()
+        self._scanned.add(scan)
+        self._add_modules(_join_starts(*pickles), has_code=True)
+        self._add_data_modules(blob.view() for blob in pickles if blob.size > CODE_BYTES)
+
+    def add_argument_modules(self, arguments: PackedArguments) -> None:
+        start = _join_starts(arguments.head[0]) if arguments.head else arguments.tail
+        if (has_code := FUNCTION_MARK in start) or self.watcher.may_be_named(start):
+            self._add_modules(start, has_code)
+        elif self.watcher.modules:
+            self.watcher.note_pickle(start)
+        if arguments.head and not self.watcher.watches_all:
+            self._add_data_modules([arguments.join()])
+
+    def follow_variables(self, variables: ModuleChanges) -> ModuleChanges:
+        """A changed variable may hold objects of further modules. Return the changes, including theirs."""
+        while not self.watcher.watches_all and self._add_data_modules(
+            [b"".join(pickled for _, pickled in variables[1])]
+        ):
+            variables = self.watcher.capture()
+        self._followed = variables
+        if self.watcher.places or self.places:
+            self.places = self.watcher.places
+        return variables
+
+    def _add_data_modules(self, pickles: Iterable[bytes | memoryview]) -> bool:
+        """Watch the modules of all objects in these pickles. Return whether any is new."""
+        return not self.watcher.watches_all and self.add_unwatched(
+            [name for pickled in pickles for name in find_own_modules(pickled)]
+        )
+
+    def add_unwatched(self, names: Iterable[str]) -> bool:
+        count = len(self.watcher.modules)
+        if unwatched := [name.encode() for name in names if name not in self.watcher.modules]:
+            self._add_modules(b" ".join(unwatched), has_code=False)
+            for module in filter(sys.modules.__contains__, map(bytes.decode, unwatched)):
+                # Any of its classes may be in use.
+                classes = (
+                    name for name, value in read_variables(module).items() if issubclass(type(value), type)
+                )
+                self.watcher.note_pickle(" ".join(classes).encode())
+        return len(self.watcher.modules) > count
+
+    def _add_modules(self, pickled: bytes, has_code: bool) -> None:
+        """Watch and pack the modules that a pickle may import. Those that this process has imported always travel."""
+        before = dict(self.archives)
+        if self._reach.is_remote and has_code:
+            self.archives |= {name: intern(archive) for name, archive in self.packer.pack(pickled).items()}
+        if isinstance(self.watcher, NoModules) and list_own_imported():
+            from zlb.calls.program.submitter.module_state import ModuleWatcher
+
+            self._reports.has_lasting_workers = self._reach.uses_engine and not self._project
+            self.watcher = ModuleWatcher(
+                self._reports, not (self._reach.is_remote or self._reach.uses_engine), self._reach.stays_here
+            )
+        if not isinstance(self.watcher, NoModules) and self.watcher.watch(pickled):
+            self.archives[IMPORTED] = intern(self.watcher.pack_imported(self._reach.uses_engine))
+        if self.archives != before:
+            self.has_news = True
+
+
+class _SettingsTracker:
+    """The state of this process that workers take over, and whether it has changed. The tracker's lock guards it."""
+
+    def __init__(
+        self, env: NamedVariables, project: ProjectFiles | None, packages: RunPackages | None
+    ) -> None:
+        self._env = env
+        self._project = project
+        self._activation: dict[str, object] = {}
+        """How workers enter the environment with the run's packages. It never changes."""
+        if packages and packages.activation:
+            self._activation = packages.activation._asdict()
+        self._search_paths = {}
+        """See `list_search_paths`. They are read once, and only for a project."""
+        if project:
+            from zlb.calls.exchange.search_paths import list_search_paths
+
+            self._search_paths = list_search_paths(*project.parts.paths)
+
+        # These change only with the generation.
+        self._reach = _Reach()
+        self._path: tuple[str, ...] = ()
+        """The entries of `sys.path` that workers get."""
+        self._own_modules: frozenset[str] = frozenset()
+        self._versions: dict[str, str] = {}
+        """Of the installed packages, if remote workers are to compare theirs."""
+
+        # These may change at any time.
+        self._env_values: Values = {}
+        """The latest values of the environment variables that are sent."""
+        self._directory = DirectoryReader()
+        self._plots = PlotSettingsReader()
+        self._state: tuple[Any, ...] = ()
+        """What `read_state` has found. Emptying it makes the next call report a change."""
+
+    def start_generation(self, reach: _Reach, has_packages: bool) -> None:
+        """`has_packages` says whether workers get the run's packages, instead of using those installed here."""
+        self._reach = reach
+        own_only = reach.is_remote or has_packages
+        self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
+        self.invalidate()
+        if reach.is_remote:
+            self._own_modules = list_own_names()
+            if reach.uses_engine or not has_packages:
+                self._versions = {name: version for name, (version, _) in list_packages().items()}
+
+    def invalidate(self) -> None:
+        self._state = ()
+
+    def read_environment(self) -> bool:
+        """Return whether a variable that is sent has changed."""
+        values = self._env.read()
+        if values == self._env_values:
+            return False
+        self._env_values = values
+        self.invalidate()
+        return True
+
+    def read_state(self, variables: ModuleChanges) -> bool:
+        """Return whether anything has changed. This runs for each `submit`, so it only reads and compares."""
+        state = (
+            identify_machine(),
+            self._directory.read(),
+            tuple(sys.argv),
+            sys.getrecursionlimit(),
+            capture_settings(),
+            variables,
+            capture_levels(),
+            self._plots.read(),
+        )
+        if state == self._state:
+            return False
+        self._state = state
+        return True
+
+    def describe(self, is_remote: bool) -> Settings:
+        """Return the settings as of the latest `read_state`."""
+        machine, directory, argv, limit, numeric, variables, log_levels, plots = self._state
+        settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX)
+        if self._env.has_volunteers and self._env.has_user_objects and is_remote:
+            settings = settings._replace(regional_variables=self._env.offer_regional())
+        return settings._replace(
+            numeric=_prepend_variables(self._env_values, self._env.sets_zone, numeric),
+            variables=variables,
+            reports_modules=True,
+            own_modules=self._own_modules,
+            versions=self._versions,
+            log_levels=log_levels,
+            plots=plots,
+            search_paths=self._search_paths,
+            own_directories=self._identify_directories(directory),
+            activation=self._activation,
+            is_on_engine=self._reach.uses_engine,
+        )
+
+    def _identify_directories(self, directory: str) -> dict[str, int]:
+        """Return the working directory and the script's, if calls may write to their namesakes on a peer."""
+        if not self._reach.is_remote or not self._env.has_user_objects or self._project:
+            return {}
+        script = getattr(sys.modules["__main__"], "__file__", None) or ""
+        paths = filter(os.path.isabs, (directory, os.path.dirname(script)))
+        inodes = {}
+        for path in paths:
+            with suppress(OSError):  # it was deleted
+                if not is_installed(path):
+                    inodes[path] = os.stat(path).st_ino
+        return inodes
+
+
 class ProgramTracker:
-    """The state of the program that workers need. `setup` holds what stays the same for the whole run."""
+    """The state of the program that workers need. Any thread that submits may call the methods.
+
+    A *generation* of workers serves the program until something changes that a process cannot take over, such as the
+    code of a module. Smaller changes travel as new settings to the same workers.
+    """
 
     def __init__(
         self,
@@ -66,59 +300,57 @@ class ProgramTracker:
         env: NamedVariables,
         packages: RunPackages | None = None,
     ) -> None:
-        self._activation: dict[str, object] = {}
-        self.packages = packages
         if packages:
             setup = replace(setup, requirements=packages.requirements, package_origin=packages.origin)
-            self._activation = packages.activation._asdict() if packages.activation else {}
+        # These are never replaced, so they are read without the lock.
         self.setup = setup
-        self.initializer = initializer
+        """What stays the same for the whole run."""
+        self.packages = packages
+        """The software that workers get, if any."""
         self.files = files
+        """The files that all calls get."""
         self.project = cast("ProjectFiles", files) if files and files.is_project else None
-        self._search_paths = {}
-        self._staying = list(packages.staying) if packages else []
-        if self.project:
-            from zlb.calls.exchange.search_paths import explain_outside_modules, list_search_paths
-
-            self._search_paths = list_search_paths(*self.project.parts.paths)
-            # Python calls take such modules along as the program's own.
-            if packages and not env.has_user_objects and "PYTHONPATH" not in env.names:
-                self._staying += explain_outside_modules([*self.project.parts.paths, *packages.sites])
+        """The same object as `files`, if those are a project."""
         self.env = env
-        self._env_values: Values = {}
+        """The environment variables that are sent."""
         self.reports = WorkerReports(env)
+        """What workers have reported. The threads that unpack results change it."""
+        self._settings = _SettingsTracker(env, self.project, packages)
+        self._modules = _ModuleTracker(self.reports, self.project)
+        self._staying = _list_staying(self.project, packages, env)
+        """The software that other machines do not get, as a warning names it."""
         self._paths_address = ""
+        """Where the Python calls of a project report the outside paths that they use."""
         if self.project:
             self._compare_paths(self.project)
+        self.initializer = initializer
         self._initializer = _pack_initializer(initializer) if initializer else ()
-        self._file_blobs: tuple[Blob, ...] = ()
-        self._program = NO_PROGRAM
-        self._code: object = None
-        self._path: tuple[str, ...] = ()
-        self._state: tuple[object, ...] | None = None
-        """The parts of the settings that may change at any time, as they are in `_program`."""
-        self._is_remote = False
-        self._own: frozenset[str] = frozenset()
-        self._versions: dict[str, str] = {}
-        self._watcher: ModuleWatcher | NoModules = NoModules()
-        self.places = self._watcher.places
-        """See `ModuleWatcher.places`. A function must be pickled again if `capture` has replaced it."""
-        self._followed: ModuleChanges | None = None
-        """The latest changes whose values were searched for further modules."""
-        self._lock = threading.RLock()
-        self._generation = 0
-        self._directory = DirectoryReader()
-        self._plots = PlotSettingsReader()
-        self._modules: dict[str, Blob] = {}
-        self._packer = ModulePacker()
-        self._late_imports = LateImports()
+        """Its pickle, as it was when the grid was made."""
+
+        # The owner sets these before the first `capture`.
         self.uses_engine = False
         """Its workers may be on other machines, even if they are not remote in the sense of `capture`."""
         self.away_notice = ""
         """See `Settings`."""
         self.stays_here = False
         """See `ModuleWatcher`."""
-        self._scanned: set[tuple[int, int]] = set()
+
+        self._lock = threading.RLock()
+        """Guards the fields below, `_settings` and `_modules`."""
+        self._generation = 0
+        self._code: object = None
+        """What `see_program` returned when the modules were last found. None makes `capture` start a generation."""
+        self._late_imports = LateImports()
+        """Notices when workers have imported a file that has changed since."""
+        self._file_blobs: tuple[Blob, ...] = ()
+        """`files`, as of the latest `capture`."""
+        self._program = NO_PROGRAM
+        """The result of the latest `capture`."""
+
+    @property
+    def places(self) -> Mapping[int, Place]:
+        """See `ModuleWatcher.places`. A function must be pickled again if `capture` has replaced it."""
+        return self._modules.places
 
     def _compare_paths(self, project: ProjectFiles) -> None:
         from zlb.workspace.project.path_comparison import PathComparison
@@ -128,6 +360,7 @@ class ProgramTracker:
         self._path_comparison = PathComparison(
             project.parts, project.included, self.reports.path_effects, not self.env.has_user_objects
         )
+        """Receives those reports, and exists only with a project."""
         address = self._paths_address or COMMANDS_ADDRESS
         report_receivers[address] = self._path_comparison  # which does not keep it alive
 
@@ -143,89 +376,50 @@ class ProgramTracker:
                 self.check_late_imports(checks_all=False)
             if code != self._code:
                 self._code = code
-                self._is_remote = is_remote
-                self._start_generation()
-            if self.env.names and (values := self.env.read()) != self._env_values:
-                self._env_values, self._state = values, None
+                self._start_generation(is_remote)
+            if self.env.names and self._settings.read_environment():
                 self._generation += 1  # modules and libraries may have read the old values
                 self.env.warn_if_too_late(is_remote)
             if self.reports.agreeing:
                 self.reports.check_environment()
-            if (scan := (function.key, len(sys.modules))) not in self._scanned:
-                self._scan_function(scan, function)
-            # A pickle without this opcode names no module.
-            if arguments and (arguments.head or pickle.STACK_GLOBAL in arguments.tail):
-                self._add_argument_modules(arguments)
-            if (variables := self._watcher.capture()) is not self._followed:
-                variables = self._follow_variables(variables)
-            state = (
-                identify_machine(),
-                self._directory.read(),
-                tuple(sys.argv),
-                sys.getrecursionlimit(),
-                capture_settings(),
-                variables,
-                capture_levels(),
-                self._plots.read(),
-            )
-            if state != self._state:
-                self._state = machine, directory, argv, limit, numeric, variables, log_levels, plots = state
-                settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX)
-                if self.env.has_volunteers and self.env.has_user_objects and is_remote:
-                    settings = settings._replace(regional_variables=self.env.offer_regional())
-                settings = settings._replace(
-                    numeric=_prepend_variables(self._env_values, self.env.sets_zone, numeric),
-                    variables=variables,
+            variables = self._modules.capture(function, arguments, self._initializer)
+            if self._modules.has_news:
+                self._modules.has_news = False
+                self._settings.invalidate()
+            if self._settings.read_state(variables):
+                settings = self._settings.describe(is_remote)._replace(
                     report_to=self.reports.address,
                     report_paths_to=self._paths_address,
-                    reports_modules=True,
-                    own_modules=self._own,
-                    versions=self._versions,
-                    log_levels=log_levels,
-                    plots=plots,
-                    search_paths=self._search_paths,
-                    own_directories=self._identify_directories(directory),
                     away_notice=self.away_notice,
-                    activation=self._activation,
-                    is_on_engine=self.uses_engine,
                 )
                 self._program = self._complete(self._begin_program(), settings)
             return self._program
 
+    def _start_generation(self, is_remote: bool) -> None:
+        """Start afresh with new workers, because a module was reloaded or `sys.path` has changed."""
+        reach = _Reach(is_remote, self.uses_engine, self.stays_here)
+        self._generation += 1
+        self._modules.start_generation(reach)
+        if is_remote and self._staying and not self.stays_here:
+            text = f"other machines do not get {', '.join(self._staying)}"
+            warn_once(text, text)
+        has_packages = self.setup.requirements or (self.packages and self.packages.providers)
+        self._settings.start_generation(reach, bool(has_packages))
+
     def _replace_files(self, blobs: tuple[Blob, ...]) -> None:
         """Workers update their copy of a project in place, and are replaced only if they have imported older code."""
         self._file_blobs = blobs
-        self._state = None
+        self._settings.invalidate()
         if self.project:
             self.check_late_imports(checks_all=True)
         else:
             self._generation += 1
 
-    def _scan_function(self, scan: tuple[int, int], function: PackedFunction) -> None:
-        if len(self._scanned) >= SCANNED_MAX:
-            self._scanned.clear()
-        self._scanned.add(scan)
-        pickles = function.blobs[0], *self._initializer[:1]
-        self._add_modules(_join_starts(*pickles), has_code=True)
-        self._add_data_modules(blob.view() for blob in pickles if blob.size > CODE_BYTES)
-
-    def _identify_directories(self, directory: str) -> dict[str, int]:
-        """Return the working directory and the script's, if calls may write to their namesakes on a peer."""
-        if not self._is_remote or not self.env.has_user_objects or self.project:
-            return {}
-        script = getattr(sys.modules["__main__"], "__file__", None) or ""
-        paths = filter(os.path.isabs, (directory, os.path.dirname(script)))
-        inodes = {}
-        for path in paths:
-            with suppress(OSError):  # it was deleted
-                if not is_installed(path):
-                    inodes[path] = os.stat(path).st_ino
-        return inodes
-
     def check_late_imports(self, checks_all: bool) -> None:
         """Have the next `capture` replace workers whose modules are outdated. See `LateImports`."""
         with self._lock:
-            if self._late_imports.check(self.reports.current_sources, self._packer.signatures, checks_all):
+            signatures = self._modules.packer.signatures
+            if self._late_imports.check(self.reports.current_sources, signatures, checks_all):
                 self._code = None
                 self.reports.sources.clear()  # a checkpoint must record what the new workers import
 
@@ -243,15 +437,15 @@ class ProgramTracker:
     def finish(self) -> None:
         """No more calls will be submitted."""
         with self._lock:
-            self._watcher.finish()
+            self._modules.watcher.finish()
 
     def freeze_expectations(self) -> Expectations:
         with self._lock:
-            return Expectations.freeze(self.reports, self._watcher.list_expected())
+            return Expectations.freeze(self.reports, self._modules.watcher.list_expected())
 
     def list_early_settings(self) -> dict[str, ExpectedVariable]:
         with self._lock:
-            return self._watcher.list_early_settings()
+            return self._modules.watcher.list_early_settings()
 
     def extend(
         self, program: Program, arguments: PackedArguments | None = None, modules: Collection[str] = ()
@@ -264,100 +458,39 @@ class ProgramTracker:
             if program.setup.generation != self._generation:
                 return program
             if arguments:
-                self._add_argument_modules(arguments)
-            self._add_unwatched(modules)
-            has_all_offers = program.releases == self._watcher.releases
-            if has_all_offers and program.setup.modules == tuple(blob.id for blob in self._modules.values()):
+                self._modules.add_argument_modules(arguments)
+            self._modules.add_unwatched(modules)
+            has_all_offers = program.releases == self._modules.watcher.releases
+            archive_ids = tuple(blob.id for blob in self._modules.archives.values())
+            if has_all_offers and program.setup.modules == archive_ids:
                 return program
             settings = Settings(**pickle.loads(program.blobs[program.setup.settings].view()))
-            self._follow_variables(self._watcher.capture())
-            variables = self._watcher.extend(settings.variables)
+            self._modules.follow_variables(self._modules.watcher.capture())
+            variables = self._modules.watcher.extend(settings.variables)
             dropped = {program.setup.settings, *program.setup.modules}
             kept = {number: blob for number, blob in program.blobs.items() if number not in dropped}
             return self._complete(program._replace(blobs=kept), settings._replace(variables=variables))
 
     def _complete(self, program: Program, settings: Settings) -> Program:
         pickled = intern(pickle.dumps(settings._asdict()))
-        modules = self._modules.values()
+        modules = self._modules.archives.values()
         setup = replace(program.setup, settings=pickled.id, modules=tuple(blob.id for blob in modules))
         blobs = program.blobs | {blob.id: blob for blob in (pickled, *modules)}
-        return Program(setup, blobs, self._watcher.releases)
+        return Program(setup, blobs, self._modules.watcher.releases)
 
-    def _start_generation(self) -> None:
-        """Start afresh with new workers, because a module was reloaded or `sys.path` has changed."""
-        has_packages = self.setup.requirements or (self.packages and self.packages.providers)
-        own_only = self._is_remote or has_packages
-        self._path = tuple(path for path in map(str, sys.path) if not (own_only and is_installed(path)))
-        self._generation += 1
-        self._watcher.finish()
-        self._state = None
-        self._watcher = NoModules()
-        self._modules.clear()
-        self._packer = ModulePacker(self.project.has_file if self.project else None)
-        self._scanned.clear()
-        self.reports.current_sources.clear()
-        if self._is_remote:
-            if self._staying and not self.stays_here:
-                text = f"other machines do not get {', '.join(self._staying)}"
-                warn_once(text, text)
-            self._own = list_own_names()
-            if self.uses_engine or not has_packages:
-                self._versions = {name: version for name, (version, _) in list_packages().items()}
 
-    def _add_argument_modules(self, arguments: PackedArguments) -> None:
-        start = _join_starts(arguments.head[0]) if arguments.head else arguments.tail
-        if (has_code := FUNCTION_MARK in start) or self._watcher.may_be_named(start):
-            self._add_modules(start, has_code)
-        elif self._watcher.modules:
-            self._watcher.note_pickle(start)
-        if arguments.head and not self._watcher.watches_all:
-            self._add_data_modules([arguments.join()])
+def _list_staying(
+    project: ProjectFiles | None, packages: RunPackages | None, env: NamedVariables
+) -> list[str]:
+    if not packages:
+        return []
+    staying = list(packages.staying)
+    # Python calls take outside modules along as the program's own.
+    if project and not env.has_user_objects and "PYTHONPATH" not in env.names:
+        from zlb.calls.exchange.search_paths import explain_outside_modules
 
-    def _follow_variables(self, variables: ModuleChanges) -> ModuleChanges:
-        """A changed variable may hold objects of further modules. Return the changes, including theirs."""
-        while not self._watcher.watches_all and self._add_data_modules(
-            [b"".join(pickled for _, pickled in variables[1])]
-        ):
-            variables = self._watcher.capture()
-        self._followed = variables
-        if self._watcher.places or self.places:
-            self.places = self._watcher.places
-        return variables
-
-    def _add_data_modules(self, pickles: Iterable[bytes | memoryview]) -> bool:
-        """Watch the modules of all objects in these pickles. Return whether any is new."""
-        return not self._watcher.watches_all and self._add_unwatched(
-            [name for pickled in pickles for name in find_own_modules(pickled)]
-        )
-
-    def _add_unwatched(self, names: Iterable[str]) -> bool:
-        count = len(self._watcher.modules)
-        if unwatched := [name.encode() for name in names if name not in self._watcher.modules]:
-            self._add_modules(b" ".join(unwatched), has_code=False)
-            for module in filter(sys.modules.__contains__, map(bytes.decode, unwatched)):
-                # Any of its classes may be in use.
-                classes = (
-                    name for name, value in read_variables(module).items() if issubclass(type(value), type)
-                )
-                self._watcher.note_pickle(" ".join(classes).encode())
-        return len(self._watcher.modules) > count
-
-    def _add_modules(self, pickled: bytes, has_code: bool) -> None:
-        """Watch and pack the modules that a pickle may import. Those that this process has imported always travel."""
-        before = dict(self._modules)
-        if self._is_remote and has_code:
-            self._modules |= {name: intern(archive) for name, archive in self._packer.pack(pickled).items()}
-        if isinstance(self._watcher, NoModules) and list_own_imported():
-            from zlb.calls.program.submitter.module_state import ModuleWatcher
-
-            self.reports.has_lasting_workers = self.uses_engine and not self.project
-            self._watcher = ModuleWatcher(
-                self.reports, not (self._is_remote or self.uses_engine), self.stays_here
-            )
-        if not isinstance(self._watcher, NoModules) and self._watcher.watch(pickled):
-            self._modules[IMPORTED] = intern(self._watcher.pack_imported(self.uses_engine))
-        if self._modules != before:
-            self._state = None
+        staying += explain_outside_modules([*project.parts.paths, *packages.sites])
+    return staying
 
 
 def _pack_initializer(initializer: Callable[[], object]) -> tuple[Blob, ...]:
