@@ -124,8 +124,10 @@ class Grid(Executor):
                     "an engine starts its own workers: for initializer, max_tasks_per_child and env, pass project=True"
                 )
             self._machines.use_engine(engine)
-        elif os.environ.get(ENGINE_VARIABLE) and not (where or max_workers or call_depth()):
-            warn_once(ENGINE_VARIABLE, UNUSED_ENGINE)
+        elif os.environ.get(ENGINE_VARIABLE):
+            has_own_place = where or max_workers or call_depth()
+            if not has_own_place:
+                warn_once(ENGINE_VARIABLE, UNUSED_ENGINE)
         self._options = DEFAULT_OPTIONS if wait is None else DEFAULT_OPTIONS.change(wait=wait)
         if self._project:
             self._options = self._options._replace(

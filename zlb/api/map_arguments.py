@@ -77,7 +77,8 @@ class MapArguments(NamedTuple):
             raise ValueError(
                 "a detached map has no timeout: pass one to its result(), or to options() for each call"
             )
-        if self.detach and (self.buffersize is not None or self.progress or not self.ordered):
+        shapes_iteration = self.buffersize is not None or self.progress or not self.ordered
+        if self.detach and shapes_iteration:
             log.warning("buffersize, ordered and progress have no effect on a detached map")
         plan = MapPlan(
             limit=limit,

@@ -25,12 +25,8 @@ def translate(script: str, appends: bool, settings: CommandSettings) -> list[lis
     """
     offered = settings.list_offered()
     has_functions = not all(map(str.isidentifier, offered))
-    if (
-        has_functions
-        or settings.forced_variables
-        or settings.is_live
-        or (appends and not settings.is_isolated)
-    ):
+    would_lose_contents = appends and not settings.is_isolated
+    if has_functions or settings.forced_variables or settings.is_live or would_lose_contents:
         return []
     steps = [
         f'[ "${{{name}+set}}" ] || export {name}={shlex.quote(value)}' for name, value in offered.items()

@@ -74,10 +74,12 @@ class JobPeers:
                 count = linked
                 changed = now
             quiet_s = QUIET_S if is_dialling else ALL_ANSWERED_S
-            is_complete = now - changed >= quiet_s and (
-                bool(found) or now - began >= CONNECT_S or (count and not machine)
-            )
-            if (machine and found) or is_complete or now - began >= DISCOVER_S_MAX:
+            is_quiet = now - changed >= quiet_s
+            has_any_peer = count and not machine
+            has_had_its_chance = found or has_any_peer or now - began >= CONNECT_S
+            is_complete = is_quiet and has_had_its_chance
+            has_machine = machine and found
+            if has_machine or is_complete or now - began >= DISCOVER_S_MAX:
                 return sorted(found)
             time.sleep(POLL_S)
 

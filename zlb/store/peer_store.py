@@ -87,8 +87,9 @@ class PeerStore:
         rested_at = due_at = 0.0
         while True:
             now = time.monotonic()
+            may_have_grown = self._has_changed and now >= rested_at
             try:
-                if now >= due_at or upkeep.is_crowded(usage) or (self._has_changed and now >= rested_at):
+                if now >= due_at or upkeep.is_crowded(usage) or may_have_grown:
                     self._has_changed = False
                     began = time.thread_time()
                     usage = upkeep.trim()

@@ -225,13 +225,11 @@ def widen_include(include: str, earlier: Iterable[str], root: str = os.curdir) -
     """Return the parent of a result of `choose_include` if several siblings were advised `earlier`; else itself."""
     parent = os.path.dirname(include)
     siblings = {other for other in earlier if os.path.dirname(other) == parent} - {include}
-    if (
-        not parent
-        or find_model_folder(include)
-        or find_hub_beside_token(parent)
-        or len(siblings) < SIBLINGS_MAX
-        or (os.path.isdir(include) and _holds_project(parent, root))
-    ):
+    if not parent or find_model_folder(include) or find_hub_beside_token(parent):
+        return include
+    if len(siblings) < SIBLINGS_MAX:
+        return include
+    if os.path.isdir(include) and _holds_project(parent, root):
         return include
     return choose_include(parent, root) or include
 

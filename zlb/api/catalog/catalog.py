@@ -81,7 +81,8 @@ class Catalog:
         tracked = self.trackers.list_jobs([note for note in notes if note.trackers])
         runs = self.list_runs()
         others = [*runs.entries, *(describe_note(note) for note in notes if not note.trackers)]
-        if self.trackers.usual and not (others or self.finder.has_answers or self.trackers.is_asked):
+        has_other_source = others or self.finder.has_answers or self.trackers.is_asked
+        if self.trackers.usual and not has_other_source:
             tracked = self.trackers.list_usual()
         entries = heapq.merge(tracked.entries, sorted(others, key=_find_age), key=_find_age)
         return JobListing(list(entries), [*tracked.silences, *runs.silences])

@@ -57,6 +57,12 @@ def choose_named(listing: JobListing, name: str, purpose: Purpose) -> CatalogEnt
     return _choose(named, purpose)
 
 
+def _has_results_to_come(entry: CatalogEntry) -> bool:
+    if entry.is_uncollected:
+        return True
+    return entry.is_tracked and entry.is_own and entry.is_open
+
+
 def choose_awaited(listing: JobListing, directory: str | None) -> list[CatalogEntry]:
     """Return the jobs that plain `zlb wait` follows in a directory, or with None in all. Raise `ZlbError`.
 
@@ -66,7 +72,7 @@ def choose_awaited(listing: JobListing, directory: str | None) -> list[CatalogEn
     awaited = [
         entry
         for position, entry in enumerate(entries)
-        if (entry.is_uncollected or (entry.is_tracked and entry.is_own and entry.is_open))
+        if _has_results_to_come(entry)
         and not (is_cancelled(entry) and _is_superseded(entry, entries[position + 1 :], directory))
     ]
     if not any(entry.is_uncollected for entry in awaited):

@@ -31,6 +31,12 @@ class EngineAddress(NamedTuple):
         return split_address(self.location.rpartition("://")[2])
 
 
+def _names_file(location: str) -> bool:
+    if "://" in location:
+        return False
+    return location.endswith(".json") or os.path.isfile(location)
+
+
 def parse_engine(text: str) -> EngineAddress:
     """Raise `ValueError` unless it names an existing cluster. Given `local` or nothing, Ray would start a new one."""
     kind, _, location = text.partition(":")
@@ -38,7 +44,7 @@ def parse_engine(text: str) -> EngineAddress:
     if address == ("ray", "auto") or _is_valid(address):
         return address
     path = os.path.expanduser(location)
-    if kind == "dask" and "://" not in path and (path.endswith(".json") or os.path.isfile(path)):
+    if kind == "dask" and _names_file(path):
         return _read_scheduler_file(path)
     raise ValueError(f"{text!r} is not the address of a cluster: use {FORMS}")
 

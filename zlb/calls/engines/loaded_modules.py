@@ -131,7 +131,9 @@ def _digest_version(path: str, _signature: object) -> str:
 
 def _find_source(name: str) -> ModuleSpec | None:
     spec = _find_spec(name)
-    return spec if spec and spec.origin and spec.origin.endswith(".py") else None
+    if spec and spec.origin and spec.origin.endswith(".py"):
+        return spec
+    return None
 
 
 def _find_spec(name: str) -> ModuleSpec | None:

@@ -116,9 +116,7 @@ class DataWriter:
 
     def _write_numpy(self, value: Any, depth: int) -> None:
         numpy, kind = sys.modules.get("numpy"), type(value)
-        if numpy is None or not (
-            kind is numpy.ndarray or (isinstance(value, numpy.generic) and kind.__module__ == "numpy")
-        ):
+        if numpy is None or not _is_of_numpy(value, numpy):
             module = "" if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}."
             raise TypeError(f"{module}{kind.__qualname__}")
         array = numpy.asarray(value)
@@ -211,3 +209,11 @@ def _explain_unfit(error: Exception) -> tuple[bytes, str]:
     text = f"with volunteers or verify, a result must be plain data, but {why}"
     trace = f"{kind.__name__}: {text}\n"
     return encode_error(kind(text), trace), trace
+
+
+def _is_of_numpy(value: object, numpy: Any) -> bool:
+    """Return whether it is an array or a scalar of NumPy itself, and not of another library's subclass."""
+    kind = type(value)
+    if kind is numpy.ndarray:
+        return True
+    return isinstance(value, numpy.generic) and kind.__module__ == "numpy"

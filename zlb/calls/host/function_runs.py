@@ -98,7 +98,8 @@ class FunctionRuns(RunExecutor):
     def _on_searched(self, run_id: RunId, work: SearchRange, batch: Batch, end: BatchEnd) -> None:
         """Take the results of a named task. Called from the pool's thread."""
         self._batches.pop(run_id, None)
-        if batch.stopped or isinstance(end, Recalled) or (isinstance(end, Returned) and end.interrupted):
+        is_interrupted = isinstance(end, Returned) and end.interrupted
+        if batch.stopped or isinstance(end, Recalled) or is_interrupted:
             self._end(run_id, Searched(work.start, (), 0))
         elif isinstance(end, NotRun):
             self._end(run_id, WorkFailed(end.why))

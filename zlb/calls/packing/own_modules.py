@@ -94,7 +94,9 @@ def _list_imported(_count: int, cells: int) -> dict[str, int]:
 def identify_import(name: str) -> object:
     """Return an object that `see_program` replaces when the module is reloaded, or None if it is not imported."""
     loaded = _loaded.get(name)
-    return loaded if loaded and loaded[0] is not None and name in sys.modules else None
+    if loaded and loaded[0] is not None and name in sys.modules:
+        return loaded
+    return None
 
 
 def list_own_imported() -> dict[bytes, list[tuple[bytes, str]]]:
@@ -244,8 +246,9 @@ def is_own_spec(spec: ModuleSpec | None) -> bool:
     """Return whether a module has files outside Python and its installed packages."""
     if spec is None:
         return False
-    places = [spec.origin] if spec.has_location and spec.origin else spec.submodule_search_locations or ()
-    return not all(map(is_installed, places))
+    if spec.has_location and spec.origin:
+        return not is_installed(spec.origin)
+    return not all(map(is_installed, spec.submodule_search_locations or ()))
 
 
 def _get_spec(module: object) -> ModuleSpec | None:

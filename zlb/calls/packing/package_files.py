@@ -62,17 +62,19 @@ def find_files(spec: ModuleSpec, submodules: Mapping[str, str]) -> tuple[Package
     )
 
 
+def _may_enter(folder: str, name: str, above: set[str]) -> bool:
+    """`above` are the real paths of `folder` and its parents. A link to one of them would lead in a circle."""
+    if name.startswith((".", "__pycache__")) and name not in LIBRARY_FOLDERS:
+        return False
+    path = os.path.realpath(Path(folder, name))
+    return not is_installed(path) and path not in above
+
+
 def _walk(package: str, root: Path, with_data: bool) -> Iterator[PackageFile]:
     data_count = 0
     for folder, folders, names in os.walk(root, followlinks=True):
         above = {os.path.realpath(parent) for parent in (Path(folder), *Path(folder).parents)}
-        folders[:] = [
-            name
-            for name in folders
-            if (name in LIBRARY_FOLDERS or not name.startswith((".", "__pycache__")))
-            and not is_installed(path := os.path.realpath(Path(folder, name)))
-            and path not in above  # a link that leads in a circle
-        ]
+        folders[:] = [name for name in folders if _may_enter(folder, name, above)]
         for name in names:
             file = PackageFile(
                 Path(package, Path(folder).relative_to(root), name).as_posix(), Path(folder, name)

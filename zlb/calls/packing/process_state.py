@@ -189,7 +189,10 @@ def _read_library(name: str) -> dict[str, Any] | None:
         return None
     variables: dict[str, Any] = object.__getattribute__(module, "__dict__")
     origin = getattr(variables.get("__spec__"), "origin", None)
-    return variables if origin and (origin in ("built-in", "frozen") or is_installed(origin)) else None
+    if not origin:
+        return None
+    is_library = origin in ("built-in", "frozen") or is_installed(origin)
+    return variables if is_library else None
 
 
 def _has_state(value: Any) -> bool:

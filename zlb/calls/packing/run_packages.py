@@ -169,11 +169,14 @@ def describe_whole(
     """`folders` are the project's, with its root first. See `Inventory` for `names`, `PackageOrigin` for `python`."""
     virtual = {Path(site) for site in sites if is_virtual(site)}
     installed = list_installed(sites)
+
+    def is_wanted(name: str) -> bool:
+        if names is None or name in names:
+            return True
+        return installed[name].is_editable or installed[name].metadata.parent in virtual
+
     packages = {
-        name: package
-        for name, package in installed.items()
-        if name not in NEVER_SENT
-        and (names is None or name in names or package.is_editable or package.metadata.parent in virtual)
+        name: package for name, package in installed.items() if name not in NEVER_SENT and is_wanted(name)
     }
     requirements = "\n".join(_list_pins(packages))
     if len(requirements.encode()) > REQUIREMENTS_BYTES_MAX:

@@ -40,11 +40,7 @@ class Freezer:
 
     def update(self, now: int, workers: Mapping[WorkerHandle, WorkerGroup]) -> int:
         """Stop and continue processes. Return when to call again."""
-        self._held = {
-            worker
-            for worker, group in workers.items()
-            if (group.suspended_at or (self.is_paused and not worker.batches)) and worker.kill_at == NEVER
-        }
+        self._held = {worker for worker, group in workers.items() if self._must_hold(worker, group)}
         phase = now % DUTY_NS
         on_ns = int(self._share * DUTY_NS)
         is_limited = self._share < 1 and self._has_running(workers)
@@ -74,6 +70,13 @@ class Freezer:
     def close(self) -> None:
         self.is_paused = False
         self._strays.close()
+
+    def _must_hold(self, worker: WorkerHandle, group: WorkerGroup) -> bool:
+        if worker.kill_at != NEVER:  # it has to run in order to stop
+            return False
+        if group.suspended_at:
+            return True
+        return self.is_paused and not worker.batches
 
     def _has_running(self, workers: Mapping[WorkerHandle, WorkerGroup]) -> bool:
         """Return whether anything may use the CPU. Even a run that has ended may have left a process behind."""

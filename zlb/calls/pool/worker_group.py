@@ -261,9 +261,7 @@ class WorkerGroup:
             return GPUS_TAKEN
         if self.queue and now - self.awaits_exit_since > SLOW_START_NS:
             return "a process of an earlier call has not left its GPU yet"
-        if not self.suspended_at and any(
-            worker.batches and not worker.is_ready and now - worker.since > SLOW_START_NS
-            for worker in self.workers
-        ):
+        starting = (worker for worker in self.workers if worker.batches and not worker.is_ready)
+        if not self.suspended_at and any(now - worker.since > SLOW_START_NS for worker in starting):
             return "a worker process is still being set up"
         return ""

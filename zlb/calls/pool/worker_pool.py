@@ -273,7 +273,8 @@ class WorkerPool:
 
     def _start(self, group: WorkerGroup, batch: Batch) -> bool:
         """Start or fail a batch. Return False if it has gone back to the queue."""
-        if (batch.gpus or batch.labels) and group.capacity and not batch.devices:
+        may_not_fit = batch.gpus or batch.labels
+        if may_not_fit and group.capacity and not batch.devices:
             if why := group.explain_misfit(batch.resources):
                 self._end(batch, NotRun(why))
                 return True

@@ -134,9 +134,12 @@ class _Loaded:
         return decorate if self.is_loading else lru_cache(*parameters, **options)
 
     def set_class_state(self, kind: type, state: _ClassState, is_nested: bool) -> None:
-        if not ((self.function and kind in self.function.classes) or (is_nested and kind in self.classes)):
-            self.classes[kind] = state
-            self.loader.apply_class_state(kind, state)
+        if self.function and kind in self.function.classes:
+            return
+        if is_nested and kind in self.classes:
+            return
+        self.classes[kind] = state
+        self.loader.apply_class_state(kind, state)
 
 
 class _Function(_Loaded):
@@ -254,9 +257,11 @@ class CallLoader:
         return self._activate(key & ~IS_MAP, code, BATCH_CHECK_BYTES_MAX if key & IS_MAP else sys.maxsize)
 
     def _activate(self, key: int, code: Sequence[Source], checked_bytes: int) -> Any:
-        previous, is_same, self._source = self._current, key == self._source[0], (key, code)
+        previous = self._current
+        is_same = key == self._source[0]
+        self._source = key, code
         is_shared = self._is_disturbed or self.initialized.has_globals or not self.owns_process
-        if previous and is_same and not (is_shared or previous.snapshot.may_change):
+        if previous and is_same and not is_shared and not previous.snapshot.may_change:
             return previous.value
         self._current = None
         self.initialized.take_back()
@@ -373,9 +378,11 @@ class CallLoader:
         assert self._current is not None
         self._current.check_variables()
         self._current.check_data(CALL_CHECK_BYTES_MAX)
-        return self._current.is_stale or (
-            arguments is not None and (arguments.is_rebound() or arguments.is_modified(CALL_CHECK_BYTES_MAX))
-        )
+        if self._current.is_stale:
+            return True
+        if arguments is None:
+            return False
+        return arguments.is_rebound() or arguments.is_modified(CALL_CHECK_BYTES_MAX)
 
 
 def _open_local(*parts: bytes | memoryview) -> IO[bytes]:

@@ -28,13 +28,11 @@ def collect_detached(ctx: click.Context, folder: JobFolder, waits: bool, deadlin
     from zlb.protocols.jobs.standby import is_provisional
 
     with closing(Collection(folder)) as collection:
-        shows_bar = (
-            waits
-            and not ctx.params["quiet"]
-            and ctx.params["progress"] != "none"
-            and (collection.summary.is_open or collection.summary.kind == "commands")
-            and not is_provisional(collection.summary)  # its keeper may have gone on since
-        )
+        summary = collection.summary
+        wants_bar = waits and not ctx.params["quiet"] and ctx.params["progress"] != "none"
+        takes_time = summary.is_open or summary.kind == "commands"
+        # The keeper of a job that has ended provisionally may have gone on since.
+        shows_bar = wants_bar and takes_time and not is_provisional(summary)
         bar = ProgressBar(lambda: find_shown_progress(collection.summary)) if shows_bar else None
         try:
             if collection.summary.kind == "commands":

@@ -151,7 +151,9 @@ def _list_added(state_dir: Path) -> list[str]:
 
 def _check_install_dir(text: str | None) -> str | None:
     """The path becomes an argument of `env` in a service definition, and no shell expands it."""
-    if text and (not text.isprintable() or "=" in text or "$" in text):
+    if not text:
+        return text
+    if not text.isprintable() or "=" in text or "$" in text:
         raise click.UsageError("--install-dir cannot contain $, = or control characters")
     return text
 

@@ -77,15 +77,8 @@ def jobs(ctx: click.Context, open: bool, tracker: Endpoints, json: bool) -> None
     elif shown:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
         _print_table(tables.entries_lines(shown, width))
-        for entry in shown:
-            # It may only seem to run. The details of a search at the trackers are routine.
-            if (
-                entry.line.status == "running"
-                and entry.line.detail
-                and not (entry.is_tracked or entry.is_stale)
-                and not (entry.summary and entry.summary.is_queued)
-            ):
-                click.echo(f"{entry.job}: {humanize.text(humanize.shorten(entry.line.detail))}", err=True)
+        for entry in filter(_only_seems_to_run, shown):
+            click.echo(f"{entry.job}: {humanize.text(humanize.shorten(entry.line.detail))}", err=True)
     else:
         click.echo("no open jobs" if open else "no jobs", err=True)
     for silence in silences:
@@ -503,3 +496,12 @@ def _print_table(lines: list[str]) -> None:
 def _echo(lines: list[str]) -> None:
     for line in lines:
         click.echo(line)
+
+
+def _only_seems_to_run(entry: CatalogEntry) -> bool:
+    """Return whether its detail explains why a running job may not be moving."""
+    if entry.line.status != "running" or not entry.line.detail:
+        return False
+    if entry.is_tracked or entry.is_stale:  # the details of a search at the trackers are routine
+        return False
+    return not (entry.summary and entry.summary.is_queued)

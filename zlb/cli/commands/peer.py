@@ -283,10 +283,11 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
     warn_of_unused_name(given["name"], grid)
     if grid is not None and is_service and options.settings.runs_others_code and not given["save"]:
         replace_trust(grid, options.settings)
-    if grid is not None and (invitation or given["remember"] or given["save"]):
+    saves_options = given["remember"] or given["save"]
+    if grid is not None and (invitation or saves_options):
         former = read_settings(grid), grid.record.limits
         remember_settings(grid, options.settings, replace=given["remember"], add=given["save"])
-        if given["remember"] or given["save"]:
+        if saves_options:
             remember_limits(grid, options.limits, add=given["save"])
             options = replace(options, limits=grid.record.limits)
             if not is_service:

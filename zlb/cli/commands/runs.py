@@ -41,9 +41,10 @@ def logs(job: str | None, failed: bool, follow: bool, tracker: tuple[Endpoint, .
         if failed:
             return
         for item, output, error in running.take_news(latest):
-            if json and (output or error):
+            has_printed = output or error
+            if json and has_printed:
                 click.echo(shared.as_json({"event": "running"} | running_fields(item, first_number)))
-            elif not json and (output or error or not follow):
+            elif not json and (has_printed or not follow):
                 click.echo("\n".join(list_running_lines(item, first_number, output, error)))
 
     ctx = click.get_current_context()

@@ -113,7 +113,8 @@ def _report_quotes(words: Sequence[str], options: WordOptions) -> None:
         text = "unlike xargs, zlb drops this command's quotes: pass --quote, or write the command as one word"
     else:
         return
-    if is_program and any(map(_is_phrase, words[1:])) and (options.has_short_q or options.may_be_xargs):
+    expects_quoting = options.has_short_q or options.may_be_xargs
+    if is_program and expects_quoting and any(map(_is_phrase, words[1:])):
         raise ValueError(text)
     log.warning("warning: %s", text)
 

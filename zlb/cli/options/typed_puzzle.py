@@ -161,11 +161,7 @@ class _PuzzleReader:
                 if encoding:
                     raise ValueError("there are two unknowns")
                 encoding = f"{LETTERS}:{len(token.value)}" if token.value.startswith("XX") else "dec"
-            elif (
-                token.kind not in ("text", "word")
-                or wrapped
-                or (token.kind == "word" and (self._is_php or token.value[:2] == "0x"))  # 1.5 is not "15"
-            ):
+            elif wrapped or not self._is_literal(token):
                 self._refuse(token)
             elif encoding:
                 after += self._read_literal(token)
@@ -182,6 +178,11 @@ class _PuzzleReader:
             raise ValueError("there is no unknown: call it X, or XXXX if it is four letters and digits")
         message = {"prefix": os.fsencode(before), "suffix": os.fsencode(after)}
         return {"encoding": encoding} | {name: part for name, part in message.items() if part}
+
+    def _is_literal(self, token: PuzzleToken) -> bool:
+        if token.kind != "word":
+            return token.kind == "text"
+        return not self._is_php and token.value[:2] != "0x"  # in PHP, 1.5 is not "15"
 
     def _read_literal(self, token: PuzzleToken) -> str:
         if token.kind == "word" and _VARIABLE.fullmatch(token.value):

@@ -349,7 +349,8 @@ def _few(value: float) -> str:
 
 def find_sizes(request: SearchRequest, resources: Resources) -> Sizes | None:
     """Return what the coordinator would lease to one slot; None without a speed, or if no peer answered."""
-    if not resources.per_s or not resources.slot_per_s or (request.target.endpoints and not resources.seen):
+    is_unanswered = request.target.endpoints and not resources.seen
+    if not resources.per_s or not resources.slot_per_s or is_unanswered:
         return None
     size, config = request.size, request.options.coordinator
     sizer, power = ChunkSizer(config, resources.slot_per_s), resources.slot_per_s * resources.slots

@@ -203,7 +203,8 @@ class RunReport:
         except (OSError, ZlbError):  # the delivery has warned of that
             return
         changed, deleted = history.count_existing()
-        if changed and not history.header.is_temporary and (deleted or not self._quiet):
+        is_wanted = deleted or not self._quiet
+        if changed and is_wanted and not history.header.is_temporary:
             files = humanize.count(changed, "existing file")
             # An earlier `zlb wait` may have delivered them.
             text = f"in all, the job has changed {files}" if self.keeper else f"{files} changed"

@@ -127,11 +127,9 @@ def _describe_time_left(request: SearchRequest, progress: JobProgress, per_s: fl
         return ""
     left_s = (progress.size - progress.done) / per_s
     wanted, tries = request.job.hits_wanted - progress.hits, request.tests_per_hit
-    if (
-        request.job.rule is StopRule.ALL
-        or wanted <= 0
-        or (tries is not None and wanted * tries / per_s >= left_s)
-    ):
+    searches_all = request.job.rule is StopRule.ALL or wanted <= 0
+    ends_before_hits = tries is not None and wanted * tries / per_s >= left_s
+    if searches_all or ends_before_hits:
         return f"about {humanize.seconds(left_s)} left"
     if tries is None:
         return f"at most {humanize.seconds(left_s)} left"
@@ -163,7 +161,9 @@ def open_screen(request: SearchRequest, output: OutputOptions) -> Screen:
     """
     terminal, kind = is_terminal(sys.stderr), output.progress
     if kind == "auto":
-        kind = "none" if output.quiet or not terminal else "plain" if is_pipe(sys.stdout) else "bar"
+        if output.quiet or not terminal:
+            return Screen()
+        kind = "plain" if is_pipe(sys.stdout) else "bar"
     if kind == "bar" and terminal:
         return LiveScreen(request)
     return Screen() if kind == "none" else PlainScreen(request)

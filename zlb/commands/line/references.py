@@ -270,7 +270,8 @@ class PathFinder:
             pattern = _VALUE.sub(lambda found: glob.escape(values[int(found[1])]), pattern)
             if match := next(glob.iglob(pattern, root_dir=self._directory), ""):
                 return self._find_nearest(match)
-        return [path] if word.is_written and path and not path.startswith(("/", "$")) else []
+        is_relative = path and not path.startswith(("/", "$"))
+        return [path] if word.is_written and is_relative else []
 
     def _find_nearest(self, path: str) -> list[str]:
         """Return the path, or its nearest ancestor that exists. Devices and installed programs are left out."""

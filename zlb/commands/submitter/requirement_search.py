@@ -97,7 +97,8 @@ class RequirementSearch:
         if is_in_directory:
             found = [path for path in found if INSTALLED.fullmatch(path.shown)]
         paths = tuple(self._complete(found, call))
-        if not (paths or of_scripts.variables or (is_line and self._is_remote)):
+        is_remote_line = is_line and self._is_remote
+        if not (paths or of_scripts.variables or is_remote_line):
             return None
         appends = of_scripts.appends or APPENDING.search(line or self._plan.line.text)
         advice, single = self._advice.advise(paths)
@@ -202,10 +203,11 @@ class RequirementSearch:
 
     def _may_lead_outside(self, word: PathWord) -> bool:
         """In a project, any argument may be a link."""
-        is_bare = not ("/" in word.text or "\0" in word.text)
-        return not is_bare or bool(
-            word.role is not WordRole.PROGRAM and (self._plan.project or word.directories)
-        )
+        if "/" in word.text or "\0" in word.text:
+            return True
+        if word.role is WordRole.PROGRAM:
+            return False
+        return bool(self._plan.project or word.directories)
 
     def _find_removed(self, words: Sequence[PathWord]) -> set[str]:
         """Return the words for new paths that are removed again."""
@@ -271,13 +273,14 @@ class RequirementSearch:
     def _resolve_path(self, word: PathWord, pattern: str) -> Iterator[RequiredPath]:
         spelling = self._join(word.directories, word.text)
         path = expand(spelling, self._variables).replace(UNKNOWN, "*")
-        if not word.text or spelling.startswith(UNKNOWN) or not (self._plan.project or os.path.isabs(path)):
+        if not word.text or spelling.startswith(UNKNOWN):
+            return
+        if not (self._plan.project or os.path.isabs(path)):
             return
         if self._paths.find_peer_path(path) and self._is_outside(path):
             yield from self._link_peer_path(path)
-            if word.is_replaced and not (
-                word.is_followed or word.is_removed
-            ):  # see `worker/movable_paths.py`
+            # See `worker/movable_paths.py`.
+            if word.is_replaced and not (word.is_followed or word.is_removed):
                 moved = RequiredPath(path, spelling, PRESENT, kind=PathKind.DECLARED.value)
                 yield moved._replace(
                     pattern=self._join_pattern(word, pattern), shown_pattern=pattern and path

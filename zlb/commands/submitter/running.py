@@ -143,8 +143,10 @@ class CommandRows:
         plan = self._plan
         options = self._options
         is_temporary = plan.line.workdir == TEMPORARY
+        runs_elsewhere = self._is_remote or is_temporary
+        takes_files = plan.transfers.is_used or plan.project
         settings = CommandSettings(
-            is_isolated=(self._is_remote or is_temporary) and not (plan.transfers.is_used or plan.project),
+            is_isolated=runs_elsewhere and not takes_files,
             keeps_files=not (is_temporary or plan.project),
             output_bytes_max=options.output_bytes_max,
             is_timed=options.verify is None,  # two machines would never agree on it

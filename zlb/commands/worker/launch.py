@@ -126,11 +126,14 @@ class Launcher:
         return shell, shutil.which(name, path=path) or ""
 
 
+def _would_project_help() -> bool:
+    """Return whether `--project` would bring the submitter's Python to this machine."""
+    return not (running.project or is_at_home() or result_format.has_volunteers)
+
+
 def find_program(name: str, path: str | None = None) -> str:
     if (found := shutil.which(name, path=path)) is None:
-        if name.startswith("python") and not (
-            running.project or is_at_home() or result_format.has_volunteers
-        ):
+        if name.startswith("python") and _would_project_help():
             notices.add(FAILED_WITHOUT_PROJECT)
         raise decline(f"{name}: command not found", is_unmet_need=False)
     return os.path.abspath(found)

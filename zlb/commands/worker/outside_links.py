@@ -45,7 +45,8 @@ def link_outside(required: RequiredPath, typed: str, start: str, links: ExitStac
     while not _is_private_directory(folder):
         folder, name = os.path.split(folder)
     is_link_itself = os.path.join(folder, name) == target and not typed.endswith("/")
-    if required.pattern and (not name or (is_link_itself and not required.is_followed)):
+    would_see_link = is_link_itself and not required.is_followed
+    if required.pattern and (not name or would_see_link):
         return _UNREACHABLE
     if not name:  # what the command creates there is reported as a change outside the project
         return ""

@@ -290,12 +290,15 @@ class Submission:
             self._commit(summary, request.checkpoint, request.find_directories())
         return summary
 
+    def _may_lack_python(self, needs_own_python: bool) -> bool:
+        return needs_own_python and not self.is_local_only and self.keeper.may_lack_python
+
     def _gather_software(
         self, request: MapRequest, program: ProgramTracker, rules: RunRules
     ) -> dict[Wanted, Blob | str]:
         providers = dict(program.packages.providers) if program.packages else {}
         needs_own_python = request.plan.kind.has_user_objects
-        if not providers and (self.is_local_only or not (needs_own_python and self.keeper.may_lack_python)):
+        if not providers and not self._may_lack_python(needs_own_python):
             return {}
         if self._store_format < BLAKE3_FORMAT:
             if PACKAGE_LIST in providers and program.setup.requirements:

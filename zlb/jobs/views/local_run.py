@@ -56,7 +56,9 @@ class FolderRunView:
     def control(self, action: JobAction) -> None:
         old = self._folder.read_control().grant
         is_own_grant = old is not None and old.keeper == old.submitter  # the job was moved to its submitter
-        renewed = sign_grant(self._folder, old.keeper) if old and is_own_grant and action == "retry" else None
+        renewed = None
+        if old and is_own_grant and action == "retry":
+            renewed = sign_grant(self._folder, old.keeper)
         control_job(self._folder, action, renewed)
         is_wanted = action in ("resume", "retry") and self._folder.read_record().is_detached
         if is_wanted and (action == "retry" or not self._folder.has_runner()):

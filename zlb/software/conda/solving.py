@@ -134,7 +134,8 @@ def _run_solver(
     # The log explains a conflict as a tree, whereas a problem may only be called an "unsupported request".
     explained = [text for text in logged if "─" in text]
     causes = [text.partition("If you run into")[0] for text in logged if not text.startswith("Retrying")]
-    why = "; ".join(explained or report.get("solver_problems") or causes[:1]) or ended.stderr
+    problems = explained or report.get("solver_problems") or causes[:1]
+    why = "; ".join(problems) or ended.stderr
     raise Unsolvable(f"found no conda packages for {subdir}: {hide_credentials(' '.join(why.split()))}")
 
 

@@ -93,15 +93,15 @@ class Inventory:
             files = {}
             for name, path in _list_recorded(package):
                 entry = present.pop(name, None)
-                if (
-                    entry is None
-                ):  # it may lie behind a link to a directory, which then belongs to the package
+                # It may lie behind a link to a directory, which then belongs to the package.
+                if entry is None:
                     present.pop("/".join(name.split("/")[:2]), None)
                 if (entry.is_file() if entry else os.path.isfile(path)) and not self._is_generated(name):
                     files[name] = path
             if not files and not is_whole:
                 files = _find_unrecorded(package)
-            if package.name not in self._hidden and not package.is_editable and (files or not is_whole):
+            forms_group = files or not is_whole
+            if forms_group and package.name not in self._hidden and not package.is_editable:
                 self.groups.append(FileGroup(package.name, files, package))
             elif package.is_editable:
                 data = [name.removeprefix("data/") for name in files if name.startswith("data/")]

@@ -42,7 +42,8 @@ def reserve_mount_point(path: Path, work_path: str, may_be_empty: bool) -> str:
     with suppress(FileNotFoundError):
         names = os.listdir(path)
     made = [count_made(name) for name in names if _TOKEN.fullmatch(name)]
-    if missing or made or not (names or may_be_empty):
+    is_wrongly_empty = not names and not may_be_empty
+    if missing or made or is_wrongly_empty:
         token = path / f".zlb-mount-{os.urandom(6).hex()}-{max([missing, *made])}"
         note_token(work_path, token)
         token.mkdir(parents=True)

@@ -234,7 +234,9 @@ class ProjectCopy:
             return
         name = self.find_name(path) or ""
         sent = self.files.common.get(name)
-        if sent and sent.entry.is_shared and (is_written or sent.entry.size <= UNSHARED_BYTES_MAX):
+        if not (sent and sent.entry.is_shared):
+            return
+        if is_written or sent.entry.size <= UNSHARED_BYTES_MAX:
             with self._unsharing, running.call.unfollowed():
                 self.files.unshare(name, is_written)
 

@@ -479,6 +479,13 @@ def _is_store(path: str) -> bool:
     return os.path.realpath(path) in map(os.path.realpath, place.list_stores())
 
 
+def _is_own_entry(folder: str, name: str) -> bool:
+    """Return whether zlb itself keeps this in a user's directory."""
+    if is_open_checkpoint(folder, name) or name.startswith(UNDO_PREFIX):
+        return True
+    return name.startswith(place.PREFIX) and _is_store(os.path.join(folder, name))
+
+
 def _walk(path: str, name: str, above: tuple[object, ...]) -> Iterator[tuple[str, str, os.stat_result]]:
     """Yield the path, the name for calls and the status of a file, or of a directory and all in it. Follow links."""
     status = fresh_stat(path, is_listed=bool(above))
@@ -491,11 +498,7 @@ def _walk(path: str, name: str, above: tuple[object, ...]) -> Iterator[tuple[str
                 warn_once(
                     "dangling links", f"links that lead nowhere, such as {inner}, are not sent to calls"
                 )
-            elif not (
-                is_open_checkpoint(path, child)
-                or child.startswith(UNDO_PREFIX)
-                or (child.startswith(place.PREFIX) and _is_store(inner))
-            ):
+            elif not _is_own_entry(path, child):
                 yield from _walk(inner, f"{name}/{child}".lstrip("/"), (*above, identity))
     elif stat.S_ISREG(status.st_mode):
         yield path, name, status

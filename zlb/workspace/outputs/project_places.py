@@ -48,13 +48,14 @@ class ProjectPlaces:
         """
         if name not in self._is_protected:
             parent, _, last = name.rpartition("/")
-            marks = [f"{name}/{mark}" for mark in ENVIRONMENT_MARKS]
             self._is_protected[name] = (
-                self.is_protected(parent)
-                or last.casefold() in VERSION_CONTROL
-                or any(mark in self._created or os.path.lexists(self._parts.locate(mark)) for mark in marks)
+                self.is_protected(parent) or last.casefold() in VERSION_CONTROL or self._is_environment(name)
             )
         return self._is_protected[name]
+
+    def _is_environment(self, name: str) -> bool:
+        marks = (f"{name}/{mark}" for mark in ENVIRONMENT_MARKS)
+        return any(mark in self._created or os.path.lexists(self._parts.locate(mark)) for mark in marks)
 
     def find_folder(self, name: str) -> Folder:
         """Follow the links that the item has not seen, such as ignored ones. Raise `ValueError` or `OSError`."""

@@ -90,7 +90,8 @@ def is_variable(variable: Variable, value: object) -> bool:
     """Python, imports and the metaclasses of libraries add the other entries, in every process."""
     module, owner, name = variable
     kind = type(value)
-    if name == "_abc_impl" or (name.startswith("__") and name.endswith("__")) or not name.isidentifier():
+    is_special = name.startswith("__") and name.endswith("__")
+    if is_special or name == "_abc_impl" or not name.isidentifier():
         return False
     if kind.__name__ == "lazy_import":  # an import that has not run yet, since Python 3.15
         return False

@@ -49,17 +49,21 @@ _BASES = (*_CONTAINERS, SimpleNamespace, object)
 @cache_by_type
 def can_change_in_place(kind: type) -> bool:
     """Return whether the items and the `__dict__` of an object are all its state, and pickle makes a copy of it."""
-    added = [vars(base) for base in kind.__mro__ if base not in _BASES]
-    return (
-        kind is not object
-        and all(base in _BASES or is_written_in_python(base) for base in kind.__mro__)
-        and (issubclass(kind, _CONTAINERS) or bool(kind.__dictoffset__))
-        and not any(
-            base.get("__slots__") or "__reduce__" in base or "__reduce_ex__" in base for base in added
-        )
-        and not hasattr(kind, "__get__")
-        and str(kind.__module__).partition(".")[0] not in ("os", "threading", "weakref", "_weakrefset")
-    )
+    if kind is object:
+        return False
+    added = [base for base in kind.__mro__ if base not in _BASES]
+    if not all(map(is_written_in_python, added)):
+        return False
+    has_contents = issubclass(kind, _CONTAINERS) or kind.__dictoffset__
+    if not has_contents or any(map(_hides_state, added)) or hasattr(kind, "__get__"):
+        return False
+    return str(kind.__module__).partition(".")[0] not in ("os", "threading", "weakref", "_weakrefset")
+
+
+def _hides_state(base: type) -> bool:
+    """Return whether a class adds slots, or its own way of being pickled."""
+    members = vars(base)
+    return bool(members.get("__slots__")) or "__reduce__" in members or "__reduce_ex__" in members
 
 
 def _read_state(value: Any) -> tuple[list[Any], dict[str, Any]]:

@@ -56,9 +56,10 @@ def read_source_entry(entry: str, digest: str, where: str) -> tuple[str, Importe
     """In the submitter: return the module and the file of a report. `where` is the peer that sent it, if any."""
     module, _, escaped = entry.removeprefix(SOURCE_MARK).partition(":")
     path = escaped.encode(errors="replace").decode("unicode_escape", errors="replace")
-    if where and not (module.startswith(UNNAMED_MARK) and _is_below_here(path) and _is_source(path)):
-        path = ""
-    return module, ImportedFile(digest, path)
+    if not where:
+        return module, ImportedFile(digest, path)
+    is_credible = module.startswith(UNNAMED_MARK) and _is_below_here(path) and _is_source(path)
+    return module, ImportedFile(digest, path if is_credible else "")
 
 
 def _is_below_here(path: str) -> bool:

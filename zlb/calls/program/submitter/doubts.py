@@ -146,7 +146,8 @@ class Doubts:
             for name in names:
                 value = variables[name]
                 part = name_variable(module, name)
-                is_copied = not (callable(value) or is_whole) and name in script and script[name] is value
+                is_in_script = name in script and script[name] is value
+                is_copied = is_in_script and not callable(value) and not is_whole
                 is_special = name.startswith("__") or isinstance(value, ModuleType)
                 if not (is_copied or is_special or part in self._walk.parts):
                     self._walk.add(part, value)

@@ -82,9 +82,11 @@ def _has_state(value: object, module: str) -> bool:
         return False
     if (place := find_place(value)) and place[0] != module:  # its own module answers for it
         return False
-    return value.__code__.co_freevars not in ((), ("__class__",)) or any(
-        map(is_data, (*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()))
-    )
+    if value.__code__.co_freevars not in ((), ("__class__",)):
+        return True
+    defaults = value.__defaults__ or ()
+    keyword_defaults = value.__kwdefaults__ or {}
+    return any(map(is_data, (*defaults, *keyword_defaults.values())))
 
 
 class WatchedModule:
