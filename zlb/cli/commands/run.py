@@ -83,7 +83,8 @@ def run(ctx: click.Context, /, **_values: Any) -> None:
     early_worker = _start_early_worker(flags)  # before the imports below
     from zlb.cli.output.run_report import RunReport
 
-    target = _choose_target(ctx) if flags.engine else None  # now, to refuse the options that it excludes
+    # An engine is chosen before the options are read, because that refuses or clears those that it excludes.
+    target = _choose_target(ctx) if flags.engine else None
     if target and target.engine is None:
         flags.engine = None  # another option has overridden ZLB_ENGINE
     request = read_run(ctx)
@@ -146,6 +147,7 @@ def _show_commands(request: CommandRun, report: RunReport) -> None:
 
 
 def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None:
+    """Hand the run to a keeper, print its id, and say whether this machine may be switched off."""
     from zlb.calls.runners import upload_progress
     from zlb.jobs.submitter.start_report import JobStart
 
@@ -162,6 +164,7 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
     start = submission.follow_start()
     if flags.quiet:
         return
+    # A keeper without a node is a background process on this machine.
     where = f"is kept by {keeper.describe()}" if keeper.node else "runs in the background on this machine"
     if start in (JobStart.ENDED, JobStart.FAILED) and not keeper.node:
         where = "has already ended"
@@ -253,6 +256,7 @@ def _explain_change(checkpoint: Path | None) -> Iterator[None]:
 
 
 def _choose_target(ctx: click.Context) -> GridTarget:
+    """Return the machines that the options name, and warn of options that mean less there. It does not connect."""
     from zlb.cli.options.reachable_peers import select_target
 
     flags = RunFlags(ctx)

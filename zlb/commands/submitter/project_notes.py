@@ -11,7 +11,7 @@ from zlb.workspace.warned import warn_once
 
 
 class ProjectNotes:
-    """The checks of one run's items. With `is_streamed`, they arrive while it runs."""
+    """The checks of one run's items. They only warn, and never change what is sent or run."""
 
     def __init__(
         self,
@@ -23,25 +23,28 @@ class ProjectNotes:
     ) -> None:
         self._plan = plan
         self._project = project
-        self._items_are_commands = items_are_commands
-        self._is_remote = is_remote
+        self._checks_variables = items_are_commands and is_remote
+        """The variables of a run's one command are sent. Those of items that are commands are known too late."""
+        self._has_send_option = bool(plan.line.sends)
+        """`--send` adds files even if they are ignored, and is what the warning would advise."""
         self._is_streamed = is_streamed
+        """Whether items arrive while it runs, and so may name files that were written after the project's scan."""
 
     def check(self, item: Item, call: CommandCall) -> None:
-        if self._items_are_commands:
+        """Call this after the project was scanned, since the values of the item are looked up in that scan."""
+        if self._checks_variables:
             self._check_variables(" ".join(item))
-        if not self._plan.line.sends:
+        if not self._has_send_option:
             self._project.named.check_ignored(item)
-        if self._is_streamed and not call.files:
+        brings_own_files = bool(call.files)  # these are read now, so they are up to date
+        if self._is_streamed and not brings_own_files:
             self._project.named.check_late(item)
 
     def _check_variables(self, command: str) -> None:
-        if not self._is_remote:
-            return
         for name, value in list_variables(command).items():
-            if value is not None and not (
-                MACHINE_VARIABLE.fullmatch(name) or self._plan.sends_variable(name)
-            ):
-                typed = name.removeprefix("BASH_FUNC_").removesuffix("%%")
-                text = f"an item names {typed}, which other machines do not get: pass --env {typed}"
-                warn_once(text, text)
+            is_exported_here = value is not None
+            if not is_exported_here or MACHINE_VARIABLE.fullmatch(name) or self._plan.sends_variable(name):
+                continue
+            typed = name.removeprefix("BASH_FUNC_").removesuffix("%%")  # how bash exports a function
+            text = f"an item names {typed}, which other machines do not get: pass --env {typed}"
+            warn_once(text, text)

@@ -56,18 +56,37 @@ def has_packages(sites: Sequence[str], described: PackageList) -> bool:
 
 
 class Gathering:
-    """The trees of a new environment in `directory`. Each `take_` method tries one source for all that is missing."""
+    """The trees of a new environment in `directory`. Each `take_` method tries one source for all that is missing.
+
+    One thread calls the methods in this order, which is that of their cost:
+
+    1. `take_cached`
+    2. `reserve_equal`, before any copy is made of what could be lent
+    3. `take_installed`, once for each other environment
+    4. `take_indexed`
+    5. `take_supplied`, the last source: whatever is still missing afterwards is in `gone` or in `staying`
+    6. `take_named`, which adds further packages
+    7. `place_reserved`, which has to see all other trees
+    8. `add_stand_ins`, likewise
+
+    A package leaves `missing` when its tree is complete and has the right digest, or when it is reserved. A source
+    that fails leaves no tree behind, except that `InstallFailed` ends the whole gathering.
+    """
 
     def __init__(self, packages: Sequence[Package], directory: Path) -> None:
         self._packages = list(packages)
+        """All that the environment should have, with or without a tree. Only `take_named` adds any."""
         self._directory = directory
         self._downloads = directory / "downloads"
+        """Exists only during `take_indexed` and `take_named`."""
         self.missing: list[Package] = []
-        self.staying: dict[str, str] = {}
-        """Why packages cannot follow, by name."""
+        """Those that the next source is asked for, the largest first. Packages with equal files count as one."""
         self._reserved: dict[Package, Files] = {}
+        """Those that the peer's own environment has, with its files. Their trees are made by `place_reserved`."""
+        self.staying: dict[str, str] = {}
+        """Why packages cannot follow, by name. They get no tree, and the caller warns of them."""
         self.gone: dict[Package, str] = {}
-        """The packages that need a stand-in, with the reason."""
+        """Those that the submitter no longer has, with the reason. `add_stand_ins` makes their trees."""
         room = limits.ENVIRONMENTS_BYTES_MAX * 0.95  # directories need some too
         for package in sorted({one.digest: one for one in packages}.values(), key=lambda one: one.size):
             room -= package.size
@@ -79,10 +98,12 @@ class Gathering:
                 self.missing.insert(0, package)
 
     def list_trees(self) -> list[Path]:
+        """Return those that exist so far."""
         trees = [find_tree(self._directory, package) for package in self._packages]
         return list(filter(Path.exists, trees))
 
     def take_cached(self, environments: Iterable[Path]) -> None:
+        """Take hard links from other cached environments, except to what they have only borrowed."""
         for environment in set(environments) - {self._directory}:
             for package in list(self.missing):
                 with suppress(FileNotFoundError):  # it lacks the package, or is being evicted
@@ -121,6 +142,7 @@ class Gathering:
             self._take_groups(Inventory(sites).groups, _copy_file)
 
     def take_indexed(self, download: Download) -> None:
+        """A download whose files differ from the submitter's is dropped, and its package stays missing."""
         pins = [f"{one.name}=={one.version}" for one in self.missing if one.may_be_indexed]
         self._take_groups(self._download_available(pins, download), link_file)
         shutil.rmtree(self._downloads, ignore_errors=True)
@@ -138,6 +160,7 @@ class Gathering:
         shutil.rmtree(self._downloads, ignore_errors=True)
 
     def _download_available(self, wanted: Sequence[str], download: Download) -> list[FileGroup]:
+        """uv installs all pins or none. So try again without those that its error names."""
         pins = {pin.partition("==")[0]: pin for pin in wanted if _PIN.fullmatch(pin)}
         for _ in range(limits.INDEX_ATTEMPTS_MAX):
             if not pins:
@@ -193,7 +216,10 @@ class Gathering:
                         self._take(package, files, place)
 
     def _take(self, package: Package, files: Files, place: Callable[[str, str], None]) -> None:
-        """The comparison comes last, because the source may change meanwhile."""
+        """Fill the tree of a package that is in `missing`, and remove it from there if the digest is right.
+
+        The comparison comes last, because the source may change meanwhile.
+        """
         tree = find_tree(self._directory, package)
         placed = {name: f"{tree}/{name}" for name in files}
         try:

@@ -9,6 +9,16 @@ that was given up delivers nothing. Attached calls and collected jobs both use `
 
 What happens to a file that exists is decided in `file_delivery.py`, and for a project in `project_changes.py`. Both act
 only through `undo/changes.py`, which records each change.
+
+Two cases have rules of their own:
+
+* *Late delivery.* The attempt of a detached job has waited on a keeper, and the user may have edited its files since.
+  `ArrivedAttempt.late` then decides which files may be replaced. If such a delivery fails, it is not taken back,
+  because the next `zlb wait` repeats and completes it. If it is *withheld*, another attempt of the item has already
+  delivered its files, and only the spooled outputs count.
+* *Spares.* If an item has moved an outside file into its directory, as by `mv /inbox/a.dat .`, its worker has left a
+  spare of it, which `OutputRow.moved_in` names. That may be the only other copy. So a spare is removed only after its
+  file was delivered and flushed. If the delivery fails, the spare stays, and the user is told where it is.
 """
 
 from __future__ import annotations
@@ -72,6 +82,7 @@ class OutputDestination(NamedTuple):
     open_recorder: Callable[[], Recorder] = _open_program_recorder
     """Returns what records the changes for `zlb undo`. It is called only if there are files for the user."""
     release_spare: ReleaseSpare | None = None
+    """Takes the spares of delivered files, to remove them in batches. Without it, they are removed at once."""
 
 
 class ArrivedAttempt(NamedTuple):
@@ -89,6 +100,7 @@ class ArrivedAttempt(NamedTuple):
     needs_room_ahead: bool = True
     """False if its map has no further results, or these get their room on arrival: see `undo/arrivals.py`."""
     peer: str = ""
+    """The peer that has run it, on whose own disk its spares may lie. Empty for this machine."""
 
 
 class _Partition(NamedTuple):
@@ -152,7 +164,8 @@ def _prepare_files(
 ) -> Iterator[FileDelivery]:
     """Yield a delivery whose drafts are complete. The job's record of changes is locked meanwhile.
 
-    Afterwards, remove the spares of those outside files that the call has moved in, and that were delivered.
+    The caller applies it within the context, or leaves it if the call was cancelled. On leaving, the spares of the
+    files that were stored are released, and the user is told of the others. After an error, all spares stay.
     """
     if attempt.has_failed and not destination.keeps_failed_outputs:  # its worker should have sent none
         destination = destination._replace(scope=DeclaredFiles())
