@@ -23,6 +23,7 @@ import cloudpickle
 
 from zlb.calls.exchange.pickling import CallOnLoad
 from zlb.core.errors import ZlbError
+from zlb.core.timers import Backoff
 
 PROBE_S_MIN, PROBE_S_MAX = 0.5, 60.0
 """The pause between two questions whether a Dask cluster is adaptive doubles, because the scheduler logs each."""
@@ -89,13 +90,13 @@ class DaskEngine(Cluster):
 
     def __init__(self, client: Any) -> None:
         self._client = client
-        self._probe_at, self._probe_s = 0.0, PROBE_S_MIN
+        self._probe_at = 0.0
+        self._probe_pauses = Backoff(PROBE_S_MIN, PROBE_S_MAX)
 
     def count_slots(self) -> int:
         slots = sum(self._client.nthreads().values())
         if not self.is_adaptive and time.monotonic() >= self._probe_at:
-            self._probe_at = time.monotonic() + self._probe_s
-            self._probe_s = min(2 * self._probe_s, PROBE_S_MAX)
+            self._probe_at = time.monotonic() + self._probe_pauses.take()
             self.is_adaptive = self._probe_scaling()
         return slots
 

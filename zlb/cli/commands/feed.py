@@ -347,14 +347,15 @@ def _start_input(
     every: int,
     file: Path | None,
     put: feed_inputs.Publish,
-    on_failing: Callable[[bool], None] = lambda _: None,
+    on_failing: Callable[[bool], None] | None = None,
 ) -> None:
     """Publish values from now on, in a thread of its own. Say once why one is refused, until another one is not."""
     refused, complaint = "", Complaint(complain)
 
     def report(problem: str) -> None:
         complaint(problem)
-        on_failing(bool(problem or refused))
+        if on_failing:
+            on_failing(bool(problem or refused))
 
     def try_to_put(value: bytes, number: int) -> None:
         nonlocal refused

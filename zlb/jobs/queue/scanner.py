@@ -37,7 +37,7 @@ class FolderScanner:
     `on_error` is told why a folder was skipped.
     """
 
-    def __init__(self, state_dir: Path, on_error: Callable[[str], None] = lambda why: None) -> None:
+    def __init__(self, state_dir: Path, on_error: Callable[[str], None] | None = None) -> None:
         self._state_dir = state_dir
         self._jobs_path = os.path.join(state_dir, JOBS)
         self._on_error = on_error
@@ -57,7 +57,8 @@ class FolderScanner:
             except FileNotFoundError:  # it is being stored or forgotten
                 continue
             except (OSError, ZlbError) as error:
-                self._on_error(str(error))
+                if self._on_error:
+                    self._on_error(str(error))
                 continue
             if scanned:
                 found.append(scanned)
