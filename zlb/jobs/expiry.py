@@ -21,7 +21,7 @@ log = logging.getLogger("zlb")
 
 
 def release_expired(state_dir: Path) -> None:
-    """Look at the jobs that this machine keeps, and at its spare copies of those that it has submitted.
+    """Look at the jobs that this machine keeps, and at its backups of those that it has submitted.
 
     Collecting, retrying and cancelling all change a job's folder, so the folder's time tells how long it has rested.
     """

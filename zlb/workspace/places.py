@@ -36,7 +36,7 @@ def normalize(path: str) -> str:
 
 
 def is_plain(normalized: str) -> bool:
-    """Return whether a path is its own name in a call. Most are, which spares each item several parses."""
+    """Return whether a path is its own name in a call. Most are, which saves each item several parses."""
     return os.sep == "/" and not normalized.startswith(("/", "."))
 
 

@@ -143,7 +143,7 @@ def pack_spec(
 def may_prefetch(options: Options) -> bool:
     """Return whether calls may share a batch, and wait behind others on a peer.
 
-    If that peer is lost they may all have started, so they need a retry to spare. Limits apply to a whole batch.
+    If that peer is lost they may all have started, so each needs a retry left. Limits apply to a whole batch.
     A call with alternative labels is for the peer that is free first, which is not known in advance.
     """
     if options.labels and has_alternatives(options.labels):

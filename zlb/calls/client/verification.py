@@ -2,7 +2,7 @@
 
 There is no scheduler here, and no I/O. A `Call` hands each answer to its `Poll`. Until that has a verdict, the call
 queues again like a retry, with an `Eligibility` that says where it may run. So the copies run one after another, which
-doubles the latency of a call but costs no more work, and needs no cancelling of spare copies.
+doubles the latency of a call but costs no more work, and needs no cancelling of surplus copies.
 
 A difference between two answers proves nothing, since the call may measure time or draw random numbers. So a dispute
 goes to arbitration: the call runs on a trusted peer, or else on this machine, and that answer counts. If a volunteer

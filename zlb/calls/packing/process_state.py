@@ -31,7 +31,7 @@ from zlb.calls.exchange.pickling import CallOnLoad
 
 _STATELESS = (type, ModuleType, FunctionType, Number, Enum, str, bytes, tuple, frozenset, type(None))
 _USUAL_STATELESS = frozenset(map(id, (int, *_STATELESS)))
-"""Exact types, which spare most variables the slower tests. By id, because a metaclass may define `__hash__`."""
+"""Exact types, which save most variables the slower tests. By id, because a metaclass may define `__hash__`."""
 _METHODS = (MethodType, BuiltinMethodType)
 _PROGRAM_DATA = frozenset({"sys:argv", "sys:orig_argv", "sys:last_value", "sys:last_exc"})
 """These describe the program, not the process."""

@@ -1,4 +1,4 @@
-"""Writes a job's files again from its spare copy, without the items whose success was collected.
+"""Writes a job's files again from its backup, without the items whose success was collected.
 
 A large input is looked for at its paths, and then in the new keeper's store. One that is in neither stops the move,
 with one exception. If collected items have themselves edited or deleted it, as `gzip` does, the remaining items get it

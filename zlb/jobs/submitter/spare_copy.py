@@ -1,4 +1,6 @@
-"""The submitter's spare copy of what it has sent to a keeper, from which `moving.py` gives the job to another one.
+"""The submitter's backup of what it has sent to a keeper, from which `moving.py` gives the job to another one.
+
+Names and messages call it a "spare copy". It has nothing to do with the spares of `workspace/moved_in/`.
 
 Keepers are seldom lost, so it must cost a submission next to nothing. It is the folder `spare/` in the job's:
 
@@ -53,7 +55,7 @@ class SpareBlob(Record):
 
 
 class SpareIndex(Record):
-    """What a spare copy has. It is written last."""
+    """What a backup has. It is written last."""
 
     project_root: str
     """As it was at the submission."""
@@ -81,7 +83,7 @@ class _DataPart(Blob):
 
 
 class SpareWriter:
-    """The `JobFiles` that keep a spare copy of what they pass on to `upload`.
+    """The `JobFiles` that keep a backup of what they pass on to `upload`.
 
     A disk without room for it fails no submission: the job then cannot be moved, and a warning says so.
     """
@@ -172,7 +174,7 @@ class SpareWriter:
 
 
 class SpareReader:
-    """An open spare copy, of a job whose project is now at `project_root`. Its methods raise `OSError`."""
+    """An open backup, of a job whose project is now at `project_root`. Its methods raise `OSError`."""
 
     def __init__(self, folder: JobFolder, project_root: str) -> None:
         self._path = folder.path / SPARE

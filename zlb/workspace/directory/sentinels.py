@@ -4,7 +4,7 @@ Copies keep the user's times, so `find -mtime +30 -delete` removes files that we
 an empty file beside the tree that a cleaner removes first:
 
 * It has the modification and access time of the oldest file, and was created before any copy. So whatever age selects
-  one of those selects the sentinel, and a cleaner that spares them all spares it too.
+  one of those selects the sentinel, and a cleaner that leaves them all leaves it too.
 * It precedes the tree in their directory's listing, so it is gone even while the cleaner is still inside the tree.
 
 A hard link has the birth time of its original, which may be older. `FilePlacer.has_lost_original` covers those.

@@ -5,7 +5,7 @@ A former version is a hard link in the record's folder, so its path is never wit
 * On another disk, a small file is copied. A large one is linked into an *annex*, a hidden directory on that disk.
 * On a file system without hard links, the file is renamed just before the new one takes its place.
 
-A file with other hard links can still be written to through these, so a small one also gets a *spare* copy.
+A file with other hard links can still be written to through these, so a small one is also copied to a *spare*.
 
 What a step does depends on what the earlier ones have left, so each has its own write. `flusher.py` flushes them later.
 """

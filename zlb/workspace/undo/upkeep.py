@@ -28,7 +28,7 @@ versions_in_use: set[str] = set()
 
 
 def remove_expired(state_dir: Path, spared: str = "") -> None:
-    """`spared` is a job whose record this process may have locked."""
+    """Skip the job `spared`, whose record this process may have locked."""
     now_s = time.time()
     with suppress(OSError):  # whoever needs the directory reports that
         for written_s, record in list_records(state_dir):

@@ -66,7 +66,7 @@ class ImportRecords:
 
     @contextmanager
     def recording(self, module: ModuleType, is_limited: bool = False) -> Iterator[None]:
-        """Surrounds a module's code. `is_limited` spares a program the time for large values that no call needs."""
+        """Surrounds a module's code. `is_limited` saves a program the time for large values that no call needs."""
         leftovers = dict(object.__getattribute__(module, "__dict__"))
         name = leftovers.get("__name__", "")
         path = str(leftovers.get("__file__"))

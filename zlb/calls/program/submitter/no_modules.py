@@ -1,4 +1,4 @@
-"""Spares a script without modules of its own the import of `module_state.py`, and of all that it needs."""
+"""Saves a script without modules of its own the import of `module_state.py`, and of all that it needs."""
 
 from __future__ import annotations
 

@@ -163,7 +163,7 @@ class Offers:
 
     def _release_reached(self) -> bool:
         withheld = [variable for variable, record in self._records.items() if record.is_withheld]
-        if withheld:  # else the walk over what calls can reach is spared
+        if withheld:  # else the walk over what calls can reach is skipped
             self._withheld_at = self._doubts.count_reached()
         reached = self._doubts.select_reached(withheld)
         for variable in reached:
