@@ -15,6 +15,9 @@ import hypothesis
 import pytest
 
 from zlb.drivers.temporary_state import temporary_state
+from zlb.protocols.search.worker.states import Transitions
+
+Transitions.is_strict = True
 
 PERSONAL_VARIABLES = (
     "LANG", "LC_", "PYTHONIOENCODING", "PYTHONUTF8",
@@ -77,6 +80,8 @@ def forget_warnings() -> None:
     """A program gets each warning once, so a test's log would depend on the tests before it."""
     if module := sys.modules.get("zlb.workspace.warned"):
         module._warned.clear()
+    if module := sys.modules.get("zlb.log_once"):
+        module._seen.clear()
 
 
 @pytest.fixture(autouse=True)
