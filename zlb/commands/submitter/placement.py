@@ -16,7 +16,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
 from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.packing.call_batch import Batch, BatchEnd, NextBatch, Returned
@@ -45,7 +45,6 @@ from zlb.workspace.warned import warn_on_stderr
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee
-    from zlb.calls.runners.peer_runner import PeerRunner
     from zlb.core.capacity import Needs
 
 FIRST_PROOF_S = 15.0
@@ -54,6 +53,12 @@ OTHER_PROOFS_S = 3.0
 """How long to wait for the others then. They still get commands if they turn out to share it."""
 
 log = logging.getLogger("zlb")
+
+
+class _ListsPeers(Protocol):
+    """What a runner on peers offers beyond `Runner`."""
+
+    def list_peers(self, needs: Needs | None) -> list[str]: ...
 
 
 class _OnePeer(Eligibility):
@@ -178,7 +183,7 @@ class DirectoryRunner(Runner):
 
     def _list_peers(self, needs: Needs | None = None) -> list[str]:
         """Not for an engine."""
-        return list(cast("PeerRunner", self.remote).list_peers(needs))
+        return cast(_ListsPeers, self.remote).list_peers(needs)
 
     def _ask(self, queue: CallQueue, peers: list[str], proof: DirectoryProof) -> list[bool]:
         """Return, for each peer that has answered in time, whether it shares the directory."""
