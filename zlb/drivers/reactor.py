@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, cast
 from zlb.core.effects import Effect, Emit, HangUp, Link, Multicast, Persist, Publish, Run, Send, Stop
 from zlb.core.events import Event, Stopped
 from zlb.core.limits import MS, SHUTDOWN_NS_MAX
-from zlb.core.node import Node
+from zlb.core.node import GuardedNode, Node
 from zlb.core.timers import NEVER
 from zlb.core.work import Record
 from zlb.drivers.run_executor import RunExecutor
@@ -53,6 +53,9 @@ class Reactor:
     `on_event` gets every event the node emits, in this thread; `workers` performs runs; `save` makes records durable
     before it returns. Records of all that came in at once are saved at once: what follows the first of them in the
     effects, also of later steps, waits until then.
+
+    The constructor connects the three: a `GuardedNode` gets the roles that the bus has verified, `workers` wake the
+    loop when a run ends, and the bus `yields` the CPU to them while it polls.
     """
 
     def __init__(
@@ -65,21 +68,23 @@ class Reactor:
     ) -> None:
         self.node, self.on_event, self.workers, self.save = node, on_event, workers, save
         self.bus = cast("Bus", NoBus()) if bus is None else bus
-        if bus is not None and (links := getattr(node, "neighbours", None)) is not None:
-            links.role_of, links.find_own_role = bus.guard.role_of, bus.guard.find_own_role
-            links.expected = set(bus.expected)
+        if bus is not None and isinstance(node, GuardedNode):
+            node.attach(bus.guard, bus.expected)
         self._wakeup = Wakeup()
         self._steps: deque[Step] = deque()
+        """What other threads have asked for through `call`."""
         self._resume_at = NEVER
         """When the readers that are paused are polled again."""
         self._readers: dict[object, Step] = {}
+        """By watched descriptor."""
         self._held: list[Effect] = []
         """Effects from the first `Persist` on that is not durable yet."""
         self._stopped = False
         self._stop_by = NEVER
+        """After `stop`: when the loop ends even if the node has not emitted `Stopped`."""
         self._poll_ms_max = POLL_MS_MAX
         if workers is not None:
-            workers.wake = self._wakeup.ring
+            workers.subscribe(self._wakeup.ring)
             self.bus.yields = True
 
     def call(self, step: Step) -> None:
@@ -215,13 +220,15 @@ class Reactor:
 
 
 class ReactorThread:
-    """A reactor in a thread of its own, for nodes beside a program. `join` raises the exception that ended it early."""
+    """A reactor in a thread of its own, for nodes beside a program. `join` raises the exception that ended it early.
 
-    def __init__(self, reactor: Reactor, name: str) -> None:
+    `on_failure` is called in that thread, once there is such a `failure`.
+    """
+
+    def __init__(self, reactor: Reactor, name: str, on_failure: Callable[[], None] | None = None) -> None:
         self.reactor = reactor
         self.failure: BaseException | None = None
-        self.on_failure: Callable[[], None] = lambda: None
-        """Called in that thread, once there is a failure."""
+        self._on_failure = on_failure
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
@@ -237,4 +244,5 @@ class ReactorThread:
             self.reactor.run()
         except BaseException as error:  # noqa: BLE001 - raised by `join`
             self.failure = error
-            self.on_failure()
+            if self._on_failure is not None:
+                self._on_failure()

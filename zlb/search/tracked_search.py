@@ -61,7 +61,7 @@ from zlb.tracker.tracker_client import Trackers, TrackersRefuse
 from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 
 PERIOD_NS_MIN, PERIOD_NS_MAX = 20 * MS, 500 * MS
-"""The polling interval starts short, so that short jobs return quickly, and grows to spare the trackers."""
+"""The polling interval starts short, so that short jobs return quickly, and grows to relieve the trackers."""
 WAITS_NS = 3 * SECOND
 """After this long without progress, look for a reason."""
 ASK_NS = NO_PROGRESS_NS + SECOND
@@ -162,7 +162,7 @@ class TrackedSearch(OpenSearch):
 
     def cancel(self, on_event: Listener) -> JobEnded:
         """Cancel the job. If it has ended meanwhile, return that result instead."""
-        self.trackers.unwanted = lambda: False
+        self.trackers.unwanted = None
         try:
             self.trackers.cancel(self._job)
         except TrackersRefuse as refusal:
@@ -247,7 +247,7 @@ class TrackedSearch(OpenSearch):
     def write_certificate(self, ended: JobEnded) -> None:
         if self.request.certificate is None:
             return
-        self.trackers.unwanted = lambda: False  # the timeout applied only while the job was open
+        self.trackers.unwanted = None  # the timeout applied only while the job was open
         rows = list[Row]()
         while True:
             page = self.trackers.ask(ReadEvidence(ended.job, len(rows)))

@@ -126,10 +126,6 @@ class TaskQueue(Core):
         """Return how many tasks each node has from us."""
         return Counter(held.to for held in self._tasks.given.values())
 
-    def list_given(self, node: NodeId) -> list[str]:
-        """Return the tasks that `node` has from us."""
-        return [task for task, held in self._tasks.given.items() if held.to == node]
-
     def estimate_wait_ns(self, now: int) -> int:
         """Estimate how long a new task would wait here for others."""
         left_ns = self._tasks.waiting_ns + self._runs.count_left_ns(now)
@@ -581,9 +577,8 @@ class TaskQueue(Core):
         if has_tasks and not self._is_watching:
             self._detector.excuse(now)
         self._is_watching = has_tasks
-        may_move = self._tasks.waiting or (
-            self.slots and self.policy.move is not None and self._view.has_busy_others
-        )
+        can_take_over = self.slots and self.policy.move is not None
+        may_move = self._tasks.waiting or (can_take_over and self._view.has_busy_others)
         if self._move_at == NEVER and may_move:
             self._move_at = now + int(self.config.period_ns * self._rng.uniform(1 - JITTER, 1 + JITTER))
 

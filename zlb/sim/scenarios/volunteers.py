@@ -13,6 +13,7 @@ import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -228,6 +229,19 @@ def scale_configuration(fleet: Fleet) -> tuple[PeerConfig, SubmitterConfig]:
     return peer, SubmitterConfig(neighbours=links, coordinator=lead, connect_ns=NEVER)
 
 
+class _InvitedRoles(NamedTuple):
+    """The `Roles` that the machine `me` sees in an invited grid."""
+
+    me: NodeId
+    get_role: Callable[[NodeId], GridRole]
+
+    def role_of(self, node: NodeId) -> GridRole:
+        return self.get_role(node)
+
+    def find_own_role(self) -> GridRole:
+        return self.role_of(self.me)
+
+
 class Volunteers:
     """A submitter, its job of `size` integers, and the machines of `fleet`, of which those in `cheats` cheat."""
 
@@ -250,7 +264,8 @@ class Volunteers:
         self.ended_at = 0
         self.accused: list[NodeId] = []
         """Machines that were accused of wrong results, in that order."""
-        self.watch: Callable[[NodeId, Event], None] = lambda _node, _event: None
+        self.watchers: list[Callable[[NodeId, Event], None]] = []
+        """Each is told of every event of every node."""
         self.volunteers: dict[NodeId, _Volunteer] = {}
         self.submitter: Submitter
         """The node that owns the job. It is set when the simulation starts."""
@@ -283,8 +298,7 @@ class Volunteers:
             rates = {record.kernel: record.per_s for record in disk if isinstance(record, Rate)}
             peer = self._make_peer(name, incarnation, rng, rates)
             if fleet.is_invited:
-                peer.neighbours.role_of = self._get_role
-                peer.neighbours.find_own_role = lambda: self._get_role(name)
+                peer.attach(_InvitedRoles(name, self._get_role))
             return peer
 
         def make_cpu() -> Cpu:
@@ -394,7 +408,9 @@ class Volunteers:
 
     def _get_latency_ns(self, src: NodeId, to: NodeId) -> int:
         """Return the latency of the farther end: the submitter and the reachable machines are near the backbone."""
-        return self._delays[to if src == SUBMITTER or (src in self._listens and to != SUBMITTER) else src]
+        is_from_hub = src in self._listens and to != SUBMITTER
+        farther = to if src == SUBMITTER or is_from_hub else src
+        return self._delays[farther]
 
     def _get_role(self, node: NodeId) -> GridRole:
         return GridRole.SUBMITTER if node == SUBMITTER or node in self._listens else GridRole.WORKER
@@ -442,4 +458,5 @@ class Volunteers:
             self.world.halt()
         if isinstance(event, WorkerAccused):
             self.accused.append(event.node)
-        self.watch(node, event)
+        for watch in self.watchers:
+            watch(node, event)
