@@ -40,6 +40,7 @@ from zlb.workspace.outputs.spool import Spool
 if TYPE_CHECKING:
     from zlb.commands.submitter.placement import DirectoryRunner
     from zlb.core.job_summary import Attempt
+    from zlb.jobs.early_runner import EarlyRunner
     from zlb.jobs.submitter.submission import Submission
     from zlb.maps.checkpoint.map_keys import MapCode
 
@@ -163,7 +164,13 @@ class CommandJob:
                 if not self.has_halted:
                     raise
 
-    def detach(self, keeper: str | None, prints_json: bool, standby: bool | None = None) -> Submission:
+    def detach(
+        self,
+        keeper: str | None,
+        prints_json: bool,
+        standby: bool | None = None,
+        early_runner: EarlyRunner | None = None,
+    ) -> Submission:
         """Hand the run to a keeper. Raise `ZlbError`."""
         from zlb.jobs.submitter.submission import Submission
 
@@ -176,6 +183,7 @@ class CommandJob:
             self._options.project,
             self._options.labels,
             standby,
+            early_runner,
         ) as submission:
             if self._needs_peers():
                 submission.require_peers()

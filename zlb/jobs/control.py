@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 import sqlite3
 import subprocess
 import sys
@@ -23,6 +22,7 @@ from zlb.core.job_summary import JobAction
 from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.durable_files import replace_file, sync_folder
 from zlb.drivers.system.process_trees import start_detached
+from zlb.jobs.early_runner import make_runner_command
 from zlb.jobs.folder import JobFolder, Partner, list_folders
 from zlb.jobs.standby.tombstones import leave_tombstone
 from zlb.membership.grid_membership import find_grid
@@ -252,7 +252,7 @@ def _reap(runner: subprocess.Popen[bytes]) -> None:
 
 def _start(folder: JobFolder, options: list[str], stdin: int) -> subprocess.Popen[bytes]:
     python, inherited = _read_environment(folder)
-    command = [python, "-P", "-m", "zlb.jobs.runner", os.fspath(folder.path), *options]
+    command = make_runner_command(python, folder, *options)
     with (folder.path / "log").open("ab") as output:
         return start_detached(
             command, stdin=stdin, stdout=output, stderr=output, cwd=folder.state_dir, **inherited

@@ -40,7 +40,6 @@ from zlb.jobs.keeper_room import explain_full_disk, measure_room, require_room
 from zlb.jobs.queue.ticket import draw_ticket
 from zlb.jobs.standby.tombstones import leave_tombstone, prepare_tombstones
 from zlb.jobs.stored.file_names import INPUT_FILE, JOURNAL, RESULT_FILE
-from zlb.jobs.stored.map_files import read_plan
 from zlb.jobs.stored.pinned_inputs import PinWriter
 from zlb.jobs.stored.result_store import open_results, read_pages
 from zlb.protocols.jobs.life import JobControl
@@ -208,6 +207,8 @@ def commit_job(state_dir: str, job: str, record: JobRecord, control: JobControl)
         if record.partner:
             prepare_tombstones(folder.state_dir)
             open_results(folder.path, has_standby=True).close()
+        from zlb.jobs.stored.map_files import read_plan  # a collector needs none of its many imports
+
         plan = read_plan(folder.path, record.store_format)
         folder.write_record(replace(record, ticket=draw_ticket(record, plan)))
         sync_folder(folder.path.parent)

@@ -41,8 +41,10 @@ PRUNE_EVERY = 16
 log = logging.getLogger("zlb")
 
 
-def describe_new_job(kind: JobKind, name: str, keeper: str = "", given_name: str = "") -> JobSummary:
-    job = draw_job_id(RUN_PREFIX)
+def describe_new_job(
+    kind: JobKind, name: str, keeper: str = "", given_name: str = "", job: str = ""
+) -> JobSummary:
+    job = job or draw_job_id(RUN_PREFIX)
     progress = CallProgress(
         clip(name), "running", None, 0, 0, 0, 0.0, 0, 0, began_wall_ns=time.time_ns(), job=job
     )

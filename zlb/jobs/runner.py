@@ -181,12 +181,23 @@ def _exit_after_upgrade(folder: JobFolder) -> None:
         os._exit(0)
 
 
+def _await_job(folder: JobFolder) -> None:
+    """Wait until the submitter has stored the job, or has died. This process may be older than the folder."""
+    os.read(0, 1)
+    if not folder.exists():
+        sys.exit()
+    os.chdir(folder.state_dir)
+    with (folder.path / "log").open("ab") as log:
+        os.dup2(log.fileno(), sys.stdout.fileno())
+        os.dup2(log.fileno(), sys.stderr.fileno())
+
+
 if __name__ == "__main__":
     gc.freeze()  # the modules stay, so no collection needs to look through them
+    job_folder = JobFolder(Path(sys.argv[1]))
     if "--held" in sys.argv:
-        os.read(0, 1)
+        _await_job(job_folder)
     if "--with-parent" in sys.argv:
         threading.Thread(target=_exit_with_parent, args=[take_stdin()], daemon=True).start()
-    job_folder = JobFolder(Path(sys.argv[1]))
     threading.Thread(target=_exit_after_upgrade, args=[job_folder], daemon=True).start()
     run_job(job_folder)

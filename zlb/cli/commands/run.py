@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from zlb.calls.pool.worker_launch import EarlyWorker
     from zlb.cli.output.run_report import RunReport
     from zlb.commands.submitter.running import CommandRun
+    from zlb.jobs.early_runner import EarlyRunner
     from zlb.membership.grid_target import GridTarget
 
 ENGINE_CONFLICTS = {
@@ -81,6 +82,7 @@ def run(ctx: click.Context, /, **_values: Any) -> None:
     """
     flags = RunFlags(ctx)
     early_worker = _start_early_worker(flags)  # before the imports below
+    early_runner = _start_early_runner(ctx, flags)
     from zlb.cli.output.run_report import RunReport
 
     # An engine is chosen before the options are read, because that refuses or clears those that it excludes.
@@ -98,7 +100,7 @@ def run(ctx: click.Context, /, **_values: Any) -> None:
         if flags.dry_run:
             _show_commands(request, report)
         elif flags.detach:
-            _detach(ctx, _choose_target(ctx), request)
+            _detach(ctx, _choose_target(ctx), request, early_runner)
         else:
             ctx.exit(_run_items(ctx, target or _choose_target(ctx), request, report, early_worker))
 
@@ -114,6 +116,15 @@ def _start_early_worker(flags: RunFlags) -> EarlyWorker | None:
     if not flags.local and may_find_grid(shared.chosen_state_dir()):
         return None
     return EarlyWorker(flags.jobs.commands or cores_here(), ("zlb.commands.execution",))
+
+
+def _start_early_runner(ctx: click.Context, flags: RunFlags) -> EarlyRunner | None:
+    """Return None unless this machine may keep a detached job. The runner ends with the command if it is not used."""
+    if not flags.detach or flags.dry_run or flags.keeper or flags.standby:
+        return None
+    from zlb.jobs.early_runner import EarlyRunner
+
+    return ctx.with_resource(closing(EarlyRunner(shared.chosen_state_dir())))
 
 
 def _scan_project(run: CommandRun, flags: RunFlags) -> None:
@@ -146,7 +157,9 @@ def _show_commands(request: CommandRun, report: RunReport) -> None:
         report.show_commands(commands.list_unfinished(), slots)
 
 
-def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None:
+def _detach(
+    ctx: click.Context, target: GridTarget, request: CommandRun, early_runner: EarlyRunner | None
+) -> None:
     """Hand the run to a keeper, print its id, and say whether this machine may be switched off."""
     from zlb.calls.runners import upload_progress
     from zlb.jobs.submitter.start_report import JobStart
@@ -154,7 +167,7 @@ def _detach(ctx: click.Context, target: GridTarget, request: CommandRun) -> None
     flags = RunFlags(ctx)
     upload_progress.log.disabled = flags.quiet
     with _interrupt_on_signals(), _open_job(target, request) as commands:
-        submission = commands.detach(flags.keeper, flags.json, flags.standby)
+        submission = commands.detach(flags.keeper, flags.json, flags.standby, early_runner)
     job = submission.folder.job
     keeper = submission.keeper
     fields = {"event": "submitted", "job": job, "keeper": keeper.host}

@@ -20,7 +20,6 @@ from msgspec.structs import asdict, replace
 
 from zlb.calls.client.lifecycle import CallSpec
 from zlb.calls.client.options import Options
-from zlb.calls.host.function_owners import PYTHON
 from zlb.calls.packing.call_batch import Program
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.core.limits import READ_FILE_BYTES_MAX, STORED_FILE_BYTES_MIN
@@ -40,6 +39,7 @@ from zlb.jobs.stored.pinned_inputs import DamagedInput, list_pins, verify_pin
 from zlb.maps.input_reader import PackedRow, Row
 from zlb.store.blobs import Blob, RecentBlobs, intern
 from zlb.store.buffers import BUFFER_BYTES_MIN, Source, open_source
+from zlb.wire.capabilities import CURRENT
 from zlb.workspace.inputs.file_batches import store_batch
 from zlb.workspace.inputs.file_blobs import FileBlob, open_file_blob, open_pinned
 from zlb.workspace.inputs.packed_files import PackedFiles
@@ -132,7 +132,7 @@ class MapWriter:
             "a detached job",
             StoredOptions(**options),
             rules,
-            PYTHON,
+            CURRENT.python,
         )
         add_software(plan, software or {}, self._layout)
         self._layout.add_user(chain(function, *plan.setup_blobs.values()))

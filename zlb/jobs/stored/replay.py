@@ -18,7 +18,6 @@ from msgspec.structs import replace
 from zlb.calls.client.call_queue import CallQueue, Runner
 from zlb.calls.client.lifecycle import DiskFull
 from zlb.calls.client.options import Options
-from zlb.calls.host.function_owners import PYTHON
 from zlb.calls.packing.call_batch import NextBatch, OnOutput
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.program.submitter.worker_reports import KeeperReports
@@ -44,6 +43,7 @@ from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.bans import Ban, read_bans, save_ban
 from zlb.membership.grid_target import find_grid_peers
 from zlb.wire.call_messages import RunOrder
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.job_grant import JobGrant
 from zlb.workspace.notices import CHANGED_ON_PEER
 
@@ -262,7 +262,7 @@ class Replay:
         supervisor = self._supervisor
         endpoints = tuple(map(Endpoint, rules.endpoints or ())) or find_grid_peers(supervisor.state_dir)
         banned = frozenset([*rules.banned, *read_bans(self._folder)])
-        python = self._reader.plan.python or PYTHON
+        python = self._reader.plan.python or CURRENT.python
         options = PeerRunOptions(
             batches_max=rules.workers_max,
             read_progress=self._queue.tallies.report,

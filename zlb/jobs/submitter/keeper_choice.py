@@ -6,7 +6,6 @@ import logging
 import os
 from typing import TYPE_CHECKING, NamedTuple
 
-from zlb.calls.host.function_owners import PYTHON
 from zlb.calls.packing.resources import STANDBY_VARIABLE
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
@@ -17,10 +16,10 @@ from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.folder import FORMAT, Partner
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.grid_target import GridTarget
-from zlb.membership.host_routes import warn_of_down_hosts
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals, explain_unfit_standby, list_cut_off
 from zlb.protocols.membership.admission import fingerprint_of
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
 from zlb.workspace.parts import ProjectParts
 
@@ -70,7 +69,7 @@ class _Offers:
         labels: tuple[str, ...],
         has_standby: bool,
     ) -> None:
-        replies = peers.ask_each(peers.discover(), AskToKeep(key, PYTHON, FORMAT.version))
+        replies = peers.ask_each(peers.discover(), AskToKeep(key, CURRENT.python, FORMAT.version))
         self.all = {
             node: reply.offer or KeeperOffer("", bytes(32), reply.refusal, False, 0, "")
             for node, reply in replies.items()
@@ -123,10 +122,11 @@ def choose_keeper(
             raise ZlbError(f"{name} cannot keep the job, because {why}", ExitCode.USAGE)
         return KeeperChoice(here, has_peers=bool(target.endpoints))
     from zlb.jobs.job_peers import JobPeers
+    from zlb.membership.host_routes import warn_of_down_hosts
 
     with JobPeers(target.endpoints, target.state_dir) as peers:
         offers = _Offers(peers, own_key(target.state_dir).public, project, labels, has_standby)
-        may_lack_python = peers.list_pythons() not in (set(), {PYTHON})
+        may_lack_python = peers.list_pythons() not in (set(), {CURRENT.python})
     warn_of_down_hosts(target.state_dir, offers.all)
     has_peers = target.is_named or bool(offers.all)
     answered = frozenset(map(find_machine, offers.all))

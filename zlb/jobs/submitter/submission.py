@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import partial
@@ -29,6 +30,7 @@ from zlb.core.software import PACKAGE_LIST, Wanted
 from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.jobs import keeper_disk
 from zlb.jobs.control import holding, prepare_runner, sign_grant, store_environment
+from zlb.jobs.early_runner import EarlyRunner
 from zlb.jobs.expiry import release_expired
 from zlb.jobs.folder import FORMAT, JobFolder, JobRecord, encode_path
 from zlb.jobs.recorder import describe_new_job
@@ -51,7 +53,6 @@ from zlb.maps.plan import MapRequest
 from zlb.membership.bans import list_bans, read_bans
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
-from zlb.protocols.calls.software_notices import BY_NAME
 from zlb.protocols.jobs.life import JobControl
 from zlb.store.blobs import Blob
 from zlb.workspace.moved_in.remains import SpareTrail
@@ -74,12 +75,17 @@ class Submission:
         project: ProjectParts | None = None,
         labels: tuple[str, ...] = (),
         standby: bool | None = None,
+        early_runner: EarlyRunner | None = None,
     ) -> None:
         if target.engine is not None:
             raise ValueError("a job cannot be detached on an engine, which has no keeper")
         self._target = target
         self.keeper = choose_keeper(target, keeper, project, labels, is_standby_wanted(standby))
-        self._summary = describe_new_job(kind, "", keeper=self.keeper.host, given_name=name)
+        self._early_runner = early_runner
+        if early_runner and self.keeper.node:
+            early_runner.close()
+        job = early_runner.folder.job if early_runner else ""
+        self._summary = describe_new_job(kind, "", keeper=self.keeper.host, given_name=name, job=job)
         self.folder = JobFolder.locate(target.state_dir, self._summary.job)
         self.is_local_only = not self.keeper.has_peers
         """Whether the calls run on this machine's cores."""
@@ -195,7 +201,7 @@ class Submission:
             store_environment(self.folder)
             self._has_begun = True
             room = self._link.submit(keeper_disk.begin_job).result()
-            runner = nullcontext() if self.keeper.node else holding(prepare_runner(self.folder))
+            runner = nullcontext() if self.keeper.node else holding(self._prepare_runner())
         key = b"" if self.is_local_only else own_key(self._target.state_dir).public
         upload = JobUpload(self._link, self._store_format, room, key, self._explain_errors)
         if self.keeper.node and self._store_format >= PINS_FORMAT:
@@ -212,6 +218,10 @@ class Submission:
                     checkpoint.hand_to_job(store())
             else:
                 store()
+
+    def _prepare_runner(self) -> subprocess.Popen[bytes]:
+        early = self._early_runner.take(self.folder) if self._early_runner else None
+        return early or prepare_runner(self.folder)
 
     def follow_start(self) -> JobStart:
         """Start the job on its keeper, and log what keeps it from running."""
@@ -302,6 +312,8 @@ class Submission:
             return {}
         if self._store_format < BLAKE3_FORMAT:
             if PACKAGE_LIST in providers and program.setup.requirements:
+                from zlb.protocols.calls.software_notices import BY_NAME
+
                 log.warning("each peer %s: upgrade zlb on the keeper, %s", BY_NAME, self.keeper.host)
             return {}
         from zlb.calls.runners.software_answers import OwnSoftware
