@@ -63,5 +63,5 @@ def test_the_oldest_versions_of_a_disk_go_first_but_never_the_users_own_work():
         ("needed", "/e", OLD, VersionOrigin.SENT, 1),
     ]:
         expendables.add(UndoStep(Action.PUT, path, before, NEW, origin=origin), version, disk)
-    assert [expendables.take_oldest(1, spared={"needed"}) for _ in range(3)] == ["large", "delivered", None]
+    assert [expendables.take_oldest(1, exempt={"needed"}) for _ in range(3)] == ["large", "delivered", None]
     assert expendables.disks_with_own_work == {1}

@@ -10,7 +10,7 @@ blobs, batches and software. They put their answers into the channel, and `trans
 Three rules span several parts, so the session applies them:
 
 * **Room** is space on the peer's disk (`room.py`). The room holds back the look-up of a file until a batch that needs
-  it has reserved space. It is None for a submitter that does not announce its files.
+  it has reserved space. A confined session has a quota instead, and no room.
 * A fetch is **parked** while no batch here needs its file, as after a recall. It keeps what has arrived, and the next
   batch that needs the file resumes it.
 * A result is **handed** to a keeper on this machine by its path. We keep it until the keeper has linked its files, or
