@@ -38,7 +38,7 @@ class FunctionRuns(RunExecutor):
     ) -> None:
         super().__init__()
         self.kernels = kernels
-        kernels.wake = lambda: self.wake()  # noqa: PLW0108 - `wake` is set later
+        kernels.subscribe(self.wake)
         self._slots = slots
         self._lending = lending
         self._capacity = capacity

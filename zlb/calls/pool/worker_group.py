@@ -177,8 +177,7 @@ class WorkerGroup:
                 if self.gpus is None:
                     gpus = find_gpus()
                     self.device_locks = DeviceLocks(gpus)
-                    capacity.devices = DeviceAccount(gpus.names)
-                    capacity.devices.is_available = self.device_locks.is_available
+                    capacity.devices = DeviceAccount(gpus.names, self.device_locks.is_available)
                     self.gpus = gpus
         if needs.labels and not capacity.labels:
             capacity.labels = list_name_labels(socket.gethostname())
