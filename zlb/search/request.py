@@ -159,10 +159,10 @@ class SearchRequest(NamedTuple):
 
     @property
     def has_plain_numbers(self) -> bool:
-        """Whether a hit is only an integer and a digest: it stands for no text, block header or result of a task."""
-        if not self.hashes or self.words is not None or self.header is not None:
+        """Whether its integers stand for no text and no block header."""
+        if self.words is not None or self.header is not None:
             return False
-        return not read_encoding(self.encoding).is_padded_text
+        return not (self.hashes and read_encoding(self.encoding).is_padded_text)
 
     def written(self, n: int) -> str | None:
         """The characters that were hashed for an integer, where it is padded, of another alphabet, or a line."""

@@ -99,7 +99,8 @@ class TextResults:
         self.screen = screen
         self.resumed = 0
         """Integers that earlier runs searched. They do not count towards the hash rate."""
-        self._is_plain = request.has_plain_numbers
+        self._is_plain = request.has_plain_numbers and not is_named_task(request.job.kernel)
+        """Whether each line is just an integer and a digest. Asking that for each hit would slow a search."""
 
     def on_accepted(self, peers: int) -> None:
         """Peers have answered, and the job begins."""

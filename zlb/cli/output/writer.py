@@ -75,13 +75,15 @@ class Writer:
         self._out = _QueuedStream(sys.stdout, self._queue, on_failure)
         self.out = filtered(cast("TextIO", self._out))
         self.err = filtered(cast("TextIO", _QueuedStream(sys.stderr, self._queue, lambda _: False)))
+        self._joined: list[bytes] = []
+        """The texts that the thread has taken for its next or present write."""
         self._thread = threading.Thread(target=self._work, name="writer", daemon=True)
         self._thread.start()
 
     @property
     def waiting(self) -> int:
-        """Number of texts in the queue, without the one that is being written."""
-        return self._queue.qsize()
+        """Number of texts that are not written yet, without the first of those that are being written."""
+        return self._queue.qsize() + max(len(self._joined) - 1, 0)
 
     @property
     def is_stalled(self) -> bool:
@@ -99,19 +101,25 @@ class Writer:
 
     def _work(self) -> None:
         """Join the texts that are waiting for one stream: a system call for each line would slow a search."""
-        joined = b""
-        joined_stream = self._out
+        stream = self._out
+        size = 0
         while (item := self._queue.get()) is not None:
-            stream, data = item
-            if stream is not joined_stream or len(joined) + len(data) > ATOMIC_BYTES:
-                joined_stream.deliver(joined)
-                joined = b""
-            joined += data
-            joined_stream = stream
+            next_stream, data = item
+            if next_stream is not stream or size + len(data) > ATOMIC_BYTES:
+                self._deliver_joined(stream)
+                stream = next_stream
+                size = 0
+            self._joined.append(data)
+            size += len(data)
             if self._queue.empty():
-                stream.deliver(joined)
-                joined = b""
-        joined_stream.deliver(joined)
+                self._deliver_joined(stream)
+                size = 0
+        self._deliver_joined(stream)
+
+    def _deliver_joined(self, stream: _QueuedStream) -> None:
+        if self._joined:
+            stream.deliver(b"".join(self._joined))
+            self._joined.clear()
 
 
 @contextmanager
