@@ -46,6 +46,8 @@ BUILDING = VENV / "zlb-building"
 PLACE = VENV / "zlb-place"
 CONSTRAINTS = "constraints.txt"
 """Relative to ROOT, where commands run: uv splits such a path at spaces."""
+INCLUDED_EXTRAS = {"test": ("test-quick",)}
+"""The extras that another one installs too."""
 PIP: list[str | Path] = [PYTHON, "-I", "-m", "pip", "--disable-pip-version-check", "--no-input"]
 PIP_INSTALL = [*PIP, "install", "--quiet", "--no-compile", "--prefer-binary"]
 NEUTRAL_SETTINGS = {
@@ -136,8 +138,8 @@ def build(extra: str, lock: IO[str]) -> None:
     if is_installed:
         write_atomically(PLACE, here())
         compile_bytecode()
-        stamp("").write_bytes(setup)
-        stamp(extra).write_bytes(setup)
+        for installed in ("", *INCLUDED_EXTRAS.get(extra, ()), extra):
+            stamp(installed).write_bytes(setup)
         flush_disks()
         say(f"ready after {time.monotonic() - began:.0f} s")
     elif PLACE.exists() and has_requirements(extra, lock):

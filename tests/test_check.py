@@ -127,7 +127,8 @@ def check(checkout, root):
     copied = "bin/check", "bin/bootstrap.sh", "tests/support/changed_tests.py"
     write_files({name: (root / name).read_text() for name in copied})
     commit()
-    write_files({".venv/zlb-setup-test.cfg": "", ".venv/zlb-place": f"{checkout}\n"})
+    write_files({f".venv/zlb-setup-{extra}.cfg": "" for extra in ("test", "test-quick")})
+    write_files({".venv/zlb-place": f"{checkout}\n"})
     for tool in ("python", "ruff", "lint-imports"):
         write_files({f".venv/bin/{tool}": PYTHON})
         os.chmod(f".venv/bin/{tool}", 0o755)
@@ -157,6 +158,16 @@ def test_each_scope_has_its_arguments_for_pytest(check, arguments, ending):
     write_files({"tests/store/test_a b.py": ""})
     done = check(*arguments.split())
     assert done.returncode == 0 and f"{ending}tests  " in done.stdout, done
+
+
+@needs_programs("git")
+@pytest.mark.parametrize(
+    ("arguments", "is_whole"), [("fast", False), ("fast -- tests/cli", True), ("changed", True), ("", True)]
+)
+def test_only_fast_does_without_mypy_and_the_whole_extra(check, arguments, is_whole):
+    os.remove(".venv/zlb-setup-test-quick.cfg" if is_whole else ".venv/zlb-setup-test.cfg")
+    done = check(*arguments.split())
+    assert done.returncode == 0 and ("\ntypes " in done.stdout) == is_whole, done
 
 
 @needs_programs("git")

@@ -132,7 +132,6 @@ def test_a_module_that_was_changed_and_loaded_anew_is_so_in_calls(grid, tmp_path
     assert grid.submit(answers.answer).result() == 42
 
 
-@pytest.mark.end_to_end("a map without a grid")
 def test_a_map_gives_results_in_order_and_has_a_length(grid):
     results = grid.map(lambda x, y: x - y, range(3_000), itertools.count())
     with pytest.raises(TypeError):

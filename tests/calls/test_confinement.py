@@ -70,6 +70,7 @@ def test_a_confined_run_gets_no_blobs_of_others_and_cannot_write_beyond_its_own(
     assert [stored.location for _, stored, _ in reports] == ["", "", ""]
 
 
+@pytest.mark.slow
 def test_a_confined_run_is_not_told_that_peers_share_a_machine():
     host = CheckedHost(is_confined=b"stranger".__eq__, machine=b"machine")
     for key, machine in (b"friend", b"machine"), (b"stranger", b""):

@@ -126,7 +126,6 @@ def test_a_running_call_is_cancelled_on_its_peer(start_peer, tmp_path):
             grid.options(retries=0).submit(lambda: os.kill(os.getpid(), signal.SIGKILL)).result(DEADLINE_S)
 
 
-@pytest.mark.end_to_end("a map on peers")
 def test_a_map_survives_a_killed_peer(start_peer):
     peers = [start_peer("--slots", "1") for _ in range(2)]
     with zlb.Grid(*(peer.endpoint for peer in peers)) as grid:

@@ -229,6 +229,9 @@ def test_installing_one_extra_keeps_the_others_that_are_up_to_date(root: Path, t
     subprocess.run([sys.executable, tmp_path / "bin/bootstrap.py", "docs"], check=True)
     stamps = {path.name for path in tmp_path.glob(".venv/zlb-setup-*")}
     assert stamps == {"zlb-setup-docs.cfg", "zlb-setup-test.cfg"}
+    (tmp_path / ".venv/zlb-setup-test.cfg").unlink()
+    subprocess.run([sys.executable, tmp_path / "bin/bootstrap.py", "test"], check=True)
+    assert (tmp_path / ".venv/zlb-setup-test-quick.cfg").read_text() == "current"
 
 
 def test_a_half_made_environment_fails_the_check_of_windows(clone: Path) -> None:

@@ -497,6 +497,7 @@ def test_the_end_of_a_job_tells_who_did_it(call: Call, tracked: Any) -> None:
     assert "/s, 2 peers)\n" in said and "done by p 75.0 %, q 25.0 %\n" in said
 
 
+@pytest.mark.slow
 def test_the_job_need_not_be_named_if_it_is_clear_which(call: Call, tracked: Any) -> None:
     assert "there is no job yet" in call("wait").stderr
     tracked.job("j-1")

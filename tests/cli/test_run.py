@@ -60,7 +60,6 @@ def test_mistakes_are_usage_errors(words, message):
 
 
 @slow
-@pytest.mark.end_to_end("commands without a grid, and resumed")
 def test_failures_are_listed_and_only_they_run_again():
     words = (
         "-k",
@@ -101,7 +100,6 @@ def test_a_command_that_fits_no_machine_is_not_said_to_have_run():
 
 @slow
 @needs_programs("xz")
-@pytest.mark.end_to_end("commands on a peer")
 def test_files_are_sent_and_returned_and_a_peer_without_the_program_passes_its_items_on(monkeypatch, request):
     names = ["a [1].log", "deep/b.log", *(f"{n}.log" for n in range(6))]
     Path("deep").mkdir()

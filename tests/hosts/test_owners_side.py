@@ -195,6 +195,7 @@ def test_the_owner_is_warned_until_an_expiring_host_is_renewed(offline, lab1, ca
     assert warning.endswith("zlb grid add me@box")
 
 
+@pytest.mark.slow
 def test_doctor_names_a_host_whose_peer_is_silent(offline, lab1):
     findings = [one for one in machine_checks._check_peers(offline.owner) if one.is_problem]
     assert [one.remedy for one in findings] == ["run zlb grid add me@box"]

@@ -82,7 +82,6 @@ def test_repeated_deliveries_do_not_take_each_others_files_for_the_users(desk, m
     assert flushed[0] == {"a", "b"}
 
 
-@pytest.mark.end_to_end("a project, detached")
 def test_collecting_a_project_keeps_only_what_the_user_has_changed_since(desk, caplog):
     os.system("mkdir d out; echo out > .zlbignore; echo old | tee d/a edited out/old > out/edited")
     time.sleep(0.02)  # a tick of the file system's clock

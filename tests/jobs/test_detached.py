@@ -37,7 +37,6 @@ def detach(desk, *words):
     return job, JobFolder.locate(desk.state_dir, job)
 
 
-@pytest.mark.end_to_end("commands, collected from another terminal")
 def test_retry_runs_only_the_failed_items_and_the_checkpoint_gets_all(desk, tmp_path):
     for name in "abc":
         Path(name).write_text(name)
@@ -58,7 +57,6 @@ def test_retry_runs_only_the_failed_items_and_the_checkpoint_gets_all(desk, tmp_
     assert "no item" in desk("retry", job, code=6).err
 
 
-@pytest.mark.end_to_end("commands, detached")
 def test_killed_runner_goes_on_without_repeating_stored_items(desk, tmp_path):
     command = f"echo {{}} >>{tmp_path}/ran; test {{}} -lt 3 -o -e {tmp_path}/go || sleep 600; echo {{}}"
     job, folder = detach(desk, "-j1", "-k", command, ":::", *"01234")
@@ -124,7 +122,6 @@ def test_keeper_without_room_waits_until_results_are_collected(desk):
     assert desk("wait", job).out == "a\nb\nc\nd\n" and Path("d").stat().st_size == 8_000_000
 
 
-@pytest.mark.end_to_end("a map, detached")
 def test_map_takes_a_snapshot_of_its_arguments_and_files(desk):
     @dataclasses.dataclass
     class Sum:
@@ -210,7 +207,6 @@ def test_failures_are_found_without_loading_the_results(tmp_path):
     assert not (tmp_path / "sprung").exists()
 
 
-@pytest.mark.end_to_end("a map, collected from another terminal")
 def test_retry_from_another_terminal_has_the_environment_of_the_submission(desk):
     Path("tuning.py").write_text("import os\nSCALE = os.environ['IMPORTED']\n")
     Path("submit.py").write_text(SUBMITS)

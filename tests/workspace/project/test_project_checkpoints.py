@@ -43,7 +43,6 @@ def test_an_item_runs_again_and_other_changes_are_named_until_they_are_accepted(
 
 
 @pytest.mark.parametrize("is_detached", [False, True])
-@pytest.mark.end_to_end("a project, resumed")
 def test_the_changes_of_the_job_itself_do_not_count(is_detached):
     script = "echo $1 >>log; chmod u+x settings; case $1 in *a) mv $1 moved; ln -s moved link;; *) echo 9 >$1;; esac"
     write_files({"work.sh": script, "log": "0\n"})

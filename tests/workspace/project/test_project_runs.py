@@ -106,7 +106,6 @@ def work(name):
 """
 
 
-@pytest.mark.end_to_end("a project on a peer")
 def test_modules_on_a_peer_come_from_the_copy(tmp_path):
     with start_separate_peers(tmp_path, 1) as peers:
         os.chdir(peers.home)
@@ -119,7 +118,6 @@ def test_modules_on_a_peer_come_from_the_copy(tmp_path):
     assert (printed, Path("p/src/lib/b").read_text()) == (b"[False, False]\n", "xy")
 
 
-@pytest.mark.end_to_end("a project without a grid")
 def test_failed_commands_extend_a_log_but_not_their_items_or_rewritten_files():
     write_files({"log": "old\n", "table": "1\n"})
     command = "echo {} >> log; echo more >> {}; seq 2 | tee table; false"
