@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.coverage_journal import ARC, JournalsByFile, read_arcs
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """\
 import os, signal
 if os.fork() == 0:
@@ -29,7 +31,6 @@ def test_processes_share_a_journal_and_write_each_arc_once(tmp_path: Path) -> No
     assert [journal.stat().st_size for journal in tmp_path.iterdir()] == [3 * ARC.size]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(
     sys.version_info < (3, 14), reason="not applicable: needs the branch events of Python 3.14"
 )

@@ -149,6 +149,7 @@ def test_the_knee_is_near_the_top_of_a_curve_that_still_rises() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.end_to_end("README: the size of a subjob")
 def test_subjob_sizes_are_drawn_without_matplotlib(tmp_path: Path) -> None:
     (tmp_path / "matplotlib.py").write_text("raise ImportError")
     environment = os.environ | {"PYTHONPATH": str(tmp_path), "TMPDIR": str(tmp_path)}

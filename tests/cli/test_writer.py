@@ -3,6 +3,7 @@
 import os
 import pty
 import re
+import select
 import sys
 import termios
 import threading
@@ -157,6 +158,25 @@ def test_signs_that_the_terminal_does_not_know_end_nothing(monkeypatch: pytest.M
 
 
 # -- what peers and trackers do with it
+
+
+def test_waiting_lines_are_joined_into_whole_atomic_writes_of_one_stream(monkeypatch) -> None:
+    writes = []
+    may_write = threading.Event()
+
+    def deliver(stream, data):
+        may_write.wait()
+        writes.append((stream, data))
+
+    monkeypatch.setattr("zlb.cli.output.writer._QueuedStream.deliver", deliver)
+    writer = Writer(give_up)
+    texts = [(writer.err if number == 700 else writer.out, f"{line}\n") for number, line in enumerate(LINES)]
+    for stream, text in texts:
+        stream.write(text)
+    may_write.set()
+    writer.close()
+    assert [(stream, line) for stream, data in writes for line in data.decode().splitlines(True)] == texts
+    assert len(writes) < len(LINES) / 4 and max(len(data) for _, data in writes) <= select.PIPE_BUF
 
 
 def test_a_journal_says_how_many_lines_nobody_read(use: Use) -> None:

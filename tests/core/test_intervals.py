@@ -160,3 +160,9 @@ def test_is_mutable_and_so_not_hashable() -> None:
     with pytest.raises(TypeError):
         hash(IntervalSet())
     assert IntervalSet() != [] and repr(IntervalSet([(1, 2)])) == "IntervalSet([(1, 2)])"
+
+
+@given(st.sets(st.integers(0, 40)), st.lists(st.integers(-1, 41)).map(sorted))
+def test_select_keeps_the_numbers_that_are_in_the_set(members: set[int], numbers: list[int]) -> None:
+    intervals = IntervalSet((n, n + 1) for n in members)
+    assert intervals.select(numbers) == [n for n in numbers if n in members]

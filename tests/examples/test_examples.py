@@ -133,6 +133,7 @@ def test_feed_reaches_three_levels_and_outlives_a_follower(root: Path, environme
     assert steps[6:] == ["B receives 21.6", "C receives 21.6"]
 
 
+@pytest.mark.end_to_end("README: five systems")
 def test_open_file_outlives_both_servers(root: Path, environment: dict[str, str]) -> None:
     results = [line.split(" = ")[1] for line in run(root, environment, "file_servers.py") if " = " in line]
     assert results == ["0", "7", "5", "0", "b'hello, world'"]

@@ -565,7 +565,6 @@ def test_an_unchanged_script_resumes_and_each_change_that_matters_is_named():
         assert f"before a change to {name}" in run_script(SCRIPT.replace(old, new), seed=3)
 
 
-@pytest.mark.end_to_end("README: a checkpoint; a map, resumed")
 def test_a_killed_program_has_stored_its_results_and_kept_a_second_writer_out(grid):
     source = """
         import os, time, zlb

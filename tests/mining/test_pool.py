@@ -81,6 +81,7 @@ def pools():
         yield ScriptedPool(cleanup), ScriptedPool(cleanup)
 
 
+@pytest.mark.end_to_end("README: mining")
 def test_the_grid_is_one_worker_and_records_credit(pools, peer, start_miner, state_dir) -> None:
     pool, volunteer = pools[0], peer("--pay-to", ALICE, "--nice", "0")
     miner = start_miner(

@@ -70,6 +70,7 @@ def check_result(grid: Grid, spawn: Callable[..., Any], job: str, deaths: int) -
     assert line.done == SIZE and line.hits == len(found)
 
 
+@pytest.mark.end_to_end("README: three trackers")
 def test_a_job_outlives_client_coordinator_and_leader_one_after_the_other(
     grid: Grid, spawn: Callable[..., Any], zlb: Callable[..., Answer], tmp_path: Path
 ) -> None:

@@ -1,0 +1,52 @@
+"""The runner that `zlb run --detach` starts before its job exists."""
+
+from contextlib import closing
+
+import psutil
+import pytest
+
+from tests.support.waiting import wait_until
+from zlb.jobs.early_runner import EarlyRunner
+from zlb.jobs.folder import JobFolder
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("change", ["variable", "folder", "death"])
+def test_a_runner_that_would_differ_is_ended(change, desk, tmp_path, monkeypatch):
+    with closing(EarlyRunner(desk.state_dir)) as early:
+        folder = early.folder
+        wait_until(desk.list_runners)
+        (runner,) = desk.list_runners()
+        if change == "variable":
+            monkeypatch.setenv("STAGE", "final")
+        elif change == "folder":
+            folder = JobFolder.locate(tmp_path, folder.job)
+        else:
+            runner.kill()
+            wait_until(lambda: runner.status() == psutil.STATUS_ZOMBIE)
+        assert early.take(folder) is None
+        assert not runner.is_running()
+
+
+def test_a_runner_whose_submitter_has_died_leaves_nothing(desk):
+    with closing(EarlyRunner(desk.state_dir)) as early:
+        runner = early.take(early.folder)
+    runner.communicate()
+    assert runner.returncode == 0 and not early.folder.path.exists()
+
+
+def test_a_refused_run_leaves_no_runner(desk):
+    assert desk("run", "--detach", "echo {}", "::::", "missing", code=2).err
+    assert not desk.list_runners()
+
+
+def test_the_runner_moves_to_the_log_and_the_directory_of_its_job(desk):
+    job = desk("run", "--detach", "sleep {}", ":::", "100").out.strip()
+    (runner,) = desk.list_runners()
+    folder = JobFolder.locate(desk.state_dir, job)
+    try:
+        logs = {file.fd for file in runner.open_files() if file.path == str(folder.path / "log")}
+        assert (logs, runner.cwd()) == ({1, 2}, str(desk.state_dir))
+    finally:
+        desk("cancel", job)
