@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
 from zlb.calls.exchange.host_variables import belongs_to_host
 from zlb.calls.packing.pickled_calls import report_receivers
@@ -15,12 +15,15 @@ from zlb.calls.program.submitter.environment import NamedVariables
 from zlb.core.humanize import shorten
 from zlb.workspace.warned import warn_once
 
-if TYPE_CHECKING:
-    from zlb.calls.program.submitter.variable_reports import VariableReports
-
 VARIABLES_MAX = 1024
 SOURCES_MAX = 10_000
 """A volunteer could invent any number of either."""
+
+
+class VariableComparer(Protocol):
+    """Compares the digest of a module's variable in a worker with ours."""
+
+    def compare(self, entry: str, digest: str, where: str, /) -> None: ...
 
 
 class WorkerReports:
@@ -36,7 +39,7 @@ class WorkerReports:
         """For each peer, a variable of this process that calls have read there without getting its value."""
         self.differing: dict[str, Variable] = {}
         """The module variables that calls can reach, and that workers may not share, by their names in warnings."""
-        self._variable_reports: VariableReports | None = None
+        self._variable_reports: VariableComparer | None = None
         """None until the program has a module of its own, which workers could report on."""
         self.sources: dict[str, ImportedFile] = {}
         """The user's files that workers have imported, by module."""
@@ -51,7 +54,7 @@ class WorkerReports:
         self.env = env
         report_receivers[self.address] = self
 
-    def subscribe(self, variable_reports: VariableReports) -> None:
+    def subscribe(self, variable_reports: VariableComparer) -> None:
         """Pass the digests of module variables to this generation of modules, instead of the previous one."""
         self._variable_reports = variable_reports
 
