@@ -41,7 +41,7 @@ REAL_COST_FACTOR = 1.6
 """`--only search` measures a real hub at this multiple of the simulator's constant costs. Charging constants keeps a
 simulation independent of this machine and its load."""
 LINKS_SETTLE_NS = 20 * SECOND
-"""Volunteers that all join at once overload the inviting member, and take this long to shed their spare links."""
+"""Volunteers that all join at once overload the inviting member, and take this long to shed their surplus links."""
 HITS = 100
 ENDLESS_SEARCH = "-a", "sleep", "--param", "seconds=json:0.02", "--range", ":1000000000", "--all"
 """The kernel sleeps, and wakes rarely, so that the CPU time of a process is that of its messages."""

@@ -60,7 +60,7 @@ def test_a_confined_run_gets_no_blobs_of_others_and_cannot_write_beyond_its_own(
     peer = Mock(calls=CheckedHost(), on_call_reports=lambda now, new: reports.extend(new))
     peer.calls.on_message(0, "s", RunOpen(bytes(16), b"stranger", PYTHON, b""))
     resources = HostResources(FunctionOwners(confinement=confinement))
-    sessions = HostedSessions(peer, Mock(), Mock(call=lambda step: step(0)), resources)
+    sessions = HostedSessions(peer, Mock(), Mock(call=lambda step: step(0)), resources, Mock())
     assert resources.is_confined(b"stranger")
     (secret := Blob(bytes(1 << 20))).to_source()
     sessions.handle(UpdateBlobs(1, BlobNearby(1, secret.location)))

@@ -52,7 +52,9 @@ def test_batch_does_not_start_if_the_environment_is_lost_after_the_run_was_accep
     pool = Mock(submit=lambda group, batches: started.extend(batches))
     owners = Mock(find_submitter=Mock(side_effect=OSError("the cause")))
     resources = hosted_sessions.HostResources(owners)
-    sessions = hosted_sessions.HostedSessions(peer, lambda: pool, Mock(call=lambda step: step(0)), resources)
+    sessions = hosted_sessions.HostedSessions(
+        peer, lambda: pool, Mock(call=lambda step: step(0)), resources, Mock()
+    )
     sessions.handle(StartBatches(1, [(RunSetup(), CallBatch(7, 0, (1,), (), b""))], PYTHON, {}))
     assert reports == [(1, BatchEnded(7, NotRun("the cause")), None)]
     assert not started

@@ -163,8 +163,8 @@ def make_peer_reactor(
         node.capacity,
     )
     reactor = Reactor(node, bus, on_event, workers, state.save)
-    calls = HostedSessions(node, workers.get_pool, reactor, resources, gpus)
-    calls.on_space = cache(partial(note_space, state.path))
+    on_space = cache(partial(note_space, state.path))
+    calls = HostedSessions(node, workers.get_pool, reactor, resources, on_space, gpus)
     reactor.on_event = lambda event: calls.handle(event) if isinstance(event, HostEvent) else on_event(event)
     return reactor
 

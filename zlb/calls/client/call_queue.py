@@ -214,7 +214,8 @@ class CallQueue:
 
     def explain_misfit(self, options: Options) -> str:
         assert self._runner is not None
-        if self.is_remote and (options.gpus or options.labels) and options.wait is not None:
+        needs_special_peer = options.gpus or options.labels
+        if self.is_remote and needs_special_peer and options.wait is not None:
             return ""  # such a peer may yet join
         return self._runner.explain_misfit(options.resources)
 

@@ -145,6 +145,7 @@ class HostedSessions:
         get_pool: Callable[[], WorkerPool],
         reactor: Reactor,
         resources: HostResources,
+        on_space: Callable[[str], None],
         gpus: Gpus = NO_GPUS,
     ) -> None:
         self._gpus = gpus
@@ -156,7 +157,7 @@ class HostedSessions:
         self._reactor = reactor
         peer.capacity.disk = DiskAccount(StoreGauge())
         self._store = open_peer_store()
-        self.on_space: Callable[[str], None] = lambda directory: None
+        self._on_space = on_space
         """Told each space of the store that a session may use."""
         self._sessions = resources.sessions
         self._reports: deque[Report] = deque()
@@ -265,7 +266,7 @@ class HostedSessions:
             session.files = RunFiles(
                 self._store, key, session.blobs, self._call, partial(self._report, number)
             )
-            self.on_space(find_space(key))
+            self._on_space(find_space(key))
 
     def _call(self, function: Callable[[], None]) -> None:
         def step(_now: int) -> list[Effect]:
