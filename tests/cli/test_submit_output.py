@@ -587,5 +587,5 @@ def test_the_exception_of_a_named_task_is_told_from_a_string() -> None:
     request = Mock(job=Mock(kernel="task:f"), header=None, written=lambda n: None)
     screen = Mock()
     for n, key in enumerate(("value", "error")):
-        TextResults(request, screen).hit(Mock(n=n, digest=values.pack({key: "no"})))
+        TextResults(request, screen).hit(HitFound("j", n, values.pack({key: "no"}), "p"))
     screen.say.assert_called_once_with('call 1 raised "no"')

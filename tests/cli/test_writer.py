@@ -160,23 +160,15 @@ def test_signs_that_the_terminal_does_not_know_end_nothing(monkeypatch: pytest.M
 # -- what peers and trackers do with it
 
 
-def test_waiting_lines_are_joined_into_whole_atomic_writes_of_one_stream(monkeypatch) -> None:
+@pytest.mark.parametrize(("ending", "writes_max"), [("", len(LINES) / 4), ("é" * 100, len(LINES))])
+def test_results_are_joined_into_atomic_writes_of_whole_lines(ending, writes_max, monkeypatch) -> None:
     writes = []
-    may_write = threading.Event()
-
-    def deliver(stream, data):
-        may_write.wait()
-        writes.append((stream, data))
-
-    monkeypatch.setattr("zlb.cli.output.writer._QueuedStream.deliver", deliver)
-    writer = Writer(give_up)
-    texts = [(writer.err if number == 700 else writer.out, f"{line}\n") for number, line in enumerate(LINES)]
-    for stream, text in texts:
-        stream.write(text)
-    may_write.set()
-    writer.close()
-    assert [(stream, line) for stream, data in writes for line in data.decode().splitlines(True)] == texts
-    assert len(writes) < len(LINES) / 4 and max(len(data) for _, data in writes) <= select.PIPE_BUF
+    monkeypatch.setattr("zlb.cli.output.writer._QueuedStream.deliver", lambda _, data: writes.append(data))
+    lines = [line + ending for line in LINES]
+    with Screen() as shown:
+        shown.write_all(lines)
+    assert [line for data in writes for line in data.decode().splitlines()] == lines
+    assert len(writes) <= writes_max and max(map(len, writes)) <= select.PIPE_BUF
 
 
 def test_a_journal_says_how_many_lines_nobody_read(use: Use) -> None:

@@ -1,5 +1,6 @@
 """Events that nodes emit to the process they live in (`Emit`). They are never sent to other nodes."""
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import Struct
@@ -62,6 +63,19 @@ class HitFound(NamedTuple):
     digest: bytes
     worker: NodeId
 
+    @property
+    def hits(self) -> tuple[Hit]:
+        """So that a listener can treat it like `HitsFound`."""
+        return (Hit(self.n, self.digest),)
+
+
+class HitsFound(NamedTuple):
+    """The same as a `HitFound` for each of the hits of one report. An event for each would slow a search with many."""
+
+    job: JobId
+    hits: Sequence[Hit]
+    worker: NodeId
+
 
 class WorkerView(NamedTuple):
     """What users see of a worker: integers searched for this job, its present rate, its leases.
@@ -90,7 +104,7 @@ class JobProgress(NamedTuple):
 
 
 class JobSnapshot(NamedTuple):
-    """A state from which the job can resume. Every `HitFound` within `done` was emitted before it."""
+    """A state from which the job can resume. Every hit within `done` was emitted before it."""
 
     job: JobId
     done: tuple[Span, ...]
@@ -377,6 +391,7 @@ Event = (
     | NameTaken
     | EndpointSilent
     | HitFound
+    | HitsFound
     | JobProgress
     | JobSnapshot
     | JobEnded

@@ -20,6 +20,7 @@ from zlb.core.ids import RunId
 from zlb.core.limits import SECOND, SHUTDOWN_NS_MAX, SLICE_NS
 from zlb.core.work import (
     DeviceReleased,
+    Hit,
     Measure,
     Measured,
     Outcome,
@@ -37,7 +38,7 @@ from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import UnknownKernel, load_kernel
 from zlb.kernels.hashes.codegen import cpu_variants
-from zlb.kernels.interface import Found, KernelError, make_hits
+from zlb.kernels.interface import Found, KernelError
 from zlb.kernels.stop_flags import adapt_flag
 from zlb.wire import values
 
@@ -245,7 +246,9 @@ class Workers(RunExecutor):
             started_ns = time.perf_counter_ns()
             found = _search_with_samples(prepared, search, stop_flag)
             busy_ns = time.perf_counter_ns() - started_ns
-            hits = tuple(make_hits((n, digest) for n, digest in found.hits))  # a plug-in may give any pairs
+            hits = tuple(found.hits)
+            if set(map(type, hits)) != {Hit}:  # a plug-in may give any pairs
+                hits = tuple(Hit(n, digest) for n, digest in hits)
             return Searched(found.stopped_at, hits, busy_ns, found.samples)
         except (UnknownKernel, KernelError, RemoteProtocolError) as error:
             return WorkFailed(_describe_error(error))

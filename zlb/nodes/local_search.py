@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 
 from zlb.core.effects import Effect, Emit, Publish, Send
-from zlb.core.events import INTERRUPTED, TIMEOUT, HitFound, JobEnded, NeighbourUp, Stopped
+from zlb.core.events import INTERRUPTED, TIMEOUT, JobEnded, NeighbourUp, Stopped
 from zlb.core.ids import Address, RunId
 from zlb.core.limits import SECOND
 from zlb.core.message import Message
@@ -94,11 +94,7 @@ class LocalSearch(Core):
         """Have the parts answer each other until nothing is left to say. Return other effects with the next `flush`."""
         todo = deque(effects)
         while todo:
-            effect = todo.popleft()
-            if type(effect) is Emit and type(effect.event) is HitFound:  # there may be millions
-                self._out.append(effect)
-                continue
-            match effect:
+            match effect := todo.popleft():
                 case Send(_, (TaskRequest() | TaskReport()) as message):
                     todo += self.coordinator.on_message(now, self.worker.me, message)
                 case Send(_, message) | Publish(message):

@@ -12,7 +12,7 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import UNREACHABLE, Event, HitFound, JobEnded, JobSnapshot, NeighbourUp
+from zlb.core.events import UNREACHABLE, Event, HitFound, HitsFound, JobEnded, JobSnapshot, NeighbourUp
 from zlb.core.formats import StoredFormat
 from zlb.core.ids import NodeId, Span
 from zlb.core.interval_set import IntervalSet
@@ -153,11 +153,9 @@ class SearchCheckpoint:
         """
 
         def listen(event: Event) -> None:
-            if isinstance(event, HitFound):
-                self._add_hit(Hit(event.n, event.digest))
-                on_event(event)
-                return
-            if isinstance(event, JobEnded) and event.detail != UNREACHABLE:
+            if isinstance(event, HitFound | HitsFound):
+                self._add_hits(event.hits)
+            elif isinstance(event, JobEnded) and event.detail != UNREACHABLE:
                 self.replay(on_event)
             elif isinstance(event, JobSnapshot):
                 self._add_snapshot(event)
@@ -206,11 +204,11 @@ class SearchCheckpoint:
         if self.job.rule is not StopRule.LOWEST:  # the coordinator emits that one when it is proven
             self._to_replay = hits.copy()
 
-    def _add_hit(self, hit: Hit) -> None:
+    def _add_hits(self, hits: Sequence[Hit]) -> None:
         if self.job.rule is StopRule.LOWEST:
-            self.hits = [hit]
+            self.hits = list(hits)
         else:
-            self.hits.append(hit)
+            self.hits += hits
 
     def _add_snapshot(self, snapshot: JobSnapshot) -> None:
         if snapshot.lowest is not None:

@@ -15,7 +15,16 @@ from zlb.calls.client.program_exit import was_interrupted
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, CallsState
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, HitFound, JobEnded, JobPolled, JobProgress, JobWaits, WorkerAccused
+from zlb.core.events import (
+    Event,
+    HitFound,
+    HitsFound,
+    JobEnded,
+    JobPolled,
+    JobProgress,
+    JobWaits,
+    WorkerAccused,
+)
 from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
@@ -209,9 +218,9 @@ class Job:
 
     def _on_event(self, event: Event) -> None:
         match event:
-            case HitFound(_, n, digest):
+            case HitFound(hits=found) | HitsFound(hits=found):
                 with self._changed:
-                    self._hits.append(self._make_hit(n, digest))
+                    self._hits += [self._make_hit(n, digest) for n, digest in found]
                     self._changed.notify_all()
             case JobPolled(job, waits=why) if why != self._waits:
                 self._waits = why

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from zlb.core.errors import ZlbError
-from zlb.core.events import Event, HitFound, JobProgress
+from zlb.core.events import Event, HitFound, HitsFound, JobProgress
 from zlb.core.limits import HITS_PER_JOB_MAX
 from zlb.core.range_syntax import RangeError, parse_range
 from zlb.core.work import StopRule
@@ -116,8 +116,8 @@ class HostedSearch:
 
     def _on_event(self, event: Event) -> None:
         match event:
-            case HitFound(_, n, digest):
-                self.hits.append((n, digest))
+            case HitFound(hits=found) | HitsFound(hits=found):
+                self.hits.extend(found)
             case JobProgress(_, _, done, hits, _, elapsed_ns, workers):
                 tested = sum(worker.tested for worker in workers)
                 self._line = replace(self._line, done=done, hits=hits, tested=tested, elapsed_ns=elapsed_ns)

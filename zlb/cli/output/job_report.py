@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -19,6 +19,7 @@ from zlb.core.events import (
     EndpointSilent,
     Event,
     HitFound,
+    HitsFound,
     JobEnded,
     JobPolled,
     JobProgress,
@@ -33,7 +34,7 @@ from zlb.core.events import (
 )
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
-from zlb.core.work import StopRule, is_named_task
+from zlb.core.work import Hit, StopRule, is_named_task
 from zlb.protocols.search.verification.credit import split
 from zlb.search.key_space import find_left_out
 from zlb.search.request import SearchRequest
@@ -105,22 +106,27 @@ class TextResults:
     def on_accepted(self, peers: int) -> None:
         """Peers have answered, and the job begins."""
 
-    def hit(self, event: HitFound) -> None:
-        """A hit. Of a rolled header its nonce, and the version as a third column; of a padded integer its text."""
+    def hit(self, event: HitFound | HitsFound) -> None:
+        self.screen.write_all(self._format_all(event.hits, event.worker))
+
+    def _format_all(self, hits: Sequence[Hit], worker: NodeId) -> list[str]:
         if self._is_plain:
-            self.screen.write(f"{event.n}\t{event.digest.hex()}")
-            return
-        request, columns = self.request, [str(event.n), event.digest.hex()]
-        if (result := read_result(request.job.kernel, event.digest)) is not None:
+            return [f"{n}\t{digest.hex()}" for n, digest in hits]
+        return list(map(self._format, hits))
+
+    def _format(self, hit: Hit) -> str:
+        """A hit. Of a rolled header its nonce, and the version as a third column; of a padded integer its text."""
+        request, columns = self.request, [str(hit.n), hit.digest.hex()]
+        if (result := read_result(request.job.kernel, hit.digest)) is not None:
             columns[1] = json.dumps(*result.values())
             if "error" in result:  # on stdout it looks like a string that was returned
-                self.screen.say(f"call {event.n} raised {columns[1]}")
+                self.screen.say(f"call {hit.n} raised {columns[1]}")
         if request.header is not None and request.rolled is not None:
-            found = make_header(request.header, event.n)
-            columns = [str(found.nonce), event.digest.hex(), f"{found.version:08x}"]
-        if (written := request.written(event.n)) is not None:
+            found = make_header(request.header, hit.n)
+            columns = [str(found.nonce), hit.digest.hex(), f"{found.version:08x}"]
+        if (written := request.written(hit.n)) is not None:
             columns.append(written)
-        self.screen.write("\t".join(columns))
+        return "\t".join(columns)
 
     def progress(self, event: JobProgress) -> None:
         pass
@@ -157,21 +163,24 @@ class JsonResults(TextResults):
             fields["name"] = self.request.name
         self._write("accepted", fields)
 
-    def hit(self, event: HitFound) -> None:
+    def _format_all(self, hits: Sequence[Hit], worker: NodeId) -> list[str]:
+        finder = {"peer": worker} if worker else {}
+        return [self._make_line("hit", self._describe(hit, finder)) for hit in hits]
+
+    def _describe(self, hit: Hit, finder: Mapping[str, object]) -> dict[str, object]:
         request = self.request
-        if (result := read_result(request.job.kernel, event.digest)) is not None:
-            self._write("hit", {"n": str(event.n)} | result)
-            return
-        bits = None if request.match is None else zero_bits(event.digest, request.match)
-        fields: dict[str, object] = {"n": str(event.n)}
+        if (result := read_result(request.job.kernel, hit.digest)) is not None:
+            return {"n": str(hit.n)} | result
+        bits = None if request.match is None else zero_bits(hit.digest, request.match)
+        fields: dict[str, object] = {"n": str(hit.n)}
         if request.header is not None:
-            found = make_header(request.header, event.n)
+            found = make_header(request.header, hit.n)
             fields |= {"nonce": str(found.nonce), "version": f"{found.version:08x}"}
             fields["header"] = found.header.hex()
-        if (written := request.written(event.n)) is not None:
+        if (written := request.written(hit.n)) is not None:
             fields["text"] = written
-        fields |= {"digest": event.digest.hex(), "bits": bits}
-        self._write("hit", fields | ({"peer": event.worker} if event.worker else {}))
+        fields |= {"digest": hit.digest.hex(), "bits": bits}
+        return {**fields, **finder}
 
     def progress(self, event: JobProgress) -> None:
         """See docs/reference/json.md; once a second, if wanted at all."""
@@ -207,8 +216,10 @@ class JsonResults(TextResults):
         self._write("accused", {"peer": event.node, "why": event.why, "again": str(event.again)})
 
     def _write(self, event: str, fields: dict[str, object]) -> None:
-        line = {"event": event, "job": self.request.job.id, **fields}
-        self.screen.write(as_json(line))
+        self.screen.write(self._make_line(event, fields))
+
+    def _make_line(self, event: str, fields: dict[str, object]) -> str:
+        return as_json({"event": event, "job": self.request.job.id, **fields})
 
 
 @contextmanager
@@ -237,7 +248,7 @@ class Report:
 
     def on_event(self, event: Event) -> None:
         match event:
-            case HitFound():
+            case HitFound() | HitsFound():
                 self.accept(len(self._neighbours))
                 self._results.hit(event)
             case JobProgress():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import select
 import sys
 import threading
 from collections import deque
@@ -31,6 +32,8 @@ QUIET_NS = 500 * MS
 """Shorter jobs show nothing but their result, and never load rich."""
 WORKERS_SHOWN_MAX = 12
 BAR_COLUMNS = 32
+ATOMIC_BYTES = getattr(select, "PIPE_BUF", 512)
+"""A pipe takes this much in one piece, so the lines of programs that share it do not mix."""
 
 Row = tuple[str, ...]
 SPEED_KNOWN_NS = 10 * SECOND
@@ -75,6 +78,15 @@ class Screen:
     def write(self, line: str) -> None:
         """A result, for stdout."""
         self._writer.out.write(line + "\n")
+
+    def write_all(self, lines: list[str]) -> None:
+        """Results that have arrived together. A system call for each would slow a search."""
+        count = 1
+        if all(map(str.isascii, lines)):  # otherwise their size depends on the encoding
+            longest = max(map(len, lines)) + len("\n")
+            count = max(1, ATOMIC_BYTES // longest)
+        for first in range(0, len(lines), count):
+            self.write("\n".join(lines[first : first + count]))
 
     def say(self, line: str) -> None:
         """Write a line for the user to stderr."""

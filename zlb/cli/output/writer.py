@@ -27,8 +27,6 @@ from zlb.drivers.system.streams import wait_for_closed_pipe, write_unbuffered
 
 READER_GONE_S = 1
 """What has written its last line ends by itself within that time."""
-ATOMIC_BYTES = getattr(select, "PIPE_BUF", 512)
-"""A pipe takes this much in one piece, so the lines of programs that share it do not mix."""
 
 _Queue = SimpleQueue["tuple[_QueuedStream, bytes] | None"]
 OnFailure = Callable[[OSError], bool]
@@ -75,15 +73,13 @@ class Writer:
         self._out = _QueuedStream(sys.stdout, self._queue, on_failure)
         self.out = filtered(cast("TextIO", self._out))
         self.err = filtered(cast("TextIO", _QueuedStream(sys.stderr, self._queue, lambda _: False)))
-        self._joined: list[bytes] = []
-        """The texts that the thread has taken for its next or present write."""
         self._thread = threading.Thread(target=self._work, name="writer", daemon=True)
         self._thread.start()
 
     @property
     def waiting(self) -> int:
-        """Number of texts that are not written yet, without the first of those that are being written."""
-        return self._queue.qsize() + max(len(self._joined) - 1, 0)
+        """Number of texts in the queue, without the one that is being written."""
+        return self._queue.qsize()
 
     @property
     def is_stalled(self) -> bool:
@@ -100,26 +96,9 @@ class Writer:
         self._thread.join(None if timeout_ns is None else timeout_ns / SECOND)
 
     def _work(self) -> None:
-        """Join the texts that are waiting for one stream: a system call for each line would slow a search."""
-        stream = self._out
-        size = 0
         while (item := self._queue.get()) is not None:
-            next_stream, data = item
-            if next_stream is not stream or size + len(data) > ATOMIC_BYTES:
-                self._deliver_joined(stream)
-                stream = next_stream
-                size = 0
-            self._joined.append(data)
-            size += len(data)
-            if self._queue.empty():
-                self._deliver_joined(stream)
-                size = 0
-        self._deliver_joined(stream)
-
-    def _deliver_joined(self, stream: _QueuedStream) -> None:
-        if self._joined:
-            stream.deliver(b"".join(self._joined))
-            self._joined.clear()
+            stream, data = item
+            stream.deliver(data)
 
 
 @contextmanager
@@ -147,12 +126,11 @@ class _QueuedStream(io.TextIOBase):
     def __init__(self, stream: TextIO, queue: _Queue, on_failure: OnFailure) -> None:
         self._stream, self._queue, self._on_failure = stream, queue, on_failure
         self._is_broken = False
-        self._encoding = stream.encoding or "utf-8"  # a StringIO has none
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
         """Encoding of the stream."""
-        return self._encoding
+        return self._stream.encoding or "utf-8"  # a StringIO has none
 
     def isatty(self) -> bool:
         """Return whether the stream is a terminal."""
@@ -160,7 +138,7 @@ class _QueuedStream(io.TextIOBase):
 
     def write(self, text: str, /) -> int:
         """Queue the text."""
-        self._queue.put((self, text.encode(self._encoding, "backslashreplace")))
+        self._queue.put((self, text.encode(self.encoding, "backslashreplace")))
         return len(text)
 
     def deliver(self, data: bytes) -> None:

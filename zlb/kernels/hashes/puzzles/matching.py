@@ -16,6 +16,8 @@ A `DigestList` is the one test of another kind. A search first tests only one wo
 """
 
 import re
+from collections.abc import Iterable
+from itertools import repeat
 from typing import Literal, NamedTuple
 
 from msgspec import Struct
@@ -73,6 +75,12 @@ class Rule(Struct, frozen=True):
         """Return whether a digest is a hit."""
         return (int.from_bytes(digest, self.byteorder) ^ self.value) & self.mask <= self.limit
 
+    def accept_each(self, digests: Iterable[bytes]) -> list[bool]:
+        """Like `accepts` for each digest, in half the time."""
+        value, mask, limit = self.value, self.mask, self.limit
+        numbers = map(int.from_bytes, digests, repeat(self.byteorder))
+        return [(number ^ value) & mask <= limit for number in numbers]
+
     def tests_per_hit(self) -> float:
         """Return how many random digests there are for each one that is accepted, on average."""
         return 2.0 ** self.mask.bit_count() / (self.limit + 1)
@@ -108,6 +116,9 @@ class DigestList(Struct, frozen=True):
 
     def accepts(self, digest: bytes) -> bool:
         return digest in self.digests
+
+    def accept_each(self, digests: Iterable[bytes]) -> list[bool]:
+        return list(map(self.accepts, digests))
 
     def tests_per_hit(self) -> float:
         return 2.0**self.bits / len(self.digests)

@@ -122,7 +122,7 @@ class PuzzleChecker(Struct, frozen=True):
         """Return whether all of these ascending integers are hits, and have these digests."""
         if numbers and not (numbers[0] >= 0 and numbers[-1] < self.puzzle.capacity):
             return False
-        return self.puzzle.digests(numbers) == digests and all(map(self.puzzle.rule.accepts, digests))
+        return self.puzzle.digests(numbers) == digests and all(self.puzzle.rule.accept_each(digests))
 
 
 def read_puzzle(name: str, params: object) -> Puzzle:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from array import array
 from collections.abc import Sequence
-from functools import reduce
+from functools import lru_cache, reduce
 from operator import and_
 from typing import NamedTuple
 
@@ -20,7 +20,7 @@ from zlb.kernels.hashes.codegen.search_loop import RECORD_HEAD_WORDS
 from zlb.kernels.hashes.functions.hash_function import HashFunction
 from zlb.kernels.hashes.functions.words import Words, get_address
 from zlb.kernels.hashes.puzzles.chain import Chain
-from zlb.kernels.hashes.puzzles.matching import WordTest
+from zlb.kernels.hashes.puzzles.matching import ByteOrder, WordTest
 from zlb.kernels.interface import Pattern
 from zlb.kernels.stop_flags import StopFlag
 from zlb.kernels.validation import PATTERNS_MAX
@@ -104,7 +104,7 @@ class CompiledFinder:
         if not count:
             return Candidates(stopped_at, [[] for _ in (test, *patterns)])
         del records[count * spec.record_words :]
-        matches = _match_words(records, self.tested_as, test, patterns)
+        matches = _match_words(_list_places(spec, records), self.tested_as, test, patterns)
         return Candidates(stopped_at, [self._read_numbers(spec, rows, records, some) for some in matches])
 
     def choose_spec(self, test: WordTest, patterns: Sequence[Pattern] = ()) -> search_loop.LoopSpec:
@@ -133,7 +133,7 @@ class CompiledFinder:
     def _read_numbers(
         self, spec: search_loop.LoopSpec, rows: Rows, records: Words, matches: list[int]
     ) -> list[int]:
-        """Return the numbers whose words are at these indices of `records`, as in `Candidates.passed`.
+        """Return the numbers whose words are at these places of `records`, as in `Candidates.passed`.
 
         ```
          a record:  row │ first index │ set of versions │ place 0 │ place 1 │ … │ padding
@@ -144,53 +144,68 @@ class CompiledFinder:
         if not matches:
             return []
         size, step, streams, versions = spec.record_words, spec.step, spec.streams, spec.versions
+        row_numbers, first_indices, version_sets = (records[at::size] for at in range(RECORD_HEAD_WORDS))
         places = streams * spec.lanes
         span = self.layout.span
         end = rows.stop - rows.base
         numbers = []
         for at in matches:
-            place = at % size - RECORD_HEAD_WORDS
-            if not 0 <= place < places:  # the head of a record, or its padding
-                continue
-            head_end = at - place
-            row, first_index, version_set = records[head_end - RECORD_HEAD_WORDS : head_end]
-            index = first_index + place % step
-            number = row * span + index
+            record = at // places
+            place = at % places
+            index = first_indices[record] + place % step
+            number = row_numbers[record] * span + index
             if index < span and number < end:  # the last group of a row also hashes numbers beyond its end
-                version = version_set * streams + place // step
+                version = version_sets[record] * streams + place // step
                 numbers.append(number * versions + version)
         return sorted(numbers)
+
+
+def _list_places(spec: search_loop.LoopSpec, records: Words) -> Words:
+    """Return the places of all records, without their heads and padding."""
+    words = records[:]
+    size = spec.record_words
+    padding = range(RECORD_HEAD_WORDS + spec.streams * spec.lanes, size)
+    for column in reversed((*range(RECORD_HEAD_WORDS), *padding)):
+        del words[column::size]
+        size -= 1
+    return words
 
 
 def _match_words(
     words: Words, function: HashFunction, test: WordTest, patterns: Sequence[Pattern]
 ) -> list[list[int]]:
-    """Return the indices of the words that pass the rule's test, and of those that match each pattern.
-
-    A loop over the words would slow a search with many hits. So each of the four tested bytes is compared in all words
-    at once, as one long integer.
-    """
+    """Return the indices of the words that pass the rule's test, and of those that match each pattern."""
     data = function.write_words(words)
     size = function.word_bytes
     first = 4 * test.word % size
-    ones = int.from_bytes(b"\1" * len(words))
-    columns: dict[int, int] = {}
-    """By offset in a word: that byte of all words. Most patterns test the same ones."""
-    matches = []
-    for pattern in (test.pattern, *patterns):
-        masks = pattern.mask.to_bytes(4, test.byteorder)
-        values = pattern.value.to_bytes(4, test.byteorder)
-        differences = 0
-        for at, (mask, value) in enumerate(zip(masks, values, strict=True), first):
-            if mask or value:
-                if at not in columns:
-                    columns[at] = int.from_bytes(data[at::size])
-                differences |= (columns[at] & mask * ones) ^ value * ones
-        matches.append([zero.start() for zero in re.finditer(b"\0", differences.to_bytes(len(words)))])
+    columns = [data[at::size] for at in range(first, first + 4)]
+    matches = [_match_columns(columns, pattern, test.byteorder) for pattern in (test.pattern, *patterns)]
     if test.listed:
         tested = (int.from_bytes(data[at : at + 4], test.byteorder) for at in range(first, len(data), size))
         matches[0] = [at for at, word in enumerate(tested) if word in test.listed]
     return matches
+
+
+def _match_columns(columns: list[bytes], pattern: Pattern, byteorder: ByteOrder) -> list[int]:
+    """Return the indices of the words that match. Each column has one of the four tested bytes of all words.
+
+    A loop over the words would slow a search with many hits. So one scan of the most selective column leaves a few.
+    """
+    masks = pattern.mask.to_bytes(4, byteorder)
+    values = pattern.value.to_bytes(4, byteorder)
+    tests = sorted(zip(columns, masks, values, strict=True), key=lambda test: test[1].bit_count())
+    column, mask, value = tests.pop()
+    found = [match.start() for match in re.finditer(b"\1", column.translate(_tabulate(mask, value)))]
+    for column, mask, value in tests:
+        if mask or value:
+            found = [at for at in found if column[at] & mask == value]
+    return found
+
+
+@lru_cache(1024)
+def _tabulate(mask: int, value: int) -> bytes:
+    """Return a table for `bytes.translate` that turns matching bytes into 1, and all others into 0."""
+    return bytes(byte & mask == value for byte in range(256))
 
 
 def pack_tests(function: HashFunction, test: WordTest, patterns: Sequence[Pattern]) -> Words:

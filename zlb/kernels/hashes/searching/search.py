@@ -394,7 +394,7 @@ class HashSearch(PlainFlagSearch):
     def _confirm(self, candidates: list[int]) -> list[Hit]:
         """Return those candidates that are hits. Raise RuntimeError for one that does not even pass the word test."""
         digests = self._puzzle.digests(candidates)
-        are_hits = list(map(self._puzzle.rule.accepts, digests))
+        are_hits = self._puzzle.rule.accept_each(digests)
         pairs = list(zip(candidates, digests, strict=True))
         for n, digest in compress(pairs, map(not_, are_hits)):
             if not self._test.passes(digest):

@@ -30,7 +30,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect
@@ -104,6 +104,7 @@ class Coordinator(Core):
         mining: bytes = b"",
         is_local: bool = False,
         emits_snapshots: bool = False,
+        emits_batches: bool = False,
     ) -> None:
         super().__init__()
         self.me = me
@@ -141,7 +142,7 @@ class Coordinator(Core):
             links,
         )
         """Grants leases, checks reports, and bans workers."""
-        self.found = FoundHits(self, me, job, resumed)
+        self.found = FoundHits(self, me, job, resumed, emits_batches)
         """The hits so far."""
         if self.found.lowest is not None:
             self.ledger.truncate(self.found.lowest.n + 1)
@@ -402,9 +403,10 @@ class Coordinator(Core):
         hits = self.found.drop_surplus(accepted.hits)
         if self.checkpoints is not None:
             self.checkpoints.add(accepted.done, hits, src)
-        wanted = [hit for hit in hits if hit.n in self.ledger.wanted]
-        if wanted and self.ended is None:
-            self._add_hits(now, src, wanted)
+        if hits and not self.ledger.wanted.covers(hits[0].n, hits[-1].n + 1):
+            hits = [hit for hit in hits if hit.n in self.ledger.wanted]
+        if hits and self.ended is None:
+            self._add_hits(now, src, hits)
 
     def _acknowledge(self, src: NodeId, report: TaskReport) -> None:
         """With a tracker, the worker must keep its results until `on_kept` acknowledges them a second time."""
@@ -414,7 +416,7 @@ class Coordinator(Core):
             self.checkpoints.wait(ReportId(src, report.incarnation, report.sequence))
         self._send(src, TaskAck(self.job.id, report.sequence, kept, self.supervisor.list_bans(report)))
 
-    def _add_hits(self, now: int, src: NodeId, hits: list[Hit]) -> None:
+    def _add_hits(self, now: int, src: NodeId, hits: Sequence[Hit]) -> None:
         self.found.add(src, hits)
         if self.job.rule is StopRule.LOWEST:
             self.supervisor.truncate(hits[0].n + 1)

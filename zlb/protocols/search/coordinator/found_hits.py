@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from zlb.core.events import HitFound
+from zlb.core.events import HitFound, HitsFound
 from zlb.core.ids import NodeId
 from zlb.core.limits import STATUS_HITS_MAX
 from zlb.core.node import Core, Subcore
@@ -16,8 +16,12 @@ from zlb.protocols.search.coordinator.checkpoints import ResumedState
 class FoundHits(Subcore):
     """The part of the coordinator `me` that emits `HitFound`. It is given only confirmed hits, each once."""
 
-    def __init__(self, owner: Core, me: NodeId, job: SearchJob, resumed: ResumedState) -> None:
+    def __init__(
+        self, owner: Core, me: NodeId, job: SearchJob, resumed: ResumedState, emits_batches: bool
+    ) -> None:
         super().__init__(owner)
+        self._emits_batches = emits_batches
+        """Whether the hits of a report become one `HitsFound` instead."""
         self._job = job
         self._is_limited = job.rule in (StopRule.FIRST, StopRule.COUNT)
         """Whether `job.hits_wanted` hits end the job."""
@@ -53,12 +57,15 @@ class FoundHits(Subcore):
         """Emit the hit that is held back, now that all integers below it are done. Return whether there is one."""
         if self.lowest is None:
             return False
-        self._announce(self.lowest.worker, [Hit(self.lowest.n, self.lowest.digest)])
+        self._announce(self.lowest.worker, self.lowest.hits)
         self.lowest = None
         return True
 
     def _announce(self, finder: NodeId, hits: Sequence[Hit]) -> None:
         self.count += len(hits)
         self.last.extend(hits)
+        if self._emits_batches:
+            self._emit(HitsFound(self._job.id, hits, finder))
+            return
         for n, digest in hits:
             self._emit(HitFound(self._job.id, n, digest, finder))
