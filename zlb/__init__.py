@@ -5,7 +5,7 @@ starts no thread and opens no socket. It does change the interpreter:
 
 * It adds a finder to `sys.meta_path`, which records the state of each of the program's own modules when its import
   ends. That is how a call later gets the variables that the program has changed. Own modules that were imported
-  earlier are recorded at once.
+  earlier are recorded at once. A module is *own* if it is part of neither Python nor an installed package.
 * It adds a few forwarding modules to `sys.modules`, for the names in stored pickles (`pickled_names.py`).
 * In a packaged program, such as PyInstaller's, it takes over a process that zlb has started as a worker, and does not
   return there.
@@ -84,7 +84,7 @@ def __getattr__(name: str) -> object:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    with _import_hooks.FastImports():
+    with _import_hooks.FastImports():  # pauses the garbage collector, which would only slow the import down
         value = globals()[name] = getattr(import_module(_HOMES[name]), name)
     return value
 

@@ -67,6 +67,12 @@ class ShellCommand:
         return command
 
     def __reduce__(self) -> tuple[object, ...]:
+        """Peers of other releases load this pickle, and detached jobs store it, so `state` is a format.
+
+        To add a field, give it a new key in `state`, and read that with a default in `__setstate__`, as for "programs".
+        Older peers ignore the key, so it must be safe to run without it. Do not extend `CommandCode` or
+        `CommandSettings`: older peers pass all their fields to a constructor, which would raise `TypeError`.
+        """
         text = self.__qualname__
         code = self._code
         settings = self._settings

@@ -100,7 +100,9 @@ def _serve(
     )
     assert bus.listen is not None
     reactor = Reactor(node, bus, on_event, None if storage is None else FileStore(storage))
-    bus.yields = False  # it computes nothing that many requests could hold up
+    # This must follow `Reactor()`, which sets `yields` if it has workers, so that a flood of messages cannot take their
+    # CPU time. A file server's workers only answer those messages.
+    bus.yields = False
     on_event(SharingStarted(bus.listen))
     run_reactor(reactor, stop)
     context.term()

@@ -8,6 +8,15 @@
  jobs     coordinators, keeper         the searches that `trackers` assign to it, and detached maps and commands
  life     life                         whether it runs, rests, drains or stops
 ```
+
+A step, such as `on_tick`, has three stages:
+
+1. It passes the effects of each part that it calls to `_absorb`. That handles their events at once, queues messages to
+   this peer itself in `_to_me`, and collects the rest in `_out`.
+2. `_settle` delivers `_to_me` and hands out free capacity. Without it, both wait for a later step.
+3. `flush` returns `_out` and empties it. So a step that calls another step must put the result back into `_out`.
+
+Call frames and routine load reports bypass these stages where they can: see `on_message`.
 """
 
 from __future__ import annotations
@@ -227,6 +236,7 @@ class Peer(MonitoredNode):
         return worker
 
     def _list_parts(self) -> tuple[TimedCore, ...]:
+        """`on_tick` follows this order, and needs the worker before the coordinators."""
         working = self.worker, self.tasks, self.data, self.calls, self.keeper
         return *working, self.coordinators, self.trackers.registration, self.trackers.client
 
@@ -304,10 +314,12 @@ class Peer(MonitoredNode):
     def on_tick(self, now: int) -> list[Effect]:
         for name in self.timers.due(now):
             self._on_timer(now, name)
+        # The worker precedes the coordinators, and its reports are delivered in between. Otherwise a coordinator that
+        # wakes late would think our own worker silent.
         for part in (*self.parts, self.neighbours):
             if now >= part.deadline():
                 self._absorb(now, part.on_tick(now))
-                self._deliver_own(now)  # a coordinator that wakes late would think our worker silent
+                self._deliver_own(now)
         if now >= self.view.deadline():
             peers = filter(self._is_peer, self.neighbours.linked)
             linked = dict.fromkeys(map(self.neighbours.listen_of, peers))  # no set: order matters to dice
@@ -556,6 +568,7 @@ class Peer(MonitoredNode):
         self.registration.use(now, self.trackers.client.trackers)
         self._deliver_own(now)
         while self.capacity.take_change():
+            # This order is not a priority: among parts that wait, `Capacity.acquire` decides whose turn it is.
             for part in (self.calls, self.tasks, self.worker):
                 self._absorb(now, part.on_capacity(now))
             self._deliver_own(now)

@@ -49,7 +49,9 @@ def find_left_out(request: SearchRequest) -> LeftOut | None:
 
 def _find_missing_strings(encoding: Encoding, searched: int) -> LeftOut | None:
     total = encoding.count_words()
-    if searched >= total or (total, searched) == (INTEGERS_MAX, INTEGERS_MAX - 1):  # see `fit_to_trackers`
+    # Trackers count in 64 bits. So `tracked_search.fit_to_trackers` takes one integer out of a range of all 2**64,
+    # after testing that it is not a hit. Such a search is still complete.
+    if searched >= total or (total, searched) == (INTEGERS_MAX, INTEGERS_MAX - 1):
         return None
     share = f"{humanize.share(total - searched, total)} of the {total:,} strings of {encoding.name}"
     if total > INTEGERS_MAX:

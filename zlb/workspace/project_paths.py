@@ -33,6 +33,9 @@ class ProjectPaths:
 
     `places` has the path in this worker for each of the submitter's paths of the project. The real one comes first.
     `others` are the further real paths at which this worker has a part, each after its name.
+
+    Only the attribute `home` is a home directory. In `to_home` and in all parameters and local variables, *home* is a
+    path as the submitter has it, and *here* is the corresponding path in this worker.
     """
 
     def __init__(self, places: Mapping[str, str], kept: Iterable[str] = (), others: OtherParts = ()) -> None:
@@ -41,8 +44,10 @@ class ProjectPaths:
         """With the paths of this worker."""
         self.originals = list(places)
         self.is_overlay = False
+        """Whether the copy is an overlay mount, and not a portable copy. `ProjectCopy` sets it after construction."""
         self.home = ""
-        """The submitter's home, if the project lies in it and `HOME` does not lead to the copy."""
+        """The submitter's home directory, if the project lies in it. `ProjectCopy` sets it after construction, except
+        for a copy with a `Mirror`, which provides for `HOME` itself."""
         moved = {home: here for home, here in places.items() if home != here}
         escaped = {_escape(home): here.replace(home, _escape(home)) for home, here in moved.items()}
         staying = {path: path for path in kept if any(is_within(path, home) for home in moved)}

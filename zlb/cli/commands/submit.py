@@ -2,6 +2,9 @@
 
 `submit` takes four steps. It parses the options into a `SearchRequest`, places that on trackers, peers, an engine or
 this process, reports what it has chosen, and runs the search.
+
+It has two earlier exits. A word list (`--words`) has no `SearchRequest`, and goes to `_search_words` right after
+parsing. `--dry-run` prints the plan in place of the last step.
 """
 
 from __future__ import annotations
@@ -125,6 +128,7 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
         for line in ignored:
             warn(line)
         ctx.exit(_search_words(flags.words, flags, chosen_target))
+    # `doubt` is a warning that the request is probably not what the user meant, or empty.
     unplaced, doubt = search_request.make_request(flags, chosen_target)
 
     placement = _place(unplaced, flags, ignored)

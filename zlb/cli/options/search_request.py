@@ -79,7 +79,7 @@ def _refuse_checkpoint_at_trackers(flags: SubmitFlags, target: GridTarget) -> No
 
 
 def drop_hash_options(flags: SubmitFlags) -> list[str]:
-    """The same for options of hashes, if the kernel is not one."""
+    """Clear hash options from the environment if the kernel does not hash, and return a warning for each."""
     if flags.algo is None or _hashes(flags.algo):
         return []
     of_hashes = [name for name in _HASH_FLAGS if name in flags.from_environment]

@@ -257,6 +257,7 @@ class Collected:
         )
 
     def list_by_number(self, start: int) -> list[CollectedItem]:
+        """Return one page: at most `PAGE_ITEMS` items."""
         return self._select(f"number >= ? ORDER BY number LIMIT {PAGE_ITEMS}", [start])
 
     def list_by_arrival(self, after: tuple[int, int]) -> list[CollectedItem]:

@@ -53,6 +53,7 @@ def _has_files(folder: JobFolder, project: ProjectParts | None) -> bool:
         if not _delivers_here(destination, project):
             return False
         has_outputs = destination.project_root or destination.outputs
+        # This reads only the first page of items. If none of those returns files, the job causes no warning.
         if not (has_outputs or any(row.item.outputs for row in collected.list_by_number(0))):
             return False
     return is_uncollected(folder) and not isinstance(folder.read_summary().phase, Cancelled | Stopping)

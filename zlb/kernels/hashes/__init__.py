@@ -14,7 +14,11 @@ A hash is written against abstract word operations. Run on integers, that code c
 emits vector code for one message layout, with everything that does not depend on the integer hoisted out of the loop.
 So zlb needs no C compiler, and no hand-written code for each hash and CPU.
 
-Peers search SHA-256 with the numba kernel. Other searches call a generated loop directly, which saves numba's start-up
-time. The rounds are generated in both cases, because numba reorders additions, and compiles only for the host CPU,
-which prevents testing other variants.
+Searches begin by calling a generated loop directly, which saves numba's start-up time. A peer loads numba once a
+SHA-256 search has hashed for a few seconds (`drivers/numba_loader.py`), and then moves such searches to the numba
+kernel, unless they look for a list of digests or a CPU variant was chosen. `ZLB_SIMD=numba` uses it from the start.
+
+The rounds are generated in both cases, for two reasons. A round adds its terms in the order in which they become known,
+so that the CPU waits as little as possible for the previous round; numba reorders additions, which gives the same
+digest more slowly. And numba compiles only for the host CPU, which prevents testing other variants.
 """

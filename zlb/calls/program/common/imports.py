@@ -62,7 +62,15 @@ ImportContext = Callable[[ModuleType], AbstractContextManager[object]]
 
 
 class ProgramFinder:
-    """An entry of `sys.meta_path`. `directory` has the modules that the submitter has sent."""
+    """An entry of `sys.meta_path`. `directory` has the modules that the submitter has sent.
+
+    `WorkerProgram` (`worker/program.py`) installs it while it is empty, and fills its public fields later. So an import
+    may see any of them at its default:
+
+    * `sent`, `imported` and `foreign` grow with each archive of modules that is unpacked.
+    * `is_at_home`, `own` and `watched` are replaced after that, whenever the submitter's settings arrive.
+    * `translate` is set at most once, when the worker begins to observe the paths that calls use.
+    """
 
     def __init__(
         self,
@@ -79,9 +87,11 @@ class ProgramFinder:
         self.translate: Callable[[str], str] | None = None
         """Set in a portable copy with included parts. It replaces their paths in the strings of the copy's modules."""
         self.sent: set[str] = set()
+        """The top-level modules and packages that have a copy in `directory`."""
         self.own: frozenset[str] = frozenset()
         """All top-level modules of the program, including those that were not sent."""
         self.imported: dict[str, bytes | CodeType] = {}
+        """By full module name: the source or code that the submitter has imported. It runs in place of the file's."""
         self.watched: Collection[str] = ()
         """The modules whose variables the submitter follows."""
         self._around_import = around_import

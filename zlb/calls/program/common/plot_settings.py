@@ -53,7 +53,13 @@ def _dump(value: object) -> bytes:
 
 
 class PlotSettingsWriter:
-    """A worker's side, which applies the settings in `wanted`."""
+    """A worker's side. `WorkerProgram` (`worker/program.py`) drives it in three situations:
+
+    * When settings arrive, it assigns `wanted` and calls `apply`, which does nothing unless matplotlib is imported.
+    * When the import of matplotlib ends, it calls `apply` again.
+    * It calls `read` before the import of one of the program's own modules, and `restore` after it. The submitter has
+      run that module too and may have changed its parameters since, so the submitter's values must win.
+    """
 
     def __init__(self) -> None:
         self.wanted: PlotSettings = {}
@@ -66,7 +72,7 @@ class PlotSettingsWriter:
         return {name: dict.get(sys.modules["matplotlib"].rcParams, name) for name in self._applied}
 
     def restore(self, values: dict[str, object] | None) -> None:
-        if values is None:  # matplotlib was not imported then
+        if values is None:  # nothing had been applied before the import
             self._applied = {}
             self.apply()
         else:

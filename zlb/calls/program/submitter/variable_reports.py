@@ -9,6 +9,13 @@ For a random generator the test is the reverse: if its state is *equal*, all wor
 
 The reports of a detached map may arrive after the program has exited. So `list_expected` gives the digests in advance,
 for `LateReports` and `KeeperReports` (`worker_reports.py`).
+
+Each variable has a `Comparison` (`variable_changes.py`), called `known` here, and `keys` is the path to one field:
+
+* A field is *kept* if the program has not changed it, so that a worker keeps the value from its own import.
+* An *offer* sends a kept field all the same, and a worker takes it if its own value differs (`variable_offers.py`).
+* A variable `is_recorded` if zlb saw it at the end of its module's import. Otherwise, what seems unchanged may
+  include changes that the program made before `import zlb`.
 """
 
 from __future__ import annotations
@@ -79,7 +86,7 @@ class VariableReports:
                 continue
             if any(name in statement.bound for statement in self._modules[module].statements):
                 continue  # the module assigns it too, so workers report it
-            expected = ExpectedVariable(format_variable(known.variable), "", "")
+            expected = ExpectedVariable(format_variable(known.variable), digest="", digest_with_env="")
             text = explain_lost_setting(expected, "")
             self._doubts.add(known.variable, Doubt(expected.name, text, is_fatal=True))
 
@@ -142,7 +149,9 @@ class VariableReports:
         if field.line and self._modules[module].has_moved_lines:
             return None  # the digest includes a line number, and the file was edited
         digest = digest_entry(field)
-        return ExpectedVariable(format_variable(known.variable, keys), digest, digest, is_sent)
+        return ExpectedVariable(
+            format_variable(known.variable, keys), digest=digest, digest_with_env=digest, is_sent=is_sent
+        )
 
     def _may_override_peer(self, known: Comparison) -> bool:
         """Return whether an offer may replace a value that is meant to be each peer's own.

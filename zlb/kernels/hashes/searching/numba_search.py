@@ -36,7 +36,8 @@ from zlb.kernels.interface import Pattern
 from zlb.kernels.stop_flags import StopFlag
 
 BATCH_BLOCKS = 4096
-"""About so many blocks are hashed in a batch: enough to hide the call, while its words fit the first-level cache."""
+"""A batch hashes about so many blocks, the 64-byte units of SHA-256's input. That is enough to hide the cost of the
+call, while the batch's words still fit the first-level cache."""
 MATCHES_MAX = 1 << 14
 """`search` returns after the batch that reaches this many matches, which bounds its memory."""
 FIRST_INDEX, INDEX_COUNT = -2, -1
@@ -49,17 +50,20 @@ HIT_TEST = 0
 def search(
     code: Any, rows: Any, span: int, batch: int, order: Any, tests: Any, stop_flag: Any, enough: int
 ) -> tuple[int, list[tuple[int, int]]]:
-    """Test the numbers of `rows`. Return the first untested number, and a (test, message) for each match.
+    """Test the numbers of `rows`. Return the first untested number, and a (test, position) for each match.
 
     code        the generated code for `hash_batch`
     rows, span  index i of row r stands for the number `r * span + i`
     batch       how many numbers to hash at once
-    order       word i of a batch belongs to its message `order[i]`
+    order       word i of a batch belongs to the position `order[i]`, counted from the start of the batch
     tests       pairs (mask, value); a word matches if `word & mask == value`
     stop_flag   another thread sets its only byte to end the search
     enough      the search ends with the batch that reaches this many possible hits
 
-    A number has one message, except in mining: there it has one for each version of the block header.
+    All numbers count from the start of the first row, which is `Rows.base` in the job's range.
+
+    A number has one message, except in mining: there it has one for each version of the block header. The *position*
+    of a message is `number * versions + version`, so outside mining it is just the number.
     """
     words = np.empty(len(order), np.uint32)
     versions = len(order) // batch
@@ -153,29 +157,31 @@ class NumbaFinder(CompiledFinder):
         frame = self._make_frame(rows)
         code = compile_cache.load(spec).address, get_address(frame)
         # A group is the `spec.step` numbers that the generated code hashes at the same time.
+        # A number costs about one block for each hash of the chain, plus the constant blocks that end a long message.
         blocks_per_group = spec.step * (self.chain.hash_count + len(layout.tail))
         groups = max(1, BATCH_BLOCKS // blocks_per_group)
         batch = groups * spec.step
         order = _order_messages(groups, spec)
         tests = np.array([test.pattern, *patterns], np.uint32)
         if test.byteorder == "little":
+            # `hash_batch` gives words as SHA-256 reads them, big-endian. Swapping the tests saves swapping every word.
             tests = tests.byteswap()
         table = np.asarray(rows.table).reshape(rows.height, -1)
 
         tested, matches = search(code, table, layout.span, batch, order, tests, np.asarray(stop_flag), enough)
 
         passed: list[list[int]] = [[] for _ in tests]
-        for test_number, message in sorted(matches):
-            passed[test_number].append(message)
+        for test_number, position in sorted(matches):
+            passed[test_number].append(position)
         return Candidates(min(rows.stop, rows.base + tested), passed)
 
 
 def _order_messages(groups: int, spec: LoopSpec) -> Any:
-    """Return the message of each word of a batch. With one version, that is 0, 1, 2, ...
+    """Return the position of each word of a batch. With one version, that is 0, 1, 2, ...
 
-    Messages count by number, then by version. Words come by group, then by version, then by number.
+    Positions count by number, then by version. Words come by group, then by version, then by number.
     """
-    messages = np.arange(groups * spec.step * spec.versions, dtype=np.int64)
-    by_number = messages.reshape(groups, spec.step, spec.versions)
+    positions = np.arange(groups * spec.step * spec.versions, dtype=np.int64)
+    by_number = positions.reshape(groups, spec.step, spec.versions)
     by_version = by_number.swapaxes(1, 2)
     return by_version.ravel()
