@@ -51,7 +51,8 @@ class GridQueues:
         self.calls: CallQueue | None = None
         self.named_calls: NamedCallQueue | None = None
         self.away_notice = ""
-        """See `Settings`."""
+        """What the user is told when a call runs on another machine. `ProcessPoolExecutor` sets it before
+        `open_calls`."""
         self._machines = machines
         self._wait_s = wait_s
         self._track_program = track_program

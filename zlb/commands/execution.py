@@ -52,7 +52,8 @@ class ShellCommand:
         self._submitter_path = ""
         """The submitter's PATH, if some items may bring its environment."""
         self.program_needs: tuple[Any, ...] = ()
-        """The fields of `ProgramNeeds`, if commands may run on other machines."""
+        """The fields of `ProgramNeeds`. `submitter/running.py` sets them after `create` if commands may run
+        elsewhere."""
         self._launches: dict[str, CommandLaunch] = {}
         """By `CommandCall.directory`. All items with one directory bring the same environment."""
 

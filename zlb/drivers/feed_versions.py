@@ -41,7 +41,7 @@ class FeedVersions:
 
     def __init__(self) -> None:
         self.published: dict[int, Stamp] = {}
-        """Of the feeds that it publishes."""
+        """The versions of the feeds that it publishes. `feeds/feed.py` enters them."""
         self.expected: dict[int, Stamp] = {}
         """In a worker: of those that its program publishes."""
         self._mark = int.from_bytes(os.urandom(4))

@@ -305,7 +305,8 @@ class MapBuffer:
         self._end_error: BaseException | None = None
         """Why the input has ended early. It follows the last result."""
         self.is_saving = False
-        """Whether a `ResultWriter` is open. The consumer's last step waits until its thread has committed all."""
+        """Whether a `ResultWriter` is open. The consumer's last step waits until its thread has committed all.
+        `MapCalls.begin` sets it."""
         self._save_error: BaseException | None = None
         """Why that writer has failed. The consumer gets it at once."""
 

@@ -84,6 +84,7 @@ class Rig:
         self.status = RigStatus(chain)
         self.is_local = False
         self.block_s_min = 0.0
+        """A lower bound on the expected time to a block. `SoloMining` sets it if it spaces its blocks."""
         self.forfeit_listeners: list[Callable[[], None]] = []
         """Called when a worker has lost its credit."""
         self.status_listeners: list[Callable[[], None]] = []

@@ -129,7 +129,9 @@ class DashboardNode(Observer):
         self.browsers = BrowserWorkers(incarnation, browser_rates, self._forward)
         self.parts = (self.browsers,)
         self.offers: dict[str, bool] = {}
+        """By job: whether browsers may compute for it. `web/server.py` sets this and the next two at its start."""
         self.offers_by_default = False
+        """The answer for a job that is not in `offers`. It does not apply to mining."""
         self.possible_trackers: tuple[Endpoint, ...] = ()
         self._may_coordinate = may_coordinate
         self._trackers: dict[NodeId, Endpoint] = {}

@@ -126,7 +126,8 @@ class Tracker(LinkedNode):
         )
         """The requests of clients that wait for the log or for a read."""
         self.grid_peers: tuple[Endpoint, ...] = ()
-        """Peers that a leader dials while none has registered. That is how a grid learns of a new cluster."""
+        """Peers that a leader dials while none has registered. That is how a grid learns of a new cluster.
+        `run_tracker` sets them from the grid's record."""
         self._described = ClusterKnown("", ())
         """The last such event."""
         self._notices: dict[str, None] = {}

@@ -62,11 +62,12 @@ class Blob:
         self.sha256_name: bytes | None = None
         self.is_being_named = False
         self.holder: bytes | None = None
-        """See `BlobData` for these four."""
+        """See `BlobData` in `protocols/calls/channel.py` for these four. `FileNamer` sets them, for a large blob in a
+        thread of its own. Code that already knows the digest may set `cache_name` first."""
         self.is_lent = False
         """Whether a handle of the program decides how long it lives."""
         self.is_streamed = False
-        """Whether it holds the contents of files, which `read` never keeps in memory."""
+        """Whether it holds the contents of files, which `read` never keeps in memory. Its creator sets it."""
         self.remote: RemoteResult | None = None
         """The result on a peer that it is, or that it probably comes from. `origin` is the place in the latter."""
         self.origin: ResultPart | None = None

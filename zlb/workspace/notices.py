@@ -20,7 +20,8 @@ class Notices:
 
     def __init__(self) -> None:
         self.are_for_commands = False
-        """Whether remedies name the options of `zlb run`, instead of Python's."""
+        """Whether remedies name the options of `zlb run`, instead of Python's. `ShellCommand` sets it when it is loaded
+        or called, and `WorkDirectory` resets it."""
         self._pending: list[tuple[str, str]] = []
         self._topics: set[str] = set()
         self._for_failure: dict[str, str] = {}

@@ -54,7 +54,7 @@ class Referee:
         """The address of each machine that is only a guest, and so can make any number of keys."""
         self.lock = threading.RLock()
         self.open_checks: dict[str, list[Callable[[], None]]] = {}
-        """For each machine, the results that wait for its latest sample to be repeated."""
+        """For each machine, the results that wait for its latest sample to be repeated. `SpotCheck` adds them."""
         self._watchers: list[WeakMethod[Callable[[str], None]]] = []
 
     def is_banned(self, node: str) -> bool:

@@ -89,6 +89,7 @@ class CallTally:
         self._kind: JobKind | None = "map"
         self.is_paused = self._is_detached = False
         self.on_finished: Callable[[], None] | None = None
+        """`maps/entry.py` sets it if the map has a progress bar. `map_calls.py` takes it as the sign of such a bar."""
         self._lock = threading.RLock()
         self._done = self._failed = self._resumed = 0
         self._is_open_ended = False

@@ -30,6 +30,7 @@ class Freezer:
 
     def __init__(self, share: float) -> None:
         self.is_paused = False
+        """`WorkerPool.pause` sets it. It takes effect with the next `update`."""
         self._share = share
         self._held: set[WorkerHandle] = set()
         self._frozen: set[WorkerHandle] = set()

@@ -21,7 +21,8 @@ class UploadProgress:
         self._subject = subject
         self._count_sent = count_sent
         self.expected_bytes = 0
-        """0 if it is unknown. Fewer travel if they can be compressed, or if another peer has them."""
+        """The total, which `JobUpload` sets as it sends; 0 if it is unknown. Fewer bytes travel if they can be
+        compressed, or if another peer has them."""
         self._shown_bytes = 0
         self._due_at: float | None = None
         """None until the first byte has arrived."""

@@ -53,7 +53,7 @@ CallErrors = dict[int, tuple[bytes, str]]
 
 
 class BatchResults:
-    """What the calls of one batch have produced, whichever route it takes."""
+    """What the calls of one batch have produced, whichever route it takes. `WorkerLoop` fills all fields."""
 
     __slots__ = "buffers", "done", "errors", "flags", "outputs", "packed"
 

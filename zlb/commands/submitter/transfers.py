@@ -39,6 +39,7 @@ class Transfers:
         self.returns, self._syntax = tuple(returns), syntax
         self.is_used = bool(sends or returns)
         self.may_suggest_project = True
+        """Whether warnings may advise `--project`. `CommandPlan.make_function` clears it for remote volunteers."""
         if not all(sends) or not all(text and place_path(text) for text in returns):
             raise ValueError("--send and --return need the name of a file")
         pattern = syntax.compile()

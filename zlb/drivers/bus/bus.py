@@ -111,7 +111,8 @@ class Bus:
         self.counts: Counter[str] = Counter()
         """Counts errors: messages `lost` (they could not be sent), refused ones by their `ErrorCode`, and others."""
         self.yields = False
-        """Whether this process computes, too: then a flood must not take its time."""
+        """Whether this process computes too, so that a flood must not take its time. `Reactor()` sets it if it is given
+        workers."""
         self._was_quiet = True
         """Whether the last message came alone, so that the next one probably does too."""
         self._notices: list[Arrival] = []

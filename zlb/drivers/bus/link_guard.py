@@ -220,7 +220,8 @@ class Guard:
         self._plain_role = LocalRole.OTHER_ACCOUNT
         """The role of local connections without keys that have proved nothing."""
         self.checks_accounts = False
-        """Whether DEALERs without keys find out the account at their other end."""
+        """Whether DEALERs without keys find out the account at their other end. `PeerConnection` sets it when it opens
+        its bus, because it unpickles what peers return."""
         self.linked: dict[NodeId, Visitor] = {}
         """To be read only."""
         self.counts: Counter[str] = Counter()

@@ -21,7 +21,8 @@ class HostAddresses:
         self._began_s = 0.0
         self._problem = "the name server does not answer"
         self.failed_at: dict[str, float] = {}
-        """When each address last took no connection."""
+        """When each address last took no connection. `BackendConnections.dial` records it, by the event loop's
+        clock."""
 
     async def find(self) -> list[str]:
         """Return the addresses, with those that have failed last. Raise `OSError` if there is none."""

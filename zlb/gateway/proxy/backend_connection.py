@@ -47,11 +47,13 @@ class BackendConnection(ProxyConnection):
         super().__init__()
         self.is_tls = is_tls
         self.exchange: ResponseReceiver | None = None
+        """The receiver of the response. An `HttpExchange`, `HealthCheck` or `AbandonedRequest` enters itself here."""
         self.idle_since = 0
         """When its last response ended; 0 during its first exchange."""
         self.is_open = True
         self.has_login = False
-        """Whether it has carried credentials that authenticate the connection. No other client may then use it."""
+        """Whether it has carried credentials that authenticate the connection. No other client may then use it.
+        `HttpExchange` sets it when it sends such a request."""
         self._unparsed = b""
         self._loop = asyncio.get_running_loop()
 

@@ -65,6 +65,8 @@ class Proxy:
         self.trusted_proxies = trusted_proxies
         self.counts = AnswerCounts()
         self.connections: set[WatchedConnection] = set()
+        """What a drain waits for: clients, WebSocket tunnels and abandoned requests. Each removes itself when it
+        ends."""
         self.arriving: WeakSet[WatchedConnection] = WeakSet()
         """Clients in their TLS handshake. Nobody is told if one fails."""
         self.body_budget = BodyBudget()

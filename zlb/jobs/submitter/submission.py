@@ -93,7 +93,7 @@ class Submission:
         self._token = ""
         self.path_tokens = SharingTokens(outlive_us=True)
         self.spare_trail: SpareTrail | None = None
-        """That of its commands."""
+        """Where its commands may leave spares (`workspace/moved_in/`). `CommandJob.detach` sets it."""
         self._shared_disk = ""
         node = self.keeper.node
         offer = self.keeper.offer

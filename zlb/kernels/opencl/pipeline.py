@@ -64,6 +64,7 @@ class RangeRun:
         self.count_max = COUNT_MAX
         """It is halved when the records of a launch do not fit."""
         self.is_stopped = False
+        """The device's process sets it on a `StopOrder` (`drivers/devices/child.py`)."""
         self.advance_on_host()
 
     def advance_on_host(self) -> bool:

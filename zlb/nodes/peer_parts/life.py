@@ -36,7 +36,7 @@ class PeerLife:
     def __init__(self, idle_ns_max: int | None) -> None:
         self.phase = PeerPhase.RUNNING
         self.rest_reason = ""
-        """Why the peer rests; empty if it does not."""
+        """Why the peer rests; empty if it does not. `Peer` and `peer/run_peer.py` assign it directly."""
         self.stop_at = NEVER
         """While STOPPING, when it waits no longer."""
         self._idle_ns_max = idle_ns_max

@@ -86,7 +86,8 @@ class TaskQueue(Core):
         self.refused = 0
         """Tasks that others refused."""
         self.calls_ns = 0
-        """How long Python calls will occupy the slots. Searches do not count, because they yield after each slice."""
+        """How long Python calls will occupy the slots. Searches do not count, because they yield after each slice.
+        `Peer` updates it whenever it measures its load."""
         self._rng = rng
         self._checks = None if checker is None else ResultChecks(checker)
         self._missing = None if checker is None else MissingKernels(checker)

@@ -52,7 +52,8 @@ class CommandRouter(Generic[B]):
     def __init__(self, home_use: HomeUse, limit: int | None) -> None:
         self.home_use = home_use
         self.needs_directory = False
-        """Whether batches load only where the working directory is shared."""
+        """Whether batches load only where the working directory is shared. `DirectoryRunner.require_directory` sets
+        it."""
         self._limit = limit
         self._batches: dict[BatchPlace, OrderedDict[B, None]] = {place: OrderedDict() for place in BatchPlace}
 

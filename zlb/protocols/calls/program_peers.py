@@ -39,7 +39,7 @@ class ProgramPeers:
         self.volunteers: set[NodeId] = set()
         """The peers whose results are only data. Change it with `CallScheduler.set_volunteer`."""
         self.expelled: dict[str, str] = {}
-        """Machines that get no further session, and why."""
+        """Machines that get no further session, and why. `CallScheduler.expel` adds them."""
         self.alone_ns = 0
         """How long there has been no session. It counts ticks, so a suspended laptop does not use up a wait."""
         self._node = node

@@ -28,7 +28,7 @@ TOO_MANY_REQUESTS = "it has asked for more software than any run has"
 
 
 class HostedSoftware:
-    """The software of one session on a peer."""
+    """The software of one session on a peer. `HostedSession` updates the public fields directly."""
 
     def __init__(self) -> None:
         self.has_begun = False

@@ -97,7 +97,10 @@ class SessionLoad:
 
 
 class FunctionHistory:
-    """How the functions of a program have fared on one peer. Placement prefers peers where they ran well."""
+    """How the functions of a program have fared on one peer. Placement prefers peers where they ran well.
+
+    `AttemptEndings` updates `is_succeeding` and `unloadable` when an attempt ends.
+    """
 
     def __init__(self) -> None:
         self.times: dict[int, CallTimes] = {}
@@ -122,7 +125,8 @@ class PeerPresence:
 
     def __init__(self) -> None:
         self.detached_at = NEVER
-        """Since when the peer is silent; `NEVER` while it has a link."""
+        """Since when the peer is silent; `NEVER` while it has a link. `CallScheduler` sets it, and
+        `ProgramPeers.restart_grace` moves it forward."""
         self.frozen_at = NEVER
         """Since when it has frozen its batches; `NEVER` while they may run."""
 
@@ -189,7 +193,8 @@ class PeerSession:
         self.ended_at = 0
         """When a batch last ended."""
         self.results: dict[int, BatchEnded | None] = {}
-        """By blob: an end that waits for its results, or None for results that wait for their end."""
+        """By blob: an end that waits for its results, or None for results that wait for their end. `AttemptEndings`
+        maintains this and `ended_at`."""
         self.functions = FunctionHistory()
         """How each function has fared there."""
 

@@ -17,7 +17,8 @@ class SoftwareNotices:
         self.has_announced = False
         """Whether the user knows that something is being installed."""
         self.expects_announcement = False
-        """Whether a peer has asked for software. It says what it lacks once it has compared that."""
+        """Whether a peer has asked for software. It says what it lacks once it has compared that. `CallScheduler` sets
+        it on that request."""
         self._first: dict[SoftwareReport, NodeId] = {}
         """The peer that has first made each report."""
         self._is_any_ready = False

@@ -28,7 +28,7 @@ class CurrentValue:
     def __init__(self, patience: int) -> None:
         self.newest = Update()
         self.is_failing = False
-        """Whether our source has failed since its last reading."""
+        """Whether our source has failed since its last reading. `PushServerNode.on_source_health` sets it."""
         self._patience = patience
         self._checksum = 0
         """Of `newest`."""

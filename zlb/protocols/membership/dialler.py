@@ -114,6 +114,7 @@ class Dialler(Subcore):
         self.explore, self.config, self._rng = explore, config, rng
         self._send_hello, self._find_listener = send_hello, find_listener
         self.calls: dict[Endpoint, DialState] = {}
+        """The endpoints that are being dialled. `Links` also adds one directly, to call a former neighbour again."""
         self._relayed: dict[Endpoint, NodeId] = {}
         """The targets of the relayed endpoints among `calls`."""
         self._hints = tuple(hints)
@@ -121,7 +122,7 @@ class Dialler(Subcore):
             self.calls[endpoint] = DialState({Reason.NAMED}, NEVER, HELLO_NS_MIN)
         self._has_reported_limit = False
         self.cleanup_at = NEVER
-        """When links that nobody uses are looked for."""
+        """When links that nobody uses are looked for. `Links` does that, and then sets the next time."""
 
     def deadline(self) -> int:
         at = self.cleanup_at

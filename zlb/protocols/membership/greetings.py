@@ -16,7 +16,11 @@ if TYPE_CHECKING:
 
 
 class Greetings:
-    """The part of `links` that writes its handshakes."""
+    """The part of `links` that writes its handshakes.
+
+    Feeds fill `contacts`, `hidden_from` and `is_service` from outside: see `nodes/feed_follower.py` and
+    `protocols/feeds/names.py`.
+    """
 
     def __init__(self, links: Links, publish: str, accepts_circuits: bool, rng: random.Random) -> None:
         self._links = links

@@ -114,7 +114,8 @@ class Links(Core):
         self._roles: Roles | None = None
         """None until `attach`. Until then the links cannot start, and nobody has a role."""
         self.sought: frozenset[str] = frozenset()
-        """Nodes to reach through a relay if need be, even without `config.uses_relays`."""
+        """Nodes to reach through a relay if need be, even without `config.uses_relays`. `Peer` replaces them with the
+        coordinators of each new roster."""
         self.expected: set[str] = set()
         """Machines that the driver knows to be up, until their first link."""
         self._linked: dict[NodeId, _Neighbour] = {}

@@ -22,7 +22,7 @@ SHARES_CONSIDERED = 64
 class CreditFloor:
     def __init__(self) -> None:
         self.suggested = 0.0
-        """By the miner. It counts until an easier share disproves it."""
+        """By the miner. It counts until an easier share disproves it. `MinerSession` sets it."""
         self._easiest = math.inf
         """Of all shares so far. The hardware's minimum cannot be higher."""
         self._asked: deque[float] = deque(maxlen=SHARES_CONSIDERED)

@@ -32,6 +32,7 @@ class Registration(Core):
         super().__init__()
         self.me, self.incarnation, self.listen, self.slots = me, incarnation, listen, slots
         self.roster: Roster | None = None
+        """None until a tracker has sent one. `PeerTrackers` resets it when the peer leaves a minority's cluster."""
         self._roster_source: NodeId | None = None
         self._rng = rng
         self._trackers: list[NodeId] = []

@@ -56,6 +56,7 @@ class Network:
         self.sent = 0
         """The number of messages that were sent. A publication counts once for each subscriber."""
         self.listeners: dict[Endpoint, NodeId] = {}
+        """The node at each endpoint. `World` enters it when a machine is added or starts."""
         self.lost = 0
         """The number of messages that were sent and did not arrive."""
         self.unsent = 0

@@ -77,7 +77,8 @@ class ProjectCopy:
         self.data_check = DataCheck(self.files, self.paths, rules.workdir) if self.why_portable else None
         self._is_announced = False
         self.has_shared_files = False
-        """Whether any common file has been a hard link that other workers use too."""
+        """Whether any common file has been a hard link that other workers use too. `WorkDirectory` sets it when it
+        places them."""
         self._unsharing = threading.Lock()
 
     def _find_obstacle(self, rows: Iterable[FileEntry], is_confined: bool) -> str:

@@ -96,7 +96,11 @@ _NOT_OPENED = Opened(Writing.UNKNOWN, False)
 
 
 class RunningCall:
-    """What is known about one call's use of files. Between calls, an empty record stands in that is not followed."""
+    """What is known about one call's use of files. Between calls, an empty record stands in that is not followed.
+
+    For a command, `commands/worker/` fills four fields before it starts: `preparation.py` sets `item_script` and
+    `item_values`, and `requirement_checks.py` sets `may_lose_output` and `shared_paths`.
+    """
 
     def __init__(self, is_followed: bool = False) -> None:
         self.is_followed = is_followed
@@ -180,9 +184,10 @@ class WorkerContext:
 
     def __init__(self) -> None:
         self.work_path = ""
-        """The worker's own directory, which is removed with it."""
+        """The worker's own directory, which is removed with it. `WorkerLoop` sets it at its start."""
         self.kept_paths: list[str] = []
-        """This machine's directories that a project's copy must not hide."""
+        """This machine's directories that a project's copy must not hide. `WorkerProgram.read` sets these and
+        `project_links`."""
         self.project_links: dict[str, str] = {}
         """The links that a project's copy has in place of left-out directories: their targets, by name."""
         self.pool: PoolLink | None = None

@@ -35,7 +35,7 @@ class StrayFiles:
     def __init__(self, scratch: str) -> None:
         self._scratch = scratch
         self.patterns: set[str] = set()
-        """Files that match are returned by the worker whose call writes them."""
+        """Files that match are returned by the worker whose call writes them. `WorkerLoop` adds those of each batch."""
         self._search_at = 0.0
 
     def report(self) -> None:

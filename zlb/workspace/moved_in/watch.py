@@ -77,7 +77,8 @@ class MoveWatch:
         self.destinations: list[str] = []
         """Outside paths to which the item may move a file instead, as in `mv {} /done/`."""
         self.is_seen_by_submitter = True
-        """False if the paths may be this machine's own, so that the submitter could not remove a spare."""
+        """False if the paths may be this machine's own, so that the submitter could not remove a spare.
+        `watch_for_moves` sets it for a command, and `PathObserver` for a Python call."""
         self.spare_tag = ""
         """See `ManifestRules`."""
 

@@ -60,7 +60,8 @@ class PathComparison:
         """The paths for which an include was advised."""
         self._topics: set[str] = set()
         self.is_logged = False
-        """Whether the facts were received before, so that their job repeats the warnings by itself."""
+        """Whether the facts were received before, so that their job repeats the warnings by itself. `KeptResultReader`
+        sets it."""
 
     def receive(self, entries: Mapping[str, str], where: str) -> None:
         fact = _decode(entries.get("fact", ""))

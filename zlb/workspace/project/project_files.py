@@ -147,7 +147,7 @@ class ProjectFiles(CommonFiles):
         self.is_mirrored = bool(self.included)
         """Whether items reach the parts by all their spellings, including `~`."""
         self.service = ""
-        """See `ManifestRules`."""
+        """See `ManifestRules`. `CommandPlan` sets it from the command's text."""
         self.is_quiet = False
         """Whether to omit the line with its size."""
         self.own_paths = own_paths

@@ -164,6 +164,7 @@ class RecordedDelivery:
         self.position = position
         self.line = line
         self.steps: dict[int, UndoStep] = {}
+        """While the delivery is in progress, `FileChanges` adds each step that it records."""
         self.last_copies: dict[str, str] = {}
         """The `origin` of each `LastCopy`, by its path."""
         self.is_complete = False

@@ -37,12 +37,13 @@ class Recorder:
         self.is_undoing = header is not None and header.is_reversal
         """Whether the changes take others back."""
         self.is_summarized = False
-        """Whether a command tells the user at its end what has changed."""
+        """Whether a command tells the user at its end what has changed. Whoever opens the recorder sets it."""
         self.hashed_bytes_max: float = limits.UNDO_HASHED_BYTES_MAX
         self.folders: set[str] = set()
         """The directories that the record has a time for."""
         self.annexes: dict[int, Path] = {}
-        """By device."""
+        """By device: the hidden directory for former versions on another disk. `FileChanges` fills this and
+        `folders`."""
         self._marker = marker
         self._has_begun = False
         self._unsaved: dict[int, list[str]] = {}

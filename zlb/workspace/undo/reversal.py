@@ -53,7 +53,8 @@ class Reversal:
         self.restored: MutableMapping[str, PathState] = {}
         """What each path has had again, in the order of the first change to it."""
         self.left: MutableMapping[str, str] = {}
-        """Why each of the other paths is not as before."""
+        """Why each of the other paths is not as before. `jobs/undo.py` replaces a reason if it finds the job that made
+        the change."""
         self.items: set[int] = set()
         """Those of which a change was reversed."""
         self._record = record

@@ -26,7 +26,8 @@ class LargeValues:
     def __init__(self, is_modified: Callable[[Variable], bool]) -> None:
         self._is_modified = is_modified
         self.fingerprints: dict[Variable, object] = {}
-        """Of each value, once a look has found it unchanged. None if it cannot be pickled."""
+        """Of each value, once a look has found it unchanged. None if it cannot be pickled. `WatchedModule` fills it,
+        and stores `UNDEFINED` for a value that it finds modified."""
         self.has_skipped = False
         self.is_forced = False
         """Set this to have all values compared at the next look."""

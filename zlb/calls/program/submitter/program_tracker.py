@@ -329,11 +329,12 @@ class ProgramTracker:
 
         # The owner sets these before the first `capture`.
         self.uses_engine = False
-        """Its workers may be on other machines, even if they are not remote in the sense of `capture`."""
+        """Whether calls run on an engine, whose workers may be on other machines even if they are not remote in the
+        sense of `capture`. `CallQueue` sets it when it starts its runner."""
         self.away_notice = ""
-        """See `Settings`."""
+        """See `Settings`. `GridQueues` sets it before the first call."""
         self.stays_here = False
-        """See `ModuleWatcher`."""
+        """See `ModuleWatcher`. `Submission` sets it for a detached job."""
 
         self._lock = threading.RLock()
         """Guards the fields below, `_settings` and `_modules`."""

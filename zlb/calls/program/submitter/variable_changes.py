@@ -99,7 +99,8 @@ class Comparison:
         """Whether all workers get the state of one of its generators."""
         self._sendable: dict[tuple[int, bool], set[Keys]] = {}
         self.doubt = ""
-        """How calls see the variable, and the remedy, if that may not be as the program has it."""
+        """How calls see the variable, and the remedy, if that may not be as the program has it. `WatchedModule` also
+        sets it later, for a large value that has changed."""
         self.is_changed = self._compare(value, self.summary, baseline, ())
         self.objects = [(keys, self._find(keys)) for keys, part in parts.items() if keys and part.kind]
         """The fields that can be changed in place."""

@@ -38,7 +38,8 @@ class WorkerReports:
         self.withheld: dict[str, str] = {}
         """For each peer, a variable of this process that calls have read there without getting its value."""
         self.differing: dict[str, Variable] = {}
-        """The module variables that calls can reach, and that workers may not share, by their names in warnings."""
+        """The module variables that calls can reach, and that workers may not share, by their names in warnings.
+        `Doubts` fills it, and sets `refusal`, when it warns."""
         self._variable_reports: VariableComparer | None = None
         """None until the program has a module of its own, which workers could report on."""
         self.sources: dict[str, ImportedFile] = {}
@@ -50,7 +51,8 @@ class WorkerReports:
         self.refusal = ""
         """Why no further result counts: a worker may lack one of the program's settings. See `early_settings.py`."""
         self.has_lasting_workers = False
-        """Whether an earlier program may have made them import its modules, as on an engine without a project."""
+        """Whether an earlier program may have made them import its modules, as on an engine without a project.
+        `program_tracker.py` sets it when it adds modules."""
         self.env = env
         report_receivers[self.address] = self
 

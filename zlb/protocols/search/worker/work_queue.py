@@ -70,7 +70,7 @@ class WorkQueue(Core):
         self.config = config
         self.rates = rates
         self.queue: list[tuple[HeldJob, HeldLease]] = []
-        """Leases with something to start, oldest first."""
+        """Leases with something to start, oldest first. `Worker` appends new ones directly."""
         self.running: dict[RunId, StartedSlice] = {}
         self.tested = 0
         self.halted = False
