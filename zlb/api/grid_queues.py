@@ -58,6 +58,8 @@ class GridQueues:
         self._track_program = track_program
         self._is_shut = False
         self._lock = threading.RLock()
+        """Any thread may submit a grid's first call. The lock is reentrant because `open_for` calls `open_calls`, and a
+        signal handler may call `shut_down` during either."""
 
     def open_for(self, function: object) -> None:
         """Like `open_calls`, when a call of this function is about to be made."""

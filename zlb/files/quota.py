@@ -26,6 +26,7 @@ class Quota:
         self._root, self._bytes_max = root, bytes_max
         self._used, self._count_at = bytes_max, 0.0
         self._lock = threading.Lock()
+        """It is held throughout a write that grows a file, so that two threads cannot both take the last free bytes."""
 
     @contextmanager
     def grow(self, fd: int, size: int) -> Iterator[None]:

@@ -36,6 +36,7 @@ class _Farewell:
         """The route of each peer that has neither answered nor is known to be gone."""
         self._state_dir = state_dir
         self._lock = threading.Lock()
+        """Guards `awaited`, which the reactor's thread and one probing thread for each peer reduce."""
         self._context = zmq.Context()
         endpoints = list(dict.fromkeys(map(Endpoint, addresses)))
         bus = open_bus(NodeId(name), state_dir, endpoints, context=self._context)

@@ -28,7 +28,10 @@ log = logging.getLogger("zlb")
 
 
 class PairSource:
-    """The choice of one `Collection`. Methods raise `OSError` or `ZlbError`."""
+    """The choice of one `Collection`. Methods raise `OSError` or `ZlbError`.
+
+    `connect` chooses the machine, so it must precede `note_damage`, `release_other` and `confirm_end`.
+    """
 
     def __init__(
         self, folder: JobFolder, list_endpoints: Callable[[], Sequence[Endpoint]], damaged: set[Partner]

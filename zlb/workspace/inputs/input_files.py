@@ -279,6 +279,7 @@ class FileSnapshot:
         self.trust = SignatureTrust.LASTING if self.is_settled else SignatureTrust.UNSETTLED
         """How long `signature` vouches for the contents. Reading them may lower it."""
         self.entries: list[FileEntry] = []
+        """This, `blobs` and `own_paths` are empty until `load`, which several threads may call."""
         self.blobs: list[Blob] = []
         self.own_paths: dict[int, str] = {}
         """Its large files, by the ids of their blobs, which equal files elsewhere share."""

@@ -55,7 +55,7 @@ LATE_CHANGE = (
 )
 
 lock = threading.RLock()
-"""Guards all that follows."""
+"""Guards `_modules` and every `WatchedModule`. Their methods do not take it: the callers in `module_state.py` do."""
 _modules: dict[str, WatchedModule] = {}
 
 
