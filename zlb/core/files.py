@@ -1,4 +1,8 @@
-"""Requests to file servers, and their results. Paths are bytes as in UNIX: names need not be UTF-8."""
+"""Requests to file servers, and their results. Paths are bytes as in UNIX: names need not be UTF-8.
+
+The structs travel between releases in `wire/file_messages.py`, encoded by position. So fields may only be appended,
+with defaults, and tags must not change.
+"""
 
 from __future__ import annotations
 

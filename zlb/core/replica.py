@@ -49,7 +49,10 @@ class Entry(Struct, array_like=True, frozen=True, gc=False, forbid_unknown_field
 
 
 class Configuration(NamedTuple):
-    """The members that receive the log, sorted. Voters elect and commit; learners only receive (§4.2.1)."""
+    """The members that receive the log, sorted. Voters elect and commit; learners only receive (§4.2.1).
+
+    Log entries store it by position (`protocols/raft/log.py`), so its fields are a format.
+    """
 
     voters: tuple[NodeId, ...]
     learners: tuple[NodeId, ...] = ()

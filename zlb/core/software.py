@@ -1,4 +1,8 @@
-"""What a machine can ask of a submitter whose software it prepares. See `zlb/software/`."""
+"""What a machine can ask of a submitter whose software it prepares. See `zlb/software/`.
+
+`Platform` and `Wanted` travel between releases in `wire/call_messages.py`, encoded by position. So fields may only be
+appended, with defaults.
+"""
 
 from __future__ import annotations
 

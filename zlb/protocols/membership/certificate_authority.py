@@ -70,7 +70,7 @@ class Member(Struct):
 
 
 class MembersRecord(Struct):
-    """What the owner has to remember."""
+    """What the owner has to remember. It is `members.json`: read `membership/grid_files.py` before adding a field."""
 
     members: list[Member] = field(default_factory=list)
     """All machines that were ever let in."""

@@ -36,6 +36,8 @@ class Settlement(Struct):
 
 
 class MinedBlock(Struct):
+    """It is stored as JSON in `ledger.db`, with its `Settlement`. Keep the names, and give new fields defaults."""
+
     hash: str
     previous: str
     height: int

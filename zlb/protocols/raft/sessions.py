@@ -1,4 +1,8 @@
-"""Executes each command once, however often a client repeats it (§6.3): a state machine that wraps another."""
+"""Executes each command once, however often a client repeats it (§6.3): a state machine that wraps another.
+
+`_Command` is stored in the log, and `_SessionsState` and `Session` in snapshots. Replicas of other releases read both,
+and all three are encoded by position, so their fields must keep their order.
+"""
 
 from __future__ import annotations
 

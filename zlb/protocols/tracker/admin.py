@@ -1,4 +1,8 @@
-"""Requests about a tracker itself: its state, its members, its leader. Encoded like `commands`."""
+"""Requests about a tracker itself: its state, its members, its leader. Encoded like `commands`.
+
+`TrackerState` and `TrackerMember` travel by position to clients that may be of another release. So fields may only be
+appended, with defaults.
+"""
 
 from __future__ import annotations
 
