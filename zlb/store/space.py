@@ -1,4 +1,8 @@
-"""One submitter's part of the store. Nothing here looks into another's, so knowing a digest gives no access."""
+"""One submitter's part of the store. Nothing here looks into another's, so knowing a digest gives no access.
+
+A *pin* is a hard link that keeps an entry from being evicted. A *seal* is a modification time that marks a file as
+verified (`store/seals.py`).
+"""
 
 from __future__ import annotations
 

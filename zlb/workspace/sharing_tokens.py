@@ -4,6 +4,8 @@ git and `find -type f` do not report an empty directory, but `ls -A`, `tar` and 
 list any directory above a file that it gets. So directories get a stamp. If that fails, inputs can still count as
 replicas. A directory for outputs has no such fallback, so a parent gets a stamp too. Only if neither stamp holds does
 it get a token: beside it, or else in it, unless a command names that directory as a whole.
+
+A *stamp* is a random access time by which a peer recognizes a directory as the submitter's (`sharing_stamps.py`).
 """
 
 from __future__ import annotations

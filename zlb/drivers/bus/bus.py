@@ -3,6 +3,8 @@
 Nothing here blocks: a message that cannot be sent is lost and counted, as any message may be lost. Each incoming
 message is read, decoded, checked by `link_guard`, and only then yielded; an invalid one is counted and answered, never
 raised. Large messages go in paced fragments (`wire.bulk_lane`).
+
+A *visitor* is the guard's record of the other end of a connection (`link_guard.Visitor`).
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 They arrive as the files of a `SplitContainer`, which the folder links. If another machine is to collect them, each is
 also hashed and sealed, and so becomes a private pin of this machine's store. The submitter then fetches it by its
 digest, as a peer fetches an input.
+
+A *pin* is a hard link that keeps an entry from being evicted. A *seal* is a modification time that marks a file as
+verified (`store/seals.py`).
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ moves. `protocols/jobs/moving.py` says why the former keeper does no harm. A mov
 1. The upload. If it is refused or interrupted, the job is still its former keeper's.
 2. The record says "moving", and the submitter's other files change. If it stops here, the commands ask for a repeat.
 3. The new keeper commits the job, and the record names it.
+
+The job is rebuilt from its *spare copy*, the submitter's backup of what it had sent (`spare_copy.py`).
 """
 
 from __future__ import annotations

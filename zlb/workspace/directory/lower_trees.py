@@ -4,7 +4,8 @@ It must not change while an item runs, so a worker holds a shared lock for that 
 on which no item is running, and needs another one only if all are in use. The lock file says which snapshot a tree has.
 
 No item writes to it, so if one of its directories has changed, a cleaner was there. That test is exact, but in a large
-tree it is too slow for short items, which then rely on the sentinel.
+tree it is too slow for short items, which then rely on the sentinel: a file that a cleaner removes first
+(`sentinels.py`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Completes an item's moves in the submitter. Another machine has named the spares, so each is checked first."""
+"""Completes an item's moves in the submitter. Another machine has named the spares, so each is checked first.
+
+A *spare* is the kept copy of a user's file that an item has moved or removed: see this package's `__init__.py`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tells the user how to find a run's spares. After Ctrl-C or a lost peer, no result ever names some of them."""
+"""Tells the user how to find a run's spares. After Ctrl-C or a lost peer, no result ever names some of them.
+
+A *spare* is the kept copy of a user's file that an item has moved or removed: see this package's `__init__.py`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Writes spares. Each file is a hard link where that is possible, and otherwise a copy. All raise `OSError`."""
+"""Writes spares. Each file is a hard link where that is possible, and otherwise a copy. All raise `OSError`.
+
+A *spare* is the kept copy of a user's file that an item has moved or removed: see this package's `__init__.py`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Finds out which outside entries an item has moved in, and leaves spares of them outside its private directory.
 
 A *name* is relative to `MoveWatch.tree`.
+
+A *spare* is the kept copy of a user's file that an item has moved or removed: see this package's `__init__.py`.
 """
 
 from __future__ import annotations

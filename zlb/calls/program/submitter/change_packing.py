@@ -26,7 +26,7 @@ from zlb.private_interfaces import CLASS_MARK, FUNCTION_MARK
 
 
 class ChangePacker:
-    """Packs the variables of one grid. One that cannot be pickled stays here, and becomes a doubt."""
+    """Packs the variables of one grid. One that cannot be pickled stays here, and causes a warning (`doubts.py`)."""
 
     def __init__(self, doubts: Doubts) -> None:
         self._doubts = doubts

@@ -3,6 +3,10 @@
 Of a changed variable, only the fields that differ travel. So a settings object in which the program has set a rate
 keeps the worker's own paths, and its secrets stay at home. An offer has the other fields too. The pickle builds the new
 value from the worker's, with nothing but the standard library, so that peers of 0.3.0 can load it too.
+
+The *baseline* is the variable's summary from the end of its import, if zlb saw that. *Offers* are explained in
+`module_state.py`. An object's *home* is the variable that holds it, to which all others only refer
+(`common/module_digests.py`).
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Pickle refers to an importable module by name, so a worker would see only the values from its own import. When a module
 is first needed, its variables are therefore compared with the record of its import. From then on, quick checks at each
 `submit` say which ones to compare again. All grids share this state.
+
+An object's *home* is the variable that holds it, to which all others only refer (`common/module_digests.py`).
 """
 
 from __future__ import annotations
