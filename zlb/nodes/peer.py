@@ -12,7 +12,7 @@
 A step, such as `on_tick`, has three stages:
 
 1. It passes the effects of each part that it calls to `_absorb`. That handles their events at once, queues messages to
-   this peer itself in `_to_me`, and collects the rest in `_out`.
+   this peer itself in `_to_me`, and collects all other effects, including the events, in `_out`.
 2. `_settle` delivers `_to_me` and hands out free capacity. Without it, both wait for a later step.
 3. `flush` returns `_out` and empties it. So a step that calls another step must put the result back into `_out`.
 
@@ -568,7 +568,8 @@ class Peer(MonitoredNode):
         self.registration.use(now, self.trackers.client.trackers)
         self._deliver_own(now)
         while self.capacity.take_change():
-            # This order is not a priority: among parts that wait, `Capacity.acquire` decides whose turn it is.
+            # `Capacity.acquire` ranks the parts that wait, so this order only favours a part over those that do not
+            # wait yet, or that have the same rank.
             for part in (self.calls, self.tasks, self.worker):
                 self._absorb(now, part.on_capacity(now))
             self._deliver_own(now)

@@ -7,7 +7,7 @@ before the command, and large ones are held open, which preserves them unless th
 Nor does anything tell afterwards who has made a change: it may be the peer's owner. So both versions are always kept.
 The former one gets its name back only if the file is the item's own, and not one that all items name.
 
-A *spare* here is the copy of a file's former version. It is not one of the spares of `workspace/moved_in/`.
+A *spare* here is the copy of a file's former version. It is left beside the file, with `SPARE_MARK` in its name.
 """
 
 from __future__ import annotations

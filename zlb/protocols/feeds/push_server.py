@@ -69,7 +69,6 @@ class _Sink:
     node: NodeId
     row: Subscription
     stamp: tuple[int, int]
-    """The incarnation and version of an update, by which updates are ordered."""
     pace: Pace = field(default_factory=Pace)
     unread: int = 0
     """Pushes since it last said what it has. After `FEED_REPLAY_MAX` it gets no more: perhaps it reads nothing."""

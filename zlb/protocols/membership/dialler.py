@@ -114,7 +114,7 @@ class Dialler(Subcore):
         self.explore, self.config, self._rng = explore, config, rng
         self._send_hello, self._find_listener = send_hello, find_listener
         self.calls: dict[Endpoint, DialState] = {}
-        """The endpoints that are being dialled. `Links` also adds one directly, to call a former neighbour again."""
+        """The endpoints that are being dialled. `Links` also adds one directly, for a node that has forgotten us."""
         self._relayed: dict[Endpoint, NodeId] = {}
         """The targets of the relayed endpoints among `calls`."""
         self._hints = tuple(hints)
