@@ -51,12 +51,15 @@ class GridQueues:
         self.calls: CallQueue | None = None
         self.named_calls: NamedCallQueue | None = None
         self.away_notice = ""
-        """See `Settings`."""
+        """What the user is told when a call runs on another machine. `ProcessPoolExecutor` sets it before
+        `open_calls`."""
         self._machines = machines
         self._wait_s = wait_s
         self._track_program = track_program
         self._is_shut = False
         self._lock = threading.RLock()
+        """Any thread may submit a grid's first call. The lock is reentrant because `open_for` calls `open_calls`, and a
+        signal handler may call `shut_down` during either."""
 
     def open_for(self, function: object) -> None:
         """Like `open_calls`, when a call of this function is about to be made."""

@@ -52,7 +52,8 @@ class ShellCommand:
         self._submitter_path = ""
         """The submitter's PATH, if some items may bring its environment."""
         self.program_needs: tuple[Any, ...] = ()
-        """The fields of `ProgramNeeds`, if commands may run on other machines."""
+        """The fields of `ProgramNeeds`. `submitter/running.py` sets them after `create` if commands may run
+        elsewhere."""
         self._launches: dict[str, CommandLaunch] = {}
         """By `CommandCall.directory`. All items with one directory bring the same environment."""
 
@@ -67,6 +68,12 @@ class ShellCommand:
         return command
 
     def __reduce__(self) -> tuple[object, ...]:
+        """Peers of other releases load this pickle, and detached jobs store it, so `state` is a format.
+
+        To add a field, give it a new key in `state`, and read that with a default in `__setstate__`, as for "programs".
+        Older peers ignore the key, so it must be safe to run without it. Do not extend `CommandCode` or
+        `CommandSettings`: older peers pass all their fields to a constructor, which would raise `TypeError`.
+        """
         text = self.__qualname__
         code = self._code
         settings = self._settings

@@ -3,6 +3,8 @@
 Nothing here blocks: a message that cannot be sent is lost and counted, as any message may be lost. Each incoming
 message is read, decoded, checked by `link_guard`, and only then yielded; an invalid one is counted and answered, never
 raised. Large messages go in paced fragments (`wire.bulk_lane`).
+
+A *visitor* is the guard's record of the other end of a connection (`link_guard.Visitor`).
 """
 
 from __future__ import annotations
@@ -111,7 +113,8 @@ class Bus:
         self.counts: Counter[str] = Counter()
         """Counts errors: messages `lost` (they could not be sent), refused ones by their `ErrorCode`, and others."""
         self.yields = False
-        """Whether this process computes, too: then a flood must not take its time."""
+        """Whether this process computes too, so that a flood must not take its time. `Reactor()` sets it if it is given
+        workers."""
         self._was_quiet = True
         """Whether the last message came alone, so that the next one probably does too."""
         self._notices: list[Arrival] = []

@@ -3,6 +3,8 @@
 Pickle refers to an importable module by name, so a worker would see only the values from its own import. When a module
 is first needed, its variables are therefore compared with the record of its import. From then on, quick checks at each
 `submit` say which ones to compare again. All grids share this state.
+
+An object's *home* is the variable that holds it, to which all others only refer (`common/module_digests.py`).
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ LATE_CHANGE = (
 )
 
 lock = threading.RLock()
-"""Guards all that follows."""
+"""Guards `_modules` and every `WatchedModule`. Their methods do not take it: the callers in `module_state.py` do."""
 _modules: dict[str, WatchedModule] = {}
 
 
