@@ -1,5 +1,7 @@
 """The runner that `zlb run --detach` starts before its job exists."""
 
+import subprocess
+import sys
 from contextlib import closing
 
 import psutil
@@ -34,6 +36,15 @@ def test_a_runner_whose_submitter_has_died_leaves_nothing(desk):
         runner = early.take(early.folder)
     runner.communicate()
     assert runner.returncode == 0 and not early.folder.path.exists()
+
+
+def test_a_local_job_runs_in_the_worker_that_was_started_before_it(desk):
+    command = [sys.executable, "-m", "zlb", "run", "--detach", "-j1", "echo $PPID {}"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as submitter:
+        wait_until(lambda: any(runner.children() for runner in desk.list_runners()))
+        (worker,) = desk.list_runners()[0].children()
+        submitter.communicate(b"a\n")
+    assert desk("wait").out == f"{worker.pid} a\n"
 
 
 def test_a_refused_run_leaves_no_runner(desk):

@@ -17,16 +17,18 @@ class EarlyRunner:
     """A held runner for a job that does not exist yet, and that job's id.
 
     Loading the submitter and loading the runner take about equally long, so they overlap. The process touches nothing
-    until `control.holding` releases it. `close` ends it, unless it was taken.
+    until `control.holding` releases it. `close` ends it, unless it was taken. With `local_slots`, the job is
+    expected to run on so many of this machine's cores, and the runner starts its first worker early too.
     """
 
-    def __init__(self, state_dir: Path) -> None:
+    def __init__(self, state_dir: Path, local_slots: int = 0) -> None:
         self.folder = JobFolder.locate(state_dir, draw_job_id(RUN_PREFIX))
         self._variables = dict(os.environ)
         self._process: subprocess.Popen[bytes] | None = None
+        options = ["--slots", str(local_slots)] if local_slots else []
         with suppress(OSError):  # the submission then starts one itself, and reports why it cannot
             self._process = start_detached(
-                make_runner_command(sys.executable, self.folder, "--held"),
+                make_runner_command(sys.executable, self.folder, "--held", *options),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,

@@ -5,10 +5,12 @@ killed at any time: the next runner goes on after the last commit.
 
 With `--with-parent` it exits when its stdin closes, so that it ends with its peer.
 With `--held` it first waits for a byte there, which its submitter sends once the job is stored.
+With `--slots N` it starts a worker for a pool of that size at once, which the job uses if it runs locally.
 
 Peers of earlier releases start this module too, so it keeps its name.
 """
 
+# ruff: noqa: E402 - the early worker starts between the imports
 from __future__ import annotations
 
 import gc
@@ -21,6 +23,14 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+
+from zlb.calls.pool.worker_launch import COMMAND_MODULES, EarlyWorker
+
+_early_workers: list[EarlyWorker] = []
+"""Has at most one, until the first round takes it."""
+if __name__ == "__main__" and "--slots" in sys.argv:  # before the imports below, so that the two overlap
+    _preloaded = *COMMAND_MODULES, "zlb.workspace.directory.work_directory"
+    _early_workers.append(EarlyWorker(int(sys.argv[-1]), _preloaded))
 
 from zlb.core.humanize import clip
 from zlb.core.job_phase import Waiting
@@ -117,6 +127,7 @@ def _run_round(folder: JobFolder, round_number: int, follower: StandingFollower)
         on_committed=_has_committed.set,
         on_replaced=_is_outdated.set,
         on_moved=partial(folder.change_control, partial(fail_job, why=JOB_MOVED)),
+        early_worker=_early_workers.pop() if _early_workers else None,
     )
     had_room = Replay(folder.path, record.store_format, record.first_summary, round_number, supervisor).run()
     _live_maps.clear()

@@ -21,6 +21,8 @@ from zlb.version import __version__
 if TYPE_CHECKING:
     from zlb.calls.pool.submitter_environment import SubmitterEnvironment
 
+COMMAND_MODULES = ("zlb.commands.execution",)
+"""What an early worker of `zlb run` preloads."""
 _run_numbers = itertools.count()
 
 

@@ -105,17 +105,23 @@ def run(ctx: click.Context, /, **_values: Any) -> None:
             ctx.exit(_run_items(ctx, target or _choose_target(ctx), request, report, early_worker))
 
 
-def _start_early_worker(flags: RunFlags) -> EarlyWorker | None:
-    """Return None unless the commands are going to run on this machine alone."""
+def _count_local_slots(flags: RunFlags) -> int:
+    """Return 0 unless the commands are going to run on this machine alone."""
     from zlb.calls.packing.resources import cores_here
-    from zlb.calls.pool.worker_launch import EarlyWorker
     from zlb.membership.grid_target import may_find_grid
 
-    if flags.dry_run or flags.detach or flags.engine or flags.peer or flags.tracker:
-        return None
+    if flags.dry_run or flags.engine or flags.peer or flags.tracker:
+        return 0
     if not flags.local and may_find_grid(shared.chosen_state_dir()):
-        return None
-    return EarlyWorker(flags.jobs.commands or cores_here(), ("zlb.commands.execution",))
+        return 0
+    return flags.jobs.commands or cores_here()
+
+
+def _start_early_worker(flags: RunFlags) -> EarlyWorker | None:
+    from zlb.calls.pool.worker_launch import COMMAND_MODULES, EarlyWorker
+
+    slots = 0 if flags.detach else _count_local_slots(flags)
+    return EarlyWorker(slots, COMMAND_MODULES) if slots else None
 
 
 def _start_early_runner(ctx: click.Context, flags: RunFlags) -> EarlyRunner | None:
@@ -124,7 +130,8 @@ def _start_early_runner(ctx: click.Context, flags: RunFlags) -> EarlyRunner | No
         return None
     from zlb.jobs.early_runner import EarlyRunner
 
-    return ctx.with_resource(closing(EarlyRunner(shared.chosen_state_dir())))
+    runner = EarlyRunner(shared.chosen_state_dir(), _count_local_slots(flags))
+    return ctx.with_resource(closing(runner))
 
 
 def _scan_project(run: CommandRun, flags: RunFlags) -> None:

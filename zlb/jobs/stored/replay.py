@@ -48,6 +48,7 @@ from zlb.wire.job_grant import JobGrant
 from zlb.workspace.notices import CHANGED_ON_PEER
 
 if TYPE_CHECKING:
+    from zlb.calls.pool.worker_launch import EarlyWorker
     from zlb.calls.runners.software_answers import FindSoftware
 
 RECONNECT_S_MIN = 2.0
@@ -78,6 +79,7 @@ class Supervisor(NamedTuple):
     on_moved: Callable[[], None]
     """See `Delegation`."""
     has_standby: bool = False
+    early_worker: EarlyWorker | None = None
 
 
 class _Cancelled(Exception):
@@ -233,6 +235,7 @@ class Replay:
                 feed,
                 _keep_warnings,
                 shares_cores=True,
+                early_worker=self._supervisor.early_worker,
                 needed_python=self._reader.plan.python if self._kind.has_user_objects else "",
                 on_replaced=self._supervisor.on_replaced,
                 find_software=self._open_software(),
