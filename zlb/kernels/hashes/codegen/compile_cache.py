@@ -91,8 +91,10 @@ def _load_code(spec: search_loop.LoopSpec) -> bytes:
     checksum, code = content[:_CHECKSUM_BYTES], content[_CHECKSUM_BYTES:]
     if code and checksum == hashlib.sha256(code).digest():
         return code
-    log_once(f"compiling {_make_name(spec)} (only the first time)", level=logging.INFO, logger=__name__)
-    log.debug("compiling %s", spec)
+    notice = f"compiling {_make_name(spec)} (only the first time)"
+    if not log_once(notice, level=logging.INFO, logger=__name__):
+        log.debug("%s", notice)
+    log.debug("... as %s", spec)
     started = time.perf_counter()
     code = compile_loop(spec)
     log.debug("compiled in %.2f s", time.perf_counter() - started)

@@ -160,7 +160,7 @@ class CompiledFinder:
         return sorted(numbers)
 
 
-def _list_places(spec: search_loop.LoopSpec, records: Words) -> Words:
+def _list_places(spec: search_loop.LoopSpec, records: array[int]) -> Words:
     """Return the places of all records, without their heads and padding."""
     words = records[:]
     size = spec.record_words
