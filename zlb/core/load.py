@@ -7,7 +7,10 @@ from zlb.core.limits import SECOND
 
 
 class Load(NamedTuple):
-    """The load of a node at one time."""
+    """The load of a node at one time.
+
+    It travels as `LoadUpdate`: add a new field there, to `LoadUpdate.load`, and to `on_tick` in `load_gossip.py`.
+    """
 
     left_ns: int
     """How long its slots will be busy with the leases, tasks and calls that it has."""

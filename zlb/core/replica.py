@@ -106,3 +106,4 @@ class Saved(NamedTuple):
 
 
 ReplicaRecord = Vote | Append | Snapshot | FoundingRefused
+"""Add a new record or field to `write_records` and `read_saved` in `tracker/raft_tables.py`, or it is not stored."""

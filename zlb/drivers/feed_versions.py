@@ -48,7 +48,10 @@ class FeedVersions:
 
     @property
     def own_mark(self) -> int:
-        """A fork is another program."""
+        """This program's mark. A fork is another program.
+
+        `feeds/publishing.py` makes each incarnation equal to it modulo `PROGRAM_MARKS`, which `is_foreign` tests.
+        """
         return self._mark + os.getpid()
 
     def is_foreign(self, name: int, incarnation: int) -> bool:

@@ -130,7 +130,7 @@ class LinkedNode(GuardedNode):
         """Called when a neighbour leaves, before `neighbours` is updated."""
 
     def _settle(self, now: int) -> None:
-        """Called at the end of each step, for what concerns the node as a whole."""
+        """Called after a step that may have changed the parts, for what concerns the node as a whole."""
 
     def _absorb(self, now: int, effects: list[Effect]) -> None:
         """Return the effects of a part with the next `flush`, and handle its events."""

@@ -80,6 +80,8 @@ def check(path: Path) -> None:
         found = load(decode_lines(read_chunks(path, RECORDED_RUN_BYTES_MAX), str(path)))
         if any(not operation.arguments for operation in found):
             raise ValueError("an operation has no key as its first argument")
+        # `HistoryClients` records two kinds of keys. One that starts with `LIST` is the list of jobs submitted
+        # under a name. Any other is a register with one job's priority, initially the default.
         parts: dict[bool, list[HistoryOperation]] = {True: [], False: []}
         for operation in found:
             parts[str(operation.arguments[0]).startswith(LIST)].append(operation)

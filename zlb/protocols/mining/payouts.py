@@ -23,6 +23,8 @@ class PayoutPlan(NamedTuple):
 
     earned: dict[bytes, int]
     paid: dict[bytes, int]
+    """In the order of the coinbase's outputs. Peers check order and amounts (`volunteer.check_announcement`), so
+    changing either makes peers of other releases reject the job."""
 
 
 def output_size(script: bytes) -> int:

@@ -38,7 +38,7 @@ class SimulatedConnection:
     name: Connection
     is_open: bool = True
     in_flight: int = 0
-    """The number of messages that have not arrived yet, in both directions."""
+    """The number of messages that have not arrived yet, in both directions. `World._arrive` subtracts each."""
 
 
 class Network:

@@ -186,7 +186,7 @@ class QuorumLedger(Ledger):
         return workers
 
     def end(self, lease: Lease, silent: bool, hashed: int = INTEGERS_MAX) -> int:
-        """See `Ledger.end`."""
+        """See `Ledger.end`. That calls `_put_back`, which still needs the entry in `_leased`."""
         returned = super().end(lease, silent, hashed)
         self._leased.pop(lease.id, None)
         return returned

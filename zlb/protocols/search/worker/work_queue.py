@@ -130,7 +130,7 @@ class WorkQueue(Core):
         return tuple(self.devices.describe(name, model, self._count_runs(name) > 0) for name, model in models)
 
     def is_overdue(self, run_id: RunId) -> bool:
-        """Return whether a run was stopped because its size was a wrong guess."""
+        """Return whether a run was stopped because its size was a wrong guess. Ask before `on_done` forgets it."""
         return self._guesses.get(run_id) == NEVER
 
     def deadline(self) -> int:
@@ -273,6 +273,7 @@ class WorkQueue(Core):
             if self._is_late(now, run, self.devices.find_rate(name, job.kernel, job) or FIRST_COUNT):
                 self._stop(run_id)
                 for part in run.parts:
+                    # Each stall also doubles how long `sublease_server.py` waits for a subworker on this lease.
                     part.lease.stalls += 1
 
     def _is_left_to_cpu(self, job: HeldJob, lease: HeldLease) -> bool:
