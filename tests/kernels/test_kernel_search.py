@@ -435,6 +435,12 @@ def test_samples_are_all_integers_that_match_a_pattern(path: str, match: str, co
     assert [hit.n for hit in found.hits] == hits_by_hashlib(SHA256, params, 65_000, 66_000)
 
 
+def test_a_pattern_with_a_value_outside_its_mask_has_no_samples(path: str) -> None:
+    ready = SHA256.prepare({"difficulty": 1, "encoding": "u32le"})
+    found = ready.search(65_000, 66_000, np.zeros(1, np.uint8), 2**20, [Pattern(0xF, 0x105)])
+    assert found.hits and found.samples == ((),)
+
+
 def test_samples_end_where_the_search_ends() -> None:
     ready = SHA256.prepare({"difficulty": 5})
     found = ready.search(0, 1000, np.zeros(1, np.uint8), 3, [Pattern(1, 0)])

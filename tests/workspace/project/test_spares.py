@@ -6,11 +6,15 @@ import os
 import shutil
 import subprocess
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from tests.support.deliveries import deliver, pack, refuse, shell
 from tests.support.project_trees import write_files
+from zlb.calls.client.call_queue import CallQueue
+from zlb.jobs.submitter.spare_release import SpareRelease
+from zlb.protocols.calls.attempts import MACHINE_LEFT
 from zlb.workspace.change_rows import describe_file, mark_moved_in
 from zlb.workspace.directory.call_files import Writing
 from zlb.workspace.moved_in import completion, remains, spares
@@ -102,6 +106,21 @@ def test_without_spares_there_is_a_hint_only_if_items_may_still_run(may_still_ru
     SpareTrail().report(may_still_run)
     SpareTrail("run", [str(top)]).report(may_still_run)
     assert len(caplog.messages) == may_still_run
+
+
+def test_calls_give_the_hint_after_a_machine_has_left(caplog):
+    queue = CallQueue(Mock(), None, spare_trail=SpareTrail("run"))
+    queue.is_remote = True
+    queue.attempts.add(Mock(), Mock(outcome=MACHINE_LEFT), is_repeated=False)
+    queue.shutdown(wait=True, cancel_waiting=False)
+    assert "*.zlb-kept-run-*" in caplog.text
+
+
+def test_a_spare_on_the_own_disk_of_an_engines_worker_is_named(top, caplog, monkeypatch):
+    monkeypatch.setattr("zlb.calls.runners.machine_calls.MachineCalls", Mock(side_effect=AssertionError))
+    spent = completion.SpentSpares({"/scratch/.zlb-kept-run-1"}, "node7", str(top), [], Mock())
+    SpareRelease(tuple, top).release_at_once(spent)
+    assert "node7" in caplog.text and "/scratch/.zlb-kept-run-1" in caplog.text
 
 
 def test_an_input_inside_a_spare_causes_a_warning(top, caplog):

@@ -331,6 +331,16 @@ def test_lowest_does_not_end_while_lower_integers_are_open() -> None:
     assert emitted(core.on_task_report(2, A, report(part(held[0], 1, 7), sequence=3)), HitFound)
 
 
+def test_lowest_takes_the_first_hit_of_a_report() -> None:
+    core = coordinator(StopRule.LOWEST, 1)
+    low, high = lease(core, A, want=2)
+    (third,) = lease(core, B)
+    start, stop = third[1:]
+    assert (low[1], high[2], start, stop) == (1, 21, 21, 31)
+    core.on_task_report(1, B, report(part(third[0], start, stop)))
+    assert core.ledger.wanted.stop == 22  # 21 and 28 are hits
+
+
 def test_count_ends_at_the_hit_that_was_wanted() -> None:
     core = coordinator(StopRule.COUNT, 2)
     held = lease(core, A, want=3)
