@@ -206,13 +206,22 @@ def test_an_attached_call_leaves_no_spare_on_the_disk_of_its_peer(lab, user_file
     assert Path("a").read_text() == "theirs\n"
 
 
-@pytest.mark.parametrize("is_interrupted", [True, False])
-def test_interrupted_calls_on_a_peer_print_the_pattern_of_their_spares(is_interrupted, lab, caplog):
+@pytest.mark.parametrize("ending", ["Ctrl-C", "break", "success"])
+def test_calls_that_are_cut_off_on_a_peer_print_the_pattern_of_their_spares(ending, lab, tmp_path, caplog):
+    def work(seconds):
+        (tmp_path / f"began-{seconds}").touch()
+        time.sleep(seconds)
+
+    seconds = 0 if ending == "success" else 100
     with suppress(KeyboardInterrupt), zlb.Grid(lab.endpoint, project=True, requirements=[]) as grid:
-        grid.options(labels=["lab0"]).submit(time.sleep, 100 * is_interrupted)
-        if is_interrupted:
+        results = grid.options(labels=["lab0"]).map(work, [seconds])
+        wait_until((tmp_path / f"began-{seconds}").exists)
+        if ending == "Ctrl-C":
             raise KeyboardInterrupt
-    assert ("in *.zlb-kept-" in caplog.text) == is_interrupted
+        if ending == "success":
+            list(results)
+        results.close()
+    assert ("find DIRECTORY -name '*.zlb-kept-" in caplog.text) == (ending != "success")
 
 
 @pytest.mark.parametrize(

@@ -214,8 +214,7 @@ class TakingUser:
     def _follow_hints(self) -> set[Path]:
         found = set()
         for command, pattern in re.findall(r"(find .* -name '(.*?)')", self.said):
+            command = command.replace("DIRECTORY", str(self._inbox))  # calls leave that to the user
             listing = self.lab.run_plainly(["sh", "-c", command], self._terminal).stdout
             found.update(map(Path, listing.splitlines()), self._find_in_stores(pattern))
-        for pattern in re.findall(r"kept beside that, in (\S+)", self.said):
-            found.update(self.lab.shared.rglob(pattern))
         return found

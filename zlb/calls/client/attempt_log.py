@@ -24,8 +24,8 @@ class AttemptLog:
     def __init__(self) -> None:
         self.lost_ns = 0
         """How long the attempts ran that were repeated."""
-        self.has_lost_machine = False
-        """Whether a machine has left during an attempt, which may have ended there unseen."""
+        self.has_unseen_endings = False
+        """Whether an attempt was interrupted, or its machine has left. It may have ended, but delivers nothing."""
         self._repeats: Counter[Outcome] = Counter()
         self._lock = threading.Lock()
 
@@ -37,7 +37,7 @@ class AttemptLog:
 
     def add(self, batch: Batch, attempt: AttemptRecord, is_repeated: bool) -> None:
         if attempt.outcome == MACHINE_LEFT:
-            self.has_lost_machine = True
+            self.has_unseen_endings = True
         if is_repeated:
             with self._lock:
                 self._repeats[attempt.outcome] += batch.calls

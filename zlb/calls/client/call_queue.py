@@ -321,8 +321,7 @@ class CallQueue:
             raise
         if wait:
             self._close()
-        has_stopped_calls = left and cancel_running
-        if self._spare_trail and (has_stopped_calls or self.attempts.has_lost_machine):
+        if self._spare_trail and self.attempts.has_unseen_endings:
             self._spare_trail.report_calls(self.is_remote)
 
     def _close(self) -> None:

@@ -359,6 +359,8 @@ class Call(ABC):
             self._release()
             self._on_cancelled()
         elif running or not batch.started:
+            if running:
+                self._queue.attempts.has_unseen_endings = True
             self._queue.stop(batch, running)
 
     def _advance(self, trigger: CallTrigger) -> bool:

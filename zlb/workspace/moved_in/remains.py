@@ -69,7 +69,7 @@ class SpareTrail:
             self.report()
             return
         text = "if a call has removed an outside file, its undelivered files are kept beside that"
-        warn_on_stderr(self._pattern, f"{text}, in {self._pattern}")
+        warn_on_stderr(self._pattern, f"{text}: find DIRECTORY -name {shlex.quote(self._pattern)}")
 
     @property
     def _pattern(self) -> str:
