@@ -245,6 +245,25 @@ def obstruct(cache: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     forget(monkeypatch)
 
 
+@pytest.mark.slow
+def test_a_process_does_not_exit_under_a_running_compilation() -> None:
+    program = """
+import threading, time
+from zlb.kernels.hashes.codegen import compile_cache
+
+def compile_slowly():
+    with compile_cache._compiling:
+        has_begun.set()
+        time.sleep(0.5)
+        print("compiled", flush=True)
+
+has_begun = threading.Event()
+threading.Thread(target=compile_slowly, daemon=True).start()
+has_begun.wait()
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "compiled\n"
+
+
 def test_threads_compile_a_loop_once(
     cache: Path, records: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

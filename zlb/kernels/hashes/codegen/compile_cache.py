@@ -7,6 +7,7 @@ checksum, so that any number of processes may use them, and a process that dies 
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import hashlib
 import logging
@@ -30,6 +31,8 @@ from zlb.log_once import log_once
 log = logging.getLogger(__name__)
 
 DIRECTORY_VARIABLE = "ZLB_KERNEL_DIR"
+EXIT_WAIT_S = 30
+"""Longer than any compilation. In a forked child, the thread that holds the lock does not exist."""
 _CHECKSUM_BYTES = 32
 
 _compiling = threading.Lock()
@@ -47,6 +50,13 @@ class Loop:
         self.address: int = self._engine.get_function_address("search")
         self.call: Callable[[int], int] = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_void_p)(self.address)
         """Call the loop with the address of its arguments (`search_loop.FRAME`). Returns the number of records."""
+
+
+@atexit.register
+def _await_compiler() -> None:
+    """A search may end while another slot still compiles. The process would crash if it destroyed LLVM under that."""
+    if _compiling.acquire(timeout=EXIT_WAIT_S):
+        _compiling.release()
 
 
 def load(spec: search_loop.LoopSpec) -> Loop:
