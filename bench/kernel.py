@@ -54,7 +54,7 @@ from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.hashes.codegen.message_rows import Layout
 from zlb.kernels.hashes.codegen.search_loop import LoopSpec
 from zlb.kernels.hashes.functions.fips180 import SHA256
-from zlb.kernels.hashes.puzzles.puzzle import Puzzle
+from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.hashes.searching import variant_trials
 from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.searching.search import HashSearch

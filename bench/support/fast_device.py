@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from zlb.kernels.hashes.puzzles.puzzle import Puzzle
+from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.interface import Pattern
 from zlb.sim.engine.known_hits import SparseSamples
 

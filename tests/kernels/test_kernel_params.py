@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zlb.kernels.hashes.kernel import SHA256, SHA256D
-from zlb.kernels.hashes.puzzles.puzzle import AFFIX_BYTES_MAX
+from zlb.kernels.hashes.puzzle import AFFIX_BYTES_MAX
 from zlb.kernels.interface import KernelError
 
 NESTED: list[Any] = []

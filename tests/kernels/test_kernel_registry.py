@@ -1,5 +1,7 @@
 """Kernels are found by entry point, and every way of not finding one is told apart."""
 
+import pickle
+import re
 from importlib.metadata import EntryPoint, EntryPoints
 from pathlib import Path
 
@@ -86,3 +88,8 @@ def test_compiled_code_of_every_registered_hash_agrees_with_its_reference(name, 
     hits = kernel.prepare(params).search(100, 160, np.zeros(1, np.uint8), 100).hits
     assert list(hits) == [(n, digest) for n in range(100, 160) if (digest := check(n))]
     assert 8 * len(hits[0].digest) == load_kernel(name).algorithm.digest_bits
+
+
+def test_a_pickled_kernel_names_the_modules_that_other_releases_have() -> None:
+    named = re.findall(rb"zlb[\w.]+", pickle.dumps(load_kernel("sha256"), protocol=0))
+    assert set(named) == {b"zlb.kernels.hashes.kernel", b"zlb.kernels.hashes.puzzle"}

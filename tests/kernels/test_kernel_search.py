@@ -31,10 +31,10 @@ from zlb.kernels.hashes.kernel import (
     SHA512,
     HashKernel,
 )
+from zlb.kernels.hashes.puzzle import AFFIX_BYTES_MAX, Puzzle
 from zlb.kernels.hashes.puzzles.chain import read_chain
 from zlb.kernels.hashes.puzzles.encoding import ENCODINGS
 from zlb.kernels.hashes.puzzles.matching import Rule
-from zlb.kernels.hashes.puzzles.puzzle import AFFIX_BYTES_MAX, Puzzle
 from zlb.kernels.hashes.searching import search as hash_search
 from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.interface import Found, KernelError, Pattern

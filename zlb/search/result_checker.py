@@ -31,7 +31,7 @@ def checker(name: str, params: bytes, spans: Sequence[Span] | None) -> Oracle | 
 
 def make_oracle(kernel: Kernel, params: Mapping[str, object]) -> Oracle:
     """Return the functions that check a reported hit or sample. Raise `KernelError` for invalid `params`."""
-    from zlb.kernels.hashes.puzzles.puzzle import PuzzleChecker
+    from zlb.kernels.hashes.puzzle import PuzzleChecker
 
     sampler = getattr(kernel, "sampler", None)
     word = None if sampler is None else sampler(params)

@@ -8,7 +8,7 @@ from zlb.core.errors import RemoteProtocolError
 from zlb.core.limits import JOBS_PER_WORKER_MAX
 from zlb.kernels import KernelError, load_kernel
 from zlb.kernels.hashes.kernel import HashKernel
-from zlb.kernels.hashes.puzzles.puzzle import Puzzle
+from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.wire import values
 
 

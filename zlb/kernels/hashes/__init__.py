@@ -7,8 +7,9 @@
  searching/    runs that code over a range, and confirms what it proposes with hashlib
 ```
 
-Beside them, `kernel.py` and `bitcoin.py` are the kernels that jobs name, and `numba_functions.py` offers the hashes to
-users' own numba code.
+Four modules stay beside them, because programs or other releases' pickles name them. `kernel.py` and `bitcoin.py` are
+the kernels that jobs name, `puzzle.py` reads their parameters, and `numba_functions.py` offers the hashes to users' own
+numba code.
 
 A hash is written against abstract word operations. Run on integers, that code computes a digest. Run by `codegen/`, it
 emits vector code for one message layout, with everything that does not depend on the integer hoisted out of the loop.

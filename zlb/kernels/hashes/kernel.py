@@ -5,8 +5,8 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec import Struct
 
 from zlb.kernels.hashes.functions.registry import HASHES, name_constant
+from zlb.kernels.hashes.puzzle import Algorithm, Puzzle, PuzzleChecker, read_puzzle
 from zlb.kernels.hashes.puzzles.chain import read_chain
-from zlb.kernels.hashes.puzzles.puzzle import Algorithm, Puzzle, PuzzleChecker, read_puzzle
 from zlb.kernels.interface import KernelError, SamplingSearch
 
 

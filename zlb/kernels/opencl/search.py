@@ -19,8 +19,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from zlb.kernels.hashes.codegen.early_reject import can_gain
+from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.hashes.puzzles.matching import NOWHERE
-from zlb.kernels.hashes.puzzles.puzzle import Puzzle
 from zlb.kernels.hashes.searching.loop_proof import GO_ON, REPEATS_MAX
 from zlb.kernels.hashes.searching.search import FEW, Findings, HashSearch, Segment
 from zlb.kernels.interface import Hit, Pattern

@@ -12,7 +12,7 @@ from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Hello, Welcome
 
 if TYPE_CHECKING:
-    from zlb.protocols.membership.links import Links
+    from zlb.protocols.membership.link_view import LinkView
 
 
 class Greetings:
@@ -22,7 +22,7 @@ class Greetings:
     `protocols/feeds/names.py`.
     """
 
-    def __init__(self, links: Links, publish: str, accepts_circuits: bool, rng: random.Random) -> None:
+    def __init__(self, links: LinkView, publish: str, accepts_circuits: bool, rng: random.Random) -> None:
         self._links = links
         self._rng = rng
         self._publish = publish

@@ -29,7 +29,7 @@ from zlb.wire.messages import Hello
 
 if TYPE_CHECKING:
     from zlb.protocols.membership.dialler import DialState
-    from zlb.protocols.membership.links import Links
+    from zlb.protocols.membership.link_view import LinkView
 
 CROWDED = "this link is spare, and others need the room"
 """Why a surplus link is refused or ended. The other end compares this text."""
@@ -45,7 +45,7 @@ SURPLUS_RETRY_NS = 60 * SECOND
 class LinkQuota:
     """The part of `links` that decides for whom there is room. `calls` are the endpoints that we dial."""
 
-    def __init__(self, links: Links, calls: Mapping[Endpoint, DialState], applies: bool) -> None:
+    def __init__(self, links: LinkView, calls: Mapping[Endpoint, DialState], applies: bool) -> None:
         self._links = links
         self._calls = calls
         self.applies = applies

@@ -25,7 +25,7 @@ from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.hashes.codegen.cpu_variants import SHANI_SHA1, VARIANTS, CpuVariant
 from zlb.kernels.hashes.codegen.message_rows import Layout, compute_midstate
 from zlb.kernels.hashes.functions.fips180 import SHA256
-from zlb.kernels.hashes.puzzles.puzzle import Puzzle
+from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Found, Hit, KernelError, Pattern, make_hits
 from zlb.kernels.stop_flags import PlainFlagSearch, StopFlag
