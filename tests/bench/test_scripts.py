@@ -5,13 +5,14 @@ import re
 import shutil
 import subprocess
 import sys
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
-from tests.support import bitcoind, browsers, ssh_lab
+from tests.support import bitcoind, ssh_lab
 from tests.windows.conftest import INSTALLED
 
 BENCH = Path(__file__).parent.parent.parent / "bench"
@@ -110,7 +111,7 @@ def test_benchmark_runs_and_leaves_the_results_alone(name, request, tmp_path, mo
         pytest.skip(bitcoind.MISSING)
     if name == "store" and (why := ssh_lab.explain_unavailable()):
         pytest.skip(why)
-    if name == "web" and browsers.CHROMIUM is None:
+    if name == "web" and import_module("tests.support.browsers").CHROMIUM is None:  # `fast` lacks playwright
         pytest.skip("chromium is not installed")
     if name == "wine" and not (INSTALLED / "wine").exists():
         pytest.skip("needs Wine and Python for Windows: run .ci/wine-setup")
