@@ -79,6 +79,7 @@ def test_a_confined_run_is_not_told_that_peers_share_a_machine():
     assert [host.find_terms(session).key for session in (1, 2)] == [b"friend", b"stranger"]
 
 
+@pytest.mark.slow
 def test_the_disk_quota_bounds_the_sum_of_live_blobs(confinement):
     confinement.sandbox.limits = confinement.sandbox.limits._replace(disk=3 << 20)
     blobs = [confinement.create_blob(1 << 20) for _ in range(3)]

@@ -51,6 +51,7 @@ def grid() -> Iterator[Grid]:
 
 
 @pytest.mark.parametrize("is_open", [True, False], ids=["open", "closed"])
+@pytest.mark.slow
 def test_a_member_is_told_whether_its_port_can_be_reached(grid: Grid, is_open: bool) -> None:
     curve = new_curve_key()
     with (

@@ -254,6 +254,7 @@ def test_only_a_members_commands_link_without_keys_and_only_with_its_account(
 
 
 @pytest.mark.parametrize("keeps_reconnecting", [False, True])
+@pytest.mark.slow
 def test_a_file_client_without_the_servers_key_gets_an_explanation(
     keeps_reconnecting, grid, tmp_path, monkeypatch
 ) -> None:

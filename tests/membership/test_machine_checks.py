@@ -18,6 +18,7 @@ def find_problems(state_dir: Path) -> list[Finding]:
     return [one for one in check_machine(state_dir) if one.is_problem]
 
 
+@pytest.mark.slow
 def test_a_machine_without_a_grid_has_no_problem(tmp_path: Path) -> None:
     assert not find_problems(tmp_path)
     assert not any(tmp_path.iterdir()), "and looking leaves nothing behind"

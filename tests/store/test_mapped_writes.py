@@ -53,6 +53,7 @@ def write_in_turn(file, size):
 
 @pytest.mark.parametrize("size", [SMALL, LARGE])
 @pytest.mark.parametrize("is_one_program", [False, True])
+@pytest.mark.slow
 def test_each_version_is_sent(file, size, is_one_program):
     kept = []
     digests = set()

@@ -29,6 +29,7 @@ def combines_fields(node):
     return fields & {"st_mtime", "st_mtime_ns", "st_ctime", "st_ctime_ns"} and fields & {"st_size", "st_ino"}
 
 
+@pytest.mark.slow
 def test_no_other_module_makes_signatures():
     found = set()
     for path in SOURCE.rglob("*.py"):

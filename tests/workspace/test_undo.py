@@ -103,6 +103,7 @@ def list_versions():
 
 @pytest.mark.parametrize("line", LINES)
 @pytest.mark.parametrize("disk", ["same", "other", "other, large", "no links"])
+@pytest.mark.slow
 def test_undo_restores_the_tree_and_can_itself_be_undone(line, disk, request, monkeypatch):
     if "other" in disk:
         request.getfixturevalue("other_disk")
