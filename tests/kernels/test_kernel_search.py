@@ -402,6 +402,13 @@ def test_versions_of_a_header(path: str, versions: int) -> None:
         assert_same(SHA256D, params, start, stop)
 
 
+@pytest.mark.parametrize("path", [BEST], indirect=True)
+def test_a_range_may_begin_and_end_between_the_versions_of_a_nonce(path: str) -> None:
+    params = {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "difficulty": 0, "versions": 4}
+    found = SHA256D.prepare(params).search(5, 18, np.zeros(1, np.uint8), 100)
+    assert [hit.n for hit in found.hits] == list(range(5, 18))
+
+
 def test_a_search_of_versions_stops_right_after_the_last_hit_asked_for() -> None:
     params = {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "difficulty": 6, "versions": 4}
     hits = hits_by_hashlib(SHA256D, params, 3, 3000)
