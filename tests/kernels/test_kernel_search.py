@@ -404,9 +404,9 @@ def test_versions_of_a_header(path: str, versions: int) -> None:
 
 @pytest.mark.parametrize("path", [BEST], indirect=True)
 def test_a_range_may_begin_and_end_between_the_versions_of_a_nonce(path: str) -> None:
-    params = {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "difficulty": 0, "versions": 4}
-    found = SHA256D.prepare(params).search(5, 18, np.zeros(1, np.uint8), 100)
-    assert [hit.n for hit in found.hits] == list(range(5, 18))
+    params = {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "difficulty": 0, "versions": 2**16}
+    found = SHA256D.prepare(params).search(5, 19, np.zeros(1, np.uint8), 100)
+    assert [hit.n for hit in found.hits] == list(range(5, 19))
 
 
 def test_a_search_of_versions_stops_right_after_the_last_hit_asked_for() -> None:
