@@ -402,7 +402,7 @@ def test_versions_of_a_header(path: str, versions: int) -> None:
         assert_same(SHA256D, params, start, stop)
 
 
-@pytest.mark.parametrize("path", [BEST], indirect=True)
+@pytest.mark.parametrize("path", KINDS_OF_WAYS, indirect=True)
 def test_a_range_may_begin_and_end_between_the_versions_of_a_nonce(path: str) -> None:
     params = {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "difficulty": 0, "versions": 2**16}
     found = SHA256D.prepare(params).search(5, 19, np.zeros(1, np.uint8), 100)
