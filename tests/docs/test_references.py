@@ -66,6 +66,19 @@ def test_documented_options_exist() -> None:
     assert not set(re.findall(r"--[a-z][a-z-]*", snippets)) - set(option_names(main.zlb))
 
 
+def help_texts(command: click.Command) -> Iterator[str]:
+    context = click.Context(command, **command.context_settings)
+    yield f"{command.help} {command.epilog}"
+    yield from (str(getattr(param, "help", "")) for param in command.get_params(context))
+    if isinstance(command, click.Group):
+        for name in command.list_commands(context):
+            yield from help_texts(command.get_command(context, name))
+
+
+def test_help_cites_no_file_that_the_wheel_lacks() -> None:
+    assert not [text for text in help_texts(main.zlb) if "docs/" in text]
+
+
 def test_every_public_name_is_in_the_api_reference() -> None:
     text = (ROOT / "docs/reference/python-api.md").read_text()
     assert not [name for name in zlb.__all__ if f"* [`zlb.{name}`]" not in text]

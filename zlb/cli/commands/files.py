@@ -56,7 +56,7 @@ def files() -> None:
     """Share a directory, and use the files of other machines: zlb://HOST/path.
 
     get and put report and skip unreadable files, and the exit code is then 6. Directory copies skip files of equal
-    size and modification time. docs/guides/files.md has the details.
+    size and modification time.
     """
 
 

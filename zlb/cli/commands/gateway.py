@@ -45,8 +45,6 @@ Examples:
   zlb gateway --haproxy /run/haproxy/admin.sock
   zlb gateway --tracker tcp://127.0.0.1:7101
   zlb gateway --listen 127.0.0.1:8081 --backends-file servers.txt --peer tcp://127.0.0.1:7501
-
-docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
 """
 
 
@@ -160,7 +158,7 @@ docs/guides/gateway.md describes TLS, health checks, sticky sessions and errors.
     heading=WHICH,
     type=click.Choice(tuple(POLICIES)),
     default=DEFAULT_POLICY,
-    help="Load balancing policy; see docs/guides/gateway.md.",
+    help="Load balancing policy.",
 )
 @option(
     "--check",

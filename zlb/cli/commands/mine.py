@@ -42,7 +42,7 @@ Examples:
   zlb mine --rpc http://127.0.0.1:18443 --cookie node/regtest/.cookie --address bcrt1… --blocks 101
   zlb mine --pool stratum+tcp://127.0.0.1:3333 --user NAME
 
-Options can also be environment variables, such as ZLB_MINE_PASSWORD. See docs/guides/mining.md.
+Options can also be environment variables, such as ZLB_MINE_PASSWORD.
 """
 
 

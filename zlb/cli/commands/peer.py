@@ -59,7 +59,7 @@ FETCH_TOLD_BYTES = 10_000_000
 """Input of functions that is smaller is not worth a line."""
 PROBE_S = 1.0
 """How long a peer of this machine may take to accept a connection."""
-WHERE, LENT, WHEN, OUTPUT = "Where", "Resources", "When", "Output"
+WHERE, LENT, TRUST, WHEN, OUTPUT = "Where", "Resources", "Whose code", "When", "Output"
 
 
 EPILOG = """\b
@@ -100,12 +100,14 @@ On SIGUSR1 it first lets running functions and commands finish.
     help="Join a grid with an invitation from zlb grid invite. Needed only once; it also saves the trust options.",
 )
 @option(
-    "--save", is_flag=True, help="On a grid member: add these trust options and limits to the saved ones."
+    "--save",
+    is_flag=True,
+    help="On a grid member: keep the given trust options and limits for later starts, besides those saved before.",
 )
 @option(
     "--remember",
     is_flag=True,
-    help="On a grid member: replace all saved trust options and limits by those given now.",
+    help="Like --save, but drop all trust options and limits that were saved before.",
 )
 @option(
     "--name",
@@ -159,10 +161,12 @@ On SIGUSR1 it first lets running functions and commands finish.
     "--policy",
     metavar="NAME",
     show_default=BALANCING_POLICY,
-    help="Load balancing policy for tasks; see docs/guides/tasks.md.",
+    help="Load balancing policy for tasks, such as random or least-loaded+stealing.",
 )
+@option("--pay-to", type=PayoutAddressType(), help="Bitcoin address for this peer's share of mined blocks.")
 @option(
     "--functions-from",
+    heading=TRUST,
     type=types.FingerprintType(),
     multiple=True,
     help="Also run code signed by the key with this fingerprint (zlb keys show). Repeatable.",
@@ -185,7 +189,6 @@ On SIGUSR1 it first lets running functions and commands finish.
     help="Let sandboxed code read this file or directory; repeatable.",
 )
 @option("--allow-network", is_flag=True, help="Let sandboxed code use the network, including loopback.")
-@option("--pay-to", type=PayoutAddressType(), help="Bitcoin address for this peer's share of mined blocks.")
 @option(
     "--idle-only",
     heading=WHEN,
@@ -204,7 +207,7 @@ On SIGUSR1 it first lets running functions and commands finish.
     show_default="never",
     help="Exit after this time without work; for batch systems and rented machines.",
 )
-@shared.state_dir_option(LENT, "Where this machine keeps its identity, measured rates and compiled kernels.")
+@shared.state_dir_option(LENT)
 @store_dir_option(LENT)
 @option("--json", heading=OUTPUT, is_flag=True, help="One JSON object per line.")
 @shared.common_options(

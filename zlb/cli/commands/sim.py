@@ -156,7 +156,7 @@ def sim() -> None:
     "--json",
     heading=OUTPUT,
     is_flag=True,
-    help="One JSON object; docs/internals/simulator.md lists its fields.",
+    help="Print the result as one JSON object.",
 )
 @option("-q", "--quiet", is_flag=True, help="Show no progress.")
 def jobs(churn: str, verify: str, hours: float, rtt: int, report: int | None, **given: Any) -> None:

@@ -70,7 +70,7 @@ RECORDED = "peers", "speed_sigma", "load", "burst", "task", "duration"
     metavar="NAME",
     multiple=True,
     default=("two-choices+stealing",),
-    help="Load balancing policy (docs/guides/tasks.md); repeat it to compare several.",
+    help="Load balancing policy, as for zlb peer; repeat it to compare several.",
 )
 @option(
     "--load",

@@ -68,7 +68,7 @@ def tasks(
     Results are printed as they arrive, as JSON objects with the task's line number, hits and worker.
     Each task has exactly one result, even if peers fail. The exit code is 6 if any task failed.
 
-    docs/guides/tasks.md describes the keys of a task, and what happens when one fails.
+    A task has the key kernel, and optionally params, range, cost and hits.
     """
     from zlb.tasks.submit import run_tasks
 

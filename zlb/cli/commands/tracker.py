@@ -55,7 +55,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 @shared.listen_options(
     WHERE, "Endpoint for peers, clients and the other trackers.", default=types.DEFAULT_TRACKER
 )
-@shared.state_dir_option(WHERE, "Directory with this machine's keys and grid membership.")
+@shared.state_dir_option(WHERE)
 @insecure_option
 @option(
     "--cluster",

@@ -43,7 +43,7 @@ from zlb.drivers.input_files import read_chunks
     type=click.Path(dir_okay=False, path_type=Path),
     required=True,
     metavar="FILE",
-    help="File for the history, as JSON lines; see docs/internals/testing.md.",
+    help="File for the history, as JSON lines.",
 )
 def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: Path) -> None:
     """Record what concurrent clients see of an otherwise unused cluster.

@@ -329,7 +329,12 @@ def read_named_trackers(ctx: click.Context) -> tuple[Endpoint, ...]:
     return tuple(ctx.params.get("tracker") or ())
 
 
-def state_dir_option(heading: str, help_text: str, **attrs: Any) -> Callable[[Function], Function]:
+STATE_DIR_HELP = "Where this machine keeps its keys, membership, jobs, undo records and mining ledger."
+
+
+def state_dir_option(
+    heading: str, help_text: str = STATE_DIR_HELP, **attrs: Any
+) -> Callable[[Function], Function]:
     """`--state-dir`, of what needs something that this machine remembers. Commands always get a directory."""
     return option(
         "--state-dir",
@@ -346,8 +351,7 @@ def state_dir_option(heading: str, help_text: str, **attrs: Any) -> Callable[[Fu
 
 def keys_option(heading: str) -> Callable[[Function], Function]:
     """`--state-dir`, of a command that connects to other nodes. Its helpers read it with `chosen_state_dir`."""
-    text = "Directory with this machine's keys and grid membership."
-    return state_dir_option(heading, text, envvar="ZLB_STATE_DIR", expose_value=False)
+    return state_dir_option(heading, envvar="ZLB_STATE_DIR", expose_value=False)
 
 
 def chosen_state_dir() -> Path:

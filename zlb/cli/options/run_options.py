@@ -210,7 +210,7 @@ class RunFlags(shared.Flags):
         "--wd",
         heading=FILES,
         metavar="DIR",
-        help="Run in DIR, on machines that share it. With '...', run anywhere in a temporary directory.",
+        help="Run in DIR, on machines that share it. With three dots as DIR, run anywhere in an empty directory.",
     )
 
     jobs: CommandLimit = named_flag(

@@ -220,7 +220,7 @@ class SubmitFlags(shared.Flags):
         is_flag=False,
         flag_value="cores",
         metavar="[N]",
-        help="Search on N local threads (default: one per core). Implied without --peer, --tracker or a grid.",
+        help="Search on N local threads (default: one per core). Implied if no peer is named or found.",
     )
     simd: str | None = shared_flag(simd_option(""))
     hash_on: str | None = shared_flag(hash_on_option(""))
@@ -245,11 +245,7 @@ class SubmitFlags(shared.Flags):
         shared.tracker_option(WHERE, "A tracker, which keeps the job while you are away. Repeatable.")
     )
     engine: object = shared_flag(shared.engine_option(WHERE))
-    state_dir: Path = shared_flag(
-        shared.state_dir_option(
-            WHERE, "Where this machine keeps measured rates, compiled kernels, its key, and whom it trusts."
-        )
-    )
+    state_dir: Path = shared_flag(shared.state_dir_option(WHERE))
 
     json: bool = flag(
         heading=OUTPUT,
