@@ -1,6 +1,7 @@
 """The commands, Python names, exit codes and entry points of earlier releases still exist. Additions are free.
 
-`releases/*.txt` has one fact per line. At a release, run this file as a script and save its output there.
+The Python names are those of the stability page, so a name that is dropped there fails here. `releases/*.txt` has one
+fact per line. At a release, save the output of `python -m tests.compat.test_surface` there.
 """
 
 import inspect
@@ -12,25 +13,10 @@ from pathlib import Path
 import click
 import pytest
 
+from tests.support.stability_page import read_python_names
 from zlb.cli.main import zlb as main
 from zlb.core.errors import ExitCode
 
-PUBLIC = {
-    "zlb": [],
-    "zlb.api.run_tasks": ["run_tasks"],
-    "zlb.core.events": ["Event", "TaskEnded"],
-    "zlb.core.ids": ["Endpoint"],
-    "zlb.core.limits": ["SECOND"],
-    "zlb.core.work": ["SearchRange", "Task"],
-    "zlb.files": [],
-    "zlb.files.posix": ["ProcessFiles"],
-    "zlb.kernels": [],
-    "zlb.kernels.bitcoin": ["header_params", "nbits_to_target"],
-    "zlb.kernels.hashes.bitcoin": ["header_params", "nbits_to_target"],
-    "zlb.kernels.hashes.numba_functions": ["sha1", "sha256"],
-    "zlb.wire.values": ["pack"],
-}
-"""The names that the manual and the examples import. An empty list stands for the module's `__all__`."""
 PROTOCOL_METHODS = {"__init__", "__enter__", "__exit__", "__iter__", "__aiter__", "__await__", "__len__"}
 
 
@@ -78,9 +64,9 @@ def describe_surface() -> Iterator[str]:
     yield from describe_command("zlb", main)
     yield from (f"exit code {code.name} {code.value}" for code in ExitCode)
     yield from (f"entry point {point.group} {point.name}" for point in distribution("zlb").entry_points)
-    for path, names in PUBLIC.items():
+    for path, names in read_python_names().items():
         module = import_module(path)
-        for name in names or module.__all__:
+        for name in names:
             yield from describe_object(f"{path}.{name}", getattr(module, name))
 
 
