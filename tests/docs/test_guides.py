@@ -1,4 +1,19 @@
-"""Runs README.md, the guides and the pages of rules as printed. See docs/internals/testing.md."""
+"""Runs README.md, the guides and the pages of rules as printed.
+
+Each page is one shell session, in an empty home directory with only a loopback network. README is typed twice in its
+session. The tutorial shares one with the guides to searches, trackers and mining.
+
+    sh                                  Each line is a command that must succeed.
+    console                             Lines after `$ ` are commands. Each other line must occur in the output, with
+                                        `…` as a wildcard.
+    python                              Runs as its own script. A comment after `print(…)` is expected output.
+    one of DATA_LANGUAGES               Not run.
+    trailing &                          Starts a server for the rest of the session, and waits for its first output.
+    trailing # terminal N               All but the highest-numbered terminal are servers until the next such block.
+    <!-- not run: REASON -->            On the line before a block: skips the block.
+    <!-- test with: :1Gi => :2Mi -->    Shortens a `--range`. Any other substitution is refused.
+    <!-- needs: PROGRAM -->             Skips the page if the program is missing.
+"""
 
 import os
 import re
@@ -203,11 +218,12 @@ def read_readme_with_failover_checks(jobs: int) -> list[Step]:
     return steps
 
 
-def test_only_cloning_checking_and_ssh_are_skipped_in_the_readme() -> None:
+def test_only_cloning_checking_and_other_machines_are_skipped_in_the_readme() -> None:
     blocks = BLOCK.findall(README.read_text())
-    cloning, checking, ssh = (code for marker, _, code in blocks if marker)
+    cloning, checking, ssh, cluster = (code for marker, _, code in blocks if marker)
     assert all(line.startswith(("git clone", "bin/check")) for line in (cloning + checking).splitlines())
     assert "zlb grid add" in ssh
+    assert "--engine dask:" in cluster
 
 
 @pytest.mark.slow

@@ -89,9 +89,6 @@ def chunks(rows):
 
 
 def churn(rows):
-    labels = "None", "As at SETI@home", "60 times faster", "The same with slowdowns"
-    for label, row in zip(labels, rows, strict=True):
-        yield line(label, f"{row.departures:,.0f}", f"{row.efficiency:.2f} %")
     assert rows[0].efficiency - min(rows.column("efficiency")) < 1.5
     yield f"uses more than {math.floor(min(rows.column('efficiency')))} % of the available capacity"
 
@@ -166,18 +163,12 @@ def balancer(rows):
 
 
 def burst(rows):
-    for policy in dict.fromkeys(rows.column("policy")):
-        shown = (rows.one(policy=policy, at_s=at_s) for at_s in (0.25, 2, 4, 6, 8, 10))
-        yield line(f"`{policy}`", *(f"{row.highest:.1f} s" for row in shown))
     busy = {row.policy: sum(float(load) > 1 for load in row.loads.split()) for row in rows.where(at_s=4)}
     assert busy == {"random": 6, "two-choices": 6, "two-choices+stealing": 0}
     yield "clears the backlog within 4 s. With routing alone, the backlog stays on 6 peers"
 
 
 def scaling(rows):
-    for policy in dict.fromkeys(rows.column("policy")):
-        yield line(f"`{policy}`", *(f"{row.messages:.0f}" for row in rows.where(policy=policy)))
-        yield line(f"`{policy}`", *map(convergence, rows.where(policy=policy)))
     stealing = rows.where(policy="two-choices+stealing")
     messages = stealing.column("messages")
     yield f"stays between {min(messages):.0f} and {max(messages):.0f} a second"
@@ -205,12 +196,11 @@ def thresholds(rows):
     paths = Rows(row for row in rows if row.network in ("pair", "path"))
     for gap in (0, 0.2):
         assert paths.where(gap=gap).column("diameter") == [1, 3, 7, 15, 31]
-        yield line(gap, *(f"{100 * row.left:.0f} %" for row in paths.where(gap=gap)))
     short, *_, long = paths.where(gap=0).column("left")
     yield f"leaves {100 * short:.0f} % of an imbalance at diameter 1, and {100 * long:.0f} % at diameter 31"
     two = rows.where(network="two machines")
-    for row in (two.one(gap=gap) for gap in (0, 0.1, 0.4, 1)):
-        yield line(f"{row.gap:g}", f"{row.left:.3f}", f"{row.moves:.3f}")
+    assert two.one(gap=1).moves == 0
+    yield "With a gap of 1, no task ever moves."
     yield f"A gap of 0.1 saves {100 - 100 * two[1].moves / two[0].moves:.0f} % of the moves"
     yield f"leaves {100 * two[1].left / two[0].left - 100:.0f} % more imbalance"
     for row in sorted(rows.where(machines=32, gap=0), key=lambda row: row.cut):
@@ -223,10 +213,10 @@ def thresholds(rows):
 
 def trust(all_rows):
     rows = all_rows.where(topology="complete")
-    for policy in dict.fromkeys(rows.column("policy")):
-        shown = [rows.one(policy=policy, load=load) for load in (0.3, 0.7)]
-        shown.append(all_rows.one(policy=policy, load=0.7, topology="hubs"))
-        yield line(f"`{policy}`", *(f"{row.wrong:.3f}" for row in shown))
+    behind_hubs = all_rows.where(topology="hubs", load=0.7)
+    for policy in ("random", "two-choices+stealing"):
+        assert behind_hubs.one(policy=policy).wrong > 5 * behind_hubs.one(policy=f"{policy}+trust").wrong
+    yield "also behind hubs"
     for load in (0.3, 0.5, 0.7):
         random, *trusting, default = (rows.where(load=load)[index].wrong for index in (0, 1, 3, 2))
         assert default > random > 5 * max(trusting)
@@ -237,14 +227,6 @@ def trust(all_rows):
 
 
 def experts(rows):
-    shown = ("first choice", 0), ("random", 0), ("round-robin", 0), ("two-choices", 15)
-    shown += (*(("least-loaded", reports) for reports in (0, 3, 15)), ("sender-initiated", 15))
-    for policy, reports in shown:
-        tight, loose = (rows.one(policy=policy, reports=reports, factor=factor) for factor in (1, 1.25))
-        name = "the gate alone" if policy == "first choice" else f"`{policy}`"
-        yield line(
-            name, reports, *(f"{100 * share:.0f} %" for share in (tight.dropped, loose.dropped, tight.first))
-        )
     ranked = Rows(sorted(rows.where(factor=1), key=lambda row: row.dropped))
     assert [(row.policy, row.reports) for row in ranked[:3]] == [
         ("least-loaded", count) for count in (15, 0, 3)
@@ -266,21 +248,15 @@ def failures(rows):
 
 
 def gossip(rows):
-    for peers in (100, 10_000):
-        flood, push = (
-            rows.where(peers=peers, how=how) for how in ("to all neighbours", "to three random peers")
-        )
-        times = flood.column("seconds"), push.column("seconds"), push.column("serf")
-        yield line(f"{peers:,}", *(f"{calm:.2f} / {lossy:.2f}" for calm, lossy in times))
+    flood, push = (
+        rows.where(peers=10_000, how=how) for how in ("to all neighbours", "to three random peers")
+    )
     yield f"reaches 10,000 peers in {max(flood.column('seconds')):.2f} s"
     yield f"flooding takes {flood[0].seconds / 0.03:.0f} hops instead of {push[0].seconds / 0.2:.0f} rounds"
     yield f"costs {flood[0].messages:.0f} messages per peer instead of {push[0].messages:.0f}"
 
 
 def membership(rows):
-    for row in rows.where(peers=100):
-        fixed = "split" if row.fixed_diameter is None else f"{row.fixed_diameter:.0f}"
-        yield line(row.event, f"{row.after:.1f} s", f"{row.diameter:.0f}", fixed)
     slowest = max(rows, key=lambda row: row.after)
     assert slowest.event == "three quarters die" and slowest.fixed_diameter is None
     yield f"form an overlay network in {rows.one(peers=100, event='all join at one peer').after:.1f} s"
@@ -300,10 +276,10 @@ def tree(rows):
 
 def replicas(rows):
     for row in rows:
-        seconds = (f"{value:.2f} s" for value in (row.heartbeat_s, row.noticed_s, row.served_s))
-        yield line(*seconds, f"{row.late:.1f}", row.lost, f"{row.false_alarms:.0f} %")
+        assert row.false_alarms == (100 if row.heartbeat_s <= 0.25 else 0)
         assert row.served_s == pytest.approx(row.noticed_s, abs=0.002) and row.lost == 0
         assert row.noticed_s == pytest.approx(2.5 * row.heartbeat_s, rel=0.05)
+    yield "at 0.25 s or less, a server that stalls for a second is always declared dead"
     yield "served again after 2.5 heartbeat intervals"
     yield f"misses {rows.one(heartbeat_s=0.25).late:.1f} updates with the default heartbeat of 0.25 s"
     yield f"{rows.one(heartbeat_s=1).late:.1f} with a heartbeat of 1 s"
@@ -327,10 +303,6 @@ def files(rows):
 
 def gateways(rows):
     equal = rows.where(case="equal servers")
-    for count in (1, 4, 16):
-        for policy in ("cooperative", "least-loaded"):
-            means = [f"{row.mean:.2f}" for row in equal.where(gateways=count, policy=policy)]
-            yield line(count, f"`{policy}`", *means)
     for row in equal.where(policy="cooperative"):
         baseline, silent = (
             equal.one(policy="least-loaded", gateways=row.gateways, period=period)

@@ -1,4 +1,17 @@
-"""`bin/compare`: run generated work in every mode, and compare it with a shell and plain Python."""
+"""`bin/compare`: run generated work in every mode, and compare it with a shell and plain Python.
+
+The exit code, stdout, the items' stderr, the files and the number of starts must agree. No process of a command or map
+may outlive its job, and zlb may print no traceback. In an undisturbed run without failures, any message that
+`messages.py` does not list as routine is a difference too. With `--release`, whatever was right in that release must
+give the same results now, and still reach the peers. Options that the release lacks are then not drawn.
+
+Besides *equal* and *different*, the summary counts these seeds:
+
+    remedied             agrees when it is played again with the option that zlb has printed, or with the missing
+                         program installed: `remedies.py`
+    excused              needs an intended difference, which links to the manual: `documented.py`
+    failed as expected   meets a limit that gives a wrong outcome: `known_failures.py`
+"""
 
 import argparse
 import json
@@ -41,7 +54,7 @@ SEEDS_PER_ENGINE_SEARCH = 10
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser("bin/compare", description=__doc__.partition(": ")[2])
+    parser = argparse.ArgumentParser("bin/compare", description=__doc__.splitlines()[0].partition(": ")[2])
     add = parser.add_argument
     add(
         "subject",

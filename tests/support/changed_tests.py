@@ -1,6 +1,9 @@
 """For `bin/check changed [COMMIT]`: prints the test folders and files that belong to the changes since a commit.
 
 It runs at the top of a checkout, and prints one path per line. If it cannot tell, it exits with code 2.
+
+Uncommitted and untracked files count. It takes the test folder of each changed package, each changed test file, and the
+tests that import a changed helper, but not the tests of packages that depend on a changed one.
 """
 
 import os

@@ -12,6 +12,9 @@ what the shell prints before that.
 
 Entrances are Unix sockets in a private directory. Windows has neither those nor shared logins: there an entrance is a
 loopback port that admits only this process, and each connection is a login with two copying threads.
+
+Which route works depends on where a laptop is today, so nothing stores or announces it. Each process has its own login,
+which costs every command some round trips, but leaves no daemon with access to the hosts.
 """
 
 from __future__ import annotations

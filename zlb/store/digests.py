@@ -11,6 +11,8 @@ entries of both kinds.
 |----------|----------------------------------------------|
 | BLAKE3   | 33 bytes: its multihash code, then the hash  |
 | SHA-256  | 32 bytes                                     |
+
+Checkpoints could not be converted, because their keys are digests of files that may be gone.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Chooses where the store is. Runs keep their temporary files on the same file system, so that they can link to it."""
+"""Chooses where the store is. Runs keep their temporary files on the same file system, so that they can link to it.
+
+`/var/tmp` is preferred to a home on the same disk, because items run in the store, and tools search the parents of
+their working directory. `/tmp` would be as clean, but is often small or in memory.
+"""
 
 from __future__ import annotations
 

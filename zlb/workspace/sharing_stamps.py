@@ -8,6 +8,9 @@ user's cache, which tells the others not to replace or remove it.
 
 Another machine's claims cannot be seen. So the cache also records each stamp that this machine has drawn, and any other
 stamp is only *borrowed*: it is used, but neither replaced nor erased. Its own machine may erase it at any time.
+
+Replacing a borrowed stamp would stop that machine's job. The price: where mounts renumber inodes, as sshfs does, such a
+directory cannot be told from its `cp -a` copy. It counts as shared, with a warning.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""`zlb service`: runs a peer in the background from each login on."""
+"""`zlb service`: runs a peer in the background from each login on.
+
+Without a trust option, `install` keeps the saved ones, and names them. People run it after joining and after each
+upgrade: if that ended `--trust-owner` or `--sandbox`, their peers would stop taking work.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 It is avoided after three in a row, and only while others answer. Comparing latencies misses a hung backend on a site
 with a slow route, and without the conditions any impatient client could eject backends.
+
+A hung backend's requests end because their clients give up or `--idle-timeout` expires. Such a request is *unanswered*
+if it had waited longer than is usual for its route. If the response had begun, its body must have stalled for longer
+than a whole response usually takes, so slow downloads and endless event streams do not count.
 """
 
 from __future__ import annotations

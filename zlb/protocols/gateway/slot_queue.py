@@ -12,6 +12,9 @@ how it grants.
 
 The limit rests on one invariant: **a gateway uses a grant only while its ticket is valid, and each report to the
 arbiter lists all valid tickets.** So when a ticket disappears, the same report counts its request if it has started.
+
+Raft would stop the minority of a partition, and one of two gateways; with an arbiter, the limit holds per side instead.
+Leasing slots ahead would save a round trip, but one could idle at a gateway while an older request waits at another.
 """
 
 from __future__ import annotations

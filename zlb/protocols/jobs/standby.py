@@ -29,6 +29,9 @@ Invariants, which `tests/sim_harness/standby.py` checks:
 
 * A copy counts an item as ended only if it has the result, or the submitter has collected it. So either copy is enough.
 * A copy that knows of a cancellation runs nothing until it knows of a later retry.
+
+Both grants expire together. A later one for the standby would fence the keeper out for good, and the job would then not
+survive a standby that takes over during a short cut and dies afterwards.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 What a run or a job has pinned always stays. The rest is a cache. It never takes more bytes or inodes than the disk
 has free, so it shrinks as the disk's owner, or a running item, needs the room.
+
+Inodes have their own bound: if each free one counted as a block, an empty ext4 would seem three quarters full.
 """
 
 from __future__ import annotations

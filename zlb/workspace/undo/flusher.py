@@ -1,4 +1,8 @@
-"""Flushes records of changes in batches, so that `zlb undo` works after a power failure."""
+"""Flushes records of changes in batches, so that `zlb undo` works after a power failure.
+
+A flush per step would dominate the delivery of small files, so undoing compares each path with the step's expected
+result. The price is that a power failure during a run can lose the record of the last second.
+"""
 
 from __future__ import annotations
 

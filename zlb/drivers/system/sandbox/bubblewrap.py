@@ -13,6 +13,9 @@ All limits are set before Python starts, because a package can run code at start
 chain is one new session and process group, so it has no terminal and takes signals like any other worker. When init
 dies, the kernel kills whatever else is inside, and the scratch space disappears. Nothing has to be removed, and the
 peer never opens a path that confined code can write.
+
+Unlike Landlock, namespaces hide processes, limit the scratch space and end all descendants at once. But they need
+unprivileged user namespaces, which Docker's default profiles forbid and Ubuntu 24.04 restricts.
 """
 
 from __future__ import annotations

@@ -8,6 +8,8 @@ searches a block again.
 
 Planted samples and spot checks are exact: they never accuse an honest worker. The count test errs once in 10^10
 reports.
+
+Shares detect skipping more slowly than planted samples, but also catch a cheat who knows the planted ones.
 """
 
 from __future__ import annotations

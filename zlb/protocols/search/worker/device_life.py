@@ -11,6 +11,9 @@
 
 A process holds GPU memory, and keeps a laptop's GPU awake. The driver starts it with the first run, and ends it on
 `ReleaseDevice`. Most failures pass, such as that after a suspend, but a device that has miscomputed could lose hits.
+
+A device that has miscomputed is not restarted. It would probably do so again, and each fault that the peer misses can
+get it banned.
 """
 
 from __future__ import annotations
