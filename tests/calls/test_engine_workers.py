@@ -3,29 +3,36 @@
 import decimal
 import importlib
 import os
+import pickle
 import sys
 import threading
 import time
-from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import CancelledError, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import chdir, contextmanager
 from multiprocessing import get_context
 from pathlib import Path
 from types import SimpleNamespace
 
+import cloudpickle
 import pytest
 
 import zlb
 from tests.support.waiting import wait_until
-from zlb.calls.engines import connection, engine_runner, loaded_modules, thread_calls
+from zlb.calls.engines import connection, engine_runner, loaded_modules, shared_settings, thread_calls
 from zlb.calls.engines.adapters import EngineWorkerDied
-from zlb.calls.engines.shared_settings import SharedSettings
+from zlb.calls.engines.shared_settings import BatchSettings, SharedSettings
+from zlb.calls.exchange.pickling import CallOnLoad
+from zlb.calls.program.common.import_records import import_records
 from zlb.calls.program.common.numeric_settings import capture_settings
+from zlb.calls.program.common.offers import Offer
 from zlb.calls.program.submitter import watched_modules
 
 pytestmark = pytest.mark.slow
 
 DEADLINE_S = 60
 MODEL = "import os\nRATE = {}\ndef read():\n    return RATE, os.getpid()\n"
+DASK = "distributed"
+"""An import statement for it in this file would mark the calls of all tests as users of Dask."""
 SEPARATE = "has another version of your module"
 
 
@@ -193,7 +200,7 @@ def test_equal_settings_overlap_and_others_wait_for_their_turn():
             settings[count, precision] = capture_settings()
 
     def run(key):
-        with shared.use("program", settings[key], ({}, ())):
+        with shared.use(BatchSettings("program", settings[key], ({}, ()))):
             seen.append((sys.get_int_max_str_digits(), decimal.getcontext().prec))
             assert leave.wait(DEADLINE_S)
             assert sys.get_int_max_str_digits() == key[0]
@@ -204,12 +211,107 @@ def test_equal_settings_overlap_and_others_wait_for_their_turn():
         futures = []
         for key in order:
             futures.append(threads.submit(run, key))
-            wait_until(lambda: len(seen) + len(shared._waiting) == len(futures))
+            wait_until(lambda: len(shared._turns) == len(futures) and len(seen) >= min(len(futures), 2))
         began_together = list(seen)
         leave.set()
         assert [future.result() for future in futures] == [28] * 4
     assert (began_together, seen) == (order[:2], order)
     assert sys.get_int_max_str_digits() == sys.int_info.default_max_str_digits
+
+
+def set_rate(program, module, rate, reaches=(), trailer=b"", argv=()):
+    """Return the settings of a program that has assigned a module's `RATE`, or without a `rate` nothing."""
+    changes = () if rate is None else ((((module, "", "RATE"),), pickle.dumps(rate) + trailer),)
+    return BatchSettings(program, b"", ({}, changes), argv, {module, *reaches}.__contains__)
+
+
+def offer(digest):
+    return Offer(False, "", {(): digest}).pack()
+
+
+@pytest.fixture
+def shared(monkeypatch):
+    """A batch that would have to wait is cancelled instead."""
+    monkeypatch.setattr(shared_settings, "is_task_abandoned", lambda: True)
+    return SharedSettings()
+
+
+@pytest.mark.parametrize(
+    ("second", "rates"),
+    [
+        (set_rate("other", "lab_a", 2), (2, 1)),
+        (set_rate("other", "lab_a", 2, trailer=offer(b"unlike the worker's")), (2, 1)),
+        (set_rate("other", "lab_b", 3), (2, 3)),
+        (set_rate("other", "lab_b", None), (2, 1)),
+        (set_rate("other", "lab_a", 3), None),
+        (set_rate("other", "lab_a", None), None),
+        (set_rate("other", "lab_b", 3, reaches=["lab_a"]), None),
+        (set_rate("other", "lab_reached", 3), None),
+        (set_rate("other", "lab_a", 3)._replace(may_reach=lambda _: False), None),
+        (set_rate("first", "lab_b", 3), None),
+        (set_rate("other", "lab_a", 2, argv=("another",)), None),
+    ],
+)
+def test_only_batches_that_could_see_each_others_values_take_turns(second, rates, shared):
+    modules = [load(name, MODEL.format(1)) for name in ("lab_a", "lab_b")]
+    first = set_rate("first", "lab_a", 2, argv=("first",))._replace(may_reach="lab_reached".__eq__)
+    with shared.use(first):
+        if rates is None:
+            with pytest.raises(CancelledError), shared.use(second):
+                pass
+        else:
+            with shared.use(second):
+                assert tuple(module.RATE for module in modules) == rates
+        assert ([module.RATE for module in modules], sys.argv) == ([2, 1], ["first"])
+    assert [module.RATE for module in modules] == [1, 1]
+    with shared.use(second):  # a cancelled batch has left the queue
+        assert sys.argv != ["first"]
+
+
+def test_values_stay_until_the_last_batch_that_shares_them_has_ended(shared):
+    model = load("lab_a", MODEL.format(1))
+    first = shared.use(set_rate("first", "lab_a", 2))
+    first.__enter__()
+    with shared.use(set_rate("other", "lab_a", 2)):
+        first.__exit__(None, None, None)
+        assert model.RATE == 2
+    assert model.RATE == 1
+
+
+def test_a_value_that_equals_the_workers_own_is_no_setting(shared, monkeypatch):
+    model = load("lab_a", MODEL.format(1))
+    monkeypatch.setattr(import_records, "find_variable", lambda _: SimpleNamespace(digest=b"one"))
+    with (
+        shared.use(set_rate("first", "lab_a", 1, trailer=offer(b"one"))),
+        shared.use(set_rate("other", "lab_a", None)),
+    ):
+        assert model.RATE == 1
+
+
+def test_a_long_wait_lends_its_thread_and_is_reported(monkeypatch):
+    shared, steps = SharedSettings(), []
+
+    @contextmanager
+    def lend_thread():
+        steps.append("lent")
+        yield
+        steps.append("returned")
+
+    def wait():
+        with shared.use(set_rate("other", "lab_a", 3)) as warnings:
+            return warnings, list(steps)
+
+    monkeypatch.setattr(shared_settings, "lend_thread", lend_thread)
+    monkeypatch.setattr(shared_settings, "SHORT_WAIT_S", 0)
+    with ThreadPoolExecutor(1) as thread:
+        with shared.use(set_rate("first", "lab_a", 2)) as warnings:
+            waiting = thread.submit(wait)
+            wait_until(lambda: steps)
+        assert not warnings
+        assert waiting.result(DEADLINE_S) == (
+            [("engine turns", shared_settings.HAS_WAITED)],
+            ["lent", "returned"],
+        )
 
 
 class ThreadedWorker:
@@ -238,7 +340,10 @@ def run_in_two_threads(tasks):
 
 
 def test_a_sweep_gives_each_thread_its_own_values(worker, caplog):
-    model = load("lab_model", "import time\nRATE = 0\ndef read():\n    time.sleep(0.2)\n    return RATE")
+    model = load(
+        "lab_model",
+        "import time\nRATE = 0  # normally distributed\ndef read():\n    time.sleep(0.2)\n    return RATE",
+    )
 
     class Config:
         rate = 0
@@ -254,6 +359,24 @@ def test_a_sweep_gives_each_thread_its_own_values(worker, caplog):
         assert [future.result(DEADLINE_S)[0] for future in of_class] == [1, 2, 3, 4]
         assert all(type(future.result()[1]) is Config for future in of_class)
     assert caplog.text.count("2 calls at once share one process") == 1
+
+
+@pytest.mark.parametrize("is_named_by_module", [False, True])
+def test_code_that_uses_dask_shares_its_classes_with_other_tasks(is_named_by_module, worker, caplog):
+    model = load("lab_model", "import sys\n" + f"if False: import {DASK}\n" * is_named_by_module)
+    api = "" if is_named_by_module else f"{DASK}.worker"
+
+    class Key:
+        pass
+
+    def keep():
+        model.sys.kept = Key()
+
+    worker.submit(pickle.loads, cloudpickle.dumps(CallOnLoad(keep))).result(DEADLINE_S)
+    with zlb.Grid(engine=ThreadedWorker(worker)) as grid:
+        futures = [grid.submit(lambda: (api, isinstance(model.sys.kept, Key))) for _ in range(2)]
+        assert [future.result(DEADLINE_S) for future in futures] == [(api, True)] * 2
+    assert "your script's classes" in caplog.text
 
 
 def test_another_directory_is_named_once(worker, home, caplog):

@@ -30,7 +30,14 @@ from zlb.calls.engines.engine_worker import identify_directory, identify_process
 from zlb.calls.engines.hosted_batches import WORKER_LEFT, HostedBatch, HostedEnd, HostedReply, run_hosted
 from zlb.calls.engines.loaded_modules import digest_source
 from zlb.calls.engines.stored_files import Delivered, FileCourier, Lacking
-from zlb.calls.engines.thread_calls import READS_ARGV, OutdatedModule, Submitter, ThreadBatch, run_in_thread
+from zlb.calls.engines.thread_calls import (
+    READS_ARGV,
+    USES_DASK,
+    OutdatedModule,
+    Submitter,
+    ThreadBatch,
+    run_in_thread,
+)
 from zlb.calls.packing.call_batch import (
     INTERRUPTED_END,
     Batch,
@@ -223,6 +230,7 @@ class EngineRunner(Runner):
             state["report_to"],
             state["argv"],
             any(map(READS_ARGV.search, sources.values())),
+            any(map(USES_DASK.search, sources.values())),
         )
         return settings, tuple(submitter)
 
@@ -342,7 +350,8 @@ def _read_sources(program: Program) -> dict[str, bytes]:
 def _announce_outdated(module: OutdatedModule) -> None:
     text = (
         f"the engine's worker {module.host} has another version of your module {module.name}, so calls run in separate "
-        "processes there. To use the workers themselves, as get_worker() needs, restart them with your version"
+        "processes there, with your version and without what the workers hold in memory. To use the workers "
+        "themselves, as get_worker() needs, restart them with your version"
     )
     warn_once(f"engine module {module.name}", text)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from zlb.drivers.system.workers.child import identify_machine
@@ -49,6 +51,19 @@ def is_task_abandoned() -> bool:
         return False
     task = worker.state.tasks.get(worker.get_current_task())
     return task is None or task.state == "cancelled" or is_worker_closing()
+
+
+@contextmanager
+def lend_thread() -> Iterator[None]:
+    """Let a Dask worker run another task while this one waits. Leaving the block waits for a free thread."""
+    if _find_dask_worker() is None:
+        yield
+        return
+    from distributed import rejoin, secede
+
+    secede()
+    yield
+    rejoin()  # not after an exception, which ends the task and its thread
 
 
 def is_worker_closing() -> bool:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import ast
 import os
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, auto
 from functools import lru_cache
@@ -63,11 +63,16 @@ def find_mismatches(digests: Mapping[str, str], pickles: tuple[bytes, ...]) -> d
     late = {name: _compare(name, None) for name in _list_loaded() if name not in digests}
     late = {name: match for name, match in late.items() if match is not Match.SAME}
     if late:  # they may be another program's
-        words = {word for pickled in pickles for word in find_words(pickled[:CODE_BYTES])}
-        reachable = _follow_imports(words.union(digests))
+        reachable = list_reachable(digests, pickles)
         mismatches |= {match: name for name, match in late.items() if name.partition(".")[0] in reachable}
     mismatches.pop(Match.SAME, None)
     return mismatches
+
+
+def list_reachable(modules: Collection[str], pickles: tuple[bytes, ...]) -> set[str]:
+    """Return words that include the top-level names of all the user's modules which a batch may import."""
+    words = {word for pickled in pickles for word in find_words(pickled[:CODE_BYTES])}
+    return _follow_imports(words.union(modules, (name.partition(".")[0] for name in modules)))
 
 
 @lru_cache(DIGESTS_MAX)

@@ -1,98 +1,183 @@
 """Keeps calls with different settings apart in an engine's worker, whose threads share one process.
 
-A module's variable, a library's precision and `sys.argv` have one value in a process. So batches with equal settings
-run together, and one with others waits until they have ended. Batches are admitted in the order of their arrival, so
-that none starves. When the last one leaves, the process gets its own values back, because it also runs other tasks.
+A module's variable, a library's precision and `sys.argv` have one value in a process. So a batch waits while another
+runs that would see its settings, or whose settings it would see. Batches that conflict are admitted in the order of
+their arrival, so that none starves. When the last user of a setting leaves, the process gets its own value back.
+
+Waiting is the last resort, because the running batch may depend on the waiting one, as with nested grids. Settings are
+therefore compared by their values, whichever program has sent them.
 """
 
 from __future__ import annotations
 
 import sys
 import threading
-from collections import deque
-from collections.abc import Iterator
-from contextlib import contextmanager
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import CancelledError
+from contextlib import ExitStack, contextmanager
+from typing import NamedTuple
 
+from zlb.calls.engines.engine_worker import is_task_abandoned, lend_thread
 from zlb.calls.program.common.module_variables import ModuleChanges
 from zlb.calls.program.common.numeric_settings import apply_settings, select_process_wide
+from zlb.calls.program.common.offers import select_needed
 from zlb.calls.worker.module_changes import ModuleVariables
 from zlb.workspace.notices import Notices
 
+SHORT_WAIT_S = 1.0
+"""A batch that waits longer frees its thread for other tasks, and the user is told."""
+CANCEL_CHECK_S = 0.1
+HAS_WAITED = (
+    "calls have waited in an engine's worker for others with different variables or settings, because they share its "
+    "process. To give each call its own, pass project=True to Grid"
+)
+
+
+class BatchSettings(NamedTuple):
+    """What a batch needs of the process."""
+
+    program: object
+    """Differs for each submitter and each version of its modules."""
+    numeric: bytes
+    changes: ModuleChanges
+    argv: tuple[str, ...] = ()
+    """Empty if the batch does not read it."""
+    may_reach: Callable[[str], bool] = lambda _: True
+    """Whether its calls may use the module of that name."""
+
+
+class _Variables:
+    """One program's changes to module variables. They are switched on while they have `users`."""
+
+    def __init__(self, program: object) -> None:
+        self.program = program
+        self.notices = Notices()
+        self.values = ModuleVariables(self.notices)
+        self.users = 0
+
+
+class _Turn:
+    """A batch that waits or runs."""
+
+    def __init__(self, settings: BatchSettings) -> None:
+        self.settings = settings
+        self.process_wide = select_process_wide(settings.numeric)
+        self.variables: _Variables | None = None
+        """Set once it runs. Batches with the same values share one."""
+
+    def has_values_of(self, other: _Turn) -> bool:
+        mine = self.settings.changes[1]
+        theirs = other.settings.changes[1]
+        return mine == theirs or select_needed(mine) == select_needed(theirs)
+
+    def conflicts_with(self, other: _Turn) -> bool:
+        if self.process_wide != other.process_wide:
+            return True
+        if self.settings.argv and other.settings.argv and self.settings.argv != other.settings.argv:
+            return True
+        if self.has_values_of(other):
+            return False
+        if self.settings.program == other.settings.program:
+            return True
+        return self._sees_changes_of(other) or other._sees_changes_of(self)
+
+    def _sees_changes_of(self, other: _Turn) -> bool:
+        changed = other._list_changed_modules()
+        return bool(changed & self._list_changed_modules()) or any(map(self.settings.may_reach, changed))
+
+    def _list_changed_modules(self) -> set[str]:
+        needed = select_needed(self.settings.changes[1])
+        return {variable[0] for variables, _ in needed for variable in variables}
+
 
 class SharedSettings:
-    """The settings that the running batches of this process have in common."""
+    """The settings of the batches that run in this process."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
         """Guards all that follows."""
-        self._waiting: deque[object] = deque()
-        self._running = 0
-        self._current: object = None
-        """The settings of the running batches, if there are any."""
-        self._program: object = None
-        self._notices = Notices()
-        self._variables = ModuleVariables(self._notices)
-        """Those of `_program`. They are switched off while no batch runs."""
+        self._turns: list[_Turn] = []
+        """Waiting and running, in the order of their arrival."""
+        self._latest = _Variables(None)
+        """Kept for its program's next batch. After another program, modules may have been reloaded."""
         self._own_argv: list[str] | None = None
         """Set while a program's is in its place."""
 
     @contextmanager
-    def use(
-        self, program: object, numeric: bytes, changes: ModuleChanges, argv: tuple[str, ...] = ()
-    ) -> Iterator[list[tuple[str, str]]]:
+    def use(self, settings: BatchSettings) -> Iterator[list[tuple[str, str]]]:
         """Wait until the settings can be applied, and yield the warnings of that.
 
-        `program` differs for each submitter and each version of its modules. An empty `argv` leaves the worker's.
+        Raise `CancelledError` if the engine gives up the task meanwhile.
         """
-        process_wide = select_process_wide(numeric)
-        wanted = process_wide, argv, (program, changes) if changes[1] else None
+        turn = _Turn(settings)
         with self._changed:
-            self._wait_for_turn(wanted)
-            self._current = wanted
-            self._running += 1
-            try:
-                if self._running == 1:
-                    self._switch_on(program, changes, argv)
-                apply_settings(numeric)
-            except BaseException:
-                self._leave(process_wide)
-                raise
-            warnings = self._notices.take()
+            self._turns.append(turn)
         try:
+            warnings = [("engine turns", HAS_WAITED)] if self._await(turn) else []
+            with self._changed:
+                warnings += self._switch_on(turn)
             yield warnings
         finally:
             with self._changed:
-                self._leave(process_wide)
+                self._leave(turn)
 
-    def _wait_for_turn(self, wanted: object) -> None:
-        ticket = object()
-        self._waiting.append(ticket)
-        try:
-            while self._waiting[0] is not ticket or (self._running and wanted != self._current):
-                self._changed.wait()
-        finally:
-            self._waiting.remove(ticket)
-            self._changed.notify_all()
+    def _await(self, turn: _Turn) -> bool:
+        """Return whether it took long. Later arrivals that conflict with a turn wait for it, so none can overtake."""
+        long_at = time.monotonic() + SHORT_WAIT_S
+        is_long = False
+        with ExitStack() as lent:  # left without the lock, because the threads that have it may need that
+            while not self._is_due(turn):
+                if is_task_abandoned():
+                    raise CancelledError
+                if not is_long and time.monotonic() >= long_at:
+                    is_long = True
+                    lent.enter_context(lend_thread())
+        return is_long
 
-    def _switch_on(self, program: object, changes: ModuleChanges, argv: tuple[str, ...]) -> None:
-        if argv:
+    def _is_due(self, turn: _Turn) -> bool:
+        """Wait for a moment if it is not."""
+        with self._changed:
+            earlier = self._turns[: self._turns.index(turn)]
+            running = [other for other in self._list_running() if other not in earlier]
+            if not any(map(turn.conflicts_with, [*earlier, *running])):
+                return True
+            self._changed.wait(CANCEL_CHECK_S)
+            return False
+
+    def _list_running(self) -> list[_Turn]:
+        return [turn for turn in self._turns if turn.variables]
+
+    def _switch_on(self, turn: _Turn) -> list[tuple[str, str]]:
+        settings = turn.settings
+        equal = (other.variables for other in self._list_running() if turn.has_values_of(other))
+        turn.variables = next(equal, None) or self._open_variables(settings.program)
+        turn.variables.users += 1
+        if settings.argv and self._own_argv is None:
             self._own_argv = list(sys.argv)
-            sys.argv[:] = argv
-        if program != self._program:  # the modules may have been reloaded, so the former values are void
-            self._program = program
-            self._notices = Notices()
-            self._variables = ModuleVariables(self._notices)
-        self._variables.switch_on()
-        self._variables.apply_at_once(*changes)
+            sys.argv[:] = settings.argv
+        if turn.variables.users == 1:
+            turn.variables.values.switch_on()
+            turn.variables.values.apply_at_once(*settings.changes)
+        apply_settings(settings.numeric)
+        return turn.variables.notices.take()
 
-    def _leave(self, process_wide: bytes) -> None:
-        self._running -= 1
+    def _open_variables(self, program: object) -> _Variables:
+        if self._latest.program != program or self._latest.users:
+            self._latest = _Variables(program)
+        return self._latest
+
+    def _leave(self, turn: _Turn) -> None:
+        self._turns.remove(turn)
         self._changed.notify_all()
-        if not self._running:
-            self._variables.switch_off()
-            if self._own_argv is not None:
-                sys.argv[:] = self._own_argv
-                self._own_argv = None
-        apply_settings(
-            process_wide if self._running else b""
-        )  # this thread's own settings are undone in any case
+        if turn.variables is None:
+            return
+        turn.variables.users -= 1
+        if not turn.variables.users:
+            turn.variables.values.switch_off()
+        running = self._list_running()
+        if self._own_argv is not None and not any(other.settings.argv for other in running):
+            sys.argv[:] = self._own_argv
+            self._own_argv = None
+        # This thread's own settings are undone in any case.
+        apply_settings(turn.process_wide if running else b"")

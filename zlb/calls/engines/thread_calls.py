@@ -13,12 +13,12 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
-from functools import lru_cache
+from functools import cache, lru_cache, partial
 from typing import Any, NamedTuple
 
 from zlb.calls.engines.engine_worker import count_threads, identify_directory, identify_process
-from zlb.calls.engines.loaded_modules import Match, find_mismatches
-from zlb.calls.engines.shared_settings import SharedSettings
+from zlb.calls.engines.loaded_modules import Match, find_mismatches, list_reachable
+from zlb.calls.engines.shared_settings import BatchSettings, SharedSettings
 from zlb.calls.exchange.results import REPORT_MARK, describe_error, pack_values
 from zlb.calls.exchange.unpickling import IS_MAP
 from zlb.calls.packing.own_modules import CODE_BYTES
@@ -35,10 +35,15 @@ Warnings = list[tuple[str, str]]
 TO_ISOLATE = "To give each call its own process and a copy of your directory, pass project=True to Grid"
 READS_ARGV = re.compile(rb"argv|parse_(?:known_|intermixed_)*args")
 """Only such code gets the program's `sys.argv`, because programs with different ones have to take turns."""
+USES_DASK = re.compile(rb"(?:import |from |dask\.|\x8c.)distributed\b", re.DOTALL)
+"""Matches that package in an import statement, or at the start of a pickled string.
+
+Such code can keep objects in the worker, or get them from other tasks, so its classes must be theirs too. Other code
+has a copy of the script's classes in each thread, which keeps the attributes of its `submit`."""
 
 _settings = SharedSettings()
 _thread = threading.local()
-"""Has the `loader` of one thread of the engine."""
+"""Has the `loaders` of one thread of the engine, by their `class_suffix`."""
 
 
 class Submitter(NamedTuple):
@@ -55,6 +60,8 @@ class Submitter(NamedTuple):
     argv: tuple[str, ...] = ()
     is_argv_in_modules: bool = False
     """Whether those sources match `READS_ARGV`."""
+    is_dask_in_modules: bool = False
+    """The same for `USES_DASK`."""
 
 
 class OutdatedModule(NamedTuple):
@@ -79,7 +86,8 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
     """Return the packed results, the time that the calls took, and warnings for the submitter."""
     submitter = batch.submitter
     is_in_submitter = submitter.process == identify_process()
-    warnings = _list_shared(submitter, is_in_submitter)
+    uses_dask = count_threads() > 1 and _uses_dask(batch)
+    warnings = _list_shared(submitter, is_in_submitter, uses_dask)
     if submitter.run and not is_in_submitter:
         mismatches = find_mismatches(dict(submitter.digests), (batch.function, batch.calls))
         if Match.OTHER in mismatches:
@@ -92,11 +100,8 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
             if is_in_submitter:  # its threads have its modules themselves
                 apply_settings(batch.numeric)
             else:
-                program = submitter.run, submitter.digests
-                reads_argv = submitter.is_argv_in_modules or READS_ARGV.search(batch.function, 0, CODE_BYTES)
-                argv = submitter.argv if reads_argv else ()
-                warnings += settings.enter_context(_settings.use(program, batch.numeric, batch.changes, argv))
-            loader = _open_loader(is_in_submitter or not submitter.run)
+                warnings += settings.enter_context(_settings.use(_describe_settings(batch)))
+            loader = _open_loader(is_in_submitter or not submitter.run or uses_dask)
             # A function that is pickled by name must be looked up again after its module was reloaded.
             loader.load_function(hash((batch.function, submitter.digests)) & ~IS_MAP, [batch.function])
             began = time.perf_counter_ns()
@@ -109,6 +114,25 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
     if not is_in_submitter:
         warnings += _report_imports(submitter)
     return packed, busy_ns, warnings
+
+
+def _describe_settings(batch: ThreadBatch) -> BatchSettings:
+    submitter = batch.submitter
+    reads_argv = submitter.is_argv_in_modules or READS_ARGV.search(batch.function, 0, CODE_BYTES)
+    list_names = cache(partial(list_reachable, dict(submitter.digests), (batch.function, batch.calls)))
+    return BatchSettings(
+        (submitter.run, submitter.digests),
+        batch.numeric,
+        batch.changes,
+        submitter.argv if reads_argv else (),
+        lambda module: module.partition(".")[0] in list_names(),
+    )
+
+
+def _uses_dask(batch: ThreadBatch) -> bool:
+    if batch.submitter.is_dask_in_modules:
+        return True
+    return any(USES_DASK.search(pickled, 0, CODE_BYTES) for pickled in (batch.function, batch.calls))
 
 
 def _report_imports(submitter: Submitter) -> Warnings:
@@ -131,11 +155,11 @@ def _list_reported(_run: str, _digests: object) -> set[str]:
 
 
 def _open_loader(shares_classes: bool) -> CallLoader:
-    if not hasattr(_thread, "loader"):
-        _thread.loader = CallLoader(owns_process=False, is_original=was_sent)
-    loader: CallLoader = _thread.loader
-    loader.class_suffix = "" if shares_classes or count_threads() == 1 else str(threading.get_ident())
-    return loader
+    suffix = "" if shares_classes or count_threads() == 1 else str(threading.get_ident())
+    loaders: dict[str, CallLoader] = vars(_thread).setdefault("loaders", {})
+    if suffix not in loaders:
+        loaders[suffix] = CallLoader(owns_process=False, is_original=was_sent, class_suffix=suffix)
+    return loaders[suffix]
 
 
 def _call_each(
@@ -160,7 +184,7 @@ def _describe_failure(error: BaseException, is_in_submitter: bool) -> tuple[byte
     return describe_error(error)
 
 
-def _list_shared(submitter: Submitter, is_in_submitter: bool) -> Warnings:
+def _list_shared(submitter: Submitter, is_in_submitter: bool, shares_classes: bool) -> Warnings:
     """Return the one warning about what calls share here, if they share more than in a process pool."""
     if is_in_submitter:
         text = (
@@ -169,9 +193,8 @@ def _list_shared(submitter: Submitter, is_in_submitter: bool) -> Warnings:
         return [("engine threads", f"{text}. {TO_ISOLATE}")] if submitter.digests else []
     facts = []
     if (threads := count_threads()) > 1:
-        facts.append(
-            f"{threads} calls at once share one process, with its modules, variables and random generators"
-        )
+        shared = "modules, your script's classes" if shares_classes else "modules, variables"
+        facts.append(f"{threads} calls at once share one process, with its {shared} and random generators")
     directory = identify_directory()
     is_elsewhere = directory != submitter.directory
     if is_elsewhere:

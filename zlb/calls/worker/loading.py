@@ -213,10 +213,15 @@ class CallLoader:
     process may be the submitter itself: `is_original` tells its own classes by cloudpickle's name, to leave them alone.
     """
 
-    def __init__(self, owns_process: bool = True, is_original: Callable[[str], bool] | None = None) -> None:
+    def __init__(
+        self,
+        owns_process: bool = True,
+        is_original: Callable[[str], bool] | None = None,
+        class_suffix: str = "",
+    ) -> None:
         self.owns_process = owns_process
         self.is_original = is_original
-        self.class_suffix = ""
+        self.class_suffix = class_suffix
         """Differs between the loaders of one process, whose calls must not assign each other's class attributes."""
         self.initialized = InitializedState()
         self.copies: WeakValueDictionary[int, Any] = WeakValueDictionary()

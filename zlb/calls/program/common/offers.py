@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from zlb.calls.program.common.import_records import import_records
 from zlb.calls.program.common.module_digests import Summary, list_fields
-from zlb.calls.program.common.module_variables import OFFERED, Keys, Variable, read_place
+from zlb.calls.program.common.module_variables import IN_PLACE, OFFERED, Change, Keys, Variable, read_place
 
 _LENGTH_BYTES = 4
 
@@ -32,9 +32,7 @@ class Offer(NamedTuple):
 
     @classmethod
     def unpack(cls, change: bytes) -> Offer:
-        end = change.rindex(OFFERED) - _LENGTH_BYTES
-        length = int.from_bytes(change[end : end + _LENGTH_BYTES])
-        return cls(*marshal.loads(change[end - length : end]))
+        return cls(*marshal.loads(change[_find_trailer(change)]))
 
     def is_needed(self, variable: Variable) -> bool:
         own = import_records.find_variable(variable)
@@ -58,3 +56,22 @@ class Offer(NamedTuple):
                 fields[key] = read_place(((variable,), path), fields[key])
             elif any(other[:-1] == path for other in self.digests):
                 self._keep_equal(variable, path, own.fields[key], fields[key])
+
+
+def select_needed(changes: tuple[Change, ...]) -> set[Change]:
+    """Return the changes that would alter this process, as bare pickles, so that two programs' can be compared."""
+    needed = set()
+    for variables, packed in changes:
+        value = packed.removesuffix(IN_PLACE)
+        if value.endswith(OFFERED):
+            if not any(map(Offer.unpack(value).is_needed, variables)):
+                continue
+            value = value[: _find_trailer(value).start]
+        needed.add((variables, value))
+    return needed
+
+
+def _find_trailer(change: bytes) -> slice:
+    end = change.rindex(OFFERED) - _LENGTH_BYTES
+    length = int.from_bytes(change[end : end + _LENGTH_BYTES])
+    return slice(end - length, end)
