@@ -70,6 +70,37 @@ def test_an_older_submitter_gets_no_spare_that_it_would_leave(top):
     assert [spare.parent.name for spare in top.rglob(".zlb-kept-*")] == ["store"]
 
 
+@pytest.mark.parametrize(
+    ("line", "is_same_disk", "has_store", "is_beside"),
+    [
+        ("head -c 2M /dev/zero > b.csv; rm ../inbox/a.csv", False, True, True),
+        ("head -c 4M /dev/zero > b.csv; rm ../inbox/a.csv", False, True, False),
+        ("head -c 4M /dev/zero > b.csv; rm ../inbox/a.csv", True, True, True),
+        ("head -c 4M /dev/zero > b.csv; rm ../inbox/a.csv", False, False, True),
+        ("mv ../inbox/a.csv b.csv; rmdir ../inbox", False, True, True),
+    ],
+)
+def test_a_second_spare_takes_little_more_space_than_its_item_has_freed(
+    line, is_same_disk, has_store, is_beside, top, monkeypatch
+):
+    shell("head -c 2M /dev/zero > ../inbox/a.csv")
+    monkeypatch.setattr(spares, "_is_same_disk", lambda *_: is_same_disk)
+    if not has_store:
+        (top / "store").touch()
+    _, warnings = run_item(top, line)
+    assert any(top.rglob(".zlb-kept-*/index")) == is_beside
+    assert any(top.glob("store/.zlb-kept-*/b.csv")) == has_store
+    assert ["are larger" in warning for warning in warnings] == [True] * (not is_beside)
+
+
+def test_a_calls_result_waits_until_its_peer_has_removed_the_spare(top, monkeypatch):
+    calls = Mock()
+    monkeypatch.setattr("zlb.calls.runners.machine_calls.MachineCalls", Mock(return_value=calls))
+    spent = completion.SpentSpares({"/other-account/.zlb-kept-run-1"}, "lab1", str(top), [], Mock())
+    SpareRelease(lambda: ["tcp://lab1:7401"], top).release_at_once(spent)
+    calls.submit.return_value.result.assert_called_once()
+
+
 def test_a_full_shared_disk_causes_a_warning_that_names_the_store(top, monkeypatch):
     monkeypatch.setattr(spares, "keep_numbered", refuse(errno.ENOSPC))
     _, (warning,) = run_item(top)

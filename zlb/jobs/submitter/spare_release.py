@@ -49,6 +49,7 @@ class SpareRelease:
         """For Python calls: the program may list the directory as soon as it has the result, or exit."""
         self._waiting.append(spent)
         self._remove_waiting()
+        self._await_answers()
 
     def _remove_waiting(self) -> None:
         from zlb.workspace.moved_in.completion import remove_spares
@@ -88,6 +89,11 @@ class SpareRelease:
         if self._sender:
             self._sender.join()
             self._sender = None
+        self._await_answers()
+        while self._calls:
+            self._calls.popitem()[1].close()
+
+    def _await_answers(self) -> None:
         while self._sent:
             peer, folder, removal = self._sent.popleft()
             try:
@@ -95,5 +101,3 @@ class SpareRelease:
                     removal.result(ANSWER_S)
             except (OSError, ZlbError):
                 self._give_up(peer, folder)
-        while self._calls:
-            self._calls.popitem()[1].close()

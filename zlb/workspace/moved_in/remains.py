@@ -34,7 +34,7 @@ class SpareTrail:
             self._patterns.add(parents)
             if os.path.basename(parents).startswith(SPARE_MARK):
                 text = f"an item names a file in {parents}, where zlb keeps another run's undelivered files"
-                warn_on_stderr("named spare", f"{text}: give find the test -not -path '*/{SPARE_MARK}*'")
+                warn_on_stderr("named spare", f"{text}: give find the test -not -path '*{SPARE_MARK}*'")
             for folder in glob.iglob(parents):
                 self._add_folder(folder)
 

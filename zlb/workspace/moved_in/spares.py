@@ -7,6 +7,7 @@ A *spare* is the kept copy of a user's file that an item has moved or removed: s
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections import defaultdict
@@ -19,6 +20,10 @@ from zlb.drivers.system.directories import default_state_dir
 from zlb.workspace.moved_in import NAME_CHARACTERS_MAX, SPARE_MARK, MovedIn
 from zlb.workspace.moved_in.spare_folders import SparePaths, duplicate, keep_named, keep_numbered, make_spare
 from zlb.workspace.moved_in.watch import MoveSignature, MoveWatch, Naming, WatchedPath, resolve_parent
+
+SPARE_GROWTH_BYTES_MAX = 2**20
+"""By this much, a second spare may exceed the files that it replaces on the user's disk. The spares of a detached job
+add up until it is collected, and must not fill a disk on which the job itself has freed space."""
 
 
 class ItemMoves:
@@ -228,9 +233,12 @@ class ItemMoves:
             with suppress(OSError):  # the others do not depend on it, and warn if they fail too
                 make_spare(os.path.join(store, name), paths, keep_named)
                 folders.append(os.path.join(store, name))
+        is_stored = bool(folders)
         for origin in _choose_one_per_disk(origins):
             folder = os.path.join(_find_beside(origin), name)
             try:
+                if is_stored:
+                    self._check_growth(folder, paths)
                 make_spare(folder, paths, keep_numbered)
                 folders.append(folder)
             except OSError as error:
@@ -243,6 +251,22 @@ class ItemMoves:
                     self.warnings.append(f"{text}: until their delivery, its files are in {folders[0]}")
         self.second_spares = folders[1:]
         return folders[0] if folders else ""
+
+    def _check_growth(self, folder: str, paths: SparePaths) -> None:
+        """Raise `OSError` if a spare there would take much more space than the item has freed."""
+        if _is_same_disk(self._watch.tree, os.path.dirname(folder)):  # it consists of hard links
+            return
+        consumed = map(self._watch.paths.get, self._consumed)
+        freed = sum(watched.signature.size for watched in consumed if watched)
+        for top, watched in self._intact.items():
+            freed += sum(self._written[name].st_size for name, _ in self._walk(top, watched.path))
+        needed = sum(os.lstat(path).st_size for path in paths.values())
+        if needed > freed + SPARE_GROWTH_BYTES_MAX:
+            raise OSError(errno.EFBIG, "the item's files are larger than those that it has removed")
+
+
+def _is_same_disk(one: str, other: str) -> bool:
+    return os.stat(one).st_dev == os.stat(other).st_dev
 
 
 def _name_spare(tag: str = "") -> str:
