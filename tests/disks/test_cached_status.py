@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+import zlb
 from tests.support.deliveries import deliver, deliver_declared, enter_project, refuse, run_item, shell
 from zlb.drivers.system import fresh_status, statx
 from zlb.drivers.system.fresh_status import fresh_exists, fresh_lexists, fresh_stat
@@ -114,6 +115,23 @@ def test_rewritten_file_is_seen(reader, client):
     client.look("d/b")
     shell("echo longer > d/b")
     assert SIZES[reader]() == len("longer\n")
+
+
+def test_a_large_sent_directory_is_renewed_periodically_and_for_each_map(client):
+    def count_requests():
+        client.renewed.clear()
+        File("d").snapshot()
+        return len(client.renewed)
+
+    assert count_requests() == count_requests() > 0
+    shell("cd d; touch $(seq 20)")
+    assert count_requests() > 20
+    assert count_requests() == 0
+    client.now += 3600
+    assert count_requests() > 20
+    with zlb.Grid(1) as grid:
+        assert list(grid.map(abs, [])) == []
+    assert count_requests() > 20
 
 
 def test_checkpoint_sees_a_rewritten_output(client):

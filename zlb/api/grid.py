@@ -322,8 +322,10 @@ class Grid(Executor):
         return AttachedMap(self._calls, self._machines.state_dir).start(request)
 
     def _describe_map(self, fn: Callable[..., Any], given: MapArguments, options: Options) -> MapRequest:
+        from zlb.drivers.system.fresh_status import tree_renewals
         from zlb.maps.plan import MapRequest
 
+        tree_renewals.expire()
         plan, iterables = given.make_plan(self._machines.limit)
         checkpoint = None if given.checkpoint is None else Path(given.checkpoint)
         if checkpoint:

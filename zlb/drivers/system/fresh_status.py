@@ -11,6 +11,7 @@ One call serves a whole decision, because the plain `stat` calls that follow it 
 from __future__ import annotations
 
 import errno
+import math
 import os
 import time
 from functools import lru_cache
@@ -23,6 +24,9 @@ if TYPE_CHECKING:
 
 NO_STATX = errno.ENOSYS, errno.EINVAL, errno.EPERM
 """What kernels before 4.11 and the system call filters of old containers answer."""
+RENEWAL_LIFETIME = 20
+"""A large tree's renewed status is trusted for this many times as long as that took: at most 5 % of a loop."""
+SMALL_TREE_ENTRIES_MAX = 8
 
 
 def fresh_stat(
@@ -68,6 +72,28 @@ def fresh_exists(path: StrOrBytesPath, *, follow_symlinks: bool = True) -> bool:
 
 def fresh_lexists(path: StrOrBytesPath) -> bool:
     return fresh_exists(path, follow_symlinks=False)
+
+
+class TreeRenewals:
+    """When to renew a directory tree again that a loop reads for each of its items, at one request per entry."""
+
+    def __init__(self) -> None:
+        self._due_at: dict[str, float] = {}
+
+    def is_due(self, top: str) -> bool:
+        return time.monotonic() >= self._due_at.get(top, -math.inf)
+
+    def note(self, top: str, entries: int, seconds: float) -> None:
+        """Note a renewal that has just ended."""
+        if entries > SMALL_TREE_ENTRIES_MAX:
+            self._due_at[top] = time.monotonic() + RENEWAL_LIFETIME * seconds
+
+    def expire(self) -> None:
+        """Each map calls this, because its inputs may be what another machine has written for the previous one."""
+        self._due_at.clear()
+
+
+tree_renewals = TreeRenewals()
 
 
 def _renew_parent(path: bytes, dir_fd: int | None) -> bool:

@@ -11,6 +11,7 @@ import errno
 import os
 import stat
 import threading
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from hashlib import sha256
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 from zlb.core.limits import CALL_FILE_BLOBS_MAX, READ_FILE_BYTES_MAX, SHARED_FILE_BYTES_MIN
-from zlb.drivers.system.fresh_status import fresh_stat
+from zlb.drivers.system.fresh_status import fresh_stat, tree_renewals
 from zlb.pickled_names import keep_name
 from zlb.store import place
 from zlb.store.blobs import Blob, intern
@@ -81,7 +82,7 @@ class File(os.PathLike[str]):
 
     def snapshot(self) -> FileSnapshot:
         """Return its contents as they are now. They are read on first use. Raise `OSError`."""
-        found = [row for row in _walk(self._absolute, self.name, ()) if row[1] not in self._omitted]
+        found = [row for row in _list_tree(self._absolute, self.name) if row[1] not in self._omitted]
         signature = [(name, sign_file(status)) for _, name, status in found]
         known = _snapshots.get(key := (self._absolute, self.name, self.writable, self._omitted))
         if known is None or known.trust < SignatureTrust.THIS_PROGRAM or known.signature != signature:
@@ -487,9 +488,20 @@ def _is_own_entry(folder: str, name: str) -> bool:
     return name.startswith(place.PREFIX) and _is_store(os.path.join(folder, name))
 
 
-def _walk(path: str, name: str, above: tuple[object, ...]) -> Iterator[tuple[str, str, os.stat_result]]:
+def _list_tree(path: str, name: str) -> list[tuple[str, str, os.stat_result]]:
+    if not tree_renewals.is_due(path):
+        return list(_walk(path, name, (), renews=False))
+    began = time.monotonic()
+    found = list(_walk(path, name, (), renews=True))
+    tree_renewals.note(path, len(found), time.monotonic() - began)
+    return found
+
+
+def _walk(
+    path: str, name: str, above: tuple[object, ...], renews: bool
+) -> Iterator[tuple[str, str, os.stat_result]]:
     """Yield the path, the name for calls and the status of a file, or of a directory and all in it. Follow links."""
-    status = fresh_stat(path, is_listed=bool(above))
+    status = fresh_stat(path, is_listed=bool(above)) if renews else os.stat(path)
     if stat.S_ISDIR(status.st_mode):
         if (identity := (status.st_dev, status.st_ino)) in above:
             raise OSError(errno.ELOOP, "this link leads to a directory that contains it", path)
@@ -500,7 +512,7 @@ def _walk(path: str, name: str, above: tuple[object, ...]) -> Iterator[tuple[str
                     "dangling links", f"links that lead nowhere, such as {inner}, are not sent to calls"
                 )
             elif not _is_own_entry(path, child):
-                yield from _walk(inner, f"{name}/{child}".lstrip("/"), (*above, identity))
+                yield from _walk(inner, f"{name}/{child}".lstrip("/"), (*above, identity), renews)
     elif stat.S_ISREG(status.st_mode):
         yield path, name, status
     else:
