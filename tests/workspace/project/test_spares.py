@@ -32,7 +32,7 @@ def top(project):
     return project.parent
 
 
-def run_item(top, line=CONVERT, tag="run", more=()):
+def run_item(top, line=CONVERT, tag="run", more=(), is_detached=False):
     """Return its rows and its warnings."""
     watch = MoveWatch(str(top))
     watch.begin(str(top / "tree"), 0, tag)
@@ -40,7 +40,7 @@ def run_item(top, line=CONVERT, tag="run", more=()):
         watch.add(str(path), Naming.OWN)
     shell(line, top / "tree")
     output = top / "tree/b.csv"
-    moves = spares.ItemMoves(watch, {"b.csv": output.stat()})
+    moves = spares.ItemMoves(watch, {"b.csv": output.stat()}, is_detached)
     marks = moves.mark_outputs({"b.csv"}, leaves_spares=True, store=str(top / "store"))
     rows = [describe_file("b.csv", str(output), output.stat(), Writing.UNKNOWN)]
     mark_moved_in(rows, marks, moves.second_spares)
@@ -91,6 +91,14 @@ def test_a_second_spare_takes_little_more_space_than_its_item_has_freed(
     assert any(top.rglob(".zlb-kept-*/index")) == is_beside
     assert any(top.glob("store/.zlb-kept-*/b.csv")) == has_store
     assert ["are larger" in warning for warning in warnings] == [True] * (not is_beside)
+
+
+def test_without_a_store_a_detached_items_large_spare_goes_to_the_state_directory(top, monkeypatch):
+    monkeypatch.setattr(spares, "_is_same_disk", lambda *_: False)
+    monkeypatch.setattr(spares, "default_state_dir", lambda: top / "state")
+    (top / "store").touch()
+    run_item(top, "head -c 2M /dev/zero > b.csv; rm ../inbox/a.csv", is_detached=True)
+    assert [spare.parent.name for spare in top.rglob(".zlb-kept-*")] == ["state"]
 
 
 def test_a_calls_result_waits_until_its_peer_has_removed_the_spare(top, monkeypatch):

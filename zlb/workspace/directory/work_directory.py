@@ -275,7 +275,7 @@ class WorkDirectory:
         if self.project:
             for name in filter(self._files.find, written.keys() - returned):
                 del written[name]  # the submitter has an equal file already
-        moves = ItemMoves(self.moves, written)
+        moves = ItemMoves(self.moves, written, self._common_rules.is_detached)
         leaves_spares = self._completes_moves
         if not leaves_spares and self._common_rules.spare_tag and not notices.are_for_commands:
             # A call's paths may be this machine's own. From here, the submitter can remove only spare directories.

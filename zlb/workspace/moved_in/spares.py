@@ -29,8 +29,11 @@ add up until it is collected, and must not fill a disk on which the job itself h
 class ItemMoves:
     """What an item that has ended did with its watched paths. `written` are its new and changed entries, by name."""
 
-    def __init__(self, watch: MoveWatch, written: Mapping[str, os.stat_result]) -> None:
+    def __init__(
+        self, watch: MoveWatch, written: Mapping[str, os.stat_result], is_detached: bool = False
+    ) -> None:
         self._watch = watch
+        self._is_detached = is_detached
         self._written = written
         self._names: defaultdict[MoveSignature, list[str]] = defaultdict(list)
         for name, status in written.items():
@@ -233,11 +236,12 @@ class ItemMoves:
             with suppress(OSError):  # the others do not depend on it, and warn if they fail too
                 make_spare(os.path.join(store, name), paths, keep_named)
                 folders.append(os.path.join(store, name))
-        is_stored = bool(folders)
+        # Without a store, as for calls on peers, only a long wait justifies the last resort.
+        limits_growth = bool(folders) or self._is_detached
         for origin in _choose_one_per_disk(origins):
             folder = os.path.join(_find_beside(origin), name)
             try:
-                if is_stored:
+                if limits_growth:
                     self._check_growth(folder, paths)
                 make_spare(folder, paths, keep_numbered)
                 folders.append(folder)
