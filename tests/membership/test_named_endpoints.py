@@ -54,6 +54,7 @@ class Desk:
         self.warnings = []
         self.listeners = {}
         """The member that answers at each address."""
+        self.closed_ports = set()
         self.answer = lambda name: member_names.answer_name(offline.owner.state_dir, name)
         monkeypatch.setattr(dns, "_look_up", lambda host: self.dns.get(host, []))
         monkeypatch.setattr(member_names, "is_any_listening", lambda *_: offline.is_up)
@@ -76,7 +77,7 @@ class Desk:
 
     def _fetch_certificate(self, curve, own, endpoint):
         listener = self.listeners.get(parse(dns.resolve_now(endpoint)).host)
-        if listener is None:
+        if listener is None or parse(endpoint).port in self.closed_ports:
             return Setup.CLOSED_PORT, None
         if listener.curve.public != parse(endpoint).key:
             return Setup.WRONG_KEY, None
@@ -185,6 +186,21 @@ def test_an_alias_is_not_dialled_unchecked_and_outlasts_a_restart(offline, desk)
     desk.place(nas)
     desk.grid.save_revocation(offline.revoke("nas"))
     assert names.complete(STORE) is None
+
+
+@pytest.mark.parametrize(
+    ("role", "is_revoked", "is_dialled"),
+    [(GridRole.SUBMITTER, False, True), (GridRole.SUBMITTER, True, False), (GridRole.WORKER, False, False)],
+)
+def test_an_alias_is_dialled_before_its_service_is_up_if_a_trusted_peer_is(
+    role, is_revoked, is_dialled, offline, desk
+):
+    nas = offline.join("nas", offline.invite(role))
+    desk.place(nas)
+    desk.closed_ports.add(7201)
+    if is_revoked:
+        desk.grid.save_revocation(offline.revoke("nas"))
+    assert desk.dial() == (at(nas, "192.0.2.7") if is_dialled else None)
 
 
 def test_a_process_asks_for_an_alias_only_once_in_a_while(offline, desk, monkeypatch):

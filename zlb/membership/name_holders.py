@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import NamedTuple
 
 from zlb.core import endpoints
@@ -85,7 +86,28 @@ class Place:
 
     def find_resident(self) -> Holder | None:
         """Return the known machine that answers here; None if that is an unknown one. Raise `NobodyThere`."""
-        return next(self._meet(), None)
+        try:
+            return next(self._meet(), None)
+        except NobodyThere:
+            if trusted := self._find_trusted_peer():
+                return trusted
+            raise
+
+    def _find_trusted_peer(self) -> Holder | None:
+        """For a service that is not up yet: its machine's peer has the same key, and shows the same certificate.
+
+        The bus can then dial the service, and connects as soon as that listens.
+        """
+        for peer in self._list_peers():
+            if peer.port == self._parts.port:  # it has been tried
+                continue
+            _, signed = self._fetch_certificate(endpoints.with_key(f"tcp://{peer.address}", peer.key))
+            if signed is not None:
+                with suppress(NameUnresolved):  # a removed machine's peer says nothing about the service
+                    holder = self._identify(self._at(peer.host, peer.key), signed)
+                    if holder.is_trusted:
+                        return holder
+        return None
 
     def _meet(self, skipped: bytes = b"") -> Iterator[Holder]:
         """Try each known key. `skipped` has failed here already."""
@@ -122,15 +144,17 @@ class Place:
             own = [self._at(self._hosts[0], self._grid.curve.public)]
         else:
             own = []
+        others = [self._at(peer.host, peer.key) for peer in self._list_peers()]
+        return list(dict.fromkeys((*own, *others)))
+
+    def _list_peers(self) -> list[endpoints.Parts]:
+        """Return the peers that are known at these addresses."""
         peers = [endpoints.parse(peer) for peer in list_all_endpoints(self._grid.record)]
         peers.sort(key=lambda peer: peer.port != self._parts.port)
         peers += [
             endpoints.parse(self._at(*host)) for host in find_routes(self._grid).list_host_keys().items()
         ]
-        others = [
-            self._at(peer.host, peer.key) for peer in peers if peer.host in (self._parts.host, *self._hosts)
-        ]
-        return list(dict.fromkeys((*own, *others)))
+        return [peer for peer in peers if peer.host in (self._parts.host, *self._hosts)]
 
     def _at(self, host: str, key: bytes) -> Endpoint:
         return endpoints.with_key(f"tcp://{host}:{self._parts.port}", key)

@@ -209,7 +209,8 @@ def _find_resident(
     if resident is None or resident.name in (entry.name, host.lower().partition(".")[0]):
         return resident
     if not resident.is_trusted:
-        raise NameUnresolved(f"the name {host} leads to the volunteer {resident.name}: {CHECK_DNS}")
+        remedy = f"{CHECK_DNS}, or if you mean that volunteer, write its address as a number"
+        raise NameUnresolved(f"the name {host} leads to the volunteer {resident.name}: {remedy}")
     is_own_alias = resident.name == grid.record.name and isinstance(lookup_error, NoSuchMember)
     if not is_own_alias and not place.has_several_machines():
         log_once(f"the name {host} leads to the member {resident.name}")
