@@ -92,6 +92,8 @@ def test_a_missing_index_is_no_pattern_for_a_removal_or_a_move(path, remote, exp
     write_files(exported, "d/p1")
     with pytest.raises(FileNotFoundError):
         remote.rm(path, recursive=True)
+    with pytest.raises(FileNotFoundError):
+        remote.rm(remote.expand_path(path, recursive=True))
     for options in ({}, {"recursive": True, "maxdepth": 2}):
         with pytest.raises(FileNotFoundError):
             remote.mv(path, "to/", **options)

@@ -7,6 +7,7 @@ No rule about paths or arguments can replace this, because the same call needs o
 * `find(path)` must get past a venv's `bin/python`, but for Dask such a link may be a partition.
 * `info(url)` must refuse another server's URL, but with a configured server, those of `rsync` may have any host.
 * `rm("run[12]")` must take a pattern, but zarr and mappers remove such a name before they create it.
+* `expand_path("p[1]")` may try the pattern for `cat`, but a program may go on to delete the result.
 
 Any other client, or one that has renamed its module, gets the ordinary behaviour. Tests run each of the real ones.
 """
@@ -19,6 +20,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any
 
+FSSPEC_METHODS = frozenset({"fsspec.spec"})
 MAPPER = frozenset({"fsspec.mapping"})
 MOUNT = frozenset({"fsspec.fuse"})
 RSYNC = frozenset({"fsspec.generic"})

@@ -21,7 +21,7 @@ from fsspec import AbstractFileSystem
 from zlb.core.files import Attributes, FileKind, Follow, Lookup
 from zlb.drivers.file_names import decode_name, encode_name
 from zlb.files.address import SCHEME
-from zlb.files.callers import RSYNC, TABLE_READERS, is_called_by
+from zlb.files.callers import FSSPEC_METHODS, RSYNC, TABLE_READERS, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import NoFileServer
 from zlb.files.moves import check_dots
@@ -181,7 +181,8 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         **options: Any,
     ) -> Any:
         """Return the paths that names and patterns stand for. See `patterns.py`."""
-        return expand(self, path, Use.READ, recursive, maxdepth, assume_literal, **options)
+        use = Use.READ if is_called_by(FSSPEC_METHODS) else Use.UNKNOWN
+        return expand(self, path, use, recursive, maxdepth, assume_literal, **options)
 
     def _report_unlisted(self, error: OSError, directory: str, root: str, pattern: str) -> None:
         """Warn about a directory that cannot be listed, or raise if the caller needs what is in it."""

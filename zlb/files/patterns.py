@@ -35,6 +35,7 @@ class Use(Enum):
     """This includes the sources of a copy."""
     MOVE = auto()
     DELETE = auto()
+    UNKNOWN = auto()
 
 
 def find_pattern(files: AbstractFileSystem, path: Any, use: Use) -> str | None:
