@@ -157,6 +157,35 @@ def test_a_cpu_share_limits_all_descendants_even_after_their_run():
                 os.kill(pid, signal.SIGKILL)
 
 
+def leave_sleeper_in_terminal():
+    import pty
+
+    pid, _ = pty.fork()
+    if pid == 0:
+        os.execlp("sleep", "sleep", "100")
+    return pid, subprocess.Popen(["sleep", "100"], start_new_session=True).pid
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="not applicable: only Linux tells a process's terminal")
+def test_a_process_with_its_own_terminal_is_paused_but_not_throttled():
+    with closing(WorkerPool(1, LendingPolicy(share=0.5))) as pool:
+        in_terminal, other = run(pool, WorkerGroup(), leave_sleeper_in_terminal)
+        try:
+            wait_until(lambda: psutil.Process(in_terminal).name() == "sleep")
+            wait_for_status([other], is_stopped=False)
+            switches = psutil.Process(in_terminal).num_ctx_switches
+            wait_until(lambda: psutil.Process(in_terminal).status() == psutil.STATUS_SLEEPING)
+            before = switches().voluntary
+            for is_stopped in (True, False) * 10:
+                wait_for_status([other], is_stopped)
+            assert switches().voluntary < before + 10
+            pool.pause(True)
+            wait_for_status([in_terminal], is_stopped=True)
+        finally:
+            for pid in (in_terminal, other):
+                os.kill(pid, signal.SIGKILL)
+
+
 @pytest.mark.skipif(sys.platform == "win32", reason="needs process groups")
 def test_a_shell_with_job_control_never_sees_its_job_stopped():
     mark = f"test {os.getpid()}"

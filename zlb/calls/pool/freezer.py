@@ -35,7 +35,8 @@ class Freezer:
         self._held: set[WorkerHandle] = set()
         self._frozen: set[WorkerHandle] = set()
         self._marks: tuple[str, ...] = ()
-        """These two are what `_strays` was last told."""
+        self._is_brief = False
+        """These three are what `_strays` was last told."""
         self._strays = StrayProcesses(make_mark(""))
         self._evict_at = 0
 
@@ -92,7 +93,9 @@ class Freezer:
             marks: tuple[str, ...] = (make_mark(""),)  # including those of runs that have ended
         else:
             marks = tuple(sorted({make_mark(workers[worker].scratch) for worker in frozen}))
-        if frozen != self._frozen or marks != self._marks:
+        is_brief = is_off and not self.is_paused and not self._held
+        if (frozen, marks, is_brief) != (self._frozen, self._marks, self._is_brief):
             self._frozen = frozen
             self._marks = marks
-            self._strays.update({worker.pid: worker in frozen for worker in workers}, marks)
+            self._is_brief = is_brief
+            self._strays.update({worker.pid: worker in frozen for worker in workers}, marks, is_brief)

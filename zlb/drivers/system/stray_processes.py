@@ -69,10 +69,12 @@ class StrayProcesses:
         self._search(workers)
         return list(self._known)
 
-    def update(self, workers: Mapping[int, bool], marks: tuple[str, ...]) -> None:
+    def update(self, workers: Mapping[int, bool], marks: tuple[str, ...], is_brief: bool = False) -> None:
         """Stop the strays of frozen workers, and orphans whose mark begins with one of `marks`. Continue all others.
 
-        `workers` says for the id of each worker whether it is frozen.
+        `workers` says for the id of each worker whether it is frozen. A brief stop, which is repeated often, leaves out
+        processes with a terminal of their own. `script` can miss its child's exit among the signals of such stops, and
+        the sessions in an item's tmux server may be the user's.
         """
         self._forget_reused()
         wanted: list[int] = []
@@ -82,6 +84,8 @@ class StrayProcesses:
                 for pid, known in self._known.items()
                 if workers.get(known.worker, known.mark.startswith(marks)) and _find_group(pid) not in workers
             ]
+            if is_brief:
+                wanted = [pid for pid in wanted if not _has_other_terminal(pid)]
             self._stop(wanted)
             if not self._search(workers):
                 break
@@ -216,9 +220,22 @@ def _read_parent(pid: int) -> int:
     with suppress(psutil.Error, OSError, IndexError):
         if sys.platform != "linux":
             return psutil.Process(pid).ppid()
-        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-            return int(file.read().rpartition(b")")[2].split()[1])
+        return int(_read_status(pid)[1])
     return 0
+
+
+def _has_other_terminal(pid: int) -> bool:
+    """Return whether it has a controlling terminal that is not this process's. Only Linux tells that cheaply."""
+    with suppress(OSError, IndexError):
+        terminal = _read_status(pid)[4]
+        return terminal != b"0" and terminal != _read_status(os.getpid())[4]
+    return False
+
+
+def _read_status(pid: int) -> list[bytes]:
+    """Return the fields after the name: state, parent, group, session, terminal and so on."""
+    with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+        return file.read().rpartition(b")")[2].split()
 
 
 def _read_mark(pid: int) -> str:
