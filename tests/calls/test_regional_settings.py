@@ -29,7 +29,9 @@ on_posix = pytest.mark.skipif(sys.platform == "win32", reason="not applicable: n
         (ENGLISH | {"LANGUAGE": "en_US:en"}, [], []),
         (ENGLISH | {"LANGUAGE": "de:en"}, [], ["LANGUAGE"]),
         ({"LC_CTYPE": "C.UTF-8"}, [], []),
-        ({"LANG": "C", "LC_CTYPE": "C.UTF-8"}, [], ["LC_CTYPE"]),
+        ({"LANG": "C", "LC_CTYPE": "C.UTF-8"}, [], []),
+        ({"LANG": "C", "LC_CTYPE": "C.UTF-8"}, ["LANG"], ["LC_CTYPE"]),
+        ({"LANG": "C", "LC_CTYPE": "de_DE.UTF-8"}, [], ["LC_CTYPE"]),
     ],
 )
 def test_only_variables_with_an_effect_count_as_withheld(variables, sent, withheld):
@@ -50,6 +52,21 @@ def set_variables(monkeypatch):
     with monkeypatch.context() as patch:
         yield set_variables
     time.tzset()
+
+
+@on_posix
+@pytest.mark.parametrize(
+    ("own", "language"),
+    [
+        ({"LANG": "C", "LC_CTYPE": "C.UTF-8"}, "C.UTF-8"),
+        ({"LANG": "POSIX", "LC_CTYPE": "C.utf8"}, "C.UTF-8"),
+        ({"LANG": "C"}, "C"),
+        (ENGLISH | {"LC_CTYPE": "C.UTF-8"}, "en_US.UTF-8"),
+    ],
+)
+def test_volunteers_get_the_character_set_that_python_has_added_to_the_c_locale(own, language, set_variables):
+    set_variables(own)
+    assert NamedVariables((), has_volunteers=True).offer_regional() == {"LANG": language}
 
 
 @on_posix

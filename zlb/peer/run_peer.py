@@ -328,7 +328,8 @@ def _announce_functions(
 ) -> None:
     """Tell the user what this peer lends, and whose code runs here."""
     if limits := options.spell_saved_limits():
-        on_event(Notice(f"this peer obeys the saved limits {limits}; to end them, start it with --remember"))
+        remedy = "to end them, start it with --remember and any trust options that it should keep, such as --sandbox"
+        on_event(Notice(f"this peer obeys the saved limits {limits}; {remedy}"))
     if options.hash_on:
         on_event(Notice(f"this peer hashes on {options.hash_on.describe()}"))
     if config.gpus:

@@ -36,9 +36,18 @@ ZONE_DIFFERS = (
 MONTH_S = 30 * 24 * 3600
 
 
+def read_language(variables: Mapping[str, str]) -> str:
+    """Return the `LANG` to send. Python adds `LC_CTYPE=C.UTF-8` to `LANG=C` (PEP 538), and subprocesses inherit it."""
+    language = variables.get("LANG", "")
+    has_utf_8 = _normalize(variables.get("LC_CTYPE", "")) == _normalize(DEFAULT_LOCALE)
+    return DEFAULT_LOCALE if language in ("C", "POSIX") and has_utf_8 else language
+
+
 def list_withheld(variables: Mapping[str, str], sent: Collection[str]) -> list[str]:
     """Return the submitter's regional variables that have an effect, and are not sent."""
     names = ["TZ"] if "TZ" in variables else []
+    if "LANG" not in sent:
+        variables = {**variables, "LANG": read_language(variables)}
     names += _list_overriding(variables, sent)
     return [name for name in names if name not in sent]
 

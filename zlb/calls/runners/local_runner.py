@@ -116,7 +116,8 @@ class SpareRunner:
             find_software=self._find_software,
         )
         if why := self._runner.explain_misfit(batch.resources):
-            batch.end(NotRun(f"no trusted machine can repeat it: {why}"))
+            remedy = "To compare volunteers only with each other, verify with quorum:2"
+            batch.end(NotRun(f"no trusted machine can repeat it: {why}. {remedy}"))
         else:
             self._waiting.append(batch)
             self._runner.kick()

@@ -85,7 +85,8 @@ def install(ctx: click.Context, /, **given: Any) -> None:
     click.echo(f"at each login it runs: {suggest('peer', *arguments)}")
     _print_trust(settings, options.grid, given)
     if limits := options.spell_saved_limits():
-        click.echo(f"it obeys the saved limits {limits}; to end them, install with --remember")
+        remedy = "to end them, install with --remember and any trust options that it should keep"
+        click.echo(f"it obeys the saved limits {limits}; {remedy}")
     click.echo(f"log: {login.log}")
     click.echo(f"to remove it: {suggest('service', 'remove')}")
     if warning := login.find_warning():

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zlb.calls.exchange.regional_settings import list_withheld
+from zlb.calls.exchange.regional_settings import list_withheld, read_language
 from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.commands.command_call import CommandCall, CommandCode
 from zlb.commands.display import RunDisplay
@@ -293,7 +293,9 @@ class CommandPlan:
     ) -> ShellCommand:
         """Add the shell and the variables to `settings`. Without `shares_variables`, only LANG and --env travel."""
         named, of_machine = self._divide_variables()
+        language = os.environ.get("LANG", "")
         if not shares_variables:
+            language = read_language(os.environ)
             self.transfers.may_suggest_project = False
             if withheld := self.list_withheld():
                 log.warning(
@@ -304,7 +306,7 @@ class CommandPlan:
         settings = settings._replace(
             shell=self.shell,
             umask=self._umask,
-            language=os.environ.get("LANG", "") if "LANG" not in self._forced else "",
+            language=language if "LANG" not in self._forced else "",
             named_variables=tuple(named),
             machine_variables=tuple(of_machine),
             forced_variables=tuple(self._forced.items()),

@@ -61,13 +61,13 @@ class NamedVariables:
 
     def offer_regional(self) -> dict[str, str]:
         """Return `Settings.regional_variables`, and warn of those that are withheld."""
-        from zlb.calls.exchange.regional_settings import REGIONAL_VARIABLES
+        from zlb.calls.exchange.regional_settings import REGIONAL_VARIABLES, read_language
         from zlb.workspace.warned import warn_once
 
         if withheld := self.list_withheld():
             text = f"with volunteers, variables are not sent, so results may differ: pass env={withheld}"
             warn_once(text, text)
-        values = {"LANG": os.environ.get("LANG")} | self.read()
+        values: Values = {"LANG": read_language(os.environ), **self.read()}
         return {name: value for name, value in values.items() if value and name in REGIONAL_VARIABLES}
 
     def warn_if_too_late(self, is_remote: bool) -> None:
