@@ -24,7 +24,7 @@ SEEDS = {
     "searches": ("searches --without hash_on", 22),
     "OpenCL searches": ("searches", 8, 68, 78),
     "volunteers": ("volunteers", 46, 68),
-    "more volunteers": ("volunteers", 0, 1, 2, 3, 4, 5, 13, 29, 59),
+    "more volunteers": ("volunteers", 0, 1, 2, 3, 4, 5, 13, 24, 29, 59),
     "Dask": ("engines", 7, 10, 15, 16, 18, 34, 56),
     "Ray": ("engines --mode ray", 1, 2, 3, 4, 10),
     "job commands": ("jobs", 2),

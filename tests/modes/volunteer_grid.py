@@ -76,7 +76,7 @@ class VolunteerGrid:
     # The run
 
     def _open_terminal(self, run: VolunteerRun) -> Terminal:
-        return Terminal(self.lab.project, {"LANG": run.language, **run.variables})
+        return Terminal(self.lab.project, {"LANG": run.lang, **run.variables})
 
     def _run_locally(self, run: VolunteerRun) -> list[str]:
         lab = self.lab

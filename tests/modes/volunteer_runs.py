@@ -68,6 +68,8 @@ class VolunteerRun:
     exported: str = choice("", "TZ=Asia/Tokyo", "TZ=EST5", f"LC_COLLATE={LOCALES[1]}", "LC_ALL=C", rate=0.4)
     passes_variables: bool = flag(0.35)
     """Whether the user names the exported variables in `--env`."""
+    has_c_locale: bool = flag(0.4)
+    """`LANG=C` instead of `language`, and calls count characters. Python's subprocesses still use UTF-8 then."""
 
     @property
     def servers(self) -> tuple:
@@ -80,6 +82,7 @@ class VolunteerRun:
             (self.tool == "hidden", self.verify),  # nothing else could notice it
             (self.tool == "named", not is_python and (self.verify != "quorum:2" or self.volunteers > 1)),
             (self.body == "variable", not is_python),  # only a subprocess of the call would read it
+            (self.has_c_locale, is_python and not self.exported),
             (self.passes_variables, self.exported or self.body == "variable"),
         ]
         return all(is_met for applies, is_met in needs if applies)
@@ -96,6 +99,10 @@ class VolunteerRun:
             yield partial(replace, **{name: simplest})
 
     # What the user types
+
+    @property
+    def lang(self) -> str:
+        return "C" if self.has_c_locale else self.language
 
     @property
     def variables(self) -> dict[str, str]:
@@ -123,6 +130,8 @@ class VolunteerRun:
 
     def make_program(self, hold: Path, tool: Path, is_oracle: bool = False) -> str:
         body = f"echo $({BODIES[self.body]})"
+        if self.has_c_locale:
+            body += " $(printf Zoë | wc -m)"
         return PROGRAM.format(
             wait=WAIT.format(hold=hold),
             body=f"{body} $({self.make_tool_script(tool)})" if self.tool else body,
@@ -139,7 +148,7 @@ class VolunteerRun:
         """Return a pattern for each true reason why zlb may let results differ from the local ones."""
         variables = self.variables
         reasons = [rf"(?=.*\b{name}\b).*(--env|env=)" for name in variables if not self.passes_variables]
-        used = [self.language, *(variables.values() if self.passes_variables else ())]
+        used = [self.lang, *(variables.values() if self.passes_variables else ())]
         if self.oddity == "no locales" and set(used) & set(LOCALES):
             reasons.append("the locale .* is missing there")
         if self.oddity == "other zone" and not (self.passes_variables and "TZ" in variables):
