@@ -23,6 +23,7 @@ from zlb.calls.engines.adapters import EngineWorkerDied
 from zlb.calls.engines.shared_settings import BatchSettings, SharedSettings
 from zlb.calls.exchange.pickling import CallOnLoad
 from zlb.calls.program.common.import_records import import_records
+from zlb.calls.program.common.module_variables import IN_PLACE
 from zlb.calls.program.common.numeric_settings import capture_settings
 from zlb.calls.program.common.offers import Offer
 from zlb.calls.program.submitter import watched_modules
@@ -241,6 +242,7 @@ def shared(monkeypatch):
     [
         (set_rate("other", "lab_a", 2), (2, 1)),
         (set_rate("other", "lab_a", 2, trailer=offer(b"unlike the worker's")), (2, 1)),
+        (set_rate("other", "lab_a", 2, trailer=IN_PLACE), (2, 1)),
         (set_rate("other", "lab_b", 3), (2, 3)),
         (set_rate("other", "lab_b", None), (2, 1)),
         (set_rate("other", "lab_a", 3), None),
@@ -269,13 +271,26 @@ def test_only_batches_that_could_see_each_others_values_take_turns(second, rates
 
 
 def test_values_stay_until_the_last_batch_that_shares_them_has_ended(shared):
-    model = load("lab_a", MODEL.format(1))
-    first = shared.use(set_rate("first", "lab_a", 2))
+    one, other = (load(name, MODEL.format(1)) for name in ("lab_a", "lab_b"))
+    first = shared.use(set_rate("first", "lab_a", 2, argv=("first",)))
     first.__enter__()
     with shared.use(set_rate("other", "lab_a", 2)):
         first.__exit__(None, None, None)
-        assert model.RATE == 2
-    assert model.RATE == 1
+        assert sys.argv != ["first"]
+        with shared.use(set_rate("first", "lab_b", 3)):
+            assert (one.RATE, other.RATE) == (2, 3)
+    assert (one.RATE, other.RATE) == (1, 1)
+
+
+def test_a_batch_reaches_its_modules_and_what_they_or_its_pickles_import():
+    load("lab_b", "")
+    load("lab_a", "def read():\n    import lab_b")
+    submitter = thread_calls.Submitter("run", digests=(("lab_a", ""),))
+    batch = thread_calls.ThreadBatch(
+        submitter, b"", ({}, ()), pickle.dumps("lab_c"), pickle.dumps("lab_d"), ()
+    )
+    may_reach = thread_calls._describe_settings(batch).may_reach
+    assert [may_reach(f"lab_{name}") for name in ("a", "b", "c.part", "d", "e")] == [True] * 4 + [False]
 
 
 def test_a_value_that_equals_the_workers_own_is_no_setting(shared, monkeypatch):
@@ -361,10 +376,10 @@ def test_a_sweep_gives_each_thread_its_own_values(worker, caplog):
     assert caplog.text.count("2 calls at once share one process") == 1
 
 
-@pytest.mark.parametrize("is_named_by_module", [False, True])
-def test_code_that_uses_dask_shares_its_classes_with_other_tasks(is_named_by_module, worker, caplog):
-    model = load("lab_model", "import sys\n" + f"if False: import {DASK}\n" * is_named_by_module)
-    api = "" if is_named_by_module else f"{DASK}.worker"
+@pytest.mark.parametrize("named_by", ["module", "function", "argument"])
+def test_code_that_uses_dask_shares_its_classes_with_other_tasks(named_by, worker, caplog):
+    model = load("lab_model", "import sys\n" + f"if False: import {DASK}\n" * (named_by == "module"))
+    api, argument = (f"{DASK}.worker" * (named_by == place) for place in ("function", "argument"))
 
     class Key:
         pass
@@ -374,7 +389,7 @@ def test_code_that_uses_dask_shares_its_classes_with_other_tasks(is_named_by_mod
 
     worker.submit(pickle.loads, cloudpickle.dumps(CallOnLoad(keep))).result(DEADLINE_S)
     with zlb.Grid(engine=ThreadedWorker(worker)) as grid:
-        futures = [grid.submit(lambda: (api, isinstance(model.sys.kept, Key))) for _ in range(2)]
+        futures = [grid.submit(lambda _: (api, isinstance(model.sys.kept, Key)), argument) for _ in range(2)]
         assert [future.result(DEADLINE_S) for future in futures] == [(api, True)] * 2
     assert "your script's classes" in caplog.text
 

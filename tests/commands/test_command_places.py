@@ -211,6 +211,13 @@ def test_a_warning_says_that_binary_output_has_an_absolute_path_in_another_form(
     assert ended.out.count(".zlb-root/") == 2 and ended.err.count(".zlb-root/") == 1
 
 
+def test_with_volunteers_the_c_locale_keeps_the_character_set_that_python_has_added(far, monkeypatch):
+    monkeypatch.setenv("LANG", "C")
+    monkeypatch.setenv("LC_CTYPE", "C.UTF-8")
+    ended = zlb_run(*far.option, "--volunteers", "printf {} | wc -m", ":::", "Zoë")
+    assert (ended.out, "LC_CTYPE" in ended.err) == ("3\n", False)
+
+
 def test_with_volunteers_only_the_variables_of_env_travel(far, monkeypatch):
     monkeypatch.setenv("SECRET", "hidden")
     monkeypatch.delenv("TZ")
