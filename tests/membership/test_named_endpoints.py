@@ -197,11 +197,13 @@ def test_an_alias_is_dialled_before_its_service_is_up_if_a_trusted_peer_is(
 ):
     nas = offline.join("nas", offline.invite(role))
     desk.place(nas)
-    desk.closed_ports.add(7201)
+    desk.closed_ports.add("7201")
     if is_revoked:
         desk.grid.save_revocation(offline.revoke("nas"))
     assert desk.dial() == (at(nas, "192.0.2.7") if is_dialled else None)
-    assert desk.problems == []
+    assert (
+        bool(desk.problems) == is_revoked
+    )  # a volunteer may share its address with a service that starts late
 
 
 def test_a_process_asks_for_an_alias_only_once_in_a_while(offline, desk, monkeypatch):
