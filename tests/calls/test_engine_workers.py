@@ -270,6 +270,30 @@ def test_only_batches_that_could_see_each_others_values_take_turns(second, rates
         assert sys.argv != ["first"]
 
 
+def test_a_batch_whose_modules_only_mention_argv_is_warned_instead_of_waiting(shared):
+    first, second, third = (
+        set_rate(name, "lab_a", None, argv=(name,)) for name in ("first", "second", "second")
+    )
+    held = shared.use(first)
+    held.__enter__()
+    with shared.use(second._replace(waits_for_argv=False)) as warnings:
+        held.__exit__(None, None, None)
+        assert (sys.argv, warnings) == (["first"], [("engine argv", shared_settings.OTHER_ARGV)])
+        with pytest.raises(CancelledError), shared.use(third):
+            pass
+    with shared.use(second._replace(waits_for_argv=False)) as warnings:
+        assert (sys.argv, warnings) == (["second"], [])
+
+
+@pytest.mark.parametrize(("function", "waits"), [(b"argv", True), (b"other", False)])
+def test_only_a_function_that_names_argv_waits_for_it(function, waits):
+    submitter = thread_calls.Submitter("run", argv=("mine",), is_argv_in_modules=True)
+    settings = thread_calls._describe_settings(
+        thread_calls.ThreadBatch(submitter, b"", ({}, ()), function, b"", ())
+    )
+    assert (settings.argv, settings.waits_for_argv) == (("mine",), waits)
+
+
 def test_values_stay_until_the_last_batch_that_shares_them_has_ended(shared):
     one, other = (load(name, MODEL.format(1)) for name in ("lab_a", "lab_b"))
     first = shared.use(set_rate("first", "lab_a", 2, argv=("first",)))
@@ -357,19 +381,19 @@ def run_in_two_threads(tasks):
 def test_a_sweep_gives_each_thread_its_own_values(worker, caplog):
     model = load(
         "lab_model",
-        "import time\nRATE = 0  # normally distributed\ndef read():\n    time.sleep(0.2)\n    return RATE",
+        "import time\nRATE = 0  # read from distributed sensors\ndef read():\n    time.sleep(0.2)\n    return RATE",
     )
 
     class Config:
         rate = 0
 
-    def read_class():
+    def read_class(_):
         time.sleep(0.2)
         return Config.rate, Config()
 
     with zlb.Grid(engine=ThreadedWorker(worker)) as grid:
         of_module = [grid.submit(model.read) for model.RATE in (1, 2, 3, 4)]
-        of_class = [grid.submit(read_class) for Config.rate in (1, 2, 3, 4)]
+        of_class = [grid.submit(read_class, DASK) for Config.rate in (1, 2, 3, 4)]
         assert [future.result(DEADLINE_S) for future in of_module] == [1, 2, 3, 4]
         assert [future.result(DEADLINE_S)[0] for future in of_class] == [1, 2, 3, 4]
         assert all(type(future.result()[1]) is Config for future in of_class)
@@ -378,7 +402,7 @@ def test_a_sweep_gives_each_thread_its_own_values(worker, caplog):
 
 @pytest.mark.parametrize("named_by", ["module", "function", "argument"])
 def test_code_that_uses_dask_shares_its_classes_with_other_tasks(named_by, worker, caplog):
-    model = load("lab_model", "import sys\n" + f"if False: import {DASK}\n" * (named_by == "module"))
+    model = load("lab_model", "import sys\n" + f"def use():\n    import {DASK}\n" * (named_by == "module"))
     api, argument = (f"{DASK}.worker" * (named_by == place) for place in ("function", "argument"))
 
     class Key:

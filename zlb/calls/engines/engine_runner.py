@@ -31,8 +31,8 @@ from zlb.calls.engines.hosted_batches import WORKER_LEFT, HostedBatch, HostedEnd
 from zlb.calls.engines.loaded_modules import digest_source
 from zlb.calls.engines.stored_files import Delivered, FileCourier, Lacking
 from zlb.calls.engines.thread_calls import (
+    IMPORTS_DASK,
     READS_ARGV,
-    USES_DASK,
     OutdatedModule,
     Submitter,
     ThreadBatch,
@@ -230,7 +230,7 @@ class EngineRunner(Runner):
             state["report_to"],
             state["argv"],
             any(map(READS_ARGV.search, sources.values())),
-            any(map(USES_DASK.search, sources.values())),
+            any(map(IMPORTS_DASK.search, sources.values())),
         )
         return settings, tuple(submitter)
 

@@ -29,8 +29,12 @@ SHORT_WAIT_S = 1.0
 """A batch that waits longer frees its thread for other tasks, and the user is told."""
 CANCEL_CHECK_S = 0.1
 HAS_WAITED = (
-    "calls have waited in an engine's worker for others with different variables or settings, because they share its "
-    "process. To give each call its own, pass project=True to Grid"
+    "calls have waited in an engine's worker for others with different variables, settings or sys.argv, because they "
+    "share its process. To give each call its own, pass project=True to Grid"
+)
+OTHER_ARGV = (
+    "calls have shared an engine's worker with those of another command line, so your modules may have found that one "
+    "in sys.argv. If calls read it, pass project=True to Grid"
 )
 
 
@@ -45,6 +49,8 @@ class BatchSettings(NamedTuple):
     """Empty if the batch does not read it."""
     may_reach: Callable[[str], bool] = lambda _: True
     """Whether its calls may use the module of that name."""
+    waits_for_argv: bool = True
+    """False if only a module mentions it. That is usually a `main` which no call runs, so a warning is enough."""
 
 
 class _Variables:
@@ -65,22 +71,28 @@ class _Turn:
         self.process_wide = select_process_wide(settings.numeric)
         self.variables: _Variables | None = None
         """Set once it runs. Batches with the same values share one."""
+        self.argv_in_place: tuple[str, ...] = ()
+        """Set once it runs, if it has an `argv`. That of an earlier batch stays until both have ended."""
 
     def has_values_of(self, other: _Turn) -> bool:
         mine = self.settings.changes[1]
         theirs = other.settings.changes[1]
         return mine == theirs or select_needed(mine) == select_needed(theirs)
 
-    def conflicts_with(self, other: _Turn) -> bool:
+    def must_wait_for(self, other: _Turn) -> bool:
         if self.process_wide != other.process_wide:
             return True
-        if self.settings.argv and other.settings.argv and self.settings.argv != other.settings.argv:
+        if self.settings.waits_for_argv and self._has_other_argv(other):
             return True
         if self.has_values_of(other):
             return False
         if self.settings.program == other.settings.program:
             return True
         return self._sees_changes_of(other) or other._sees_changes_of(self)
+
+    def _has_other_argv(self, other: _Turn) -> bool:
+        theirs = other.argv_in_place or other.settings.argv
+        return bool(self.settings.argv and theirs) and self.settings.argv != theirs
 
     def _sees_changes_of(self, other: _Turn) -> bool:
         changed = other._list_changed_modules()
@@ -102,7 +114,8 @@ class SharedSettings:
         self._latest = _Variables(None)
         """Kept for its program's next batch. After another program, modules may have been reloaded."""
         self._own_argv: list[str] | None = None
-        """Set while a program's is in its place."""
+        """Set while a program's is in its place, which is `_argv`."""
+        self._argv: tuple[str, ...] = ()
 
     @contextmanager
     def use(self, settings: BatchSettings) -> Iterator[list[tuple[str, str]]]:
@@ -140,7 +153,7 @@ class SharedSettings:
         with self._changed:
             earlier = self._turns[: self._turns.index(turn)]
             running = [other for other in self._list_running() if other not in earlier]
-            if not any(map(turn.conflicts_with, [*earlier, *running])):
+            if not any(map(turn.must_wait_for, [*earlier, *running])):
                 return True
             self._changed.wait(CANCEL_CHECK_S)
             return False
@@ -155,12 +168,18 @@ class SharedSettings:
         turn.variables.users += 1
         if settings.argv and self._own_argv is None:
             self._own_argv = list(sys.argv)
+            self._argv = settings.argv
             sys.argv[:] = settings.argv
+        if settings.argv:
+            turn.argv_in_place = self._argv
         if turn.variables.users == 1:
             turn.variables.values.switch_on()
             turn.variables.values.apply_at_once(*settings.changes)
         apply_settings(settings.numeric)
-        return turn.variables.notices.take()
+        warnings = turn.variables.notices.take()
+        if turn.argv_in_place != settings.argv:
+            warnings.append(("engine argv", OTHER_ARGV))
+        return warnings
 
     def _open_variables(self, program: object) -> _Variables:
         if self._latest.program != program or self._latest.users:

@@ -35,11 +35,14 @@ Warnings = list[tuple[str, str]]
 TO_ISOLATE = "To give each call its own process and a copy of your directory, pass project=True to Grid"
 READS_ARGV = re.compile(rb"argv|parse_(?:known_|intermixed_)*args")
 """Only such code gets the program's `sys.argv`, because programs with different ones have to take turns."""
-USES_DASK = re.compile(rb"(?:import |from |dask\.|\x8c.)distributed\b", re.DOTALL)
-"""Matches that package in an import statement, or at the start of a pickled string.
-
-Such code can keep objects in the worker, or get them from other tasks, so its classes must be theirs too. Other code
+IMPORTS_DASK = re.compile(
+    rb"^[ \t]*(?:import (?:dask\.)?distributed\b|from (?:dask\.)?distributed\S* import )", re.MULTILINE
+)
+"""Such code can keep objects in the worker, or get them from other tasks, so its classes must be theirs too. Other code
 has a copy of the script's classes in each thread, which keeps the attributes of its `submit`."""
+DASK_IN_FUNCTION = re.compile(rb"\x8c.(?:dask\.)?distributed\b", re.DOTALL)
+DASK_IN_ARGUMENTS = re.compile(rb"\x8c.distributed\.[a-z]", re.DOTALL)
+"""The same for pickles, as the start of a short string. Among arguments, the bare word is more likely to be data."""
 
 _settings = SharedSettings()
 _thread = threading.local()
@@ -61,7 +64,7 @@ class Submitter(NamedTuple):
     is_argv_in_modules: bool = False
     """Whether those sources match `READS_ARGV`."""
     is_dask_in_modules: bool = False
-    """The same for `USES_DASK`."""
+    """The same for `IMPORTS_DASK`."""
 
 
 class OutdatedModule(NamedTuple):
@@ -118,21 +121,24 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
 
 def _describe_settings(batch: ThreadBatch) -> BatchSettings:
     submitter = batch.submitter
-    reads_argv = submitter.is_argv_in_modules or READS_ARGV.search(batch.function, 0, CODE_BYTES)
+    reads_argv = bool(READS_ARGV.search(batch.function, 0, CODE_BYTES))
     list_names = cache(partial(list_reachable, dict(submitter.digests), (batch.function, batch.calls)))
     return BatchSettings(
         (submitter.run, submitter.digests),
         batch.numeric,
         batch.changes,
-        submitter.argv if reads_argv else (),
+        submitter.argv if reads_argv or submitter.is_argv_in_modules else (),
         lambda module: module.partition(".")[0] in list_names(),
+        waits_for_argv=reads_argv,
     )
 
 
 def _uses_dask(batch: ThreadBatch) -> bool:
     if batch.submitter.is_dask_in_modules:
         return True
-    return any(USES_DASK.search(pickled, 0, CODE_BYTES) for pickled in (batch.function, batch.calls))
+    if DASK_IN_FUNCTION.search(batch.function, 0, CODE_BYTES):
+        return True
+    return bool(DASK_IN_ARGUMENTS.search(batch.calls, 0, CODE_BYTES))
 
 
 def _report_imports(submitter: Submitter) -> Warnings:
@@ -202,6 +208,8 @@ def _list_shared(submitter: Submitter, is_in_submitter: bool, shares_classes: bo
     if not facts:
         return []
     topic = f"{DISCARDED_TOPIC}: engine" if is_elsewhere else "engine threads"
+    if shares_classes:  # earlier calls may have had the other text
+        topic += " and classes"
     return [(topic, f"on the engine's worker {socket.gethostname()}, {', and '.join(facts)}. {TO_ISOLATE}")]
 
 
