@@ -206,6 +206,31 @@ def test_an_alias_is_dialled_before_its_service_is_up_if_a_trusted_peer_is(
     )  # a volunteer may share its address with a service that starts late
 
 
+def test_an_alias_that_moves_to_a_silent_machine_leaves_its_former_one(offline, desk):
+    nas = offline.join("nas")
+    desk.place(nas)
+    meet_peer(desk.grid, offline.join("new"), "192.0.2.8")
+    names = desk.start()
+    assert names.complete(STORE) == at(nas, "192.0.2.7")
+    desk.dns["store"] = ["192.0.2.8"]
+    assert names.complete(STORE) is None
+
+
+def test_an_alias_of_several_machines_waits_for_the_one_with_the_service(offline, desk, monkeypatch):
+    desk.place(offline.join("nas"))
+    meet_peer(desk.grid, offline.join("other"), "192.0.2.8")
+    desk.dns["store"].append("192.0.2.8")
+    desk.closed_ports.add("7201")
+    assert desk.dial() is None
+    monkeypatch.setattr(named_endpoints, "RETRY_S_MIN", 1e-9)
+    names = desk.start()
+    assert [names.complete(STORE) for _ in range(40)] == [
+        None
+    ] * 40  # doubled so often, a pause would be long
+    desk.closed_ports.clear()
+    assert names.complete(STORE) is not None
+
+
 def test_a_process_asks_for_an_alias_only_once_in_a_while(offline, desk, monkeypatch):
     monkeypatch.setattr(named_endpoints, "ALIAS_S", 3600)
     desk.place(offline.join("nas"))

@@ -11,7 +11,7 @@ A reinstalled `lab` returns as `lab-2`. It takes the place of step 1 once the ke
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -32,6 +32,14 @@ CHECK_DNS = "check its address in DNS or /etc/hosts"
 
 class NobodyThere(NameUnresolved):
     """The error raised if nothing listens at the address. The node reports that itself."""
+
+    def __init__(self, hosts: Collection[str]) -> None:
+        super().__init__()
+        self._hosts = hosts
+
+    def may_be_at(self, endpoint: Endpoint) -> bool:
+        """Return False if the name has moved away from that endpoint's host."""
+        return endpoints.parse(endpoint).host in self._hosts
 
 
 class Holder(NamedTuple):
@@ -89,7 +97,7 @@ class Place:
         try:
             return next(self._meet(), None)
         except NobodyThere:
-            if trusted := self._find_trusted_peer():
+            if not self.has_several_machines() and (trusted := self._find_trusted_peer()):
                 return trusted
             raise
 
@@ -124,7 +132,7 @@ class Place:
             elif signed is not None:
                 yield self._identify(endpoint, signed)
         if self._known and not is_open:
-            raise NobodyThere
+            raise NobodyThere((self._parts.host, *self._hosts))
 
     def _identify(self, endpoint: Endpoint, signed: SignedByGrid) -> Holder:
         member = read_certificate(self._grid, signed)

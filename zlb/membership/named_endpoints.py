@@ -129,8 +129,11 @@ class NamedEndpoints:
         try:
             holder = self._resolve(require_grid(self._state_dir), entry, is_retry)
             entry.completed, entry.is_member, entry.problem = holder.endpoint, holder.name == entry.name, None
-        except NobodyThere:  # it may be restarting
+        except NobodyThere as error:  # it may be restarting
             entry.problem = None
+            entry.backoff.reset()  # or a late service would be found still later
+            if entry.completed and not error.may_be_at(entry.completed):
+                entry.completed = None
         except (NameUnresolved, ZlbError) as error:
             entry.completed, entry.problem = None, error
         finally:
