@@ -32,8 +32,6 @@ pytestmark = pytest.mark.slow
 
 DEADLINE_S = 60
 MODEL = "import os\nRATE = {}\ndef read():\n    return RATE, os.getpid()\n"
-DASK = "distributed"
-"""An import statement for it in this file would mark the calls of all tests as users of Dask."""
 SEPARATE = "has another version of your module"
 
 
@@ -315,6 +313,9 @@ def test_a_batch_reaches_its_modules_and_what_they_or_its_pickles_import():
     )
     may_reach = thread_calls._describe_settings(batch).may_reach
     assert [may_reach(f"lab_{name}") for name in ("a", "b", "c.part", "d", "e")] == [True] * 4 + [False]
+    assert thread_calls._describe_settings(batch._replace(function=pickle.dumps("import_module"))).may_reach(
+        "lab_e"
+    )
 
 
 def test_a_value_that_equals_the_workers_own_is_no_setting(shared, monkeypatch):
@@ -379,43 +380,33 @@ def run_in_two_threads(tasks):
 
 
 def test_a_sweep_gives_each_thread_its_own_values(worker, caplog):
-    model = load(
-        "lab_model",
-        "import time\nRATE = 0  # read from distributed sensors\ndef read():\n    time.sleep(0.2)\n    return RATE",
-    )
-
-    class Config:
-        rate = 0
-
-    def read_class(_):
-        time.sleep(0.2)
-        return Config.rate, Config()
-
+    model = load("lab_model", "import time\nRATE = 0\ndef read():\n    time.sleep(0.2)\n    return RATE")
     with zlb.Grid(engine=ThreadedWorker(worker)) as grid:
-        of_module = [grid.submit(model.read) for model.RATE in (1, 2, 3, 4)]
-        of_class = [grid.submit(read_class, DASK) for Config.rate in (1, 2, 3, 4)]
-        assert [future.result(DEADLINE_S) for future in of_module] == [1, 2, 3, 4]
-        assert [future.result(DEADLINE_S)[0] for future in of_class] == [1, 2, 3, 4]
-        assert all(type(future.result()[1]) is Config for future in of_class)
+        futures = [grid.submit(model.read) for model.RATE in (1, 2, 3, 4)]
+        assert [future.result(DEADLINE_S) for future in futures] == [1, 2, 3, 4]
     assert caplog.text.count("2 calls at once share one process") == 1
+    assert "classes" not in caplog.text
 
 
-@pytest.mark.parametrize("named_by", ["module", "function", "argument"])
-def test_code_that_uses_dask_shares_its_classes_with_other_tasks(named_by, worker, caplog):
-    model = load("lab_model", "import sys\n" + f"def use():\n    import {DASK}\n" * (named_by == "module"))
-    api, argument = (f"{DASK}.worker" * (named_by == place) for place in ("function", "argument"))
-
+@pytest.mark.parametrize("is_argument", [False, True])
+def test_threads_share_the_scripts_classes_with_other_tasks_and_say_so(is_argument, worker, caplog):
     class Key:
         pass
 
     def keep():
-        model.sys.kept = Key()
+        sys.kept = Key()
+
+    def check(kind):
+        return isinstance(sys.kept, kind)
 
     worker.submit(pickle.loads, cloudpickle.dumps(CallOnLoad(keep))).result(DEADLINE_S)
     with zlb.Grid(engine=ThreadedWorker(worker)) as grid:
-        futures = [grid.submit(lambda _: (api, isinstance(model.sys.kept, Key)), argument) for _ in range(2)]
-        assert [future.result(DEADLINE_S) for future in futures] == [(api, True)] * 2
-    assert "your script's classes" in caplog.text
+        assert [future.result(DEADLINE_S) for future in [grid.submit(abs, 1), grid.submit(abs, 1)]] == [1, 1]
+        futures = [
+            grid.submit(check, Key) if is_argument else grid.submit(lambda: check(Key)) for _ in range(2)
+        ]
+        assert [future.result(DEADLINE_S) for future in futures] == [True, True]
+    assert caplog.text.count("your script's classes are shared") == 1
 
 
 def test_another_directory_is_named_once(worker, home, caplog):

@@ -31,7 +31,6 @@ from zlb.calls.engines.hosted_batches import WORKER_LEFT, HostedBatch, HostedEnd
 from zlb.calls.engines.loaded_modules import digest_source
 from zlb.calls.engines.stored_files import Delivered, FileCourier, Lacking
 from zlb.calls.engines.thread_calls import (
-    IMPORTS_DASK,
     READS_ARGV,
     OutdatedModule,
     Submitter,
@@ -230,7 +229,6 @@ class EngineRunner(Runner):
             state["report_to"],
             state["argv"],
             any(map(READS_ARGV.search, sources.values())),
-            any(map(IMPORTS_DASK.search, sources.values())),
         )
         return settings, tuple(submitter)
 

@@ -28,6 +28,7 @@ from zlb.calls.program.common.module_digests import list_entries
 from zlb.calls.program.common.module_variables import ModuleChanges
 from zlb.calls.program.common.numeric_settings import apply_settings
 from zlb.calls.worker.loading import CallLoader
+from zlb.private_interfaces import MAKE_CLASS
 from zlb.workspace.notices import DISCARDED_TOPIC
 
 Warnings = list[tuple[str, str]]
@@ -35,18 +36,11 @@ Warnings = list[tuple[str, str]]
 TO_ISOLATE = "To give each call its own process and a copy of your directory, pass project=True to Grid"
 READS_ARGV = re.compile(rb"argv|parse_(?:known_|intermixed_)*args")
 """Only such code gets the program's `sys.argv`, because programs with different ones have to take turns."""
-IMPORTS_DASK = re.compile(
-    rb"^[ \t]*(?:import (?:dask\.)?distributed\b|from (?:dask\.)?distributed\S* import )", re.MULTILINE
-)
-"""Such code can keep objects in the worker, or get them from other tasks, so its classes must be theirs too. Other code
-has a copy of the script's classes in each thread, which keeps the attributes of its `submit`."""
-DASK_IN_FUNCTION = re.compile(rb"\x8c.(?:dask\.)?distributed\b", re.DOTALL)
-DASK_IN_ARGUMENTS = re.compile(rb"\x8c.distributed\.[a-z]", re.DOTALL)
-"""The same for pickles, as the start of a short string. Among arguments, the bare word is more likely to be data."""
+COMPUTED_IMPORTS = frozenset({"import_module", "__import__"})
 
 _settings = SharedSettings()
 _thread = threading.local()
-"""Has the `loaders` of one thread of the engine, by their `class_suffix`."""
+"""Has the `loader` of one thread of the engine."""
 
 
 class Submitter(NamedTuple):
@@ -63,8 +57,6 @@ class Submitter(NamedTuple):
     argv: tuple[str, ...] = ()
     is_argv_in_modules: bool = False
     """Whether those sources match `READS_ARGV`."""
-    is_dask_in_modules: bool = False
-    """The same for `IMPORTS_DASK`."""
 
 
 class OutdatedModule(NamedTuple):
@@ -89,8 +81,7 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
     """Return the packed results, the time that the calls took, and warnings for the submitter."""
     submitter = batch.submitter
     is_in_submitter = submitter.process == identify_process()
-    uses_dask = count_threads() > 1 and _uses_dask(batch)
-    warnings = _list_shared(submitter, is_in_submitter, uses_dask)
+    warnings = _list_shared(batch, is_in_submitter)
     if submitter.run and not is_in_submitter:
         mismatches = find_mismatches(dict(submitter.digests), (batch.function, batch.calls))
         if Match.OTHER in mismatches:
@@ -104,7 +95,7 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
                 apply_settings(batch.numeric)
             else:
                 warnings += settings.enter_context(_settings.use(_describe_settings(batch)))
-            loader = _open_loader(is_in_submitter or not submitter.run or uses_dask)
+            loader = _open_loader()
             # A function that is pickled by name must be looked up again after its module was reloaded.
             loader.load_function(hash((batch.function, submitter.digests)) & ~IS_MAP, [batch.function])
             began = time.perf_counter_ns()
@@ -123,22 +114,27 @@ def _describe_settings(batch: ThreadBatch) -> BatchSettings:
     submitter = batch.submitter
     reads_argv = bool(READS_ARGV.search(batch.function, 0, CODE_BYTES))
     list_names = cache(partial(list_reachable, dict(submitter.digests), (batch.function, batch.calls)))
+
+    def may_reach(module: str) -> bool:
+        return not list_names().isdisjoint({module.partition(".")[0], *COMPUTED_IMPORTS})
+
     return BatchSettings(
         (submitter.run, submitter.digests),
         batch.numeric,
         batch.changes,
         submitter.argv if reads_argv or submitter.is_argv_in_modules else (),
-        lambda module: module.partition(".")[0] in list_names(),
+        may_reach,
         waits_for_argv=reads_argv,
     )
 
 
-def _uses_dask(batch: ThreadBatch) -> bool:
-    if batch.submitter.is_dask_in_modules:
-        return True
-    if DASK_IN_FUNCTION.search(batch.function, 0, CODE_BYTES):
-        return True
-    return bool(DASK_IN_ARGUMENTS.search(batch.calls, 0, CODE_BYTES))
+def _has_script_classes(batch: ThreadBatch) -> bool:
+    """cloudpickle makes each once in a process, and every batch gives it the attributes of its own `submit`.
+
+    A copy for each thread would keep those apart. But then an enum member or an instance that a module has cached, or
+    that another task has left in the worker, would be of another class.
+    """
+    return any(MAKE_CLASS.encode() in pickled for pickled in (batch.function, batch.calls))
 
 
 def _report_imports(submitter: Submitter) -> Warnings:
@@ -160,12 +156,11 @@ def _list_reported(_run: str, _digests: object) -> set[str]:
     return set()
 
 
-def _open_loader(shares_classes: bool) -> CallLoader:
-    suffix = "" if shares_classes or count_threads() == 1 else str(threading.get_ident())
-    loaders: dict[str, CallLoader] = vars(_thread).setdefault("loaders", {})
-    if suffix not in loaders:
-        loaders[suffix] = CallLoader(owns_process=False, is_original=was_sent, class_suffix=suffix)
-    return loaders[suffix]
+def _open_loader() -> CallLoader:
+    if not hasattr(_thread, "loader"):
+        _thread.loader = CallLoader(owns_process=False, is_original=was_sent)
+    loader: CallLoader = _thread.loader
+    return loader
 
 
 def _call_each(
@@ -190,17 +185,23 @@ def _describe_failure(error: BaseException, is_in_submitter: bool) -> tuple[byte
     return describe_error(error)
 
 
-def _list_shared(submitter: Submitter, is_in_submitter: bool, shares_classes: bool) -> Warnings:
+def _list_shared(batch: ThreadBatch, is_in_submitter: bool) -> Warnings:
     """Return the one warning about what calls share here, if they share more than in a process pool."""
+    submitter = batch.submitter
     if is_in_submitter:
         text = (
             "calls run in threads of this program, so they see your modules' later changes, and each other's"
         )
         return [("engine threads", f"{text}. {TO_ISOLATE}")] if submitter.digests else []
     facts = []
-    if (threads := count_threads()) > 1:
-        shared = "modules, your script's classes" if shares_classes else "modules, variables"
-        facts.append(f"{threads} calls at once share one process, with its {shared} and random generators")
+    threads = count_threads()
+    if threads > 1:
+        facts.append(
+            f"{threads} calls at once share one process, with its modules, variables and random generators"
+        )
+    shares_classes = threads > 1 and _has_script_classes(batch)
+    if shares_classes:
+        facts.append("your script's classes are shared too, so do not change them between submits")
     directory = identify_directory()
     is_elsewhere = directory != submitter.directory
     if is_elsewhere:

@@ -267,9 +267,9 @@ class _ResultUnpickler(pickle.Unpickler):
         return partial(self._set_class_state, found) if name == SET_CLASS_STATE else found
 
     def _make_class(self, make: Callable[..., type], *given: Any) -> type:
-        class_id = script_classes.remove_suffix(given[-2])
+        class_id = given[-2]
         if (ours := script_classes.find_own(class_id)) is None:
-            copy = make(*given[:-2], class_id, given[-1])
+            copy = make(*given)
             script_classes.copies[class_id] = copy
             return copy
         self._ours.add(ours)

@@ -23,15 +23,6 @@ if hasattr(os, "register_at_fork"):  # a fork's classes are copies
     os.register_at_fork(after_in_child=sent.clear)
 
 
-def add_suffix(class_id: str, suffix: str) -> str:
-    """Return an id under which cloudpickle makes a separate copy of a class. It keeps one for each id in a process."""
-    return f"{class_id}/{suffix}" if suffix else class_id
-
-
-def remove_suffix(class_id: str) -> str:
-    return class_id.partition("/")[0]
-
-
 def list_sent(local_classes: Collection[type]) -> dict[str, str]:
     """Return the name of each sent class that a later run can find: in its module, or among `local_classes`."""
     names = {}

@@ -26,7 +26,6 @@ from typing import IO, Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from zlb.calls.exchange.unpickling import IS_MAP, IS_MODULE, open_pickle
-from zlb.calls.packing.script_classes import add_suffix, remove_suffix
 from zlb.calls.program.common.module_variables import SHARED, Bindings, shared_objects
 from zlb.calls.program.common.snapshots import (
     BATCH_CHECK_BYTES_MAX,
@@ -213,16 +212,9 @@ class CallLoader:
     process may be the submitter itself: `is_original` tells its own classes by cloudpickle's name, to leave them alone.
     """
 
-    def __init__(
-        self,
-        owns_process: bool = True,
-        is_original: Callable[[str], bool] | None = None,
-        class_suffix: str = "",
-    ) -> None:
+    def __init__(self, owns_process: bool = True, is_original: Callable[[str], bool] | None = None) -> None:
         self.owns_process = owns_process
         self.is_original = is_original
-        self.class_suffix = class_suffix
-        """Differs between the loaders of one process, whose calls must not assign each other's class attributes."""
         self.initialized = InitializedState()
         self.copies: WeakValueDictionary[int, Any] = WeakValueDictionary()
         """Functions and classes that came by value, by id."""
@@ -463,9 +455,9 @@ class _CodeHooks(NamedTuple):
     def make_class(self, make: Callable[..., type], *given: Any) -> type:
         """Make each class once: cloudpickle would make it for each reference, and its base would note all of them."""
         loader = self.loaded.loader
-        name = remove_suffix(given[-2])
+        name = given[-2]
         if (kind := loader.classes.get(name)) is None:
-            kind = loader.classes[name] = make(*given[:-2], add_suffix(name, loader.class_suffix), given[-1])
+            kind = loader.classes[name] = make(*given)
             if not (loader.is_original and loader.is_original(name)):
                 loader.copies[id(kind)] = kind
                 loader.own_attributes[kind] = {*vars(kind), "__slotnames__", "__annotations__"}
