@@ -161,7 +161,10 @@ class NamedEndpoints:
             if hosts and (resident := _find_resident(grid, entry, hosts, error)):
                 _failed_lookups[alias] = time.monotonic(), type(error)()
                 return resident
-            remedy = f"Without a lookup, write KEY@{parts.address}, with the key that zlb doctor prints on that machine"
+            remedy = (
+                "If it runs a peer, try again after zlb peers. "
+                f"Without a lookup, write KEY@{parts.address}, with the key that zlb doctor prints on that machine"
+            )
             raise KeyUnknown(f"the public key of {parts.host} is unknown: {error}. {remedy}") from None
         if hosts and not is_trusted(member.certificate):
             with suppress(NameUnresolved):  # then only the volunteer's key can succeed
