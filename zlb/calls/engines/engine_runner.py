@@ -30,13 +30,7 @@ from zlb.calls.engines.engine_worker import identify_directory, identify_process
 from zlb.calls.engines.hosted_batches import WORKER_LEFT, HostedBatch, HostedEnd, HostedReply, run_hosted
 from zlb.calls.engines.loaded_modules import digest_source
 from zlb.calls.engines.stored_files import Delivered, FileCourier, Lacking
-from zlb.calls.engines.thread_calls import (
-    READS_ARGV,
-    OutdatedModule,
-    Submitter,
-    ThreadBatch,
-    run_in_thread,
-)
+from zlb.calls.engines.thread_calls import READS_ARGV, OutdatedModule, Submitter, ThreadBatch, run_in_thread
 from zlb.calls.packing.call_batch import (
     INTERRUPTED_END,
     Batch,
