@@ -329,7 +329,7 @@ def read_named_trackers(ctx: click.Context) -> tuple[Endpoint, ...]:
     return tuple(ctx.params.get("tracker") or ())
 
 
-STATE_DIR_HELP = "Where this machine keeps its keys, membership, jobs, undo records and mining ledger."
+STATE_DIR_HELP = "Where keys, jobs, undo data and ledgers are kept."
 
 
 def state_dir_option(
