@@ -224,6 +224,7 @@ def check_lost_keeper(lab):
     assert lab.zlb("laptop", "retry", job, "--keeper", "worker").out == f"{job} is kept by worker-host\n"
     assert lab.zlb("laptop", "wait", job).out == "early\nlate\n"
     assert ran.read_text().split().count("early") == 1
+    lab.start_peer("keeper")  # later tests use this lab too
 
 
 @pytest.mark.slow
