@@ -88,6 +88,7 @@ def clone(root, tmp_path):
     return Clone(root, tmp_path)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_clone_gets_the_tested_versions_and_survives_failed_installations(clone):
     assert FALLBACK not in clone.bootstrap(

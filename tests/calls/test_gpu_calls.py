@@ -100,6 +100,7 @@ def hold(name):
         time.sleep(0.01)
 
 
+@pytest.mark.nightly
 def test_runs_and_peers_of_one_account_get_different_devices_or_wait(
     grid, peer, environment, tmp_path, caplog
 ):

@@ -130,6 +130,7 @@ def forget_warnings(monkeypatch):
     monkeypatch.setattr("zlb.workspace.warned._warned", set())
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("table", "row"), ROWS, indirect=["table"], scope="module")
 def test_a_setting_reaches_calls_and_checkpoints(table, row, peers, caplog, monkeypatch, tmp_path):
     grid, programs = table

@@ -125,6 +125,7 @@ def test_a_local_search_survives_a_device_that_miscomputes(miscomputing_pocl, en
     assert "missed a planted digest. It is no longer used" in ended.stderr
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_peer_shows_its_device_yields_it_to_a_command_and_outlives_its_driver(peer, zlb, client, pocl):
     lender = peer("--hash-on", pocl.name, "--nice", "0", more={"CUDA_VISIBLE_DEVICES": "0"})

@@ -22,6 +22,7 @@ def locales(tmp_path_factory):
     return str(folder)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("language", "charset"),
     [*((name, "UTF-8") for name in ("en", "de", "fr", "es", "ru", "ja", "zh_CN")), ("de", "ISO-8859-1")],

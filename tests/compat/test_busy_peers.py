@@ -13,6 +13,7 @@ PEER = "peer", "--simd", "hashlib"
 BUSY = "the peers are busy with other work"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("release", "has_tracker"), [(RELEASE_0_8, False), (CURRENT, True)])
 def test_a_search_says_why_it_waits_and_moves_to_a_new_peer(tmp_path_factory, tmp_path, release, has_tracker):
     with open_releases(tmp_path_factory) as releases:

@@ -92,6 +92,7 @@ def test_half_collected_job_goes_on_after_an_upgrade(lab, tmp_path, of_keeper, o
     finish(lab.install_submitter(CURRENT), job, words)
 
 
+@pytest.mark.nightly
 def test_an_output_reaches_its_keepers_folder_and_store_without_a_copy(lab):
     lab.start_keeper(CURRENT)
     submitter = lab.install_submitter(CURRENT)
@@ -143,6 +144,7 @@ def test_a_keeper_gives_slot_numbers_or_fails_the_items(lab, release):
         assert "needs zlb 0.7.0" in submitter.run("wait", job, code=6).err
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("release", [RELEASE_0_7, CURRENT])
 def test_any_peer_takes_alternative_labels_but_only_a_new_keeper(lab, release):
     lab.start_keeper(release)

@@ -39,6 +39,7 @@ def count_processes(tmp_path: Path) -> int:
     return count
 
 
+@pytest.mark.nightly
 def test_three_die_and_the_answer_is_right(demo: Process, tmp_path: Path) -> None:
     assert demo.popen.wait(10 * ENOUGH_S) == 0
     assert not list(tmp_path.iterdir()) and not count_processes(tmp_path)

@@ -96,6 +96,7 @@ def test_two_gateways_reports_that_pip_failed(root: Path, tmp_path: Path) -> Non
     assert "could not install aiohttp" in said and "Traceback" not in said
 
 
+@pytest.mark.nightly
 @needs_file_modes
 def test_hashcash(root: Path, environment: dict[str, str]) -> None:
     resource = "somebody@example.org"
@@ -106,6 +107,7 @@ def test_hashcash(root: Path, environment: dict[str, str]) -> None:
     assert len(random) == 16 and counter.isdecimal()
 
 
+@pytest.mark.nightly
 def test_experts_answer_all_requests_and_are_loaded_once(root: Path, environment: dict[str, str]) -> None:
     *_, joined, last = run(root, environment, "experts.py", "--requests", "150")
     assert " e: " in joined and " d: " not in joined

@@ -48,6 +48,7 @@ def add(machines, start):
     return lambda *words, **link: machines.add(*words, peers=(hub.endpoint(7401),), **link)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", ["publish", "serve"])
 def test_a_worker_follows_a_feed_between_two_nats_and_after_it_has_moved(add, start, kind):
     east, west = add("east", nat=True, rtt_ms=100), add("west")

@@ -28,6 +28,7 @@ def readers():
     ]
 
 
+@pytest.mark.nightly
 def test_calls_on_two_peers_write_while_the_server_is_killed(tmp_path, spawn, monkeypatch, readers):
     zarr = pytest.importorskip("zarr")
 

@@ -148,6 +148,7 @@ def draw_operation(rng, tree):
     )
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.skipif(sys.platform != "linux", reason="not applicable: needs GNU coreutils")
 @pytest.mark.parametrize("seed", range(8))
 def test_generated_operations_agree_with_coreutils(remote, exported, tmp_path, seed):

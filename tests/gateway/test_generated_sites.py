@@ -30,6 +30,7 @@ SETUPS = (
 )
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("setup", SETUPS)
 def test_site_has_no_fault(setup):
     faults, said = play_setup(setup, ROOT)

@@ -102,6 +102,7 @@ def test_owner_controls_an_attached_run_with_or_without_a_peer_on_its_machine(la
         assert "cancelled" in ended.result().err
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_default_job_follows_what_has_happened_on_the_keeper(lab):
     def detach(*words):
@@ -120,6 +121,7 @@ def test_default_job_follows_what_has_happened_on_the_keeper(lab):
     assert lab.zlb("laptop", "cancel").out == f"{cancelled} is cancelled\n"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_collected_failures_are_read_without_the_keeper_until_a_retry(lab):
     words = "--keeper", "keeper-host", "--workdir", "...", f"cat {lab.root}/{{}}", ":::", "mended"

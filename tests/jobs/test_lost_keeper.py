@@ -74,6 +74,7 @@ def own(lab, job):
     return JobFolder.locate(lab.machines["laptop"].state_dir, job)
 
 
+@pytest.mark.nightly
 def test_interrupted_move_is_repeated_and_the_former_keeper_stops_by_itself(lab):
     for name in "ab":
         (lab.home / name).write_bytes(os.urandom(2 << 20))
@@ -106,6 +107,7 @@ def test_map_moves_to_its_submitter(lab):
     assert not (own(lab, job).path / "spare").exists()
 
 
+@pytest.mark.nightly
 def test_collected_job_needs_no_keeper_and_does_not_move_once_replaced(lab):
     words = "--project", "--checkpoint", "../c.db", f"test -e {lab.gate} && echo {{}} >>table", ":::", "a"
     job = lab.zlb("laptop", "run", "--detach", "--keeper", "keeper", *words).out.strip()
@@ -119,6 +121,7 @@ def test_collected_job_needs_no_keeper_and_does_not_move_once_replaced(lab):
     assert (lab.home / "table").read_text() == "a\n"
 
 
+@pytest.mark.nightly
 def test_new_run_of_a_checkpoint_replaces_the_job(lab):
     work = lab, "echo {} >>table", "a", "b"
     job = submit(*work, options=("--keeper", "keeper", "--checkpoint", "c.db"))

@@ -47,6 +47,7 @@ def upgrade_during_first_call():
     Path("go").touch()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("release", [RELEASE_0_4, PREVIOUS])
 def test_calls_wait_for_the_restart_of_a_peer_that_was_upgraded(releases, desk, release):

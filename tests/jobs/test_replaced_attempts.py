@@ -59,6 +59,7 @@ def test_a_restarted_job_ends_its_old_attempts_even_on_an_older_peer(desk, insta
     wait_until(lambda: not list(desk.state_dir.glob(f"{run_records.FOLDER}/*/*")))
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("has_checkpoint", [True, False], ids=["resumed locally", "any later run"])
 def test_the_old_attempts_of_a_checkpoint_end(desk, install, has_checkpoint):

@@ -77,6 +77,7 @@ def test_an_item_can_wait_for_a_job_of_its_own(desk):
     assert desk("wait", outer.job, "--timeout", "120s").out == "inner\n"
 
 
+@pytest.mark.nightly
 def test_jobs_start_in_order_and_those_far_back_have_no_runner(desk):
     detach(desk, HOLD, ":::", "a")
     wait_until(lambda: list_started() == ["a"])

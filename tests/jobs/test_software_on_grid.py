@@ -71,6 +71,7 @@ def test_an_environment_is_uploaded_once_for_three_hosts(lab, options):
     assert 1 < shares[0] < 2 and shares[1] < 0.02
 
 
+@pytest.mark.nightly
 def test_a_job_keeps_its_packages_through_a_retry_and_a_move_to_a_new_host(lab):
     site = install(lab, [100, 20_000, 200_000, 5_000_000])
     gate = lab.root / "gate"
@@ -93,6 +94,7 @@ def move_to_new_host(lab, job, gate):
     lab.zlb("laptop", "retry", job, "--keeper", "owner")
 
 
+@pytest.mark.nightly
 def test_new_hosts_get_the_packages_that_no_peer_lacked_at_the_submission(lab):
     install(lab, [200_000])
     lab.peers["worker"].end(signal.SIGTERM)

@@ -123,6 +123,7 @@ def test_a_runner_that_loses_the_lead_ends_its_attempt_and_starts_no_other(lab):
     assert (lab.gates / "ends").read_text().count("c") == 1
 
 
+@pytest.mark.nightly
 def test_orders_reach_a_keeper_that_was_off_and_so_does_the_collection(lab):
     job = submit(lab, "echo {}", "ab")
     lab.peers["keeper"].end(signal.SIGKILL)
@@ -141,6 +142,7 @@ def test_orders_reach_a_keeper_that_was_off_and_so_does_the_collection(lab):
     lab.wait_until(lambda: not lab.kept(job).exists())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("side", [0, pytest.param(1, marks=pytest.mark.nightly)])
 def test_a_job_is_collected_although_one_copy_is_damaged(lab, side):
     job = submit(lab, "echo {}; test {} = a", "ab")

@@ -44,6 +44,7 @@ def test_generated_puzzles_equal_hashlib(seed, monkeypatch):
     compare(draw_puzzle(rng, NUMBERS), VECTORS[seed % 2 % len(VECTORS)], monkeypatch)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.slow
 @pytest.mark.parametrize("chain", ["md5 hex md5", "sha1 sha512", "blake2b-160 hex sha1", "sha512 hex md5"])
 def test_one_digest_is_found_across_word_sizes_and_byte_orders(chain, monkeypatch):

@@ -112,6 +112,7 @@ def test_first_hits_at_20_bits(match: str, n: int) -> None:
     assert [hit.n for hit in found.hits] == [n]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("header", "nonce"),
     [
@@ -518,6 +519,7 @@ def test_blake2b_and_hash160_by_any_way(kernel: HashKernel) -> None:
     assert_same(kernel, {"prefix": bytes(61), "digest": "0..."}, 99_950, 100_050)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("kernel", "prefix", "suffix"),
     [(BLAKE2B, 0, 0), (BLAKE2B, 125, 0), (BLAKE2B, 130, 200), (HASH160, 130, 200)],

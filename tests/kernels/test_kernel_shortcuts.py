@@ -105,6 +105,7 @@ def check_planted(rng, kernel, encoding, prefix_bytes, suffix_bytes, times=1, al
                 assert found == wanted, (params, start)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.usefixtures("emulated_avx512")
 @pytest.mark.parametrize(("kernel", "variant"), CASES)
@@ -125,6 +126,7 @@ def test_a_planted_digest_and_all_samples_are_found(kernel, variant, monkeypatch
                 check_planted(rng, kernel, encoding, prefix, suffix, also_quick=seed is not None)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kernel", "encoding", "prefix", "suffix", "times"),

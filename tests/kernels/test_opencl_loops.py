@@ -26,7 +26,7 @@ def sweep(driver, group, prefix=(), variables=None):
 
 @pytest.mark.parametrize(
     "group",
-    ["layouts", "puzzles", *(pytest.param(group, marks=pytest.mark.nightly) for group in NIGHTLY)],
+    ["layouts", *(pytest.param(group, marks=pytest.mark.nightly) for group in ("puzzles", *NIGHTLY))],
 )
 def test_pocl_finds_the_same_hits_and_samples(group):
     sweep(POCL, group)

@@ -117,6 +117,7 @@ def test_a_volunteer_behind_nat_reads_its_own_credit_and_nothing_else(
         home.run("-m", "zlb", "credit", "--reward", "100")
 
 
+@pytest.mark.nightly
 def test_a_file_crosses_256_kbit_in_both_directions(
     machines: GridMachines, start: Start, tmp_path: Path
 ) -> None:

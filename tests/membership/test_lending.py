@@ -42,6 +42,7 @@ with zlb.Grid(volunteers=True) as grid:
 """
 
 
+@pytest.mark.nightly
 def test_one_pasted_line_lends_a_machine_for_a_cross_validation(spawn, tmp_path, working_sandbox):
     pytest.importorskip("sklearn")
     with network(2) as net:

@@ -120,6 +120,7 @@ def test_a_found_peer_that_refuses_does_not_stop_the_mining(node, peer, mine, st
     assert "local is mining" not in answer.err
 
 
+@pytest.mark.nightly
 def test_a_found_peer_takes_over_once_it_is_free(node, peer, start_miner, state_dir) -> None:
     endpoint = peer("--pay-to", ALICE, "--slots", "1", "--nice", "0", "--state-dir", str(state_dir)).endpoint
     with NodeEntry(state_dir, "peer") as entry, occupy(endpoint, state_dir) as release:

@@ -204,6 +204,7 @@ RARE_SCENARIOS = {
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_rarely_drawn_scenarios_show_no_difference(root):
     replays = [f"--replay={json.dumps(scenario)}" for scenario in RARE_SCENARIOS.values()]

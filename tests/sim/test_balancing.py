@@ -97,6 +97,7 @@ def test_a_hundred_peers_by_rounds_do_as_whole_ones_do() -> None:
     assert model.messages == pytest.approx(whole.messages, rel=0.1)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "policy", ["random", "two-choices", "least-loaded", "stealing", "two-choices+stealing"]
 )

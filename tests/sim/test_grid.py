@@ -14,6 +14,7 @@ MIXED = 12
 """Seeds under `FAULT_MIX`; a thousand were swept."""
 
 
+@pytest.mark.nightly
 def test_seeds_pass_though_faults_differ_and_jobs_end_in_every_way() -> None:
     outcomes = [grid.run(seed) for seed in range(SEEDS)]  # a failure says which, and what happened last
     ended = {status for outcome in outcomes for status in outcome.ended.values()}
@@ -45,6 +46,7 @@ FOUND_MIXED = {
 }
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", FOUND)
 def test_a_seed_that_found_something(seed: int) -> None:
     grid.run(seed, lent_fully=True)

@@ -12,6 +12,7 @@ from zlb.sim.studies.cheats import LIES
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("layout", ["one hub", "nested hubs"])
 @pytest.mark.parametrize(
     ("method", "cheat"),

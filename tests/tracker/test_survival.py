@@ -122,6 +122,7 @@ CALLS = 1_000
 """Of 20 ms each."""
 
 
+@pytest.mark.nightly
 def test_a_map_of_named_tasks_outlives_submitter_coordinator_and_leader(
     spawn: Callable[..., Any],
     environment: dict[str, str],

@@ -353,6 +353,7 @@ def test_a_tab_mines_only_if_the_page_says_so_and_is_paid(grid, spawn, visit, tm
         assert bystander.locator("#credit").inner_text() == "0"
 
 
+@pytest.mark.nightly
 @pytest.mark.skipif(bitcoind.PROGRAM is None, reason=bitcoind.MISSING)
 def test_a_tab_that_is_slower_than_the_blocks_is_paid_in_a_coinbase(grid, spawn, visit, tmp_path):
     native, _ = grid

@@ -129,6 +129,7 @@ def test_the_example_gives_the_local_results_although_a_peer_is_killed(workflow,
     assert read_results() == expected
 
 
+@pytest.mark.nightly
 def test_checkpoints_groups_and_sample_sheets_work_and_leave_nothing_to_do(workflow):
     workflow.write({"Snakefile": FEATURES, "rules/split.smk": SPLIT, "sheet.csv": "hello"})
     workflow.write({"data/a.txt": "a\n", "data/b.txt": "b\n", "parts/stale.part": "stale\n"})
@@ -176,6 +177,7 @@ def test_undo_restores_the_outputs_that_a_run_has_replaced(workflow):
     assert not (workflow.path / "new").exists()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "overlay", ["1", pytest.param("0", marks=pytest.mark.nightly)], ids=["overlay", "portable"]
 )

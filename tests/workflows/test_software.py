@@ -159,6 +159,7 @@ def run_local_and_remote(workflow, *words):
     assert read_words(workflow, "here") == "remote active deployed local", said
 
 
+@pytest.mark.nightly
 def test_each_environment_is_created_once_and_an_edit_runs_its_rule_again(workflow):
     run_local_and_remote(workflow)
     assert "Nothing to be done" in workflow.run("--sdm", "conda", executor="local")
@@ -194,6 +195,7 @@ def test_a_group_after_a_checkpoint_gets_named_new_and_global_environments(workf
     assert read_words(workflow, "second") == "named active late active global"
 
 
+@pytest.mark.nightly
 @needs_programs("git")
 def test_wrappers_and_modules_reach_a_peer_that_cannot_fetch_them(workflow):
     repository = workflow.peers.home / "lab/flows"
@@ -217,6 +219,7 @@ def test_wrappers_and_modules_reach_a_peer_that_cannot_fetch_them(workflow):
     assert read_words(workflow, "scripted") == "wrapped active table"
 
 
+@pytest.mark.nightly
 @needs_programs("flock")
 def test_a_peer_pulls_its_image_under_a_lock_and_a_local_rule_gets_its_own(workflow, tmp_path):
     workflow.write({"Snakefile": CONTAINERS})

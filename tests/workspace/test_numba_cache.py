@@ -99,6 +99,7 @@ def test_only_the_peers_own_cache_directory_is_withdrawn(users, monkeypatch, tmp
     assert os.environ == {"ZLB_KERNEL_DIR": str(tmp_path), **users}
 
 
+@pytest.mark.nightly
 def test_numba_compiles_once_for_each_version_of_a_helper(tmp_path, monkeypatch):
     project = tmp_path / "project"
     project.mkdir()

@@ -161,6 +161,7 @@ def test_a_run_with_reserved_memory_lends_nothing(memory, busy_slots):
     assert (capacity.busy_slots, capacity.unreserved_memory) == (busy_slots, 1000 - memory)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_a_short_night_loses_no_call():
     outcome = night.Night(seed=1, calls=120).simulate()

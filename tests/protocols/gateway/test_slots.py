@@ -27,6 +27,7 @@ def start(*arguments, **options):
     return fleet
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_limit_holds_through_faults(seed):

@@ -56,6 +56,7 @@ def run(*words):
     return python("-m", "zlb", "run", "--project", "-kj1", *words)
 
 
+@pytest.mark.sampled(2)
 @both_copies
 @pytest.mark.parametrize("is_remote", [True, False])
 def test_commands_read_and_change_parts_and_undo_restores_them(disk, peers, monkeypatch, overlay, is_remote):

@@ -131,6 +131,7 @@ def test_a_file_that_is_probed_and_then_written_unobserved_is_named_in_each_run(
     assert run(probe) == ("[True]", [])
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_blob_shared", [False, True])
 def test_hint_for_a_cached_model_works_and_sends_no_token(run, monkeypatch, is_blob_shared):

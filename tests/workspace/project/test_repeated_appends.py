@@ -20,6 +20,7 @@ def run(options, items, line="cat {} >> all; cp {} {}.out"):
     return end.err
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("options", [PROJECT, SENT])
 @pytest.mark.parametrize(
     ("edits", "items", "lines", "warns"),
