@@ -37,7 +37,7 @@ def options(rounds: int, seconds: float, of: str) -> Callable[[F], F]:
     def add(command: F) -> F:
         save = f"Keep all rounds and the plot in {RESULTS}."
         command = click.option("--save/--no-save", default=True, show_default=True, help=save)(command)
-        command = click.option("--seconds", default=seconds, show_default=True, help=of)(command)
+        command = click.option("--seconds", default=float(seconds), show_default=True, help=of)(command)
         return click.option("--rounds", default=rounds, show_default=True, type=click.IntRange(1))(command)
 
     return add
