@@ -67,9 +67,14 @@ def measure_writable(pid: int) -> int | None:
     return total or None
 
 
+def read_stat_fields(pid: int) -> list[bytes]:
+    """Return Linux's fields after the process's name: state, parent, group, session, terminal and so on."""
+    with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+        return file.read().rpartition(b")")[2].split()
+
+
 def _read_start_ticks(pid: int) -> int:
-    with open(f"/proc/{pid}/stat", "rb") as file:
-        return int(file.read().rpartition(b")")[2].split()[START_TIME_FIELD])
+    return int(read_stat_fields(pid)[START_TIME_FIELD])
 
 
 def _list_threads(pid: int) -> list[str]:

@@ -20,6 +20,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.drivers.system.process_trees import start_detached
+from zlb.drivers.system.process_usage import read_stat_fields
 from zlb.log_once import log_once
 
 if TYPE_CHECKING:
@@ -220,22 +221,16 @@ def _read_parent(pid: int) -> int:
     with suppress(psutil.Error, OSError, IndexError):
         if sys.platform != "linux":
             return psutil.Process(pid).ppid()
-        return int(_read_status(pid)[1])
+        return int(read_stat_fields(pid)[1])
     return 0
 
 
 def _has_other_terminal(pid: int) -> bool:
     """Return whether it has a controlling terminal that is not this process's. Only Linux tells that cheaply."""
     with suppress(OSError, IndexError):
-        terminal = _read_status(pid)[4]
-        return terminal != b"0" and terminal != _read_status(os.getpid())[4]
+        terminal = read_stat_fields(pid)[4]
+        return terminal != b"0" and terminal != read_stat_fields(os.getpid())[4]
     return False
-
-
-def _read_status(pid: int) -> list[bytes]:
-    """Return the fields after the name: state, parent, group, session, terminal and so on."""
-    with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
-        return file.read().rpartition(b")")[2].split()
 
 
 def _read_mark(pid: int) -> str:
