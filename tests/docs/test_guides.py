@@ -9,6 +9,7 @@ session. The tutorial shares one with the guides to searches, trackers and minin
     python                              Runs as its own script. A comment after `print(…)` is expected output.
     one of DATA_LANGUAGES               Not run.
     trailing &                          Starts a server for the rest of the session, and waits for its first output.
+                                        README must also work when pasted, so its servers start late and unawaited.
     trailing # terminal N               All but the highest-numbered terminal are servers until the next such block.
     <!-- not run: REASON -->            On the line before a block: skips the block.
     <!-- test with: :1Gi => :2Mi -->    Shortens a `--range`. Any other substitution is refused.
@@ -145,14 +146,16 @@ def run_page(text: str, home: Path) -> None:
     run_steps(list(parse_page(text)), home)
 
 
-def run_steps(steps: list[Step], home: Path, timeout_s: int = TIMEOUT_S) -> None:
-    """Type them into one shell, and check their exit codes and their output."""
+def run_steps(steps: list[Step], home: Path, timeout_s: int = TIMEOUT_S, *, is_pasted: bool = False) -> None:
+    """Type or paste them into one shell, and check their exit codes and their output."""
     require_command(*ISOLATED, "ip", "link", "set", "lo", "up")
     logs = [home / f".step{number}" for number in range(len(steps))]
     script = PRELUDE
     for step, log in zip(steps, logs, strict=True):
         path = shlex.quote(str(log))
-        if step.group:
+        if step.group and is_pasted:
+            script += f'(sleep 2; exec {step.command}) &>{path} &\n{step.group}+=" $!"\n'
+        elif step.group:
             script += f'{step.command} &>{path} &\n{step.group}+=" $!"; await_output {path}\n'
         else:  # set -e alone ignores a failure on the left of &&
             script += f"{{ :; {step.command}\n}} &>{path}; [ $? = 0 ]\n"
@@ -198,8 +201,8 @@ def find_step(steps: list[Step], text: str) -> int:
 def read_readme_with_failover_checks(jobs: int) -> list[Step]:
     """Check that the leader dies with the search open, and that the others finish it. They then hold `jobs`.
 
-    A long election timeout keeps load from deposing the leader. Elections may then outlast a command's patience,
-    so the test awaits them.
+    A long election timeout keeps load from deposing the leader. The second election may then outlast a command's
+    patience, so the test awaits it.
     """
     steps = read_readme()
     await_leader = Step("until zlb jobs; do sleep 0.1; done", [])
@@ -208,7 +211,6 @@ def read_readme_with_failover_checks(jobs: int) -> list[Step]:
     after = Step("zlb tracker status", ["c … voter … down …", f"jobs     {jobs}, 0 open"])
 
     steps.insert(find_step(steps, "C=a="), Step("export ZLB_ELECTION_TIMEOUT=5s", []))
-    steps.insert(find_step(steps, "--detach"), await_leader)
     loss = find_step(steps, "kill -9")
     transfer, kill = steps[loss].command.split(" && ")
     steps[loss : loss + 1] = [Step(transfer, []), before, Step(kill, []), killed, await_leader]
@@ -235,7 +237,7 @@ def test_the_readme_works_twice_in_one_home(tmp_path: Path) -> None:
     again = read_readme_with_failover_checks(jobs=2)
     new_prompt = Step("disown -a", [])  # restarts the job numbers, as an interactive shell does by itself
     (tmp_path / ".venv").symlink_to(sys.prefix)
-    run_steps([*first, new_prompt, *again], tmp_path, README_TIMEOUT_S)
+    run_steps([*first, new_prompt, *again], tmp_path, README_TIMEOUT_S, is_pasted=True)
 
 
 @pytest.mark.slow
