@@ -22,6 +22,8 @@ LOCAL_ONLY = {
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",  # on any system: use loopback, and look for no other address
     "DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED": "False",
 }
+KEEP_KILLED_WORKERS = {"DASK_DISTRIBUTED__DEPLOY__LOST_WORKER_TIMEOUT": "1h"}
+"""15 s after a worker dies, a LocalCluster drops it for good if it is absent, even if only for a later restart."""
 
 
 def require(module):
@@ -46,9 +48,10 @@ def run_isolated(words, environment, root):
     require_command(*ISOLATED, "ip", "link", "set", "lo", "up")
     program = sys.executable, Path(__file__).with_name(words[0]), *words[1:]
     with TemporaryDirectory() as home:  # tmp_path is too long for Ray's sockets
+        paths = {"HOME": home, "TMPDIR": home, "PYTHONPATH": str(root)}
         subprocess.run(
             [*ISOLATED, "sh", "-c", 'ip link set lo up && "$@"', "sh", *program],
-            env=environment | LOCAL_ONLY | {"HOME": home, "TMPDIR": home, "PYTHONPATH": str(root)},
+            env=environment | LOCAL_ONLY | KEEP_KILLED_WORKERS | paths,
             timeout=240,
             check=True,
         )
