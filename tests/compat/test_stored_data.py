@@ -38,12 +38,23 @@ CLUSTER = "zlb"
 first_release = pytest.mark.parametrize("data", ["1415f22"], indirect=True)
 later_releases = pytest.mark.parametrize(
     "data",
-    ["6cafd2f", "d1581b6", "aacb65c", "d8c8262", "9abce9f", "9d0917b", "40d97d4", "b3473b4", "9c4c0ef"],
+    [
+        "6cafd2f",
+        "d1581b6",
+        "aacb65c",
+        "d8c8262",
+        "9abce9f",
+        "9d0917b",
+        "40d97d4",
+        "b3473b4",
+        "9c4c0ef",
+        "bb4c079",
+    ],
     indirect=True,
 )
 recent_releases = pytest.mark.parametrize(
     "data",
-    ["d1581b6", "aacb65c", "d8c8262", "9abce9f", "9d0917b", "40d97d4", "b3473b4", "9c4c0ef"],
+    ["d1581b6", "aacb65c", "d8c8262", "9abce9f", "9d0917b", "40d97d4", "b3473b4", "9c4c0ef", "bb4c079"],
     indirect=True,
 )
 last_release = pytest.mark.parametrize("data", ["aacb65c"], indirect=True)
