@@ -235,7 +235,7 @@ def test_a_call_on_a_retired_worker_ends_there_and_is_repeated(cluster, tmp_path
     pids = tmp_path_factory.mktemp("control") / "pids"
     worker = Mock()
     worker.state.tasks.get().state = "executing"
-    monkeypatch.setattr(engine_worker, "_find_dask_worker", lambda: worker)
+    monkeypatch.setattr(engine_worker, "find_dask_worker", lambda: worker)
     type(worker.status).name = property(lambda _: "closing" if pids.exists() else "running")
 
     def wait_at_first(path):

@@ -18,7 +18,15 @@ import pytest
 
 import zlb
 from tests.support.waiting import wait_until
-from zlb.calls.engines import connection, engine_runner, loaded_modules, shared_settings, thread_calls
+from zlb.calls.engines import (
+    connection,
+    engine_runner,
+    hidden_changes,
+    loaded_modules,
+    shared_settings,
+    thread_calls,
+    wait_notices,
+)
 from zlb.calls.engines.adapters import EngineWorkerDied
 from zlb.calls.engines.shared_settings import BatchSettings, SharedSettings
 from zlb.calls.exchange.pickling import CallOnLoad
@@ -328,7 +336,8 @@ def test_a_value_that_equals_the_workers_own_is_no_setting(shared, monkeypatch):
         assert model.RATE == 1
 
 
-def test_a_long_wait_lends_its_thread_and_is_reported(monkeypatch):
+def test_a_long_wait_lends_its_thread_and_is_reported(monkeypatch, caplog):
+    reason = shared_settings.MUST_WAIT.format("lab_a.RATE")
     shared, steps = SharedSettings(), []
 
     @contextmanager
@@ -346,12 +355,9 @@ def test_a_long_wait_lends_its_thread_and_is_reported(monkeypatch):
     with ThreadPoolExecutor(1) as thread:
         with shared.use(set_rate("first", "lab_a", 2)) as warnings:
             waiting = thread.submit(wait)
-            wait_until(lambda: steps)
+            wait_until(lambda: reason in caplog.text)
         assert not warnings
-        assert waiting.result(DEADLINE_S) == (
-            [("engine turns", shared_settings.HAS_WAITED)],
-            ["lent", "returned"],
-        )
+        assert waiting.result(DEADLINE_S) == ([(reason, reason)], ["lent", "returned"])
 
 
 class ThreadedWorker:
@@ -480,3 +486,128 @@ def test_a_grid_says_that_it_ignores_the_engine_variable(monkeypatch, caplog):
     assert not caplog.text
     zlb.Grid().shutdown()
     assert "Grid ignores ZLB_ENGINE" in caplog.text
+
+
+PRICES = """\
+import functools
+RATES, FEE = {}, 0
+@functools.cache
+def load():
+    RATES["usd"] = 7
+def read():
+    load()
+    return dict(RATES)
+def get():
+    return RATES["chf"]
+def put(rate):
+    RATES["chf"] = rate
+def set_fee(fee):
+    global FEE
+    FEE = fee
+"""
+REPORT = """\
+import lab_prices
+from lab_prices import FEE
+def read():
+    return lab_prices.read(), FEE, lab_prices.FEE
+"""
+
+
+def test_what_calls_have_loaded_lasts_for_one_run_and_later_runs_are_told(worker, caplog, monkeypatch):
+    prices, report = load("lab_prices", PRICES), load("lab_report", REPORT)
+    prices.put(2)
+    prices.FEE = 5
+    with zlb.Grid(engine=worker) as grid:
+        assert grid.submit(prices.read).result(DEADLINE_S) == {"chf": 2, "usd": 7}
+        assert grid.submit(report.read).result(DEADLINE_S) == ({"chf": 2, "usd": 7}, 0, 5)
+    assert call(worker, abs, -1) == 1
+    assert caplog.messages == [hidden_changes.PRIVATE.format("lab_prices.RATES")]
+    for _ in range(2):
+        caplog.clear()
+        monkeypatch.setattr("zlb.workspace.warned._warned", set())
+        assert call(worker, prices.read) == {"chf": 2}
+        assert caplog.messages == [hidden_changes.RESET.format("lab_prices.RATES")]
+
+
+@pytest.mark.parametrize("assigner", ["call", "task", "import"])
+def test_a_further_module_gets_the_programs_value_of_an_assigned_variable(assigner, worker):
+    prices = load("lab_prices", PRICES)
+    report = load("lab_report", REPORT + "lab_prices.FEE = 9" * (assigner == "import"))
+    prices.FEE = 5
+    with zlb.Grid(engine=worker) as grid:
+        grid.submit(prices.read).result(DEADLINE_S)
+        if assigner != "import":
+            (grid if assigner == "call" else worker).submit(prices.set_fee, 9).result(DEADLINE_S)
+        assert grid.submit(report.read).result(DEADLINE_S)[2] == 5
+
+
+def test_another_tasks_write_does_not_override_the_programs_and_is_named(worker, caplog):
+    prices = load("lab_prices", PRICES)
+    prices.put(1)
+    call(worker, prices.get)
+    with zlb.Grid(engine=worker) as grid:
+        for rate in 1, 1, 2:
+            assert not caplog.text
+            worker.submit(prices.put, rate).result(DEADLINE_S)
+            assert grid.submit(prices.get).result(DEADLINE_S) == 1
+    assert caplog.messages == [hidden_changes.MISSED.format("lab_prices.RATES")]
+
+
+@pytest.mark.parametrize("is_before_zlb", [False, True])
+def test_an_edit_names_the_set_up_that_calls_leave_behind(is_before_zlb, worker, caplog):
+    prices = load("lab_prices", PRICES)
+    if not is_before_zlb:
+        call(worker, abs, 1)
+    worker.submit(prices.set_fee, 10).result(DEADLINE_S)
+    del sys.modules["lab_prices"]
+    prices = load("lab_prices", PRICES.replace("= rate", "= -rate"))
+    assert call(worker, eval, "__import__('lab_prices').FEE") == 0
+    assert "has for lab_prices.FEE, because" in caplog.text
+    assert "import it only inside your function" in caplog.text
+
+
+def test_an_older_submitter_gets_the_answer_that_it_knows():
+    load("lab_prices", PRICES)
+    of_release_0_10 = "run", None, None, (("lab_prices", "other"),), "", (), False
+    assert type(engine_runner.call_all(0, b"", b"", b"", (), of_release_0_10)) is thread_calls.OutdatedModule
+
+
+@pytest.mark.parametrize("is_engine", [False, True])
+@pytest.mark.parametrize("sweep", [(), (1, 2)])
+def test_a_change_that_replaces_what_calls_have_loaded_is_named(sweep, is_engine, worker, caplog):
+    prices = load("lab_prices", PRICES)
+    with zlb.Grid(engine=worker) if is_engine else zlb.Grid(1) as grid:
+        for rate in sweep:
+            prices.put(rate)
+            assert grid.submit(prices.get).result(DEADLINE_S) == rate
+        assert not caplog.text
+        assert "usd" in grid.submit(prices.read).result(DEADLINE_S)
+        prices.put(3)
+        assert grid.submit(prices.read).result(DEADLINE_S) == {"chf": 3}
+    assert "your program has changed lab_prices.RATES" in caplog.text
+
+
+def test_the_reason_of_a_wait_reaches_only_the_programs_concerned(monkeypatch, caplog):
+    events = []
+    dask_worker = SimpleNamespace(log_event=lambda _, message: events.append((0.0, message)))
+    monkeypatch.setattr(wait_notices, "find_dask_worker", lambda: dask_worker)
+    monkeypatch.setattr(shared_settings, "SHORT_WAIT_S", 0)
+    monkeypatch.setattr(shared_settings, "is_task_abandoned", lambda: bool(events))
+    shared = SharedSettings()
+    outer, inner = (set_rate(name, "lab_a", name)._replace(process=name) for name in ("outer", "inner"))
+    with shared.use(outer), pytest.raises(CancelledError), shared.use(inner):
+        pass
+    for process in "outer", "inner", "stranger":
+        caplog.clear()
+        monkeypatch.setattr("zlb.workspace.warned._warned", set())
+        monkeypatch.setattr(wait_notices, "identify_process", process.__str__)
+        wait_notices._show(*events)
+        assert ("lab_a.RATE" in caplog.text) == (process != "stranger")
+
+
+def test_nobody_is_advised_to_send_what_the_cluster_assigns(worker, monkeypatch, caplog):
+    for name in "SLURM_JOB_ID", "STAGE":
+        monkeypatch.setenv(name, "1")
+    with zlb.Grid(engine=worker, project=True) as grid:
+        grid.submit(lambda: (os.getenv("SLURM_JOB_ID"), os.getenv("STAGE"))).result(DEADLINE_S)
+    assert 'env=["STAGE"]' in caplog.text and 'env=["SLURM_JOB_ID"]' not in caplog.text

@@ -25,7 +25,7 @@ SEEDS = {
     "OpenCL searches": ("searches", 8, 68, 78),
     "volunteers": ("volunteers", 46, 68),
     "more volunteers": ("volunteers", 0, 1, 2, 3, 4, 5, 13, 24, 29, 59),
-    "Dask": ("engines", 7, 10, 15, 16, 18, 34, 56),
+    "Dask": ("engines", 1, 3, 7, 9, 10, 15, 16, 18, 34, 56, 101, 103),
     "Ray": ("engines --mode ray", 1, 2, 3, 4, 10),
     "job commands": ("jobs", 2),
     "library examples": ("examples", 1, 2),

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from zlb.calls.exchange.host_variables import LABELS_VARIABLE
+from zlb.calls.exchange.host_variables import LABELS_VARIABLE, is_allocated
 from zlb.calls.exchange.regional_settings import choose_language, report_settings
 from zlb.commands.settings import IMPLIED_VARIABLES, CommandSettings
 from zlb.drivers.system.gpus import list_assigned_variables
@@ -68,7 +68,10 @@ def report_differences(settings: CommandSettings, used: Mapping[str, str]) -> No
         if used.get(name, value) != value and name not in assigned:
             shown = name.removeprefix("BASH_FUNC_").removesuffix("%%")
             text = f"{shown} has another value there, which commands use"
-            if value is None:  # the command probably means the machine's own
+            if result_format.is_on_engine and is_allocated(name):
+                if value is not None:
+                    notices.add(f"{text}: the cluster assigns it", f"variable {name}")
+            elif value is None:  # the command probably means the machine's own
                 remedy = f"you have not set it, so pass --env {shown}= to make it empty"
                 notices.add_on_failure(f"{text}: {remedy}", f"variable {name}")
             else:

@@ -75,6 +75,8 @@ class ResultFormat:
     """See `plain_data.py`."""
     has_volunteers = False
     """Whether the run uses volunteers. It then has no project, and sends few variables."""
+    is_on_engine = False
+    """Whether the run uses an engine, for which some remedies differ."""
     notices_max = 0
     """How many notices the submitter reads with such results."""
     to_home: PathReplacer | None = None

@@ -28,9 +28,17 @@ from zlb.calls.engines.adapters import Cluster, EngineWorkerDied, describe_engin
 from zlb.calls.engines.engine_size import count_workers, follow_size
 from zlb.calls.engines.engine_worker import identify_directory, identify_process
 from zlb.calls.engines.hosted_batches import WORKER_LEFT, HostedBatch, HostedEnd, HostedReply, run_hosted
+from zlb.calls.engines.left_values import WorkerValues, select_left
 from zlb.calls.engines.loaded_modules import digest_source
 from zlb.calls.engines.stored_files import Delivered, FileCourier, Lacking
-from zlb.calls.engines.thread_calls import READS_ARGV, OutdatedModule, Submitter, ThreadBatch, run_in_thread
+from zlb.calls.engines.thread_calls import (
+    READS_ARGV,
+    OutdatedModule,
+    OutdatedState,
+    Submitter,
+    ThreadBatch,
+    run_in_thread,
+)
 from zlb.calls.packing.call_batch import (
     INTERRUPTED_END,
     Batch,
@@ -42,7 +50,7 @@ from zlb.calls.packing.call_batch import (
 )
 from zlb.calls.packing.pickled_calls import relay_notices
 from zlb.calls.program.common.imports import IMPORTED
-from zlb.calls.program.common.module_variables import ModuleChanges
+from zlb.calls.program.common.module_variables import ModuleChanges, name_variables
 from zlb.core.capacity import Needs
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.grid_errors import JobFailed
@@ -223,6 +231,7 @@ class EngineRunner(Runner):
             state["report_to"],
             state["argv"],
             any(map(READS_ARGV.search, sources.values())),
+            knows_outdated_state=True,
         )
         return settings, tuple(submitter)
 
@@ -255,7 +264,7 @@ class EngineRunner(Runner):
                 on_failed(CancelledError() if future.cancelled() else error)
             return
         match answer:
-            case Lacking() | OutdatedModule() | Delivered() if batch.stopped:
+            case Lacking() | OutdatedModule() | OutdatedState() | Delivered() if batch.stopped:
                 self._finish(batch, INTERRUPTED_END)
             case Lacking():
                 assert self._courier is not None
@@ -266,9 +275,9 @@ class EngineRunner(Runner):
             case Delivered(worker):
                 self._send_again(batch, worker)
             case OutdatedModule():
-                _announce_outdated(answer)
-                self._outdated.add(batch.program.setup.generation)
-                self._send_again(batch)
+                self._leave_workers(batch, answer, {})
+            case OutdatedState(module, values):
+                self._leave_workers(batch, module, values)
             case HostedReply(ended, output, warnings):
                 for stream, data in output:
                     batch.keep_output(data)
@@ -282,6 +291,11 @@ class EngineRunner(Runner):
             case (results, busy_ns, warnings):
                 relay_notices(warnings, "", warns=True)
                 self._finish(batch, Returned(results, busy_ns, interrupted=False))
+
+    def _leave_workers(self, batch: Batch, module: OutdatedModule, values: WorkerValues) -> None:
+        _announce_outdated(module, values)
+        self._outdated.add(batch.program.setup.generation)
+        self._send_again(batch)
 
     def _on_failed(
         self, batch: Batch, is_hosted: bool, is_legacy: bool, sent_at: int, error: BaseException
@@ -339,13 +353,20 @@ def _read_sources(program: Program) -> dict[str, bytes]:
     return {name: code if isinstance(code, bytes) else b"" for name, code in imported.items()}
 
 
-def _announce_outdated(module: OutdatedModule) -> None:
+def _announce_outdated(module: OutdatedModule, values: WorkerValues) -> None:
     text = (
         f"the engine's worker {module.host} has another version of your module {module.name}, so calls run in separate "
         "processes there, with your version and without what the workers hold in memory. To use the workers "
-        "themselves, as get_worker() needs, restart them with your version"
+        "themselves, as get_worker() needs, restart them with your version. To use their version, such as a site's "
+        "configuration, import it only inside your function"
     )
     warn_once(f"engine module {module.name}", text)
+    if names := name_variables(select_left(values)):
+        text = f"calls do not get the values that the engine's worker {module.host} has for {names}"
+        remedy = "If they need those, restart the workers and set them up again"
+        warn_on_stderr(
+            f"engine values {names}", f"{text}, because its {module.name} differs from yours. {remedy}"
+        )
 
 
 def search_slice(

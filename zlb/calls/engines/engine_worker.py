@@ -25,7 +25,7 @@ def identify_directory() -> tuple[str, int]:
 
 def name_worker() -> str:
     """Return the `worker` for `Cluster.submit` that stands for this one."""
-    if worker := _find_dask_worker():
+    if worker := find_dask_worker():
         return str(worker.address)
     if (ray := sys.modules.get("ray")) and ray.is_initialized():
         return str(ray.get_runtime_context().get_node_id())
@@ -34,19 +34,19 @@ def name_worker() -> str:
 
 def count_threads() -> int:
     """Return how many tasks this process runs at once."""
-    worker = _find_dask_worker()
+    worker = find_dask_worker()
     return int(worker.state.nthreads) if worker else 1
 
 
 def is_uploaded(path: str) -> bool:
     """Return whether a file comes from Dask's `upload_file`, which reloads the module with each upload."""
-    worker = _find_dask_worker()
+    worker = find_dask_worker()
     return worker is not None and os.path.dirname(path) == worker.local_directory
 
 
 def is_task_abandoned() -> bool:
     """Return whether nobody waits for the Dask task of this thread. Ray interrupts its tasks instead."""
-    worker = _find_dask_worker()
+    worker = find_dask_worker()
     if worker is None:
         return False
     task = worker.state.tasks.get(worker.get_current_task())
@@ -56,7 +56,7 @@ def is_task_abandoned() -> bool:
 @contextmanager
 def lend_thread() -> Iterator[None]:
     """Let a Dask worker run another task while this one waits. Leaving the block waits for a free thread."""
-    if _find_dask_worker() is None:
+    if find_dask_worker() is None:
         yield
         return
     from distributed import rejoin, secede
@@ -68,11 +68,11 @@ def lend_thread() -> Iterator[None]:
 
 def is_worker_closing() -> bool:
     """A retired Dask worker waits for its threads, while the scheduler gives their tasks to other workers."""
-    worker = _find_dask_worker()
+    worker = find_dask_worker()
     return worker is not None and worker.status.name in ("closing", "closed")
 
 
-def _find_dask_worker() -> Any:
+def find_dask_worker() -> Any:
     if not (distributed := sys.modules.get("distributed")):
         return None
     try:

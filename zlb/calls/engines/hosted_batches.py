@@ -36,7 +36,7 @@ from zlb.store.blobs import Blob
 from zlb.wire.call_batches import PEER_LEFT, Died, NotRun, RunSetup
 
 if TYPE_CHECKING:
-    from zlb.calls.engines.thread_calls import Warnings
+    from zlb.calls.engines.hidden_changes import Warnings
 
 IDLE_S = 3.0
 CANCEL_CHECK_S = 0.1

@@ -69,6 +69,12 @@ def find_mismatches(digests: Mapping[str, str], pickles: tuple[bytes, ...]) -> d
     return mismatches
 
 
+def select_loaded(modules: Collection[str], pickles: tuple[bytes, ...]) -> list[str]:
+    """Return the user's modules in this process that a batch may import."""
+    reachable = list_reachable(modules, pickles)
+    return [name for name in _list_loaded() if name.partition(".")[0] in reachable]
+
+
 def list_reachable(modules: Collection[str], pickles: tuple[bytes, ...]) -> set[str]:
     """Return words that include the top-level names of all the user's modules which a batch may import."""
     words = {word for pickled in pickles for word in find_words(pickled[:CODE_BYTES])}

@@ -15,11 +15,14 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import CancelledError
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
 from typing import NamedTuple
 
 from zlb.calls.engines.engine_worker import is_task_abandoned, lend_thread
-from zlb.calls.program.common.module_variables import ModuleChanges
+from zlb.calls.engines.hidden_changes import HiddenChanges, Outlines, Warnings, outline_all
+from zlb.calls.engines.wait_notices import announce_wait
+from zlb.calls.program.common.module_variables import ModuleChanges, Variable, name_variables, read_variable
 from zlb.calls.program.common.numeric_settings import apply_settings, select_process_wide
 from zlb.calls.program.common.offers import select_needed
 from zlb.calls.worker.module_changes import ModuleVariables
@@ -28,9 +31,10 @@ from zlb.workspace.notices import Notices
 SHORT_WAIT_S = 1.0
 """A batch that waits longer frees its thread for other tasks, and the user is told."""
 CANCEL_CHECK_S = 0.1
-HAS_WAITED = (
-    "calls have waited in an engine's worker for others with different variables, settings or sys.argv, because they "
-    "share its process. To give each call its own, pass project=True to Grid"
+MUST_WAIT = (
+    "calls wait in an engine's worker for others that differ in {}, because they share its process. Calls that also "
+    "wait for each other never end. To run them together, keep that equal and pass arguments instead, or pass "
+    "project=True to Grid"
 )
 OTHER_ARGV = (
     "calls have shared an engine's worker with those of another command line, so your modules may have found that one "
@@ -41,8 +45,8 @@ OTHER_ARGV = (
 class BatchSettings(NamedTuple):
     """What a batch needs of the process."""
 
-    program: object
-    """Differs for each submitter and each version of its modules."""
+    run: str
+    """Differs for each grid."""
     numeric: bytes
     changes: ModuleChanges
     argv: tuple[str, ...] = ()
@@ -51,16 +55,63 @@ class BatchSettings(NamedTuple):
     """Whether its calls may use the module of that name."""
     waits_for_argv: bool = True
     """False if only a module mentions it. That is usually a `main` which no call runs, so a warning is enough."""
+    digests: tuple[tuple[str, str], ...] = ()
+    process: object = None
+    """See `Submitter` for these two."""
 
 
 class _Variables:
-    """One program's changes to module variables. They are switched on while they have `users`."""
+    """One run's changes to module variables, with what its calls have made of them. They are on while in use."""
 
-    def __init__(self, program: object) -> None:
-        self.program = program
-        self.notices = Notices()
-        self.values = ModuleVariables(self.notices)
+    def __init__(self, run: str | None, hidden: HiddenChanges) -> None:
+        self._run = run
+        self._hidden = hidden
+        self._notices = Notices()
+        self._values = ModuleVariables(self._notices)
         self.users = 0
+        self._digests: dict[str, str] = {}
+        """Of all modules that its batches have reached."""
+        self._latest_digests: tuple[tuple[str, str], ...] = ()
+        self._given: Outlines = {}
+        """The variables when they were last switched on."""
+        self._own_values: dict[Variable, object] = {}
+        """While they are off: what the variables held just after that."""
+        self._was_rebound = False
+        """Whether a call, another task or a reload has assigned one. The program may have set it again since."""
+
+    def can_serve(self, settings: BatchSettings) -> bool:
+        """A run reaches further modules as it submits other functions. What calls have loaded must stay."""
+        if self.users or settings.run != self._run:
+            return False
+        if settings.digests == self._latest_digests:
+            return True
+        is_edited = any(self._digests.get(name, digest) != digest for name, digest in settings.digests)
+        return not (is_edited or self._is_rebound())
+
+    def _is_rebound(self) -> bool:
+        return self._was_rebound or _is_any_assigned(self._own_values)
+
+    def switch_on(self, settings: BatchSettings) -> Warnings:
+        self._was_rebound = self._is_rebound()
+        self._own_values = {}
+        used_modules = set(self._digests)
+        self._digests.update(settings.digests)
+        self._latest_digests = settings.digests
+        own = self._hidden.outline_own(settings.changes)
+        self._given = {}
+        self._values.switch_on()
+        self._values.apply(settings.changes[1], used_modules)
+        self._given = outline_all(self._values.list_values())
+        missed = self._hidden.explain_missed(own, self._given)
+        reset = self._hidden.explain_reset(self._digests.keys() - used_modules)
+        return [*self._notices.take(), *missed, *reset]
+
+    def switch_off(self) -> Warnings:
+        left = outline_all(self._given)
+        self._was_rebound |= _is_any_assigned(self._values.list_values())
+        self._values.switch_off()
+        self._own_values = {variable: read_variable(variable) for variable in self._given}
+        return self._hidden.note_switched_off(self._given, left)
 
 
 class _Turn:
@@ -86,9 +137,18 @@ class _Turn:
             return True
         if self.has_values_of(other):
             return False
-        if self.settings.program == other.settings.program:
+        if (self.settings.run, self.settings.digests) == (other.settings.run, other.settings.digests):
             return True
         return self._sees_changes_of(other) or other._sees_changes_of(self)
+
+    def name_conflict(self, other: _Turn) -> str:
+        """Return what makes it wait for the other."""
+        if self.process_wide != other.process_wide:
+            return "the numeric settings of Python or a library"
+        if self.settings.waits_for_argv and self._has_other_argv(other):
+            return "sys.argv"
+        differing = select_needed(self.settings.changes[1]) ^ select_needed(other.settings.changes[1])
+        return name_variables({variables[0] for variables, _ in differing})
 
     def _has_other_argv(self, other: _Turn) -> bool:
         theirs = other.argv_in_place or other.settings.argv
@@ -111,60 +171,71 @@ class SharedSettings:
         """Guards all that follows."""
         self._turns: list[_Turn] = []
         """Waiting and running, in the order of their arrival."""
-        self._latest = _Variables(None)
-        """Kept for its program's next batch. After another program, modules may have been reloaded."""
+        self._hidden = HiddenChanges()
+        self._latest = _Variables(None, self._hidden)
+        """Kept for its run's next batch. After another run, modules may have been reloaded."""
         self._own_argv: list[str] | None = None
         """Set while a program's is in its place, which is `_argv`."""
         self._argv: tuple[str, ...] = ()
 
     @contextmanager
-    def use(self, settings: BatchSettings) -> Iterator[list[tuple[str, str]]]:
-        """Wait until the settings can be applied, and yield the warnings of that.
+    def use(self, settings: BatchSettings) -> Iterator[Warnings]:
+        """Wait until the settings can be applied, and yield the warnings of that. Leaving adds to that list.
 
         Raise `CancelledError` if the engine gives up the task meanwhile.
         """
         turn = _Turn(settings)
         with self._changed:
             self._turns.append(turn)
+        warnings: Warnings = []
         try:
-            warnings = [("engine turns", HAS_WAITED)] if self._await(turn) else []
+            warnings += self._await(turn)
             with self._changed:
                 warnings += self._switch_on(turn)
             yield warnings
         finally:
             with self._changed:
-                self._leave(turn)
+                warnings += self._leave(turn)
 
-    def _await(self, turn: _Turn) -> bool:
-        """Return whether it took long. Later arrivals that conflict with a turn wait for it, so none can overtake."""
+    def _await(self, turn: _Turn) -> Warnings:
+        """Return the reasons of a long wait. Later arrivals that conflict wait for this turn, so none overtakes."""
         long_at = time.monotonic() + SHORT_WAIT_S
-        is_long = False
+        reasons: dict[_Turn, str] = {}
         with ExitStack() as lent:  # left without the lock, because the threads that have it may need that
-            while not self._is_due(turn):
+            while blocker := self._find_blocker(turn):
                 if is_task_abandoned():
                     raise CancelledError
-                if not is_long and time.monotonic() >= long_at:
-                    is_long = True
+                if blocker in reasons or time.monotonic() < long_at:
+                    continue
+                if not reasons:
                     lent.enter_context(lend_thread())
-        return is_long
+                reasons[blocker] = self._announce(turn, blocker)
+        return [(text, text) for text in dict.fromkeys(reasons.values())]
 
-    def _is_due(self, turn: _Turn) -> bool:
-        """Wait for a moment if it is not."""
+    def _announce(self, turn: _Turn, blocker: _Turn) -> str:
+        """The blocker's program is told too: with nested grids, the waiting one is itself a call, which nobody sees."""
+        with self._changed:
+            text = MUST_WAIT.format(turn.name_conflict(blocker))
+        announce_wait(text, [turn.settings.process, blocker.settings.process])
+        return text
+
+    def _find_blocker(self, turn: _Turn) -> _Turn | None:
+        """Wait for a moment if there is one."""
         with self._changed:
             earlier = self._turns[: self._turns.index(turn)]
             running = [other for other in self._list_running() if other not in earlier]
-            if not any(map(turn.must_wait_for, [*earlier, *running])):
-                return True
-            self._changed.wait(CANCEL_CHECK_S)
-            return False
+            blocker = next(filter(turn.must_wait_for, [*earlier, *running]), None)
+            if blocker:
+                self._changed.wait(CANCEL_CHECK_S)
+            return blocker
 
     def _list_running(self) -> list[_Turn]:
         return [turn for turn in self._turns if turn.variables]
 
-    def _switch_on(self, turn: _Turn) -> list[tuple[str, str]]:
+    def _switch_on(self, turn: _Turn) -> Warnings:
         settings = turn.settings
         equal = (other.variables for other in self._list_running() if turn.has_values_of(other))
-        turn.variables = next(equal, None) or self._open_variables(settings.program)
+        turn.variables = next(equal, None) or self._open_variables(settings)
         turn.variables.users += 1
         if settings.argv and self._own_argv is None:
             self._own_argv = list(sys.argv)
@@ -172,31 +243,46 @@ class SharedSettings:
             sys.argv[:] = settings.argv
         if settings.argv:
             turn.argv_in_place = self._argv
+        warnings = []
         if turn.variables.users == 1:
-            turn.variables.values.switch_on()
-            turn.variables.values.apply_at_once(*settings.changes)
+            warnings = turn.variables.switch_on(settings)
         apply_settings(settings.numeric)
-        warnings = turn.variables.notices.take()
         if turn.argv_in_place != settings.argv:
             warnings.append(("engine argv", OTHER_ARGV))
         return warnings
 
-    def _open_variables(self, program: object) -> _Variables:
-        if self._latest.program != program or self._latest.users:
-            self._latest = _Variables(program)
+    def _open_variables(self, settings: BatchSettings) -> _Variables:
+        _import_affected(settings.changes)  # first, because an import may assign variables
+        if not self._latest.can_serve(settings):
+            self._latest = _Variables(settings.run, self._hidden)
         return self._latest
 
-    def _leave(self, turn: _Turn) -> None:
+    def _leave(self, turn: _Turn) -> Warnings:
         self._turns.remove(turn)
         self._changed.notify_all()
         if turn.variables is None:
-            return
+            return []
         turn.variables.users -= 1
+        warnings = []
         if not turn.variables.users:
-            turn.variables.values.switch_off()
+            warnings = turn.variables.switch_off()
         running = self._list_running()
         if self._own_argv is not None and not any(other.settings.argv for other in running):
             sys.argv[:] = self._own_argv
             self._own_argv = None
         # This thread's own settings are undone in any case.
         apply_settings(turn.process_wide if running else b"")
+        return warnings
+
+
+def _import_affected(changes: ModuleChanges) -> None:
+    """A module that copies a variable must be imported before that changes, as it was in the program."""
+    for name, is_affected in changes[0].items():
+        if is_affected and name not in sys.modules:
+            with suppress(Exception):  # a call that needs the module will raise the same
+                import_module(name)
+
+
+def _is_any_assigned(values: dict[Variable, object]) -> bool:
+    imported = (variable for variable in values if variable[0] in sys.modules)
+    return any(read_variable(variable) is not values[variable] for variable in imported)

@@ -17,7 +17,9 @@ from functools import cache, lru_cache, partial
 from typing import Any, NamedTuple
 
 from zlb.calls.engines.engine_worker import count_threads, identify_directory, identify_process
-from zlb.calls.engines.loaded_modules import Match, find_mismatches, list_reachable
+from zlb.calls.engines.hidden_changes import Warnings
+from zlb.calls.engines.left_values import WorkerValues, describe_values
+from zlb.calls.engines.loaded_modules import Match, find_mismatches, list_reachable, select_loaded
 from zlb.calls.engines.shared_settings import BatchSettings, SharedSettings
 from zlb.calls.exchange.results import REPORT_MARK, describe_error, pack_values
 from zlb.calls.exchange.unpickling import IS_MAP
@@ -31,8 +33,6 @@ from zlb.calls.worker.loading import CallLoader
 from zlb.private_interfaces import MAKE_CLASS
 from zlb.workspace.notices import DISCARDED_TOPIC
 
-Warnings = list[tuple[str, str]]
-"""Topics and texts, for `relay_notices`."""
 TO_ISOLATE = "To give each call its own process and a copy of your directory, pass project=True to Grid"
 READS_ARGV = re.compile(rb"argv|parse_(?:known_|intermixed_)*args")
 """Only such code gets the program's `sys.argv`, because programs with different ones have to take turns."""
@@ -57,6 +57,8 @@ class Submitter(NamedTuple):
     argv: tuple[str, ...] = ()
     is_argv_in_modules: bool = False
     """Whether those sources match `READS_ARGV`."""
+    knows_outdated_state: bool = False
+    """Whether it can load an `OutdatedState`. Release 0.10.0 cannot."""
 
 
 class OutdatedModule(NamedTuple):
@@ -64,6 +66,13 @@ class OutdatedModule(NamedTuple):
 
     name: str
     host: str
+
+
+class OutdatedState(NamedTuple):
+    """The same answer, with the variables that calls would have found in that worker."""
+
+    module: OutdatedModule
+    values: WorkerValues
 
 
 class ThreadBatch(NamedTuple):
@@ -77,7 +86,7 @@ class ThreadBatch(NamedTuple):
     buffers: Sequence[bytes]
 
 
-def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedModule:
+def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedModule | OutdatedState:
     """Return the packed results, the time that the calls took, and warnings for the submitter."""
     submitter = batch.submitter
     is_in_submitter = submitter.process == identify_process()
@@ -85,16 +94,17 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
     if submitter.run and not is_in_submitter:
         mismatches = find_mismatches(dict(submitter.digests), (batch.function, batch.calls))
         if Match.OTHER in mismatches:
-            return OutdatedModule(mismatches[Match.OTHER], socket.gethostname())
+            return _decline(batch, mismatches[Match.OTHER])
         if Match.UNKNOWN in mismatches:
             warnings.append(_explain_doubt(mismatches[Match.UNKNOWN]))
     began = time.perf_counter_ns()
+    of_settings: Warnings = []
     with ExitStack() as settings:
         try:
             if is_in_submitter:  # its threads have its modules themselves
                 apply_settings(batch.numeric)
             else:
-                warnings += settings.enter_context(_settings.use(_describe_settings(batch)))
+                of_settings = settings.enter_context(_settings.use(_describe_settings(batch)))
             loader = _open_loader()
             # A function that is pickled by name must be looked up again after its module was reloaded.
             loader.load_function(hash((batch.function, submitter.digests)) & ~IS_MAP, [batch.function])
@@ -107,7 +117,15 @@ def run_in_thread(batch: ThreadBatch) -> tuple[bytes, int, Warnings] | OutdatedM
     busy_ns = time.perf_counter_ns() - began
     if not is_in_submitter:
         warnings += _report_imports(submitter)
-    return packed, busy_ns, warnings
+    return packed, busy_ns, warnings + of_settings
+
+
+def _decline(batch: ThreadBatch, module: str) -> OutdatedModule | OutdatedState:
+    outdated = OutdatedModule(module, socket.gethostname())
+    if not batch.submitter.knows_outdated_state:
+        return outdated
+    loaded = select_loaded(dict(batch.submitter.digests), (batch.function, batch.calls))
+    return OutdatedState(outdated, describe_values(loaded))
 
 
 def _describe_settings(batch: ThreadBatch) -> BatchSettings:
@@ -119,12 +137,14 @@ def _describe_settings(batch: ThreadBatch) -> BatchSettings:
         return not list_names().isdisjoint({module.partition(".")[0], *COMPUTED_IMPORTS})
 
     return BatchSettings(
-        (submitter.run, submitter.digests),
+        submitter.run,
         batch.numeric,
         batch.changes,
         submitter.argv if reads_argv or submitter.is_argv_in_modules else (),
         may_reach,
         waits_for_argv=reads_argv,
+        digests=submitter.digests,
+        process=submitter.process,
     )
 
 

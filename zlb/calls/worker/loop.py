@@ -51,7 +51,7 @@ from zlb.store.digests import installation
 from zlb.version import __version__
 from zlb.workspace.directory.running_call import RunningBatch, running
 from zlb.workspace.directory.stray_files import StrayFiles
-from zlb.workspace.notices import notices
+from zlb.workspace.notices import notices, result_format
 
 if TYPE_CHECKING:
     from zlb.workspace.directory.work_directory import WorkDirectory
@@ -214,7 +214,7 @@ class WorkerLoop:
         if self._program.observer:
             self._program.observer.end_calls(has_failed=True)
             notices.add_report(IN_PROJECT_REPORT)
-        if self._program.is_on_engine:
+        if result_format.is_on_engine:
             notices.add_report(ON_ENGINE_REPORT)
         self._program.report_paths()
         notices.note_failure()

@@ -11,8 +11,7 @@ import pickle
 import sys
 import threading
 from collections.abc import Container, Iterator
-from contextlib import contextmanager, suppress
-from importlib import import_module
+from contextlib import contextmanager
 
 from zlb.calls.program.common.module_variables import (
     IN_PLACE,
@@ -20,11 +19,18 @@ from zlb.calls.program.common.module_variables import (
     Binding,
     Change,
     Variable,
+    name_variables,
     shared_objects,
 )
+from zlb.calls.program.common.outlines import Outline, is_change_lost, outline_variable
 from zlb.calls.program.common.snapshots import UNDEFINED
 from zlb.workspace.directory.running_call import running
-from zlb.workspace.notices import Notices, notices
+from zlb.workspace.notices import DISCARDED_TOPIC, Notices, notices
+
+REPLACED = (
+    "your program has changed {}, which replaces what calls had changed in it. If calls fill it only once, their "
+    "entries are now missing: change it before the first call, or keep their entries in another variable"
+)
 
 
 class ModuleVariables:
@@ -35,33 +41,48 @@ class ModuleVariables:
         self._changes: tuple[Change, ...] = ()
         self._applied: dict[Change, Binding | None] = {}
         """In the order in which they were made. None stands for a change that could not be loaded."""
+        self._given: dict[Variable, Outline] = {}
+        """What calls have started from, for the objects that were changed in place."""
         self._lock = threading.RLock()
         self._is_loading = False
         self._thread = threading.local()
         """Its attribute `is_importing` is true during the outermost import of a watched module."""
 
-    def apply(self, changes: tuple[Change, ...]) -> None:
+    def apply(self, changes: tuple[Change, ...], used_modules: Container[str] = sys.modules) -> None:
         """Undo the changes of earlier calls, and make these.
 
         A variable that the initializer or a call has assigned here stays so until the submitter changes it again.
+        If that discards what calls have put into an object of the `used_modules`, a warning names it.
         """
         shared_objects.use([])
+        left = self._outline_replaced(changes, used_modules)
         earlier, self._applied, self._changes = self._applied, {}, changes
         remaining = set(changes)
         for change, binding in reversed(earlier.items()):
             if binding:
                 binding.switch_off(keeps_assigned=change in remaining)
         self._make_pending(earlier)
+        for variable, (given, changed) in left.items():
+            if is_change_lost(given, changed, self._given.get(variable) or outline_variable(variable)):
+                text = REPLACED.format(name_variables([variable]))
+                self._warnings.add(text, f"{DISCARDED_TOPIC}: {text}")
 
-    def apply_at_once(self, modules: dict[str, bool], changes: tuple[Change, ...]) -> None:
-        """For an engine's process, whose imports zlb does not see. See `ModuleChanges`."""
-        missing = [name for name, is_affected in modules.items() if is_affected and name not in sys.modules]
-        if missing:
-            with self.importing():
-                for name in missing:
-                    with suppress(Exception):  # a call that needs the module will raise the same
-                        import_module(name)
-        self.apply(changes)
+    def _outline_replaced(
+        self, changes: tuple[Change, ...], used_modules: Container[str]
+    ) -> dict[Variable, tuple[Outline, Outline]]:
+        """Return each object that is about to get other contents: as calls were given it, and as it is now."""
+        if changes == self._changes:
+            return {}
+        from zlb.calls.program.common.import_records import import_records  # most scripts have no modules
+
+        differing = set(changes).symmetric_difference(self._changes)
+        replaced = {variables[0] for variables, packed in differing if packed.endswith(IN_PLACE)}
+        outlines = {}
+        for variable in replaced:
+            given = self._given.pop(variable, None) or import_records.outlines.get(variable)
+            if given and variable[0] in used_modules:
+                outlines[variable] = given, outline_variable(variable)
+        return outlines
 
     def switch_off(self) -> None:
         """Let other code of this process see its own values, until `switch_on`."""
@@ -123,7 +144,7 @@ class ModuleVariables:
         try:
             binding = earlier or _load(change, sys.modules)
         except Exception as error:  # noqa: BLE001 - most calls will not need it
-            name = ".".join(filter(None, change[0][0]))
+            name = name_variables(change[0][:1])
             self._warnings.add(
                 f"{name} keeps its value from the import, as yours cannot be loaded: {error!r}", name
             )
@@ -134,6 +155,9 @@ class ModuleVariables:
             binding.switch_on()
             if not earlier:
                 shared_objects.restore_initialized(binding.value)
+                variables, packed = change
+                if packed.endswith(IN_PLACE):
+                    self._given[variables[0]] = outline_variable(variables[0])
 
 
 def _load(change: Change, imported: Container[str]) -> Binding | None:

@@ -67,7 +67,6 @@ class WorkerProgram:
         self._discarded = ""
         """The working directory, if it is deleted after the run and has been empty so far."""
         self.batch_ns = 0
-        self.is_on_engine = False
         self._project: ProjectPaths | None = None
         """Set once the settings were applied in a project's copy."""
         libraries = dict.fromkeys(("logging", "matplotlib", "multiprocessing"), self._import_library)
@@ -155,7 +154,7 @@ class WorkerProgram:
         self._reports_modules = settings.reports_modules
         self._finder.is_at_home = has_directory
         self._finder.own = settings.own_modules
-        self.is_on_engine = settings.is_on_engine
+        result_format.is_on_engine = settings.is_on_engine
         self._finder.compare_versions(settings.versions, settings.is_on_engine)
         for name in self._finder.own & sys.modules.keys():  # it may have been imported before it was sent
             self._finder.check_origin(name, getattr(sys.modules[name], "__file__", None) or self._modules)

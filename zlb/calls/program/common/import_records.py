@@ -23,6 +23,7 @@ from zlb.calls.program.common.module_digests import (
     read_variables,
 )
 from zlb.calls.program.common.module_variables import Variable, read_variable
+from zlb.calls.program.common.outlines import Outline, outline_variable
 from zlb.calls.program.common.snapshots import UNDEFINED, take_fingerprint
 from zlb.private_interfaces import require
 
@@ -57,6 +58,8 @@ class ImportRecords:
         """By name: the spec of a module's latest import, and its summary."""
         self._sources: dict[str, tuple[object, bytes]] = {}
         """By name: the same spec, and its source when the import began."""
+        self.outlines: dict[Variable, Outline] = {}
+        """Of each recorded variable, at the time of its summary."""
         self._recorded_late: set[str] = set()
         self._homes = _LiveHomes()
         self.earlier_modules: list[str] = []
@@ -111,6 +114,7 @@ class ImportRecords:
                 if variable[1] or leftovers.get(variable[2], UNDEFINED) is not value  # a reload keeps those
             }
             self._records[name] = read_variables(name).get("__spec__"), summary
+            self.outlines.update({variable: outline_variable(variable) for variable in summary})
 
     def _summarize(self, variable: Variable, value: object, is_limited: bool) -> Summary:
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import builtins
 import sys
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from types import SimpleNamespace
@@ -222,6 +222,11 @@ def find_owner(module: str, kind: str) -> Any:
         for name in kind.split("."):
             owner = getattr(owner, name, None)
     return owner
+
+
+def name_variables(variables: Iterable[Variable]) -> str:
+    """Return their dotted names, for a message."""
+    return ", ".join(".".join(filter(None, variable)) for variable in sorted(variables))
 
 
 def read_variable(variable: Variable) -> object:

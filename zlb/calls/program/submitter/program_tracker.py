@@ -92,6 +92,7 @@ class _ModuleTracker:
 
     def start_generation(self, reach: _Reach) -> None:
         self._reach = reach
+        self._reports.uses_engine = reach.uses_engine
         self.watcher.finish()
         self.watcher = NoModules()
         self.archives.clear()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import NamedTuple, Protocol
 
-from zlb.calls.exchange.host_variables import belongs_to_host
+from zlb.calls.exchange.host_variables import belongs_to_host, is_allocated
 from zlb.calls.packing.pickled_calls import report_receivers
 from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.calls.program.common.module_variables import Variable
@@ -53,6 +53,8 @@ class WorkerReports:
         self.has_lasting_workers = False
         """Whether an earlier program may have made them import its modules, as on an engine without a project.
         `program_tracker.py` sets it when it adds modules."""
+        self.uses_engine = False
+        """`program_tracker.py` sets this too."""
         self.env = env
         report_receivers[self.address] = self
 
@@ -96,7 +98,7 @@ class WorkerReports:
             self.environment[name] = digest
             if name in os.environ and not belongs_to_host(name):
                 self.withheld[where] = name
-            _warn(name, where)
+            self._warn(name, where)
 
     def _is_ours(self, name: str, digest: str) -> bool:
         return digest == digest_text(os.environ.get(name))
@@ -106,7 +108,15 @@ class WorkerReports:
         for name, value in list(self.agreeing.items()):
             if os.environ.get(name) != value:
                 del self.agreeing[name]
-                _warn(name, "")
+                self._warn(name, "")
+
+    def _warn(self, name: str, where: str) -> None:
+        place = f"on {shorten(where)}" if where else "in the workers"
+        advice = f'To send yours, pass env=["{name}"] to Grid.'
+        if self.uses_engine and is_allocated(name):
+            advice = "The cluster assigns it."
+        text = f"your code reads the environment variable {name}, which has another value {place}"
+        warn_once(f"${name}", f"{text}. {advice}")
 
 
 class ExpectedVariable(NamedTuple):
@@ -201,12 +211,4 @@ def explain_variable(variable: ExpectedVariable, where: str) -> str:
         f"{start}, and calls use that. "
         "To use yours, pass it as an argument, set it in Grid(initializer=...), or name the environment variable "
         "that it comes from in env=. If it is meant to differ, compute it in a function."
-    )
-
-
-def _warn(name: str, where: str) -> None:
-    warn_once(
-        f"${name}",
-        f"your code reads the environment variable {name}, which has another value "
-        f'{f"on {shorten(where)}" if where else "in the workers"}. To send yours, pass env=["{name}"] to Grid.',
     )
