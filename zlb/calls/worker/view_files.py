@@ -51,10 +51,11 @@ def _mount_overlay(shared: Path, upper: Path, view: Path, rewritten: Sequence[Pa
     if sys.platform != "linux":
         return False
     from zlb.drivers.system import overlays
+    from zlb.drivers.system.owners import is_own
 
-    for status in map(os.stat, rewritten):  # a user namespace cannot copy up what other users or groups own
-        is_own = (status.st_uid, status.st_gid) == (os.geteuid(), os.getegid())
-        if not (is_own and status.st_mode & stat.S_IWUSR):
+    for folder in rewritten:  # a user namespace cannot copy up what other users or groups own
+        status = folder.stat()
+        if not (is_own(folder) and status.st_gid == os.getegid() and status.st_mode & stat.S_IWUSR):
             return False
     work = view.with_name(f"{view.name}-work")
     for folder in (upper, work, view):
