@@ -44,6 +44,10 @@ CALL_USES = {
     "move the folder": "shutil.move(path.parent, path.parent.name)",
     "remove the folder": "shutil.copy(path, path.name); shutil.rmtree(path.parent)",
 }
+LISTING_PROGRAM = """import pathlib, sys, zlb
+with zlb.Grid(1) as grid:
+    list(grid.map(str, map(pathlib.Path, sys.argv[1:])))
+"""
 COUNT = 4
 
 
@@ -62,6 +66,10 @@ class TakingRun:
     stops_items: bool = flag(0.5)
     """Ctrl-C comes while the items still run, after they have removed their inputs."""
     is_python: bool = flag(0.4)
+    hidden_place: str = choice("", "made", "made", "home", "home", "open to all", "link", rate=0.7)
+    """The user has made a `.zlb-spares`, or the shared disk is the home. zlb must refuse the last two kinds."""
+    lists_inbox: bool = flag(0.5)
+    """While results wait, another run gets all files of the inbox."""
 
     @property
     def servers(self) -> tuple:
@@ -94,8 +102,16 @@ def draw_taking_run(seed: int, without=()) -> TakingRun:
     return run
 
 
-def try_taking_run(lab: Lab, run: TakingRun) -> Verdict:
-    lab.begin("far", Shape(run.peers, slots=2))
+def try_taking_run(lab: Lab, run: TakingRun, release: str = "") -> Verdict:
+    """The checks allow no exceptions, so a `release` only shows whether a fault is new."""
+    verdict = _play(lab, run, "")
+    if release and _play(lab, run, release).differences:
+        return replace(verdict, remark=f"wrong in release {release}")
+    return verdict
+
+
+def _play(lab: Lab, run: TakingRun, release: str) -> Verdict:
+    lab.begin("far", Shape(run.peers, slots=2), release)
     user = TakingUser(lab, run)
     try:
         faults = list(user.play())
@@ -120,6 +136,28 @@ class TakingUser:
         )
         self._stores = [Path("/var/tmp", peer.machine.home.name) for peer in lab.peers]
         self._earlier = self._find_in_stores(SPARE)
+        self._place = self._make_place()
+        """Where the spares of successful items belong."""
+
+    def _make_place(self) -> Path:
+        lab = self.lab
+        made = lab.shared / ".zlb-spares"
+        lab.make_folders(lab.shared)
+        match self.run.hidden_place:
+            case "made":
+                lab.shell(f"mkdir -m 700 {made}")
+                return made
+            case "home":
+                self._terminal.variables["HOME"] = str(lab.shared)
+                self._terminal.variables["XDG_STATE_HOME"] = str(lab.home / ".local/state")
+                self._terminal.variables["XDG_CACHE_HOME"] = str(lab.home / ".cache")
+                lab.make_folders(lab.shared / ".local/share")
+                return lab.shared / ".local/share"
+            case "open to all":
+                lab.shell(f"mkdir -m 777 {made}")
+            case "link":
+                lab.shell(f"mkdir {lab.shared}/target && ln -s target {made}")
+        return self._inbox
 
     def play(self) -> Iterator[str]:
         for path in self._inputs:
@@ -194,14 +232,29 @@ class TakingUser:
         for path in set(self.lab.shared.rglob("*.csv*")) - set(self._inputs):
             yield f"a pattern for data matches {path}"
         for spare in self.lab.shared.rglob("*.zlb-*"):
-            if not spare.parent.is_relative_to(self._inbox):
-                yield f"{spare} is where no item has taken anything"
+            if spare.name == ".zlb-spares":
+                continue
+            is_draft_in_inbox = not spare.match(SPARE) and spare.is_relative_to(self._inbox)
+            if not (spare.is_relative_to(self._place) or is_draft_in_inbox):
+                yield f"{spare} is not in {self._place}"
             if spare.is_dir() and spare.stat().st_mode & 0o077:
                 yield f"other accounts can read {spare}"
+        if self.run.lists_inbox:
+            yield from self._submit_inbox()
         if self.run.loses_peers:
             for peer, store in zip(self.lab.peers, self._stores, strict=True):
                 peer.kill()
                 shutil.rmtree(store)
+
+    def _submit_inbox(self) -> Iterator[str]:
+        files = [path for path in self._inbox.rglob("*") if path.is_file()]
+        words = ["zlb", "run", "--local", "echo", ":::"]
+        if self.run.is_python:
+            words = ["python", "-c", LISTING_PROGRAM]
+        said = self.lab.run([*words, "first", *map(str, files)], self.lab.open_other_terminal()).stderr
+        has_spares = any(path.parent.match(SPARE) for path in files)
+        if has_spares != bool(re.search(r"mkdir .*/\.zlb-spares", said)):
+            yield f"a run over {files} has said {said!r}"
 
     def _list_missing(self, *tops: Path) -> list[str]:
         files = [path for top in tops for path in top.rglob("[!.]*") if path.is_file()]
@@ -213,8 +266,11 @@ class TakingUser:
 
     def _follow_hints(self) -> set[Path]:
         found = set()
+        directories = str(self._inbox)  # calls leave that to the user
+        if ".zlb-spares" in self.said:
+            directories += f" {self.lab.shared}/.zlb-spares"
         for command, pattern in re.findall(r"(find .* -name '(.*?)')", self.said):
-            command = command.replace("DIRECTORY", str(self._inbox))  # calls leave that to the user
+            command = command.replace("DIRECTORY", directories)
             listing = self.lab.run_plainly(["sh", "-c", command], self._terminal).stdout
             found.update(map(Path, listing.splitlines()), self._find_in_stores(pattern))
         return found

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import io
 import logging
+import marshal
 import operator
 import pickle
 import sys
@@ -27,6 +28,8 @@ from zlb.calls.program.common.snapshots import take_fingerprint
 from zlb.calls.shared import Shared
 from zlb.store.buffers import BUFFER_BYTES_MIN
 from zlb.workspace.inputs.input_files import CallFiles, collect_files
+from zlb.workspace.moved_in import SPARE_MARK
+from zlb.workspace.moved_in.named_spares import may_name_spare, warn_of_spares
 
 SHORT_TEXT = 1024
 """Strings and bytes up to this length, and tuples of up to `SHORT_TUPLE` items, count as having no size."""
@@ -54,6 +57,8 @@ class PackedRow:
         except Exception as error:  # noqa: BLE001 - raised in place of the result
             self.arguments = PackedArguments((), b"", ())
             self.error = error
+        if self.arguments.may_name_spare():
+            warn_of_spares(row)
         self._measure()
 
     def _measure(self) -> None:
@@ -153,7 +158,10 @@ class MapInput:
         if not self._chunk:
             count = min(count_max, self._step)
             chunk: list[Any] = list(islice(self._rows, count if self.reads_chunks else 1))
-            is_plain = self._has_only_ranges or SCALARS.issuperset(map(type, chain.from_iterable(chunk)))
+            kinds = set() if self._has_only_ranges else set(map(type, chain.from_iterable(chunk)))
+            is_plain = SCALARS.issuperset(kinds)
+            if is_plain and str in kinds and _has_marked_text(chunk):
+                warn_of_spares(chain.from_iterable(chunk))
             if self._find_stored:
                 chunk = self._replace_stored(self._find_stored, chunk)
             if self.note_row:
@@ -166,13 +174,19 @@ class MapInput:
             self.has_only_scalars = False
             self._chunk.extend(chunk)
         rows: list[Row] = []
+        plain: list[PlainRow] = []
         size = 0
         while self._chunk and size < CHUNK_BYTES and len(rows) < min(count_max, CHUNK_ROWS):
-            if type(row := self._chunk.popleft()) is StoredResult or all(map(_is_plain, row)):
+            if type(row := self._chunk.popleft()) is StoredResult:
+                rows.append(row)
+            elif all(map(_is_plain, row)):
+                plain.append(row)
                 rows.append(row)
             else:
                 rows.append(packed := PackedRow(row, self._name))
                 size += packed.size
+        if plain and _may_have_spare(plain):
+            warn_of_spares(plain)
         return rows, size
 
     def _replace_stored(self, find: FindStored, rows: list[PlainRow]) -> list[PlainRow]:
@@ -280,6 +294,20 @@ def _is_small(value: Any) -> bool:
     if kind is str or kind is bytes:
         return len(value) <= SHORT_TEXT
     return kind in SCALARS or kind is Shared
+
+
+def _has_marked_text(rows: list[PlainRow]) -> bool:
+    """Like `_may_have_spare`, for scalars, which may be too long to copy."""
+    texts = filter(str.__instancecheck__, chain.from_iterable(rows))
+    return any(map(operator.contains, texts, repeat(SPARE_MARK)))
+
+
+def _may_have_spare(rows: list[PlainRow]) -> bool:
+    """This is much faster than looking at each value."""
+    try:
+        return may_name_spare(marshal.dumps(rows, 2))
+    except ValueError:  # there is a `Shared`, whose data a pickle would copy
+        return True
 
 
 def _is_collection(iterable: object) -> bool:

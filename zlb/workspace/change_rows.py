@@ -87,13 +87,16 @@ def describe_deletion(sent: FileEntry, sent_digest: str = "") -> OutputFile:
 
 
 def mark_moved_in(
-    files: Iterable[OutputFile], marks: Mapping[str, MovedIn], second_spares: Sequence[str] = ()
+    files: Iterable[OutputFile],
+    marks: Mapping[str, MovedIn],
+    second_spares: Sequence[str] = (),
+    is_from_scratch: bool = False,
 ) -> None:
-    """Append the last two fields of `OutputRow` to the rows with these names. Older submitters ignore them."""
+    """Append the last three fields of `OutputRow` to the rows with these names. Older submitters ignore them."""
     defaults = "", 0, 0, Writing.UNKNOWN, None, Change.FILE, "", False
     for file in files:
         if mark := marks.get(str(file.row[0])):
-            file.row = *file.row, *defaults[len(file.row) :], mark, second_spares
+            file.row = *file.row, *defaults[len(file.row) :], mark, second_spares, is_from_scratch
 
 
 def is_deletion_of_data(file: OutputFile) -> bool:

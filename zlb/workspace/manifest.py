@@ -89,6 +89,8 @@ class ManifestRules(NamedTuple):
     spare_tag: str = ""
     """Begins the names of spares, and says that the submitter removes `OutputRow.second_spares`. It stands for the
     project, because a manifest that differed in each run would be sent each time. Commands bring that of their run."""
+    spare_home: tuple[str, int] | None = None
+    """The result of `describe_home`. It also says that the submitter's hints find spares in hidden places."""
 
 
 class UserFile(NamedTuple):

@@ -234,3 +234,39 @@ def test_a_script_names_its_file_by_the_item_and_an_equal_file_is_moved_too(inbo
     call(*RUN, "sh take.sh {}", ":::", "x", "y")
     assert os.listdir(inbox) == ["d"]
     assert "left x.gz: it may be the last copy" in call(*ZLB, "undo", code=6)
+
+
+EXPORT = """\
+import ctypes, os, pathlib, sys, zlb
+def export(number, *given):
+    path = pathlib.Path(sys.argv[1], f"rows{number}")
+    ctypes.CDLL(None).system(f"echo {number} > {path}".encode())  # or another program delivers an input
+    taken = [path, path.with_name("xy"[number])] if sys.argv[2] == "and an input" else [path]
+    rows = "".join(one.read_text() for one in taken)
+    pathlib.Path("out").write_text(rows)
+    with open("log", "a") as log:
+        log.write(rows)
+    for one in taken:
+        one.unlink()
+with zlb.Grid(1, project=True, requirements=[]) as grid:
+    for number in 0, 1:
+        given = [pathlib.Path(sys.argv[1], f"rows{number}")] * (sys.argv[2] == "as an argument")
+        for one in given:
+            one.touch()
+        grid.submit(export, number, *given).result()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["alone", "and an input", "as an argument"])
+def test_undo_passes_only_a_possible_scratch_file_and_keeps_what_was_made_of_it(kind, inbox, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(inbox))
+    write_files({"out": "former", "log": "start\n"})
+    call(sys.executable, "-c", EXPORT, inbox, kind)
+    monkeypatch.setenv("ZLB_UNDO", "0")
+    if kind != "alone":
+        assert "left out: it may be the last copy" in call(*ZLB, "undo", code=6)
+        return
+    (kept,) = re.findall(r"stay in (\S+)", call(*ZLB, "undo"))
+    assert (Path("out").read_text(), Path("log").read_text()) == ("former", "start\n")
+    assert sorted(read(Path(kept)).values()) == ["0\n", "1\n", "start\n0\n1\n"]

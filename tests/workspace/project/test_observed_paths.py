@@ -386,3 +386,12 @@ def test_equal_inode_numbers_of_two_disks_prove_no_sharing(
     effects = []
     PathComparison(ELSEWHERE, [], effects).receive({"fact": fact.encode()}, "lab")
     assert bool(effects) == warns
+
+
+@pytest.mark.slow
+def test_a_table_that_polars_only_expands_and_then_writes_is_named(run, peers, tmp_path):
+    path = peers.home / f"{tmp_path.name}-table"
+    expand = f"""eval("os.path.expanduser('{path}')", dict(os=os, __name__="polars.io"))"""
+    (warning,) = run(f"{expand}, __import__('ctypes').CDLL(None).mkdir(b'{path}', 0o755)")[1]
+    assert f"has written {path}" in warning
+    assert run(expand) == ("[True]", [])

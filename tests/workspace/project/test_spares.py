@@ -5,19 +5,25 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 
+import zlb
 from tests.support.deliveries import deliver, pack, refuse, shell
 from tests.support.project_trees import write_files
+from tests.support.skips import require_command
 from zlb.calls.client.call_queue import CallQueue
+from zlb.drivers.system import owners
 from zlb.jobs.submitter.spare_release import SpareRelease
+from zlb.maps.input_reader import MapInput
 from zlb.protocols.calls.attempts import MACHINE_LEFT
 from zlb.workspace.change_rows import describe_file, mark_moved_in
 from zlb.workspace.directory.call_files import Writing
-from zlb.workspace.moved_in import completion, remains, spares
+from zlb.workspace.moved_in import completion, hidden_places, named_spares, remains, spares
+from zlb.workspace.moved_in.hidden_places import HiddenPlaces, describe_home
 from zlb.workspace.moved_in.remains import SpareTrail
 from zlb.workspace.moved_in.watch import MoveWatch, Naming
 from zlb.workspace.undo.recorder import Recorder
@@ -32,7 +38,7 @@ def top(project):
     return project.parent
 
 
-def run_item(top, line=CONVERT, tag="run", more=(), is_detached=False):
+def run_item(top, line=CONVERT, tag="run", more=(), is_detached=False, places=None):
     """Return its rows and its warnings."""
     watch = MoveWatch(str(top))
     watch.begin(str(top / "tree"), 0, tag)
@@ -40,11 +46,11 @@ def run_item(top, line=CONVERT, tag="run", more=(), is_detached=False):
         watch.add(str(path), Naming.OWN)
     shell(line, top / "tree")
     output = top / "tree/b.csv"
-    moves = spares.ItemMoves(watch, {"b.csv": output.stat()}, is_detached)
+    moves = spares.ItemMoves(watch, {"b.csv": output.stat()}, is_detached, places)
     marks = moves.mark_outputs({"b.csv"}, leaves_spares=True, store=str(top / "store"))
     rows = [describe_file("b.csv", str(output), output.stat(), Writing.UNKNOWN)]
     mark_moved_in(rows, marks, moves.second_spares)
-    return rows, moves.warnings
+    return rows, [*moves.warnings, *moves.unused_places.values()]
 
 
 def test_numbered_files_lie_beside_the_original_until_the_delivery(top):
@@ -172,3 +178,113 @@ def test_links_and_directories_are_only_in_the_index(top):
     spares.keep_numbered(str(top / "tree"), {"link": str(top / "link"), "d": str(top / "inbox")})
     index = json.loads((top / "tree/index").read_text())
     assert (index["files"], index["links"], index["directories"]) == ({}, {"link": "inbox"}, ["d"])
+
+
+MADE = "mkdir -m 700 .zlb-spares"
+IN_HOME = "mkdir -m 700 -p .local/share"
+
+
+def locate_spare(top):
+    (index,) = top.rglob(".zlb-kept-*/index")
+    return str(index.parent.parent.relative_to(top))
+
+
+@pytest.mark.parametrize(
+    ("line", "place", "reason"),
+    [
+        (f"{MADE}; {IN_HOME}", ".zlb-spares", ""),
+        ("mkdir -m 1777 .zlb-spares", ".zlb-spares", ""),
+        (IN_HOME, ".local/share", ""),
+        ("mkdir .local", "inbox", ""),
+        ("mkdir -p data/share; ln -s data .local", "inbox", ""),
+        ("mkdir -m 770 .zlb-spares", "inbox", "other accounts"),
+        (f"mkdir -m 707 .zlb-spares; {IN_HOME}", ".local/share", "other accounts"),
+        ("mkdir -m 700 data; ln -s data .zlb-spares", "inbox", "a link"),
+    ],
+)
+def test_a_spare_goes_to_a_safe_hidden_place_where_hints_find_it(
+    line, place, reason, top, monkeypatch, caplog
+):
+    monkeypatch.setenv("HOME", str(top))
+    shell(line, top)
+    rows, warnings = run_item(top, places=HiddenPlaces([], *describe_home()))
+    assert locate_spare(top) == place
+    assert [reason in warning for warning in warnings] == [True] * bool(reason)
+    SpareTrail("run", [str(top / "inbox")]).report()
+    found = Path(subprocess.getoutput(caplog.messages[0].partition("store: ")[2]))
+    assert (found / "1").read_text() == "22" and not found.stat().st_mode & 0o077
+    deliver(pack(rows))
+    assert not list(top.rglob(".zlb-kept-*"))
+
+
+@pytest.mark.parametrize(
+    "obstacle", ["old submitter", "peer's home", "other home", "included", "mount", "quota"]
+)
+def test_a_spare_stays_beside_its_file_if_a_hidden_place_would_lose_it(obstacle, top, monkeypatch):
+    home = top / "tree" if obstacle == "other home" else top
+    monkeypatch.setenv("HOME", str(home))
+    shell(IN_HOME, home)
+    places = HiddenPlaces([], *describe_home())
+    match obstacle:
+        case "old submitter":
+            places = None
+        case "peer's home":
+            places = places._replace(inode=places.inode + 1)
+        case "included":
+            places.project_paths.append(str(top / ".local"))
+        case "mount":
+            monkeypatch.setattr(hidden_places, "is_mount_point", str(top / ".local").__eq__)
+        case "quota":
+            layout = Mock(wraps=spares.keep_numbered, side_effect=[OSError(errno.EDQUOT, "quota"), DEFAULT])
+            monkeypatch.setattr(spares, "keep_numbered", layout)
+    run_item(top, places=places)
+    assert locate_spare(top) == "inbox"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize(
+    ("of_place", "of_inbox", "place"),
+    [(0, 7, ".zlb-spares"), (7, 7, ".zlb-spares"), (7, 0, "inbox"), (owners.NOBODY, owners.NOBODY, "inbox")],
+)
+def test_a_strangers_place_gets_no_spare(of_place, of_inbox, place, top):
+    shell(f"{MADE}; chown {of_place} .zlb-spares; chown {of_inbox} inbox", top)
+    run_item(top, places=HiddenPlaces([], "", 0))
+    assert locate_spare(top) == place
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.slow
+def test_nobody_tells_its_own_files_from_those_of_unmapped_accounts(top):
+    as_nobody = "unshare", f"--map-user={owners.NOBODY}"
+    require_command(*as_nobody, "true")
+    os.chown(top / "inbox", 7, 7)
+    code = f"from {owners.__name__} import is_own; print(is_own('../tree'), is_own('../inbox'))"
+    assert subprocess.check_output([*as_nobody, sys.executable, "-c", code]) == b"True False\n"
+
+
+@pytest.mark.parametrize(
+    "wrap", [str, Path, lambda path: (1, path), lambda path: {"in": [path, "x" * 10**6]}]
+)
+def test_a_spare_among_a_maps_items_is_named_with_a_remedy_that_works(wrap, top, caplog, monkeypatch):
+    monkeypatch.setattr(hidden_places, "is_mount_point", str(top).__eq__)
+    (spare := top / "inbox/.zlb-kept-run-1").mkdir()
+    MapInput(([wrap(f"{spare}/1")],), "work", None).read(1)
+    shell(caplog.messages[0].partition("run: ")[2])
+    run_item(top, places=HiddenPlaces([], "", 0))
+    assert locate_spare(top) == ".zlb-spares"
+
+
+def test_patterns_and_the_files_of_failed_items_cause_no_warning(top, caplog):
+    values = ["find -not -path '*/.zlb-kept-*'", "/inbox/a.zlb-kept-run-1/a"]
+    values.append(values)
+    named_spares.warn_of_spares(values)
+    assert not caplog.text
+
+
+@pytest.mark.slow
+def test_a_spare_among_a_calls_arguments_is_named_unless_the_call_removes_it(top, caplog):
+    with zlb.Grid(1) as grid:
+        grid.submit(shutil.rmtree, ".zlb-kept-run-1", True).result()
+        assert not caplog.text
+        grid.submit(dict, name=".zlb-kept-run-1").result()
+    assert "mkdir" in caplog.text

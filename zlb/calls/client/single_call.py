@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,7 @@ from zlb.calls.future import Future, snapshot_result
 from zlb.calls.packing.call_batch import Batch, BatchEnd, Returned
 from zlb.calls.packing.pickled_calls import describe_call, name_of, pack_calls, unpack_results
 from zlb.workspace.inputs.input_files import CallFiles, collect_files
+from zlb.workspace.moved_in.named_spares import warn_of_spares
 from zlb.workspace.outputs.expected_outputs import ExpectedOutputs
 from zlb.workspace.warned import warn_once
 
@@ -44,6 +46,8 @@ class SingleCall(Call):
             files = None
         else:
             (arguments, inputs), files = collect_files(pack_calls, [row], keywords, name_of(function))
+        if arguments.may_name_spare() and function is not shutil.rmtree:  # by which zlb removes a spare
+            warn_of_spares([row, keywords])
         files = files or packed_files
         if inputs and options.project_root:
             for unfinished in [future for future in inputs.values() if not future.done()]:

@@ -48,6 +48,7 @@ from zlb.core.limits import BATCH_BUFFERS_MAX
 from zlb.private_interfaces import MAKE_CLASS, MAKE_ENUM, SET_CLASS_STATE, load_cloudpickle
 from zlb.store.blobs import Blob, intern
 from zlb.store.buffers import ALIGNMENT, BUFFER_BYTES_MIN, locate_parts
+from zlb.workspace.moved_in.named_spares import may_name_spare
 from zlb.workspace.warned import warn_once
 
 HEAD_STEP = 128 * 1024
@@ -96,6 +97,9 @@ class PackedArguments(NamedTuple):
 
     def join(self) -> bytes:
         return b"".join([*map(Blob.view, self.head), self.tail])
+
+    def may_name_spare(self) -> bool:
+        return may_name_spare(self.tail) or any(map(may_name_spare, map(Blob.view, self.head)))
 
 
 class _FutureBuffer(bytearray):

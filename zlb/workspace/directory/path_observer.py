@@ -34,14 +34,15 @@ from zlb.workspace.directory.project_copy import ProjectCopy
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.model_cache import find_model_folder
 from zlb.workspace.moved_in.watch import Naming
-from zlb.workspace.outside_paths import SYSTEM_DIRECTORIES, advise_on_own_path, is_peer_path
+from zlb.workspace.outside_paths import SYSTEM_DIRECTORIES, advise_on_own_path, is_peer_path, is_temporary
 from zlb.workspace.path_facts import Access, PathFact, summarize_contents
 from zlb.workspace.project_paths import is_within
 
-Use = Literal["probe", "find", "read", "update", "replace", "pass"]
+Use = Literal["probe", "find", "read", "update", "replace", "pass", "expand"]
 """A probe depends only on whether the path exists. Only `replace` does not depend on what was there.
 
-`find` is a probe that has found a file. `pass` gives the path to a program, which may update it.
+`find` is a probe that has found a file. `pass` gives the path to a program, which may update it. `expand` is all
+that polars does in Python before it reads or writes a partitioned table.
 """
 
 _PATH_EVENTS: dict[str, tuple[Use | None, ...]] = {
@@ -77,6 +78,7 @@ _CALLING_FUNCTION = "_call_each"
 _OWN_PACKAGES = frozenset(("zlb", "msgspec", *sys.stdlib_module_names))
 
 _stat = os.stat
+_lstat = os.lstat
 _access = os.access
 
 
@@ -99,7 +101,7 @@ class PathObserver:
         self._mentioned: dict[str, int | None] = {}
         """The same for those that the batch has only mentioned."""
         self._found: dict[str, int] = {}
-        """The files that probes have found, each with its modification time then."""
+        """The files that probes have found and the paths that polars has expanded, each with its time then, or 0."""
         self._lacking: dict[str, PathFact] = {}
         """The facts of all other kinds."""
         self._tried_programs: set[str] = set()
@@ -122,6 +124,19 @@ class PathObserver:
             for functions in abilities:
                 if original in functions:
                     functions.add(probe)
+        self._observe_expansions()
+
+    def _observe_expansions(self) -> None:
+        original = os.path.expanduser
+
+        def expanduser(path: Any) -> Any:
+            expanded = original(path)
+            caller = sys._getframe().f_back
+            if caller and _name_module(caller).startswith("polars."):
+                self._note(expanded, "expand")
+            return expanded
+
+        os.path.expanduser = update_wrapper(expanduser, original)
 
     def note_created(self, path: str) -> None:
         """Take an outside path that a survey of the copy has found, whatever has written it."""
@@ -239,7 +254,7 @@ class PathObserver:
             if self._mentioned.get(path):
                 naming = Naming.OWN
             elif destination is None and self._has_used(path):  # the call's files may have its contents
-                naming = Naming.COMMON
+                naming = Naming.SCRATCH if self._may_be_scratch(path, watch.began_ns) else Naming.COMMON
             watch.is_seen_by_submitter = self._is_same_machine
             watch.add(path, naming)
 
@@ -247,8 +262,14 @@ class PathObserver:
         """Return whether the batch may have read this path or one below it, or has got one as an argument."""
         if len(self._read) >= OUTSIDE_READS_MAX:  # further reads were not noted
             return True
-        given = (path for path, version in self._mentioned.items() if version)
-        return any(is_within(path, top) for path in (*self._read, *given))
+        return self._was_given(top) or any(is_within(path, top) for path in list(self._read))
+
+    def _was_given(self, top: str) -> bool:
+        return any(version and is_within(path, top) for path, version in list(self._mentioned.items()))
+
+    def _may_be_scratch(self, path: str, began_ns: int) -> bool:
+        """Compiled code creates files unobserved. An input that has arrived during the call looks the same."""
+        return _lstat(path).st_mtime_ns >= began_ns and is_temporary(path) and not self._was_given(path)
 
     def _note_command(self, program: Any, command: Any, directory: Any, environment: Any) -> None:
         """What a program does is not seen, so its arguments are looked at before it starts and after the batch."""
@@ -292,7 +313,7 @@ class PathObserver:
             return
         if use == "read" and len(self._read) >= OUTSIDE_READS_MAX and _find_version(path):
             return
-        if use == "find" and (path in self._found or len(self._found) >= OUTSIDE_PATHS_MAX):
+        if use in ("find", "expand") and (path in self._found or len(self._found) >= OUTSIDE_PATHS_MAX):
             return
         folder = os.path.dirname(path)
         path = self._find_meant_path(path)
@@ -300,6 +321,9 @@ class PathObserver:
             return
         parent = os.path.dirname(path)
         version = _find_version(path)
+        if use == "expand":
+            self._found[path] = _stat(path).st_mtime_ns if version else 0
+            return
         if is_write:
             self._written.setdefault(path, None if use == "replace" else version)
         if version is None:

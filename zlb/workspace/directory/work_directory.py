@@ -268,6 +268,7 @@ class WorkDirectory:
 
     def _leave_spares(self, survey: TreeSurvey, files: list[OutputFile], hides: bool) -> None:
         """Keep what a call has moved in from outside safe until it is delivered."""
+        from zlb.workspace.moved_in.hidden_places import HiddenPlaces
         from zlb.workspace.moved_in.spares import ItemMoves
 
         returned = {str(file.row[0]) for file in files}
@@ -275,13 +276,18 @@ class WorkDirectory:
         if self.project:
             for name in filter(self._files.find, written.keys() - returned):
                 del written[name]  # the submitter has an equal file already
-        moves = ItemMoves(self.moves, written, self._common_rules.is_detached)
+        places = None
+        if self.project and self._common_rules.spare_home:
+            places = HiddenPlaces(self.project.parts.paths, *self._common_rules.spare_home)
+        moves = ItemMoves(self.moves, written, self._common_rules.is_detached, places)
         leaves_spares = self._completes_moves
         if not leaves_spares and self._common_rules.spare_tag and not notices.are_for_commands:
             # A call's paths may be this machine's own. From here, the submitter can remove only spare directories.
             leaves_spares = hides = True
         marks = moves.mark_outputs(returned, leaves_spares, hides, self._find_spare_store())
-        mark_moved_in(files, marks, moves.second_spares)
+        mark_moved_in(files, marks, moves.second_spares, moves.has_taken_only_scratch)
+        for place, reason in moves.unused_places.items():
+            notices.add(f"zlb keeps no spares in {place}: {reason}")
         _warn_of_spares(moves.warnings)
 
     def _find_spare_store(self) -> str:

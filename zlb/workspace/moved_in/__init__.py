@@ -10,15 +10,17 @@ between, so any process may die there.
 
 If the item has also changed the file, as by `mv /inbox/a.dat . && gzip a.dat`, there is nothing to put back. The spare
 is then a directory with all that the item has written. After a failure it lies beside the file's former path, for the
-user. After a success there are two of one name, which never expire. The one beside the former path outlasts the
-worker's machine, and has numbered files, which no other item takes for data. The one in the worker's store outlasts a
-full shared disk, and an item that removes the whole inbox.
+user. After a success there are two of one name, which never expire. The one on the file's own disk outlasts the
+worker's machine. It is in a hidden place if there is one, and otherwise beside the former path, so its files are
+numbered. The one in the worker's store outlasts a full shared disk, and an item that removes the whole inbox.
 
     watch.py          in a worker: notes the outside paths that an item names, before it can move them
     spares.py         in a worker, or in the parent of a killed one: finds what was moved in, and chooses the spares
+    hidden_places.py  finds places for them outside the user's data
     spare_folders.py  writes them
     completion.py     in the submitter: removes the spares, and makes `zlb undo` leave the delivered files
     remains.py        in the submitter: says how to find the spares of results that never arrived
+    named_spares.py   in the submitter: warns if a later run takes a spare for an input
 """
 
 from typing import NamedTuple

@@ -54,8 +54,9 @@ def complete_moves(
     """Call this after a delivery. `stored` is by the rows' names, and lacks those that were dropped."""
     marks = {row.name: row.moved_in for row in rows if row.moved_in}
     delivered = sorted(marks.keys() & stored.keys(), reverse=True)  # a directory follows its contents
+    from_scratch = {row.name for row in rows if row.is_from_scratch}
     for name in delivered:
-        changes.note_last_copy(stored[name], marks[name].origin)
+        changes.note_last_copy(stored[name], marks[name].origin, name in from_scratch)
     line = changes.delivery.line
     if not line.is_project:  # only a project's workers leave spares, and are all trusted
         return

@@ -12,6 +12,9 @@ from collections.abc import Iterable
 
 from zlb.store.place import find_existing
 from zlb.workspace.moved_in import SPARE_MARK
+from zlb.workspace.moved_in.hidden_places import PLACE_NAME, list_searched
+from zlb.workspace.moved_in.named_spares import warn_of_spares
+from zlb.workspace.project_paths import is_within
 from zlb.workspace.warned import warn_on_stderr
 
 LISTED_FOLDERS_MAX = 1_000
@@ -32,9 +35,7 @@ class SpareTrail:
         parents = os.path.dirname(os.path.abspath(pattern))
         if parents not in self._patterns:
             self._patterns.add(parents)
-            if os.path.basename(parents).startswith(SPARE_MARK):
-                text = f"an item names a file in {parents}, where zlb keeps another run's undelivered files"
-                warn_on_stderr("named spare", f"{text}: give find the test -not -path '*{SPARE_MARK}*'")
+            warn_of_spares([parents])
             for folder in glob.iglob(parents):
                 self._add_folder(folder)
 
@@ -51,17 +52,23 @@ class SpareTrail:
         pattern = self._pattern
         existing = map(find_existing, self.folders)  # an item may have removed one
         folders = set(map(os.path.realpath, existing))
+        places = {place for folder in folders for place in list_searched(folder)}
         is_unknown = may_still_run or len(self.folders) > LISTED_FOLDERS_MAX
         if not is_unknown:
-            folders = {
-                folder for folder in folders if glob.glob(pattern, root_dir=folder, include_hidden=True)
-            }
-        if folders:
-            if top := _find_top(folders):
-                folders = {top}
-            command = shlex.join(["find", *sorted(folders), "-name", pattern])
-            text = "if an item has removed an outside file, its undelivered files are kept beside that"
+            folders = set(filter(self._has_spares, folders))
+            places = set(filter(self._has_spares, places))
+        if top := _find_top(folders):
+            folders = {top}
+            places = {place for place in places if not is_within(place, top)}
+        if folders or places:
+            command = shlex.join(["find", *sorted(folders | places), "-name", pattern])
+            text = "if an item has removed an outside file, its undelivered files are kept on that disk"
             warn_on_stderr(pattern, f"{text}, or in its machine's store: {command}")
+
+    def _has_spares(self, folder: str) -> bool:
+        if not os.access(folder, os.R_OK):  # it belongs to the items' account
+            return True
+        return bool(glob.glob(self._pattern, root_dir=folder, include_hidden=True))
 
     def report_calls(self, is_remote: bool) -> None:
         """Give the hint for Python calls that were cut off. Only those of this machine leave a sign, in its store."""
@@ -69,7 +76,9 @@ class SpareTrail:
             self.report()
             return
         text = "if a call has removed an outside file, its undelivered files are kept beside that"
-        warn_on_stderr(self._pattern, f"{text}: find DIRECTORY -name {shlex.quote(self._pattern)}")
+        in_home = list_searched(os.path.realpath(os.path.expanduser("~")))
+        command = shlex.join(["find", "DIRECTORY", *in_home, "-name", self._pattern])
+        warn_on_stderr(self._pattern, f"{text}, in a {PLACE_NAME} above it, or in your home: {command}")
 
     @property
     def _pattern(self) -> str:
@@ -80,6 +89,6 @@ def _find_top(folders: Iterable[str]) -> str:
     """Return their common parent; nothing if `find` would then search the whole machine."""
     try:
         top = os.path.commonpath(list(folders))
-    except ValueError:  # they are on different drives
+    except ValueError:  # there are none, or they are on different drives
         return ""
     return "" if top == os.path.dirname(top) else top

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from zlb.drivers.system.directories import default_state_dir
 from zlb.workspace.moved_in import NAME_CHARACTERS_MAX, SPARE_MARK, MovedIn
+from zlb.workspace.moved_in.hidden_places import PLACE_NAME, HiddenPlaces, check_place
 from zlb.workspace.moved_in.spare_folders import SparePaths, duplicate, keep_named, keep_numbered, make_spare
 from zlb.workspace.moved_in.watch import MoveSignature, MoveWatch, Naming, WatchedPath, resolve_parent
 
@@ -30,10 +31,16 @@ class ItemMoves:
     """What an item that has ended did with its watched paths. `written` are its new and changed entries, by name."""
 
     def __init__(
-        self, watch: MoveWatch, written: Mapping[str, os.stat_result], is_detached: bool = False
+        self,
+        watch: MoveWatch,
+        written: Mapping[str, os.stat_result],
+        is_detached: bool = False,
+        places: HiddenPlaces | None = None,
     ) -> None:
         self._watch = watch
         self._is_detached = is_detached
+        self._places = places
+        """None if the submitter looks for spares only beside their files."""
         self._written = written
         self._names: defaultdict[MoveSignature, list[str]] = defaultdict(list)
         for name, status in written.items():
@@ -49,6 +56,8 @@ class ItemMoves:
         """By name: directories that are in both places. `mv` may have been stopped while it deleted the original."""
         self.second_spares: list[str] = []
         """The directories that `mark_outputs` has made besides the one that its marks name."""
+        self.unused_places: dict[str, str] = {}
+        """Why each `.zlb-spares` that it has tried could not take a spare."""
         self.warnings: list[str] = []
         for watched in watch.paths.values():
             self._classify(watched)
@@ -113,6 +122,12 @@ class ItemMoves:
     def has_consumed(self) -> bool:
         """Whether an entry is gone that cannot be put back."""
         return bool(self._consumed)
+
+    @property
+    def has_taken_only_scratch(self) -> bool:
+        """Whether all that is gone may have been the item's own temporary files."""
+        scratch = {path for path, watched in self._watch.paths.items() if watched.naming is Naming.SCRATCH}
+        return not self._intact and scratch.issuperset(self._consumed)
 
     @property
     def is_reversible(self) -> bool:
@@ -243,8 +258,7 @@ class ItemMoves:
             try:
                 if limits_growth:
                     self._check_growth(folder, paths)
-                make_spare(folder, paths, keep_numbered)
-                folders.append(folder)
+                folders.append(self._keep_on_disk(folder, paths))
             except OSError as error:
                 if not folders and (
                     last_resort := self._keep_once(origin, paths, name, str(default_state_dir()))
@@ -255,6 +269,22 @@ class ItemMoves:
                     self.warnings.append(f"{text}: until their delivery, its files are in {folders[0]}")
         self.second_spares = folders[1:]
         return folders[0] if folders else ""
+
+    def _keep_on_disk(self, beside: str, paths: SparePaths) -> str:
+        """Return a new spare in a hidden place, or else at the path `beside` its file. Raise `OSError`."""
+        folder, name = os.path.split(beside)
+        for place in self._places.list_for(folder) if self._places else ():
+            spare = os.path.join(place, name)
+            try:
+                check_place(place, folder)
+                make_spare(spare, paths, keep_numbered)
+            except OSError as error:
+                if os.path.basename(place) == PLACE_NAME:  # the user expects it to work
+                    self.unused_places[place] = error.strerror or str(error)
+            else:
+                return spare
+        make_spare(beside, paths, keep_numbered)
+        return beside
 
     def _check_growth(self, folder: str, paths: SparePaths) -> None:
         """Raise `OSError` if a spare there would take much more space than the item has freed."""

@@ -32,6 +32,8 @@ class Naming(IntEnum):
     """In full, but other items may name it too."""
     POSSIBLE = 2
     """As in `/inbox/*`. If it vanishes, that may well be the work of another item."""
+    SCRATCH = 3
+    """Like `COMMON`, for a temporary file that has changed during the call. Its compiled code has probably made it."""
 
 
 class MoveSignature(NamedTuple):

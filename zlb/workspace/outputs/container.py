@@ -39,6 +39,8 @@ class OutputRow(msgspec.Struct, array_like=True):
     moved_in: MovedIn | None = None
     second_spares: tuple[str, ...] = ()
     """Further copies of the item's spare directory. Older keepers would refuse a longer `MovedIn`."""
+    is_from_scratch: bool = False
+    """Whether the removed files may all have been the call's own: see `undo/doubtful_outputs.py`."""
 
 
 class Output(NamedTuple):

@@ -162,7 +162,8 @@ def _differs(fact: PathFact, path: str) -> bool:
             fact, path, os.path.dirname(path)
         )
     # Some network file systems give each client its own inode numbers.
-    if fact.access == "written" and sign_copy(status) == (fact.contents, fact.time_ns):
+    signature = (0, status.st_mtime_ns) if os.path.isdir(path) else sign_copy(status)
+    if fact.access == "written" and signature == (fact.contents, fact.time_ns):
         return False
     return not _is_explained_by_later_change(fact, path, path)
 

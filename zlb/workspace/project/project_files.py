@@ -20,6 +20,7 @@ from zlb.store.place import find_store
 from zlb.workspace import OVERLAY_VARIABLE
 from zlb.workspace.inputs.input_files import CommonFiles, FileSnapshot, locate_file
 from zlb.workspace.manifest import ManifestRules
+from zlb.workspace.moved_in.hidden_places import describe_home
 from zlb.workspace.moved_in.remains import SpareTrail
 from zlb.workspace.open_databases import INDEX_SUFFIX, name_database
 from zlb.workspace.outside_paths import spell_peer_paths
@@ -261,6 +262,7 @@ class ProjectFiles(CommonFiles):
             completes_moves=True,
             releases_spares=True,
             spare_tag=self.spare_tag,
+            spare_home=describe_home(),
             peer_paths=spell_peer_paths(self.peer_paths),
         )
         if self.is_mirrored:

@@ -8,6 +8,7 @@
     reversal.py    takes steps back: for `zlb undo`, for a resumed run, and after a delivery has failed
     deletions.py   orders the steps of a delivery, so that deleted files come back first
     vacated_paths.py  decides whether a file that the user has since deleted comes back
+    doubtful_outputs.py  keeps what may be the last copy of a temporary file
     old_outputs.py records what Snakemake would delete before a job
     upkeep.py      drops versions that have expired, or that fill a disk
     arrivals.py    has it make room for results from other machines

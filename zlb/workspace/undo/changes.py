@@ -217,9 +217,9 @@ class FileChanges:
         self._note(UndoStep(Action.TIME, os.fspath(path), before, replace(before, mtime_ns=mtime_ns)))
         os.utime(path, ns=(status.st_atime_ns, mtime_ns))
 
-    def note_last_copy(self, path: Path, origin: str) -> None:
-        """Make undoing leave an entry of this delivery, because its item has removed the outside file `origin`."""
-        self._note(LastCopy(os.fspath(path), origin))
+    def note_last_copy(self, path: Path, origin: str, is_from_scratch: bool) -> None:
+        """Make undoing keep an entry of this delivery, because its item has removed the outside file `origin`."""
+        self._note(LastCopy(os.fspath(path), origin, is_from_scratch))
 
     def has_begun_to_replace(self, path: Path) -> bool:
         """Return whether a killed delivery has kept this very file. Its new ctime is then not the user's doing."""

@@ -79,6 +79,8 @@ class LastCopy(RecordLine, frozen=True, tag="last copy"):
 
     path: str
     origin: str
+    is_from_scratch: bool = False
+    """See `OutputRow`."""
 
 
 class Closed(RecordLine, frozen=True, tag="closed"):
@@ -165,8 +167,8 @@ class RecordedDelivery:
         self.line = line
         self.steps: dict[int, UndoStep] = {}
         """While the delivery is in progress, `FileChanges` adds each step that it records."""
-        self.last_copies: dict[str, str] = {}
-        """The `origin` of each `LastCopy`, by its path."""
+        self.last_copies: dict[str, LastCopy] = {}
+        """By their paths."""
         self.is_complete = False
         self.precedes_undo = False
         """Whether `zlb undo` has tried to reverse it."""
@@ -262,8 +264,8 @@ class UndoRecord:
                     owners[position][position] = line
                 case Delivered() if deliveries:
                     deliveries[-1].is_complete = True
-                case LastCopy(path, origin) if deliveries:
-                    deliveries[-1].last_copies[path] = origin
+                case LastCopy(path) if deliveries:
+                    deliveries[-1].last_copies[path] = line
                 case Closed(at, mtime_ns) if at in owners:
                     owners[at][at] = close_step(owners[at][at], mtime_ns)
                 case Reopened(at) if at in owners:

@@ -23,6 +23,7 @@ from zlb.workspace.draft_names import name_draft, remove_abandoned, remove_draft
 from zlb.workspace.undo import versions
 from zlb.workspace.undo.changes import FileChanges, NotKept
 from zlb.workspace.undo.deletions import Deletions
+from zlb.workspace.undo.doubtful_outputs import DoubtfulOutputs
 from zlb.workspace.undo.record import (
     AnyLine,
     FolderLine,
@@ -64,6 +65,7 @@ class Reversal:
             for step in delivery.steps.values():
                 self._originals.setdefault(step.path, step.before)
         self._vacated = VacatedPaths(record, ())
+        self._is_whole_job = False
         self._timeless: set[str] = set()
         """Files of other accounts that were cut, and could not get their time back."""
         self._removed: MutableMapping[str, str] = {}
@@ -71,6 +73,7 @@ class Reversal:
 
     def run_whole_job(self) -> Reversal:
         """Like `run`, for `zlb undo`, which also restores replaced files that the user has since deleted."""
+        self._is_whole_job = True
         if not self._record.read_header().is_reversal:
             self._vacated = VacatedPaths(self._record, self._deliveries)
         return self.run()
@@ -103,10 +106,12 @@ class Reversal:
     def _hold_moved_in(self, delivery: RecordedDelivery) -> None:
         """zlb changes nothing outside. Once the user has moved such a file away, its step is undone like any other."""
         for step in delivery.steps.values():
-            origin = delivery.last_copies.get(step.path)
+            mark = delivery.last_copies.get(step.path)
+            if mark is None or (mark.is_from_scratch and self._is_whole_job):  # see `_keep_doubtful`
+                continue
             with suppress(OSError):  # its own step then fails in the same way
-                if origin and self._look(step.path) != ABSENT:
-                    self.left.setdefault(step.path, MOVED_IN.format(origin))
+                if self._look(step.path) != ABSENT:
+                    self.left.setdefault(step.path, MOVED_IN.format(mark.origin))
 
     def _begin_trial(self, assumed: MutableMapping[str, PathState]) -> Reversal:
         """Return a dry run that goes on from here, and does not affect this one."""
@@ -172,6 +177,7 @@ class Reversal:
             is_removal = step.action is Action.PUT and present.kind is Kind.DIRECTORY
             if is_removal and not self._is_empty(step.path):
                 return NOT_EMPTY
+            self._keep_doubtful(position, step, delivery)
             self._reverse(position, step)
             self.restored[step.path] = step.before
             if not is_removal:  # other items may have needed that directory
@@ -225,6 +231,9 @@ class Reversal:
     def _forget(self, position: int, step: UndoStep) -> None:
         pass
 
+    def _keep_doubtful(self, position: int, step: UndoStep, delivery: RecordedDelivery) -> None:
+        pass
+
 
 class RealReversal(Reversal):
     """Changes the files through `recorder`, and notes its progress in their record, which is `opened`."""
@@ -239,6 +248,7 @@ class RealReversal(Reversal):
         super().__init__(record, deliveries)
         self._opened = opened
         self._recorder = recorder
+        self._doubtful = DoubtfulOutputs(record)
         self._unflushed: set[str] = set()
         """The paths that it has changed. Unlike `restored`, this includes those that are only partly as before."""
         self._spent: list[str] = []
@@ -299,6 +309,10 @@ class RealReversal(Reversal):
                 self._changes.set_mode(path, before.mode)
             case Action.TIME:
                 self._changes.set_time(path, before.mtime_ns)
+
+    def _keep_doubtful(self, position: int, step: UndoStep, delivery: RecordedDelivery) -> None:
+        mark = delivery.last_copies.get(step.path)
+        self._doubtful.keep(position, step, mark.origin if mark else "")
 
     def _restore_version(self, version: Path, path: Path) -> None:
         if version.lstat().st_dev == path.parent.stat().st_dev:
