@@ -527,6 +527,8 @@ def test_what_calls_have_loaded_lasts_for_one_run_and_later_runs_are_told(worker
         monkeypatch.setattr("zlb.workspace.warned._warned", set())
         assert call(worker, prices.read) == {"chf": 2}
         assert caplog.messages == [hidden_changes.RESET.format("lab_prices.RATES")]
+    call(worker, load("lab_prices", PRICES + "UNUSED = 1").read)
+    assert "has for lab_prices.RATES, because" in caplog.text
 
 
 @pytest.mark.parametrize("assigner", ["call", "task", "import"])

@@ -362,7 +362,9 @@ def _announce_outdated(module: OutdatedModule, values: WorkerValues) -> None:
     )
     warn_once(f"engine module {module.name}", text)
     if names := name_variables(select_left(values)):
-        text = f"calls do not get the values that the engine's worker {module.host} has for {names}"
+        text = (
+            f"calls neither get nor change the values that the engine's worker {module.host} has for {names}"
+        )
         remedy = "If they need those, restart the workers and set them up again"
         warn_on_stderr(
             f"engine values {names}", f"{text}, because its {module.name} differs from yours. {remedy}"

@@ -54,13 +54,17 @@ class HiddenChanges:
 
     def explain_reset(self, modules: Container[str]) -> Warnings:
         """Call this when a run has got its values afresh. A cache's guard stays set, so each later run is told."""
+        return _explain(RESET, self.list_reset(modules))
+
+    def list_reset(self, modules: Container[str]) -> list[Variable]:
+        """Return the variables of these modules that now lack a change by earlier calls."""
         reset = []
         for variable, (before, after, spec) in self._changed_by_calls.items():
             is_same_import = spec is _find_spec(variable)
             is_reached = is_same_import and variable[0] in modules
             if is_reached and is_change_lost(before, after, outline_variable(variable)):
                 reset.append(variable)
-        return _explain(RESET, reset)
+        return reset
 
     def note_switched_off(self, given: Outlines, left: Outlines) -> Warnings:
         """Take what calls were given, and what they have left of it."""

@@ -7,6 +7,7 @@ record that import, and a site's own module has other values from the start. So 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from types import ModuleType
 
 from zlb.calls.program.common.import_records import TOO_LARGE, import_records
 from zlb.calls.program.common.module_digests import Summary, list_variables
@@ -24,7 +25,9 @@ def describe_values(modules: Iterable[str]) -> WorkerValues:
         record = import_records.find(module)
         if record is None:
             continue
-        for variable, _ in list_variables(module):
+        for variable, value in list_variables(module):
+            if type(value) is ModuleType:  # a separate process imports it too
+                continue
             if variable not in record or outline_variable(variable) != import_records.outlines.get(variable):
                 values[variable] = None
             elif not record[variable].line:  # else it is a function, which an edit is meant to change

@@ -13,7 +13,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from concurrent.futures import CancelledError
 from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
@@ -196,6 +196,11 @@ class SharedSettings:
         finally:
             with self._changed:
                 warnings += self._leave(turn)
+
+    def list_reset(self, modules: Container[str]) -> list[Variable]:
+        """See `HiddenChanges`."""
+        with self._changed:
+            return self._hidden.list_reset(modules)
 
     def _await(self, turn: _Turn) -> Warnings:
         """Return the reasons of a long wait. Later arrivals that conflict wait for this turn, so none overtakes."""

@@ -125,7 +125,8 @@ def _decline(batch: ThreadBatch, module: str) -> OutdatedModule | OutdatedState:
     if not batch.submitter.knows_outdated_state:
         return outdated
     loaded = select_loaded(dict(batch.submitter.digests), (batch.function, batch.calls))
-    return OutdatedState(outdated, describe_values(loaded))
+    changed_by_calls = dict.fromkeys(_settings.list_reset(loaded))
+    return OutdatedState(outdated, describe_values(loaded) | changed_by_calls)
 
 
 def _describe_settings(batch: ThreadBatch) -> BatchSettings:
