@@ -613,3 +613,12 @@ def test_nobody_is_advised_to_send_what_the_cluster_assigns(worker, monkeypatch,
     with zlb.Grid(engine=worker, project=True) as grid:
         grid.submit(lambda: (os.getenv("SLURM_JOB_ID"), os.getenv("STAGE"))).result(DEADLINE_S)
     assert 'env=["STAGE"]' in caplog.text and 'env=["SLURM_JOB_ID"]' not in caplog.text
+
+
+def test_a_reload_in_the_worker_ends_the_warning_of_a_reset(worker, caplog):
+    prices = load("lab_prices", PRICES)
+    prices.put(2)
+    loaded = call(worker, prices.read)
+    worker.submit(exec, "import importlib, lab_prices; importlib.reload(lab_prices)").result(DEADLINE_S)
+    assert call(worker, lambda: prices.read().copy()) == loaded
+    assert "has reset" not in caplog.text

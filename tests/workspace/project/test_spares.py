@@ -288,3 +288,10 @@ def test_a_spare_among_a_calls_arguments_is_named_unless_the_call_removes_it(top
         assert not caplog.text
         grid.submit(dict, name=".zlb-kept-run-1").result()
     assert "mkdir" in caplog.text
+
+
+def test_the_hint_for_remote_calls_searches_the_home(top, monkeypatch, caplog):
+    monkeypatch.setenv("HOME", str(top))
+    shell(IN_HOME, top)
+    SpareTrail("run").report_calls(is_remote=True)
+    assert f"find DIRECTORY {top}/.local/share -name" in caplog.text
