@@ -17,6 +17,7 @@ from tests.sim_harness import (
     mixed_work,
     night,
     raft,
+    requests,
     standby,
     tracker,
     two_clusters,
@@ -38,6 +39,7 @@ SCENARIOS = {
     "gateways": gateways,
     "calls": calls,
     "mixed": mixed_work,
+    "requests": requests,
     "night": night,
     "jobs": jobs,
     "standby": standby,
@@ -65,8 +67,8 @@ GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
 )
 def main(first: int, seeds: int, scenario: str, faults: str, verbose: bool) -> None:
     """Simulate peers and jobs, replicas of a log, both together, two clusters that meet, founders with different lists,
-    trackers that lose disks, feeds, Python calls, calls mixed with searches and tasks, a night of long calls, or a
-    detached job without or with a standby. Each seed has other faults."""
+    trackers that lose disks, feeds, Python calls, calls mixed with searches and tasks, requests, a night of long
+    calls, or a detached job without or with a standby. Each seed has other faults."""
     if faults != "seed" and scenario != "grid":
         raise click.UsageError("only the grid takes --faults")
     options = {} if faults == "seed" else {"faults": GRID_FAULTS[faults]}

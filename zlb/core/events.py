@@ -377,7 +377,7 @@ class FeedTableChanged(NamedTuple):
 
 
 class CallEvent(Struct, frozen=True, gc=False):
-    """Base of what the cores in `protocols/calls` tell their drivers."""
+    """Base of what the cores of calls and requests tell their drivers."""
 
 
 class Stopped(NamedTuple):

@@ -179,9 +179,21 @@ TASKS_WINDOW = 4_096
 TASKS_WINDOW_PER_SLOT = 64
 """Unfinished tasks that a submitter hands out, plus this many for each known slot. Peers scan their queues and
 submitters resend tasks periodically, so without a window the cost would be quadratic."""
+REQUEST_BYTES_MAX = (4 << 20) + 4_096
+"""The packed arguments of a request, and its result: an array of 4 MiB with some small values. Peers and clients keep
+them in memory, and a broken transfer starts again."""
+REQUEST_MESSAGE_BYTES_MAX = REQUEST_BYTES_MAX + 16_384
+"""Replaces `MESSAGE_BYTES_MAX` for the two messages that carry these."""
+REQUEST_REPLICAS_MAX = 32
+"""Other replicas that a request names: twice the number of a peer's usual neighbours."""
+REQUEST_STOP_NS = 25 * SECOND
+"""How long a peer that stops lets running requests finish. Kubernetes kills a process after 30 s."""
+SERVED_TASKS_MAX = 256
+"""Tasks that one peer serves. Their names are in each of its offers."""
 TASKS_HELD_MAX = 100_000
 TASKS_HELD_BYTES_MAX = 256 << 20
-"""Tasks that one peer holds for others, and their parameters; more are refused. Without parameters some 60 MB."""
+"""Tasks and requests that one peer holds for others, and their parameters; more are refused. Without parameters some
+60 MB. The unfinished requests of one `Grid` have the same bounds."""
 
 COPIES_MAX = 16
 """Peers that search each integer: more would not be believed more."""

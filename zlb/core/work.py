@@ -1,7 +1,7 @@
 """Work that nodes give to their slots, its outcomes, jobs and tasks of users, and records of what peers remember."""
 
 from collections.abc import Callable, Iterable, Sequence
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from zlb.core.ids import Endpoint, JobId, NodeId, Span
@@ -51,7 +51,15 @@ class ReleaseDevice(NamedTuple):
     device: str
 
 
-Work: TypeAlias = "SearchRange | Measure | ReleaseDevice | FileOperation"
+class Serve(NamedTuple):
+    """An order to call a loaded task with packed arguments. `timeout_ns` is 0 for no limit. It is never stopped."""
+
+    task: str
+    params: bytes
+    timeout_ns: int
+
+
+Work: TypeAlias = "SearchRange | Serve | Measure | ReleaseDevice | FileOperation"
 
 
 class Searched(NamedTuple):
@@ -94,7 +102,31 @@ class DeviceReleased(NamedTuple):
     """The outcome of `ReleaseDevice`."""
 
 
-Outcome: TypeAlias = "Searched | Measured | WorkFailed | DeviceLost | DeviceReleased | FileOutcome"
+class Ending(IntEnum):
+    """How an attempt at a request has ended, and what its value is then. The numbers are part of the protocol."""
+
+    RETURNED = 0
+    """The packed result."""
+    RAISED = 1
+    """The exception's summary and traceback, as a packed list."""
+    TIMED_OUT = 2
+    LOST = 3
+    """It may have started, and has no result. The reason in UTF-8."""
+    HANDED_BACK = 4
+    """It has not started, and never will."""
+    OVERLOADED = 5
+    """The same, because the peer's queue is full."""
+
+
+class Served(NamedTuple):
+    """The outcome of `Serve`."""
+
+    ending: Ending
+    value: bytes = b""
+    busy_ns: int = 0
+
+
+Outcome: TypeAlias = "Searched | Served | Measured | WorkFailed | DeviceLost | DeviceReleased | FileOutcome"
 
 
 TASK_FAMILY = "task"

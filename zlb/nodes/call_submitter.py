@@ -18,7 +18,7 @@ from zlb.core.effects import Effect
 from zlb.core.endpoints import is_local, is_relayed, split_relayed
 from zlb.core.events import ENDED_FOR_GOOD, DataFetched, Event, FunctionsAnswered, NeighbourLost, NeighbourUp
 from zlb.core.ids import Address, Endpoint, NodeId, find_machine
-from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, PEERS_KNOWN_MAX, TASK_DATA_BYTES_MAX
+from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, TASK_DATA_BYTES_MAX
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.nodes.linked_node import LinkedNode
@@ -28,6 +28,7 @@ from zlb.protocols.calls.progress import ProgressSender
 from zlb.protocols.calls.result_fetches import ResultFetches
 from zlb.protocols.calls.scheduler_config import SchedulerConfig, SchedulerDriver
 from zlb.protocols.calls.submitter import CallScheduler
+from zlb.protocols.membership.known_routes import KnownRoutes
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import LocalRole, Operation, explain_denial
 from zlb.protocols.transfer.shared_files import SharedFile
@@ -77,8 +78,7 @@ class CallSubmitter(LinkedNode):
         self._rng = rng
         self._secrets: dict[int, bytes] = {}
         """Of the files that peers can fetch, by blob."""
-        self._routes: dict[NodeId, Endpoint] = {}
-        """Where we have reached each peer, the latest last."""
+        self._routes = KnownRoutes(self.neighbours)
         self._has_grant = config.signer.read_grant() is not None
         """Whether it runs a detached job for another machine."""
 
@@ -103,24 +103,11 @@ class CallSubmitter(LinkedNode):
         return super().on_message(now, src, message)
 
     def on_tick(self, now: int) -> list[Effect]:
-        self._look_for_peers(now)
+        self._absorb(now, self._routes.dial_if_alone(now))
         effects = super().on_tick(now)
         self.calls.on_tick(now)
         self.progress.on_tick(now, self.calls.sessions.values())
         return effects + self.dispatch(now)
-
-    def _look_for_peers(self, now: int) -> None:
-        """A peer that returns is normally named by a neighbour. Without any, dial all that we have known."""
-        if self.neighbours.linked:
-            return
-        for endpoint in self._routes.values():
-            self._absorb(now, self.neighbours.try_dialling(now, endpoint))
-
-    def _remember_route(self, node: NodeId) -> None:
-        self._routes.pop(node, None)
-        self._routes[node] = Endpoint(self.neighbours.route_of(node))
-        if len(self._routes) > PEERS_KNOWN_MAX:
-            del self._routes[next(iter(self._routes))]
 
     def on_stop(self, now: int) -> list[Effect]:
         """Send the last progress report before saying goodbye."""
@@ -211,7 +198,7 @@ class CallSubmitter(LinkedNode):
     def _on_event(self, now: int, event: Event) -> None:
         match event:
             case NeighbourUp(node) if not self.neighbours.cluster_of(node):
-                self._remember_route(node)
+                self._routes.remember(node)
                 if self.calls.config.only_machine in ("", find_machine(node)):
                     self._on_peer(now, node)
             case NeighbourLost(node, reason):

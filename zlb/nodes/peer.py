@@ -4,7 +4,7 @@
 
 ```
  links    neighbours, view, gossip     whom it is linked with, and how busy they are
- work     worker, tasks, calls         searches, single tasks and Python calls, which share one `capacity`
+ work     worker, tasks, calls         searches, single tasks, requests and Python calls, which share one `capacity`
  jobs     coordinators, keeper         the searches that `trackers` assign to it, and detached maps and commands
  life     life                         whether it runs, rests, drains or stops
 ```
@@ -28,7 +28,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 from zlb.core.capacity import Capacity
-from zlb.core.config import BALANCING_POLICY, BalancingConfig, PeerConfig
+from zlb.core.config import BALANCING_POLICY, PeerConfig
 from zlb.core.effects import Effect, Emit, Publish, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
@@ -49,6 +49,8 @@ from zlb.core.limits import (
     COORDINATORS_DIALLED_MAX,
     LOAD_NS_MAX,
     NEIGHBOURS_MAX,
+    REQUEST_STOP_NS,
+    SECOND,
     STATUS_ROWS_MAX,
     TEXT_BYTES_MAX,
 )
@@ -68,7 +70,9 @@ from zlb.nodes.peer_parts.program_requests import ProgramRequests
 from zlb.nodes.peer_parts.setup import PLAIN_SETUP, PeerSetup
 from zlb.nodes.peer_parts.trackers import PeerTrackers
 from zlb.protocols.balancing.policy_names import find_policy
-from zlb.protocols.balancing.task_queue import TaskQueue
+from zlb.protocols.balancing.requests.desk import Service
+from zlb.protocols.balancing.requests.replicas import takes_requests
+from zlb.protocols.balancing.requests.request_queue import RequestQueue
 from zlb.protocols.calls.host.call_host import CallHost
 from zlb.protocols.calls.host.driver import HostDriver, Report
 from zlb.protocols.feeds.names import NeighbourFeeds
@@ -117,6 +121,7 @@ from zlb.wire.messages import (
     TaskTransfer,
     Welcome,
 )
+from zlb.wire.request_messages import RequestsAsk, RequestsSent, RequestsWaiting
 from zlb.wire.status_messages import NodeStatus
 from zlb.wire.tracker_messages import HeartbeatAck, Roster, TrackerReply
 from zlb.wire.transport_messages import TransferProgress
@@ -189,7 +194,10 @@ class Peer(MonitoredNode):
         self.capacity = Capacity(slots, config.memory, config.gpus, config.all_labels)
         self.worker = self._make_worker(rates, run_ids, adverts, checker, rng)
         self._measurement = StartMeasurement(self, self._absorb, self.worker, config.measure_kernel, run_ids)
-        self.tasks = TaskQueue(me, slots, policy, BalancingConfig(), run_ids, rng, checker, self.capacity)
+        may_serve = partial(takes_requests, self.neighbours)
+        self.tasks = RequestQueue(
+            me, incarnation, policy, run_ids, rng, checker, self.capacity, may_serve, setup.has_tasks
+        )
         self.data = TaskData(rng, self.neighbours.is_linked, dial=self._dial_suppliers)
         self.calls = CallHost(me, self.capacity, self.data, rng, call_driver or HostDriver())
         self._programs = ProgramRequests(self, self._absorb, self.neighbours, self.calls, setup.keeps_jobs)
@@ -330,8 +338,9 @@ class Peer(MonitoredNode):
             has_jobs = (
                 bool(self.coordinators.jobs) or self.keeper.has_open_jobs or self.worker.subleasing.is_busy
             )
-            self._stop_if_idle(now, load.queue > 0 or has_jobs or self.calls.check_activity())
-        if self.life.phase is PeerPhase.DRAINING and self.calls.drained:
+            has_served = self.tasks.check_activity()
+            self._stop_if_idle(now, load.queue > 0 or has_jobs or self.calls.check_activity() or has_served)
+        if self.life.phase is PeerPhase.DRAINING and self.calls.drained and self.tasks.drained:
             effects = self.on_stop(now)  # with all that was in `_out`
             self._out += effects
         self._settle(now)
@@ -349,8 +358,13 @@ class Peer(MonitoredNode):
         return self.flush()
 
     def on_stop(self, now: int) -> list[Effect]:
-        """Give leases back, say goodbye, emit `Stopped`: within a second, acknowledged or not."""
-        self.life.begin_stop(now)
+        """Give leases back, say goodbye, emit `Stopped`: within a second, acknowledged or not.
+
+        Requests that have started get `REQUEST_STOP_NS` more.
+        """
+        if self.tasks.is_serving and not self.life.is_ending:
+            self._emit(Notice(f"stopping: running requests get {REQUEST_STOP_NS // SECOND} s to finish"))
+        self.life.begin_stop(now, 0 if self.tasks.drained else REQUEST_STOP_NS)
         self._absorb(now, self.tasks.on_rest(now))
         self._absorb(now, self.calls.on_stop(now))
         self._absorb(now, self.worker.on_stop(now))
@@ -396,6 +410,12 @@ class Peer(MonitoredNode):
             self._absorb(now, self.tasks.on_rest(now))
             self._absorb(now, self.worker.on_rest(now))
 
+    def on_service(self, now: int, service: Service) -> list[Effect]:
+        """Handle a change of the workers that serve requests."""
+        self._absorb(now, self.tasks.on_service(now, service))
+        self._settle(now)
+        return self.flush()
+
     def on_jobs_changed(self, now: int) -> list[Effect]:
         self._absorb(now, self.keeper.on_changed(now))
         return self.flush()
@@ -437,6 +457,7 @@ class Peer(MonitoredNode):
             gpus=tuple(self.capacity.devices.used.items()),
             labels=self.config.labels,
             hash_devices=self.worker.describe_devices(),
+            served=self.tasks.list_status(),
         )
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:
@@ -471,10 +492,12 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.worker.on_message(now, src, message))
             case DataRequest() | DataPiece() | DataAsk() | DataHeld():
                 self._absorb(now, self.data.on_message(now, src, message) or [])
-            case TasksMove():
+            case TasksMove() | RequestsSent():
                 self.gossip.wake(now)  # the sender suspects a peer that reports rarely
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case TasksMoved() | TasksWanted() | TasksDone() | TasksDoneAck() | TasksCancel():
+                self._absorb(now, self.tasks.on_message(now, src, message) or [])
+            case RequestsAsk() | RequestsWaiting():
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case FunctionsAsk():
                 self._programs.on_functions_ask(src)
@@ -579,12 +602,16 @@ class Peer(MonitoredNode):
     def _continue_stop(self, now: int) -> None:
         """End when all that was handed over is acknowledged and we are off the roster, or when time is up."""
         if now < self.life.stop_at:
+            if not self.tasks.drained:
+                return
+            self.life.end_grace(now)
             if not all(part.drained for part in (self.worker, self.calls, self.coordinators)):
                 return
             if self.trackers.is_registered:
                 self.trackers.leave(now)
                 return
         self.life.finish_stop()
+        self._absorb(now, self.tasks.on_exit(now))
         self._absorb(now, self.neighbours.on_stop(now))
         self._emit(Stopped())
 

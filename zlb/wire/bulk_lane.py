@@ -23,7 +23,7 @@ from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.wire.capabilities import Capability
-from zlb.wire.codec import HEADER_BYTES, KINDS, Frame
+from zlb.wire.codec import HEADER_BYTES, KINDS, Frame, find_bytes_max
 from zlb.wire.file_messages import FileRequest
 from zlb.wire.messages import Hello, Welcome
 from zlb.wire.retry_keys import find_retry_key
@@ -158,7 +158,7 @@ class BulkLanes(Generic[Route]):
 
     def takes(self, route: Route, frame: Frame, content: Frame) -> bool:
         """Return whether a message belongs in the lane: it is large, or one of its kind is waiting."""
-        if len(content or frame) > limits.BULK_DATA_BYTES_MAX:
+        if len(content or frame) > find_bytes_max(frame[HEADER_BYTES - 1]):
             return False  # The receiver refuses it, and says why.
         if len(frame) + len(content) > limits.BULK_BYTES_MIN:
             return route in self._capable
@@ -238,7 +238,7 @@ class BulkLanes(Generic[Route]):
         offset, total, head = transfer.sent, len(transfer.payload), b""
         if not offset:
             transfer.first_sequence, head = self._sequence, transfer.head
-        data = transfer.payload[offset : offset + lane.window.fragment_bytes]
+        data = transfer.payload[offset : offset + min(lane.window.fragment_bytes, limits.BULK_DATA_BYTES_MAX)]
         transfer.sent += len(data)
         size, is_last = len(head) + len(data), transfer.sent == total
         lane.in_flight += size
@@ -263,6 +263,10 @@ class BulkLanes(Generic[Route]):
         """Acknowledge a fragment. Raises `RemoteProtocolError` if it does not fit its payload."""
         if fragment.offset + len(fragment.data) > fragment.size:
             raise RemoteProtocolError(ErrorCode.MALFORMED, "a fragment extends beyond its message")
+        if fragment.size > find_bytes_max(fragment.kind):
+            raise RemoteProtocolError(
+                ErrorCode.MALFORMED, f"a fragment of a message of {fragment.size} bytes"
+            )
         if len(fragment.data) == fragment.size:
             self._transmit(route, FragmentAck(fragment.sequence))
             return _reassemble(fragment.head, fragment.data) if fragment.size else None

@@ -36,6 +36,7 @@ class Capability(StrEnum):
     MEMBER_NAMES = "member-names"
     PROGRESS = "progress"
     PUZZLES = "puzzles"
+    REQUESTS = "requests"
     ROSTER_CHANGES = "roster-changes"
     SLOTS = "slots"
     SUBWORKER_BANS = "subworker-bans"

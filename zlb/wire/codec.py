@@ -9,7 +9,7 @@ import msgspec
 
 from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.files import Content
-from zlb.core.limits import BULK_DATA_BYTES_MAX, MESSAGE_BYTES_MAX
+from zlb.core.limits import BULK_DATA_BYTES_MAX, MESSAGE_BYTES_MAX, REQUEST_MESSAGE_BYTES_MAX
 from zlb.core.message import Message
 from zlb.wire import (
     balancing_messages,
@@ -23,6 +23,7 @@ from zlb.wire import (
     messages,
     mining_messages,
     raft_messages,
+    request_messages,
     status_messages,
     tracker_messages,
     transport_messages,
@@ -40,7 +41,9 @@ KEYED_VERSION = 2
 HEADER_BYTES = 4
 LARGE_BYTES = 16 * 1024
 """From here on a view is made faster than a copy."""
-PIECES = (FileRequest, DataPiece)
+WITH_REQUEST_DATA = frozenset((request_messages.RequestsSent, request_messages.RequestsDone))
+"""Messages that may exceed `MESSAGE_BYTES_MAX`. They do so only within the bulk lane."""
+PIECES = frozenset((FileRequest, DataPiece, *WITH_REQUEST_DATA))
 """Messages that may have half a megabyte: behind their header they are encoded in place, as copies cost most there."""
 WITH_DATA: frozenset[type[Message]] = frozenset(
     (FileReply, call_messages.BlobPiece, transport_messages.Fragment, transport_messages.CircuitData)
@@ -133,6 +136,11 @@ KINDS: dict[int, type[Message]] = {
     122: transport_messages.CircuitOpen,
     123: transport_messages.CircuitData,
     124: transport_messages.CircuitAck,
+    128: request_messages.RequestsAsk,
+    129: request_messages.RequestsOffer,
+    130: request_messages.RequestsSent,
+    131: request_messages.RequestsDone,
+    132: request_messages.RequestsWaiting,
 }
 """The octet that names a message, and its class."""
 
@@ -196,12 +204,15 @@ def _replace_data(message: Message, data: memoryview) -> Message:
     return msgspec.structs.replace(message, data=data)
 
 
+def find_bytes_max(kind: int) -> int:
+    """Return the greatest size of a message with that number in `KINDS`."""
+    return REQUEST_MESSAGE_BYTES_MAX if KINDS.get(kind) in WITH_REQUEST_DATA else MESSAGE_BYTES_MAX
+
+
 def decode(frame: Frame) -> Message:
     """Return the message in `frame`. Raises `RemoteProtocolError` with the code for an ERROR_REPLY."""
-    if len(frame) > MESSAGE_BYTES_MAX:
-        raise RemoteProtocolError(
-            ErrorCode.OVERSIZED, f"{len(frame)} bytes, at most {MESSAGE_BYTES_MAX} are taken"
-        )
+    if len(frame) > MESSAGE_BYTES_MAX and len(frame) > (most := find_bytes_max(frame[HEADER_BYTES - 1])):
+        raise RemoteProtocolError(ErrorCode.OVERSIZED, f"{len(frame)} bytes, at most {most} are taken")
     header = bytes(frame[:HEADER_BYTES])
     decode_body = _decoders.get(header) or _make_decoder(header, frame)
     try:

@@ -8,11 +8,14 @@ from zlb.wire.balancing_messages import TasksDone
 from zlb.wire.feed_messages import FeedValue
 from zlb.wire.messages import TaskTransfer
 from zlb.wire.raft_messages import AppendEntries, InstallSnapshot
+from zlb.wire.request_messages import RequestsDone, RequestsSent
 from zlb.wire.tracker_messages import Roster, TrackerReply
 
 _KEYS: dict[type[Message], Callable[[Any], Hashable]] = {
     AppendEntries: lambda append: (append.term, append.previous_index, bool(append.entries)),
     InstallSnapshot: lambda install: (install.term, install.last_index, install.offset),
+    RequestsDone: lambda done: tuple(reply.number for reply in done.replies),
+    RequestsSent: lambda sent: tuple(request.number for request in sent.requests),
     TaskTransfer: lambda transfer: (transfer.job, transfer.sequence),
     TasksDone: lambda done: tuple(result.task for result in done.results),
     TrackerReply: lambda answer: tuple((reply.number, reply.outcome) for reply in answer.replies),

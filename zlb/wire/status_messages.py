@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 
 from zlb.core import limits
 from zlb.core.call_progress import ProgramProgress
-from zlb.core.message import Count, Message, Name, NodeOrNone, Text, Where
+from zlb.core.message import Count, Key, Message, Name, NodeOrNone, Text, Where
 from zlb.wire.membership_messages import HostName
 from zlb.wire.messages import PerSecond, WireHit
 
@@ -93,6 +93,18 @@ class MiningStatus(Struct, array_like=True, frozen=True, gc=False):
     accounts: Annotated[tuple[AccountStatus, ...], Meta(max_length=limits.STATUS_ROWS_MAX)]
 
 
+class TaskStatus(Struct, array_like=True, frozen=True, gc=False):
+    """The requests of one task on one peer. `workers` is 0 while the peer does not offer the task."""
+
+    name: Key
+    workers: Count
+    running: Count
+    queued: Count
+    """Those that wait there, and those that clients hold back and report to this peer."""
+    done: Count
+    failed: Count
+
+
 class NodeStatus(Message, frozen=True):
     """`tested` counts integers since the process started. `submitters` are neighbours that advertise jobs."""
 
@@ -114,6 +126,7 @@ class NodeStatus(Message, frozen=True):
     """Each with the amount that is taken: see `core/devices.py`."""
     labels: Labels = ()
     hash_devices: Annotated[tuple[DeviceStatus, ...], Meta(max_length=limits.DEVICES_MAX)] = ()
+    served: Annotated[tuple[TaskStatus, ...], Meta(max_length=limits.SERVED_TASKS_MAX)] = ()
 
 
 class WorkerStatus(Struct, array_like=True, frozen=True, gc=False):

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from zlb.core.limits import BULK_DATA_BYTES_MAX
+from zlb.core.limits import REQUEST_MESSAGE_BYTES_MAX
 from zlb.core.message import Count, Message, Name
 
 NO_DATA = memoryview(b"")
@@ -19,7 +19,7 @@ class Fragment(Message, frozen=True):
     kind: Annotated[int, Meta(ge=0, le=255)] = 0
     transfer: Count = 0
     """The `sequence` of the payload's first fragment."""
-    size: Annotated[int, Meta(ge=0, le=BULK_DATA_BYTES_MAX)] = 0
+    size: Annotated[int, Meta(ge=0, le=REQUEST_MESSAGE_BYTES_MAX)] = 0
     offset: Count = 0
     head: bytes = b""
     """In a first fragment, the message whose data frame is the payload. Empty if the payload is the message itself."""

@@ -448,6 +448,8 @@ class Bus:
         else:
             self.received += 1
             yield src, message
+        if type(message) in codec.WITH_REQUEST_DATA:
+            return len(frames.frame)
         return len(message.content) if type(message) is DataPiece else 0
 
     def deadline(self) -> int:

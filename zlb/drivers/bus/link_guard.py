@@ -55,6 +55,7 @@ from zlb.protocols.membership.permissions import (
     permits,
 )
 from zlb.wire.capabilities import INSECURE_MARK
+from zlb.wire.codec import WITH_REQUEST_DATA
 from zlb.wire.function_messages import DataPiece
 from zlb.wire.membership_messages import (
     Credential,
@@ -71,6 +72,7 @@ from zlb.wire.messages import ErrorReply, Hello, Welcome
 
 log = logging.getLogger(__name__)
 
+DISCOUNTED = frozenset((DataPiece, *WITH_REQUEST_DATA))
 PIECE_DISCOUNT = 16
 """Reading another message of the same length takes this many times as long as a piece of data, which is only copied."""
 HANDSHAKE_MS = 10_000
@@ -512,7 +514,7 @@ class Guard:
         """Raise `RemoteProtocolError` if a linked node may not send that, or not so much. Takes 0.2 µs if it may."""
         if type(visitor.role) is GridRole:
             visitor.times += 1
-            visitor.size += size // PIECE_DISCOUNT if type(message) is DataPiece else size
+            visitor.size += size // PIECE_DISCOUNT if type(message) in DISCOUNTED else size
             if visitor.times > MESSAGES_PER_WINDOW_MAX or visitor.size > BYTES_PER_WINDOW_MAX:
                 self._limit_rate(visitor)
         if type(message) not in UNRESTRICTED[visitor.role]:

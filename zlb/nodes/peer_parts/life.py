@@ -24,7 +24,7 @@ class PeerPhase(Enum):
 
     RUNNING = auto()
     DRAINING = auto()
-    """It takes no work, and waits for the calls that have started."""
+    """It takes no work, and waits for the calls and requests that have started."""
     STOPPING = auto()
     """It has given its work back, and waits for acknowledgements."""
     STOPPED = auto()
@@ -51,10 +51,15 @@ class PeerLife:
         if self.phase is PeerPhase.RUNNING:
             self.phase = PeerPhase.DRAINING
 
-    def begin_stop(self, now: int) -> None:
+    def begin_stop(self, now: int, grace_ns: int = 0) -> None:
+        """`grace_ns` is a further time for running requests."""
         if not self.is_ending:
             self.phase = PeerPhase.STOPPING
-            self.stop_at = now + STOP_NS
+            self.stop_at = now + STOP_NS + grace_ns
+
+    def end_grace(self, now: int) -> None:
+        """Wait only for acknowledgements from now on."""
+        self.stop_at = min(self.stop_at, now + STOP_NS)
 
     def finish_stop(self) -> None:
         self.phase = PeerPhase.STOPPED

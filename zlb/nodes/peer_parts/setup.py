@@ -26,6 +26,8 @@ class PeerSetup(NamedTuple):
     review_mining: ReviewMining | None = None
     device_probes: DeviceProbes | None = None
     """For these three, see `Worker`."""
+    has_tasks: bool = False
+    """Whether the driver has workers for requests, and reports them to `Peer.on_service`."""
 
 
 PLAIN_SETUP = PeerSetup()

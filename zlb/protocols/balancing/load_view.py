@@ -164,9 +164,19 @@ class LoadView:
             distant.sent_ns += cost_ns
             return distant.teller, distant.node
         node = self.names[index]
+        self.note_turn(node)
+        return node, ""
+
+    def note_turn(self, node: NodeId) -> None:
+        """Note that the policy has chosen this candidate."""
         self._turn += 1
         self._reports[node].chosen_at = self._turn
-        return node, ""
+
+    def note_referral(self, now: int, node: NodeId, cost_ns: int) -> None:
+        """Add the cost of a request to the load of `node` until its next report. It confirms nothing to us."""
+        report = self._reports[node]
+        left_ns = max(0, report.load_ns - (now - report.heard_at))
+        self.note_load(now, node, left_ns + cost_ns)
 
     def reported_ns(self, node: NodeId) -> int:
         """Return the last load that `node` reported."""

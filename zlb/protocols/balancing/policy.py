@@ -86,6 +86,8 @@ class Policy(NamedTuple):
     """None: a task waits where it was routed."""
     avoids_distrusted: bool = False
     """Whether waiting tasks are kept from peers below `TRUST_MIN` too, such as those that ask to steal them."""
+    seeks_short_wait: bool = False
+    """Whether `route` only aims at a short wait. A request then stays where it is, unless it gains by moving."""
 
 
 def route_once(choose: Choose) -> Route:

@@ -15,10 +15,10 @@ from zlb.protocols.balancing.policy import TRUST_MIN, Policy, Position, route_on
 POLICIES: dict[str, Policy] = {
     "random": Policy(route_once(routing.choose_at_random)),
     "round-robin": Policy(route_once(routing.choose_in_turn)),
-    "least-loaded": Policy(route_once(routing.choose_least_loaded)),
-    "two-choices": Policy(route_once(routing.choose_of_two)),
+    "least-loaded": Policy(route_once(routing.choose_least_loaded), seeks_short_wait=True),
+    "two-choices": Policy(route_once(routing.choose_of_two), seeks_short_wait=True),
     "water-filling": Policy(route_once(routing.choose_by_water_level)),
-    "join-idle-queue": Policy(route_once(routing.choose_idle)),
+    "join-idle-queue": Policy(route_once(routing.choose_idle), seeks_short_wait=True),
     "random-threshold": Policy(routing.route_over_threshold),
     "sender-initiated": Policy(routing.route_by_sender),
     "bidding": Policy(routing.route_by_bids),
@@ -54,7 +54,10 @@ def find_policy(name: str, more: Mapping[str, Policy] | None = None) -> Policy:
             raise ValueError(
                 f"{name!r}: two of these policies are of the same kind; combine a routing and a migration policy"
             )
-        found = Policy(found.route or policy.route, found.move or policy.move)
+        seeks_short_wait = found.seeks_short_wait or policy.seeks_short_wait
+        found = Policy(
+            found.route or policy.route, found.move or policy.move, seeks_short_wait=seeks_short_wait
+        )
     if found == Policy():
         raise ValueError(f"{TRUST!r} must be combined with a policy, as in two-choices+{TRUST}")
     return _avoid_distrusted(found) if TRUST in parts else found

@@ -195,7 +195,7 @@ class TaskQueue(Core):
     def _give_back(self, now: int) -> None:
         given_back: dict[NodeId, list[str]] = {}
         for held in list(self._tasks.held.values()):
-            if held.source is not None and held.to is None:
+            if held.source is not None and held.to is None and held.request is None:
                 given_back.setdefault(held.source, []).append(held.task.id)
                 self._tasks.forget(held)
         for source, tasks in given_back.items():
@@ -430,9 +430,12 @@ class TaskQueue(Core):
         if move.asks(queue):
             busy = [name for name in others if self._view.reported_ns(name) > 0]
             asked = others if move.asks_all else self._rng.sample(busy, min(1, len(busy)))
-            self._offer, self._answered_by = self._offer + 1, None
-            for name in asked:
-                self._send(name, TasksWanted(self._offer, queue.wait_ns))
+            self._ask_for_work(asked, queue.wait_ns)
+
+    def _ask_for_work(self, asked: Sequence[NodeId], wait_ns: int) -> None:
+        self._offer, self._answered_by = self._offer + 1, None
+        for name in asked:
+            self._send(name, TasksWanted(self._offer, wait_ns))
 
     def _give_waiting(self, now: int, move: Move, to: NodeId, offer: int) -> None:
         """Give waiting tasks to `to`, as the policy says. Those that have moved too often stay."""
@@ -550,27 +553,38 @@ class TaskQueue(Core):
 
     def _end_step(self, now: int) -> list[Effect]:
         """Start tasks on free slots, and send what is due."""
-        while self._tasks.waiting and not self._rests:
-            held = next(iter(self._tasks.waiting.values()))
-            if not self._runs.acquire(held, len(self._tasks.waiting)):
-                break
-            self._tasks.stop_waiting(held)
-            self._runs.start(now, held)
-            if not self._tasks.waiting and self._move_at != NEVER:
-                self._move_at = now  # the last one: do not wait until nothing is left
-        else:
-            self._runs.stop_waiting()
+        self._start_waiting(now)
         if not self._tasks.waiting and self.policy.move is not None:
             self._runs.take_back()
         self._out += self._runs.flush()
+        self._send_due(now)
+        self._schedule_timers(now)
+        return self.flush()
+
+    def _start_waiting(self, now: int) -> None:
+        while self._tasks.waiting and not self._rests:
+            held = next(iter(self._tasks.waiting.values()))
+            if not self._may_start(held):
+                break
+            if not self._runs.acquire(held, len(self._tasks.waiting)):
+                return
+            self._tasks.stop_waiting(held)
+            self._runs.start(now, held)
+            if not self._tasks.waiting and self._move_at != NEVER and held.request is None:
+                self._move_at = now  # the last one: do not wait until nothing is left
+        self._runs.stop_waiting()
+
+    def _may_start(self, held: HeldTask) -> bool:
+        """Return whether a task needs nothing more than a slot."""
+        return True
+
+    def _send_due(self, now: int) -> None:
         for to, tasks in self._tasks.moves.take_due(now):
             self._send(to, TasksMove(tuple(tasks)))
         for to, results in self._results.take_due(now):
             self._send(to, TasksDone(tuple(results), self.estimate_wait_ns(now)))
         for to, cancelled in self._cancels.take_due(now):
             self._send(to, TasksCancel(tuple(cancelled)))
-        self._schedule_timers(now)
-        return self.flush()
 
     def _schedule_timers(self, now: int) -> None:
         """Watch neighbours while there are tasks, and schedule the next `_move_waiting` if some may have to move."""

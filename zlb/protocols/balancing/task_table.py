@@ -9,11 +9,12 @@ from zlb.core.capacity import ONE_SLOT, Capacity
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import SECOND, TASK_HOPS_MAX, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
 from zlb.core.node import Core, Subcore
-from zlb.core.work import Hit, Outcome, Searched, Task, WorkFailed
+from zlb.core.work import Hit, Outcome, Searched, Serve, Task, WorkFailed
 from zlb.protocols.balancing.failing_peers import Failure
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
 from zlb.wire.balancing_messages import SentTask, TaskResult
+from zlb.wire.request_messages import SentRequest
 
 PACE_GAIN = 0.1
 """How much one task changes the pace: ten of them are enough to notice a slow machine."""
@@ -46,6 +47,8 @@ class HeldTask:
     """The neighbours that returned a false result for it, in order."""
     failures: tuple[Failure, ...] = ()
     """The errors that neighbours have returned for it, in order."""
+    request: SentRequest | None = None
+    """Set if it is an attempt at a request, which is never given away or stopped: see `requests/`."""
 
     def pack(self, is_move: bool, offer: int = 0, final: str = "") -> SentTask:
         """Return the task as it is sent. `final` is the node that gets it in the end.
@@ -79,6 +82,8 @@ class TaskRuns(Core):
         self._running: dict[RunId, HeldTask] = {}
         self._ready: dict[RunId, HeldTask] = {}
         """Runs that begin when one of the others has ended."""
+        self.requests: dict[RunId, SentRequest] = {}
+        """Those of the runs that serve requests. To be read only."""
 
     def __len__(self) -> int:
         return len(self._running) + len(self._ready)
@@ -92,7 +97,10 @@ class TaskRuns(Core):
         """Return how long one slot would need for all of them, by their estimated costs."""
         left_ns = sum(held.task.cost_ns for held in self._ready.values())
         for held in self._running.values():
-            left_ns += max(0, held.task.cost_ns - (now - held.since))
+            if held.request is None:
+                left_ns += max(0, held.task.cost_ns - (now - held.since))
+            else:  # run times vary widely, so a request that has run for long is not about to end
+                left_ns += max(held.task.cost_ns, int((now - held.since) / self.pace))
         return left_ns
 
     def acquire(self, held: HeldTask, waiting: int) -> bool:
@@ -103,7 +111,8 @@ class TaskRuns(Core):
         """
         kernel = held.task.search.kernel
         may_queue = (
-            len(self._ready) < self._slots
+            held.request is None
+            and len(self._ready) < self._slots
             and waiting >= WAITING_MIN * self._slots
             and all(other.task.search.kernel == kernel for other in self._running.values())
         )
@@ -117,7 +126,11 @@ class TaskRuns(Core):
         held.run_id = RunId(next(self._run_ids))
         held.since = now
         (self._running if len(self._running) < self._slots else self._ready)[held.run_id] = held
-        self._run(held.run_id, held.task.search)
+        if held.request is None:
+            self._run(held.run_id, held.task.search)
+        else:
+            self.requests[held.run_id] = held.request
+            self._run(held.run_id, Serve(held.request.task, held.request.params, held.request.timeout_ns))
 
     def take_back(self) -> None:
         """Stop tasks that have not begun and may move. They come back without a result."""
@@ -129,6 +142,7 @@ class TaskRuns(Core):
     def end(self, now: int, run_id: RunId) -> HeldTask | None:
         """Remove a run that has ended, and start the next. Return its task; None if it was not of a task."""
         held = self._ready.pop(run_id, None) or self._running.pop(run_id, None)
+        self.requests.pop(run_id, None)
         if self._ready and len(self._running) < self._slots:
             first = next(iter(self._ready))
             self._running[first] = self._ready.pop(first)
@@ -182,11 +196,13 @@ class TaskTable(Subcore):
             return min(self.moves.retry_at, oldest.since + REMINDER_NS)
         return self.moves.retry_at
 
-    def has_room(self, sent: SentTask) -> bool:
+    def has_room(self, sent: SentTask | SentRequest) -> bool:
         return len(self.held) < TASKS_HELD_MAX and self._held_bytes + len(sent.params) <= TASKS_HELD_BYTES_MAX
 
-    def hold(self, task: Task, source: NodeId | None, hops: int) -> HeldTask:
-        held = self.held[task.id] = HeldTask(task, source, hops)
+    def hold(
+        self, task: Task, source: NodeId | None, hops: int, request: SentRequest | None = None
+    ) -> HeldTask:
+        held = self.held[task.id] = HeldTask(task, source, hops, request=request)
         self._held_bytes += len(task.search.params)
         return held
 
@@ -222,7 +238,7 @@ class TaskTable(Subcore):
         self.stop_waiting(held)
         if held.to is not None:
             self.take_back(held)
-        if held.run_id is not None:
+        if held.run_id is not None and held.request is None:
             self._stop(held.run_id)
 
     def repeat_late(self, now: int) -> None:

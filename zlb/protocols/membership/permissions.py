@@ -32,6 +32,7 @@ from zlb.wire import function_messages as functions
 from zlb.wire import membership_messages as members
 from zlb.wire import messages
 from zlb.wire import raft_messages as raft
+from zlb.wire import request_messages as requests
 from zlb.wire import tracker_messages as trackers
 from zlb.wire import transport_messages as transport
 from zlb.wire.file_messages import FileReply, FileRequest
@@ -220,6 +221,10 @@ _KINDS: dict[Operation, tuple[type[Message], ...]] = {
     _Op.READ_OWN_CREDIT: (trackers.TrackerRequest,),
     _Op.WATCH: (StatusRequest,),
     _Op.SUBMIT: (balancing.TasksMove, balancing.TasksCancel),
+    _Op.SUBMIT_TASKS: (  # in both directions, so that a volunteer can neither send requests nor serve them
+        *(requests.RequestsAsk, requests.RequestsOffer, requests.RequestsWaiting),
+        *(requests.RequestsSent, requests.RequestsDone),
+    ),
     _Op.COORDINATE: (
         *(messages.JobAdvert, messages.TaskTransfer, messages.TaskAck, messages.TaskCancel),
         *(messages.TaskShrink, messages.JobClosed, JobStatus),

@@ -1,0 +1,474 @@
+"""The requests of one program: it sends each to a replica, follows referrals, and alone decides on retries.
+
+```
+ submit ──► backlog ──► attempt at a replica ──► result, exception or timeout ──► `RequestEnded`
+              ▲  │               │ │
+              │  └► no replica   │ └─► referred: a new attempt at the peer that was named
+              └──────────────────┘ handed back; or lost, with a retry left
+```
+
+The client only picks the peer that sees a request first, by two random choices. That peer's policy decides the rest.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter, OrderedDict
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from zlb.core import limits
+from zlb.core.effects import Effect
+from zlb.core.events import CallEvent, Notice
+from zlb.core.ids import NodeId
+from zlb.core.limits import MS, SECOND
+from zlb.core.message import Message
+from zlb.core.node import Core
+from zlb.core.timers import NEVER
+from zlb.core.work import Ending
+from zlb.protocols.balancing.outbox import split_into_batches
+from zlb.protocols.balancing.requests.desk import CONFIRM_NS
+from zlb.protocols.balancing.requests.replica_health import ReplicaHealth
+from zlb.protocols.balancing.requests.replicas import Absence, Replica, Wanted, explain_absence
+from zlb.protocols.balancing.routing_policies import choose_of_two
+from zlb.protocols.balancing.task_table import PACE_GAIN
+from zlb.wire.balancing_messages import TasksCancel, TasksDoneAck, TasksMoved
+from zlb.wire.request_messages import (
+    RequestReply,
+    RequestsAsk,
+    RequestsDone,
+    RequestsOffer,
+    RequestsSent,
+    SentRequest,
+    ServiceState,
+)
+from zlb.wire.transport_messages import TransferProgress
+
+POLL_NS = 500 * MS
+"""The period of asking the serving peers for their offers, and of looking after the requests that wait."""
+UNKNOWN_NS = 2 * SECOND
+"""How long a request waits for a task that no peer has offered. A client hears of a new peer within that time."""
+CONNECT_NS = 5 * SECOND
+"""No request gives up before the client has had this long to find the peers."""
+SLOW_NS = 10 * SECOND
+"""The user is told when requests have waited in the client for this long."""
+WINDOW_PER_WORKER = 16
+WINDOW_BYTES_PER_WORKER = 8 << 20
+"""The requests of one `Wanted` that are at peers. Further ones wait in the client, where any replica can get them."""
+ASK_FIRST_BYTES = 64 * 1024
+"""Larger arguments are sent only once the policy has chosen the replica."""
+IDLE_LANES_MAX = 1024
+"""A program may use ever new combinations of labels, so the oldest records must give way."""
+
+
+class Request(NamedTuple):
+    """A request as the program has submitted it. `params` are its packed arguments, which are never empty."""
+
+    id: int
+    wanted: Wanted
+    params: bytes
+    timeout_ns: int = 0
+    retries: int = 0
+
+
+class RequestEnded(CallEvent, frozen=True):
+    """The end of a request, on the peer `node`. Without a replica it ends as `HANDED_BACK`, with the reason."""
+
+    request: int
+    ending: Ending
+    value: bytes
+    node: str = ""
+
+
+@dataclass(slots=True, eq=False)
+class _Open:
+    """A request that has not ended."""
+
+    request: Request
+    lane: _Lane
+    retries_left: int
+    since: int
+    """When it last entered the backlog."""
+    hops: int = 0
+    attempt: tuple[NodeId, int] | None = None
+    """The peer and the number of its attempt; None while it is in the backlog."""
+    is_cancelled: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class _Lane:
+    """The requests that want the same. They wait only for each other."""
+
+    wanted: Wanted
+    backlog: OrderedDict[int, _Open] = field(default_factory=OrderedDict)
+    health: ReplicaHealth = field(default_factory=ReplicaHealth)
+    replicas: list[NodeId] = field(default_factory=list)
+    """The peers that are ready for them."""
+    workers: int = 0
+    """The sum over `replicas`."""
+    served_until: int = 0
+    """When it lost its last replica."""
+    sent: int = 0
+    sent_bytes: int = 0
+    """These two count the requests that have an attempt."""
+    cost_ns: float = MS
+    is_reported: bool = False
+    """Whether the user has been told why the present backlog waits."""
+
+    @property
+    def has_room(self) -> bool:
+        is_below_count = self.sent < WINDOW_PER_WORKER * self.workers
+        return is_below_count and self.sent_bytes < WINDOW_BYTES_PER_WORKER * self.workers
+
+
+class RequestClient(Core):
+    """A core that ends each request with one `RequestEnded`, also a cancelled one.
+
+    Without a replica, a request waits for `wait_ns`. If that is None, the wait depends on `Absence.may_end`.
+    """
+
+    def __init__(self, rng: random.Random, wait_ns: int | None = None) -> None:
+        super().__init__()
+        self._rng = rng
+        self._wait_ns = wait_ns
+        self._peers: dict[NodeId, None] = {}
+        """The neighbours that may take part in requests."""
+        self._replicas: dict[NodeId, Replica] = {}
+        """Those of them that have sent an offer."""
+        self._former: dict[NodeId, RequestsOffer] = {}
+        self._open: dict[int, _Open] = {}
+        self._lanes: dict[Wanted, _Lane] = {}
+        self._last_number = 0
+        self._changed_lanes: dict[_Lane, None] = {}
+        self._changed_replicas: dict[NodeId, None] = {}
+        """These two are what the end of this step has to look at."""
+        self._to_acknowledge: dict[NodeId, list[str]] = {}
+        self._acknowledge_at = NEVER
+        self._poll_at = NEVER
+        self._connected_by = 0
+
+    @property
+    def has_offers(self) -> bool:
+        """Whether any peer has answered, with or without tasks."""
+        return bool(self._replicas)
+
+    def deadline(self) -> int:
+        return min(self._poll_at, self._acknowledge_at)
+
+    def is_sent(self, request_id: int) -> bool:
+        """Return whether a peer has the request. For any thread."""
+        entry = self._open.get(request_id)
+        return entry is not None and entry.attempt is not None
+
+    # -- the program
+
+    def on_start(self, now: int) -> None:
+        self._poll_at = now + POLL_NS
+        self._connected_by = now + CONNECT_NS
+
+    def submit(self, now: int, requests: list[Request]) -> list[Effect]:
+        for request in requests:
+            lane = self._lanes.get(request.wanted) or self._add_lane(now, request.wanted)
+            entry = self._open[request.id] = _Open(request, lane, request.retries, now)
+            lane.backlog[request.id] = entry
+            self._changed_lanes[lane] = None
+        return self._end_step(now)
+
+    def cancel(self, now: int, request_id: int) -> list[Effect]:
+        """Keep a request from starting, if that is still possible."""
+        if entry := self._open.get(request_id):
+            entry.is_cancelled = True
+            if entry.attempt is None:
+                del entry.lane.backlog[request_id]
+                self._finish(entry, Ending.HANDED_BACK, b"")
+            else:
+                node, number = entry.attempt
+                self._recall(node, [number])
+        return self._end_step(now)
+
+    # -- peers
+
+    def on_peer(self, node: NodeId) -> list[Effect]:
+        self._peers[node] = None
+        self._send(node, RequestsAsk())
+        return self.flush()
+
+    def on_lost(self, now: int, node: NodeId, reason: str) -> list[Effect]:
+        self._peers.pop(node, None)
+        self._to_acknowledge.pop(node, None)
+        self._end_session(now, node, Ending.LOST, f"the link to its peer was lost ({reason})")
+        return self._end_step(now)
+
+    def on_load(self, now: int, node: NodeId, load_ns: int) -> None:
+        if replica := self._replicas.get(node):
+            replica.note_load(now, load_ns)
+
+    def on_message(self, now: int, src: NodeId, message: Message) -> list[Effect]:
+        replica = self._replicas.get(src)
+        match message:
+            case RequestsDone(replies, load_ns) if replica:
+                replica.note_load(now, load_ns)
+                self._acknowledge_at = min(self._acknowledge_at, now + CONFIRM_NS)
+                for reply in replies:
+                    self._to_acknowledge.setdefault(src, []).append(str(reply.number))
+                    self._on_reply(now, src, replica, reply)
+            case TasksMoved(taken, _, load_ns) if replica:
+                replica.note_load(now, load_ns)
+                for number in taken:
+                    replica.unconfirmed.confirm(number)
+            case RequestsOffer() if src in self._peers:
+                self._on_offer(now, src, message)
+            case TransferProgress(kind) if replica and kind is RequestsSent:
+                replica.unconfirmed.on_progress(now)
+        return self._end_step(now)
+
+    def on_tick(self, now: int) -> list[Effect]:
+        if now >= self._acknowledge_at:
+            self._acknowledge_at = NEVER
+            for node, numbers in self._to_acknowledge.items():
+                for batch in split_into_batches(numbers):
+                    self._send(node, TasksDoneAck(tuple(batch)))
+            self._to_acknowledge.clear()
+        if now >= self._poll_at:
+            self._poll_at = now + POLL_NS
+            self._poll(now)
+            self._review_lanes(now)
+        return self._end_step(now)
+
+    def _on_offer(self, now: int, node: NodeId, offer: RequestsOffer) -> None:
+        if known := self._replicas.get(node):
+            if (offer.incarnation, offer.sequence) <= (known.offer.incarnation, known.offer.sequence):
+                return
+            if offer.session != known.offer.session:
+                self._end_session(now, node, Ending.LOST, "its peer has lost the link to this program")
+        if offer.state is ServiceState.CLOSED:
+            self._end_session(now, node, Ending.HANDED_BACK, "")
+            return
+        replica = self._replicas.get(node)
+        has_changed = replica is None or _describe_service(replica.offer) != _describe_service(offer)
+        if replica is None:
+            replica = self._replicas[node] = Replica(now, offer)
+        replica.offer = offer
+        replica.note_load(now, offer.load_ns)
+        if has_changed:
+            self._remember(node, offer)
+            for lane in self._lanes.values():
+                self._find_replicas(now, lane)
+        if offer.migrates and not offer.load_ns and not replica.attempts:
+            self._recall_for(now, node)
+
+    def _remember(self, node: NodeId, offer: RequestsOffer) -> None:
+        if offer.tasks:
+            self._former[node] = offer
+        if len(self._former) > limits.PEERS_KNOWN_MAX:
+            del self._former[next(iter(self._former))]
+
+    def _end_session(self, now: int, node: NodeId, ending: Ending, why: str) -> None:
+        replica = self._replicas.pop(node, None)
+        if replica is None:
+            return
+        self._changed_replicas.pop(node, None)
+        for number in reversed(list(replica.attempts)):  # each goes to the front of its backlog
+            self._on_reply(now, node, replica, RequestReply(number, ending, why.encode()))
+        for lane in self._lanes.values():
+            lane.health.forget(node)
+            self._find_replicas(now, lane)
+
+    def _poll(self, now: int) -> None:
+        """Ask for offers, and repeat the attempts and recalls that may have been lost."""
+        backlogs: dict[NodeId, Counter[str]] = {node: Counter() for node in self._peers}
+        for lane in self._lanes.values():
+            if lane.backlog and lane.replicas:
+                backlogs[lane.replicas[0]][lane.wanted.task] += len(lane.backlog)
+        for node, backlog in backlogs.items():
+            if node not in self._replicas or self._replicas[node].offer.state is not ServiceState.NONE:
+                self._send(node, RequestsAsk(tuple(backlog.items())))
+        for node, replica in self._replicas.items():
+            replica.unconfirmed.repeat_lost(now)
+            self._changed_replicas[node] = None
+            attempts = replica.attempts.items()
+            self._recall(node, [number for number, key in attempts if self._open[key].is_cancelled])
+
+    def _recall_for(self, now: int, idle: NodeId) -> None:
+        """Steal for an idle replica. It cannot do that itself if it is new, or has no link with the busy one."""
+        longest: list[int] = []
+        victim = idle
+        for node, replica in self._replicas.items():
+            if not (replica.offer.migrates and replica.load_ns) or replica.is_silent(now):
+                continue
+            numbers = []
+            for number, key in replica.attempts.items():
+                lane = self._open[key].lane
+                if idle in lane.replicas and not lane.health.is_suspect(idle):
+                    numbers.append(number)
+            if len(numbers) > len(longest):
+                victim, longest = node, numbers
+        self._recall(victim, longest[len(longest) // 2 :])
+
+    def _recall(self, node: NodeId, numbers: list[int]) -> None:
+        """Ask a peer to hand these attempts back, unless they have started."""
+        for batch in split_into_batches(numbers):
+            self._send(node, TasksCancel(tuple(map(str, batch))))
+
+    # -- attempts
+
+    def _list_usable(self, now: int, lane: _Lane) -> list[NodeId]:
+        answering = [node for node in lane.replicas if not self._replicas[node].is_silent(now)]
+        return lane.health.select(now, answering or lane.replicas)
+
+    def _send_backlog(self, now: int, lane: _Lane) -> None:
+        while lane.backlog and lane.has_room:
+            _, entry = lane.backlog.popitem(last=False)
+            usable = self._list_usable(now, lane)
+            candidates = [self._replicas[node].see(now, int(lane.cost_ns)) for node in usable]
+            node = usable[choose_of_two(candidates, 0, self._rng)]
+            self._attempt(now, entry, node, usable, is_placed=len(usable) == 1)
+
+    def _attempt(self, now: int, entry: _Open, node: NodeId, usable: list[NodeId], is_placed: bool) -> None:
+        request, lane = entry.request, entry.lane
+        self._last_number += 1
+        number = self._last_number
+        others = [other for other in usable if other != node]
+        if len(others) > limits.REQUEST_REPLICAS_MAX:
+            others = self._rng.sample(others, limits.REQUEST_REPLICAS_MAX)
+        asks_first = len(request.params) > ASK_FIRST_BYTES and not is_placed
+        params = b"" if asks_first else request.params
+        sent = SentRequest(
+            number, request.wanted.task, params, request.timeout_ns, entry.hops, is_placed, tuple(others)
+        )
+        replica = self._replicas[node]
+        replica.unconfirmed.add(now, sent)
+        replica.attempts[number] = request.id
+        self._changed_replicas[node] = None
+        entry.attempt = node, number
+        lane.sent += 1
+        lane.sent_bytes += len(request.params)
+        lane.health.on_sent(node, number)
+
+    def _on_reply(self, now: int, node: NodeId, replica: Replica, reply: RequestReply) -> None:
+        if reply.number not in replica.attempts:
+            return
+        replica.unconfirmed.confirm(str(reply.number))
+        entry = self._open[replica.attempts.pop(reply.number)]
+        entry.attempt = None
+        lane = entry.lane
+        lane.sent -= 1
+        lane.sent_bytes -= len(entry.request.params)
+        self._changed_lanes[lane] = None
+        self._judge(now, node, lane, reply)
+        if reply.ending is Ending.HANDED_BACK and not entry.is_cancelled:
+            self._follow_referral(now, node, entry, reply)
+        elif reply.ending is Ending.LOST and entry.retries_left and not entry.is_cancelled:
+            entry.retries_left -= 1
+            self._requeue(now, entry)
+        else:
+            self._finish(entry, reply.ending, reply.value, node)
+
+    def _judge(self, now: int, node: NodeId, lane: _Lane, reply: RequestReply) -> None:
+        if reply.ending is Ending.RETURNED:
+            lane.health.on_success(node)
+            lane.cost_ns += PACE_GAIN * (max(reply.busy_ns, MS) - lane.cost_ns)
+        elif reply.ending is Ending.HANDED_BACK:
+            lane.health.on_unstarted(node, reply.number)
+        elif lane.health.on_failure(now, node, reply.number):
+            text = f"{node} keeps failing requests of {lane.wanted} while other replicas succeed"
+            self._emit(Notice(f"{text}: it gets only a few until it works again"))
+
+    def _follow_referral(self, now: int, node: NodeId, entry: _Open, reply: RequestReply) -> None:
+        if not reply.to:
+            self._requeue(now, entry)
+            return
+        usable = self._list_usable(now, entry.lane)
+        if reply.to not in usable:
+            self._requeue(now, entry)
+            return
+        if reply.to != node:
+            entry.hops = min(entry.hops + 1, limits.TASK_HOPS_MAX)
+        self._attempt(now, entry, NodeId(reply.to), usable, reply.is_placed)
+
+    def _requeue(self, now: int, entry: _Open) -> None:
+        entry.hops = 0
+        entry.since = now
+        entry.lane.backlog[entry.request.id] = entry
+        entry.lane.backlog.move_to_end(entry.request.id, last=False)
+
+    def _finish(self, entry: _Open, ending: Ending, value: bytes, node: str = "") -> None:
+        del self._open[entry.request.id]
+        self._emit(RequestEnded(entry.request.id, ending, value, node))
+
+    def _end_step(self, now: int) -> list[Effect]:
+        for lane in self._changed_lanes:
+            self._send_backlog(now, lane)
+        self._changed_lanes.clear()
+        for node in self._changed_replicas:
+            replica = self._replicas[node]
+            for batch in replica.unconfirmed.take_due():
+                self._send(node, RequestsSent(replica.offer.session, replica.unconfirmed.first_number, batch))
+        self._changed_replicas.clear()
+        return self.flush()
+
+    # -- lanes
+
+    def _add_lane(self, now: int, wanted: Wanted) -> _Lane:
+        lane = self._lanes[wanted] = _Lane(wanted)
+        self._find_replicas(now, lane)
+        return lane
+
+    def _find_replicas(self, now: int, lane: _Lane) -> None:
+        if lane.replicas:
+            lane.served_until = now
+        lane.replicas = [
+            node
+            for node, replica in self._replicas.items()
+            if replica.offer.state is ServiceState.READY and lane.wanted.suits(replica.offer)
+        ]
+        lane.workers = sum(self._replicas[node].offer.workers for node in lane.replicas)
+        self._changed_lanes[lane] = None
+
+    def _review_lanes(self, now: int) -> None:
+        """Explain long waits, end hopeless ones, and forget old lanes."""
+        idle = []
+        for lane in self._lanes.values():
+            if not lane.backlog:
+                lane.is_reported = False
+                if not lane.sent:
+                    idle.append(lane.wanted)
+            elif lane.replicas:
+                why = (
+                    f"all {lane.workers} workers are busy, and {len(lane.backlog):,} requests are queued here"
+                )
+                self._report_wait(now, lane, why, SLOW_NS)
+            else:
+                absence = explain_absence(lane.wanted, self._replicas, self._former)
+                self._give_up_late(now, lane, absence)
+                if lane.backlog and (absence.may_end or self._wait_ns):
+                    self._report_wait(now, lane, absence.why, UNKNOWN_NS)
+        for wanted in idle[:-IDLE_LANES_MAX]:
+            del self._lanes[wanted]
+
+    def _report_wait(self, now: int, lane: _Lane, why: str, after_ns: int) -> None:
+        first = next(iter(lane.backlog.values()))
+        if not lane.is_reported and now - first.since >= after_ns:
+            lane.is_reported = True
+            self._emit(Notice(f"requests of {lane.wanted} are waiting: {why}"))
+
+    def _give_up_late(self, now: int, lane: _Lane, absence: Absence) -> None:
+        has_all_offers = self._replicas and len(self._replicas) == len(self._peers)
+        if now < self._connected_by and not has_all_offers:
+            return
+        patience_ns = self._wait_ns
+        if patience_ns is None:
+            patience_ns = limits.NO_PEER_NS_MAX if absence.may_end else UNKNOWN_NS
+        for entry in list(lane.backlog.values()):
+            if now - max(entry.since, lane.served_until) < patience_ns:
+                continue
+            del lane.backlog[entry.request.id]
+            if entry.retries_left == entry.request.retries:
+                self._finish(entry, Ending.HANDED_BACK, absence.why.encode())
+            else:  # an earlier attempt may have run
+                self._finish(entry, Ending.LOST, f"no replica is left for a retry: {absence.why}".encode())
+
+
+def _describe_service(offer: RequestsOffer) -> tuple[object, ...]:
+    """Return the fields of an offer that decide which requests the peer gets."""
+    return offer.state, offer.tasks, offer.workers

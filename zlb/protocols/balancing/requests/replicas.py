@@ -1,0 +1,108 @@
+"""What a client knows of the peers that may serve its requests, and why none does."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from zlb.core.ids import NodeId
+from zlb.core.labels import match_label
+from zlb.core.limits import MS
+from zlb.protocols.balancing.policy import Candidate
+from zlb.protocols.balancing.requests.unconfirmed import Unconfirmed
+from zlb.protocols.membership.links import Links
+from zlb.protocols.membership.permissions import Operation
+from zlb.wire.capabilities import Capability
+from zlb.wire.request_messages import RequestsOffer, SentRequest, ServiceState
+
+SUSPECT_NS = 1_500 * MS
+"""A replica that has missed three polls gets no new request while another one answers."""
+NAMES_SHOWN_MAX = 12
+
+
+def takes_requests(links: Links, node: NodeId) -> bool:
+    """Return whether a neighbour may see requests: it is no volunteer, and its release knows them."""
+    return links.supports(node, Capability.REQUESTS) and links.permits(node, Operation.SUBMIT_TASKS)
+
+
+class Wanted(NamedTuple):
+    """What a request needs of a replica."""
+
+    task: str
+    labels: tuple[str, ...] = ()
+
+    def suits(self, offer: RequestsOffer) -> bool:
+        return self.task in offer.tasks and self.has_labels(offer)
+
+    def has_labels(self, offer: RequestsOffer) -> bool:
+        return all(match_label(label, offer.labels) for label in self.labels)
+
+    def __str__(self) -> str:
+        if self.labels:
+            return f"{self.task} with the labels {', '.join(self.labels)}"
+        return self.task
+
+
+class Replica:
+    """A client's end of one session with a peer."""
+
+    def __init__(self, now: int, offer: RequestsOffer) -> None:
+        self.offer = offer
+        self.unconfirmed: Unconfirmed[SentRequest] = Unconfirmed()
+        self.attempts: dict[int, int] = {}
+        """The id of the request of each attempt that has no reply, oldest first."""
+        self.load_ns = offer.load_ns
+        self._heard_at = now
+
+    def note_load(self, now: int, load_ns: int) -> None:
+        self.load_ns = load_ns
+        self._heard_at = now
+
+    def is_silent(self, now: int) -> bool:
+        return now - self._heard_at > SUSPECT_NS
+
+    def see(self, now: int, cost_ns: int) -> Candidate:
+        """Estimate its load from its last report and our own requests there."""
+        sent_ns = len(self.attempts) * cost_ns // max(1, self.offer.workers)
+        return Candidate(self.load_ns, now - self._heard_at, sent_ns)
+
+
+class Absence(NamedTuple):
+    """Why no replica takes a request now."""
+
+    why: str
+    may_end: bool
+    """Whether a replica is likely to come, so that the request should wait."""
+
+
+def explain_absence(
+    wanted: Wanted, linked: Mapping[NodeId, Replica], former: Mapping[NodeId, RequestsOffer]
+) -> Absence:
+    """`former` has the last offer with tasks of each peer, including those that have left."""
+    offers = {node: replica.offer for node, replica in linked.items() if wanted.has_labels(replica.offer)}
+    possible = {
+        node: offer for node, offer in offers.items() if wanted.task in offer.tasks or not offer.tasks
+    }
+    for node, offer in possible.items():
+        if offer.state is ServiceState.IMPORTING:
+            return Absence(f"{node} is still importing its tasks", True)
+        if offer.state is ServiceState.RESTING:
+            return Absence(f"{node} is resting or stopping", True)
+    failures = [
+        f"{node} cannot import its tasks: {offer.failure}"
+        for node, offer in possible.items()
+        if offer.state is ServiceState.FAILED
+    ]
+    for node, offer in former.items():
+        if node not in linked and wanted.suits(offer):
+            return Absence("; ".join([f"its replica {node} has left", *failures[:1]]), True)
+    if failures:
+        return Absence(failures[0], False)
+    tasks = sorted({task for replica in linked.values() for task in replica.offer.tasks})
+    if wanted.task in tasks:
+        return Absence("the peers that offer the task lack these labels", False)
+    if tasks:
+        more = ", ..." * (len(tasks) > NAMES_SHOWN_MAX)
+        return Absence(f"the peers offer only {', '.join(tasks[:NAMES_SHOWN_MAX])}{more}", False)
+    advice = "start one with zlb peer --tasks MODULE. It needs zlb 0.11.0, and must not be a volunteer"
+    return Absence(f"no peer offers any task: {advice}", False)
