@@ -22,7 +22,7 @@ from zlb.calls.unread_failures import report_counts
 from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import parse_endpoint
-from zlb.tasks.named_calls import find_name, start_task
+from zlb.tasks.named_calls import check_request_options, find_name, name_request, start_task
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:  # methods import what they need: see `grid_queues.py`
@@ -129,6 +129,8 @@ class Grid(Executor):
             if not has_own_place:
                 warn_once(ENGINE_VARIABLE, UNUSED_ENGINE)
         self._options = DEFAULT_OPTIONS if wait is None else DEFAULT_OPTIONS.change(wait=wait)
+        self._is_balanced = False
+        """Whether `submit` sends requests."""
         self._spares = None
         if self._project:
             from zlb.api.call_spares import CallSpares
@@ -166,11 +168,14 @@ class Grid(Executor):
         """Run `fn(*args, **kwargs)` in another process, and return a `zlb.Future`.
 
         `fn` is a callable or the name of a `zlb.task`. It gets all keywords; set zlb's own with `options`. A future
-        among the arguments is replaced by its result, and the call waits for that without taking a slot.
+        among the arguments is replaced by its result, and the call waits for that without taking a slot. A
+        task takes only plain data, and no futures.
 
         Raise `TypeError` if the function or an argument cannot be pickled, and `RuntimeError` after `shutdown`.
         """
         self._check_process()
+        if self._is_balanced:
+            return self._submit_request(fn, args, kwargs)
         if (task := find_name(fn)) is not None:
             self._check_task(task)
             return self._queues.open_named_calls().submit(
@@ -187,6 +192,27 @@ class Grid(Executor):
             if is_disk_shuffle(args) and not self._machines.count_local_slots():
                 return run_shuffle_here(fn, args)
         return self._queues.add_call(options, fn, args, kwargs).future
+
+    def _submit_request(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Future[Any]:
+        task = name_request(fn)
+        if self._queues.requests is not None:
+            return self._queues.requests.submit(task, args, kwargs, self._options)
+        if self._machines.find_target().endpoints:
+            self._check_task(task)
+            if self._machines.limit:
+                warn_once("request with max_workers", "max_workers does not limit requests on peers")
+            return self._queues.open_requests().submit(task, args, kwargs, self._options)
+        from zlb.tasks.requests.local import LocalRequest
+        from zlb.tasks.requests.payloads import pack_arguments
+
+        function = LocalRequest(fn)
+        params = pack_arguments(task, args, kwargs)
+        self._queues.open_for(function)
+        return self._queues.add_call(self._options, function, (params,), {}).future
+
+    def _refuse_balance(self, method: str) -> None:
+        if self._is_balanced:
+            raise ValueError(f"balance=True applies only to submit(), not to {method}()")
 
     def put(self, value: object) -> Any:  # so that type checkers accept it as any argument
         """Take a snapshot of `value`, and return a `zlb.Shared` handle to pass to calls in its place.
@@ -290,6 +316,7 @@ class Grid(Executor):
         from zlb.api.map_arguments import MapArguments
 
         self._check_process()
+        self._refuse_balance("map")
         shape = chunksize, buffersize, costs, ordered, return_exceptions
         given = MapArguments(
             iterables,
@@ -400,6 +427,7 @@ class Grid(Executor):
         outputs: Iterable[str | os.PathLike[str]] | str | os.PathLike[str] | None = None,
         gpus: float | None = None,
         labels: Iterable[str] | str | None = None,
+        balance: bool | None = None,
     ) -> Grid:
         """Return a view of this grid with other options for calls: `grid.options(timeout=60).submit(fit, x)`.
 
@@ -417,7 +445,11 @@ class Grid(Executor):
             gpus: The number of devices that a call gets, or its share of one (docs/guides/reserving-gpus.md).
             labels: Run only on machines that have all of these labels. With `"a|b"`, the first free peer that has
                 either takes the call.
+            balance: Let `submit` send requests to the peers that serve a task with `zlb peer --tasks`. Requests take
+                only `timeout`, `retries` and `labels` (docs/guides/tasks.md).
         """
+        if balance is not None and type(balance) is not bool:
+            raise TypeError(f"balance must be True or False, not {balance!r}")
         if outputs is not None:
             from zlb.workspace.inputs.input_files import read_patterns
 
@@ -434,6 +466,10 @@ class Grid(Executor):
             gpus=gpus,
             labels=labels,
         )
+        if balance is not None:
+            grid._is_balanced = balance
+        if grid._is_balanced:
+            check_request_options(grid._options)
         if gpus:
             refuse_gpu_variables(self._calls.program.env.names)
         return grid
@@ -503,6 +539,7 @@ class Grid(Executor):
 
         self._check_process()
         self._calls.check_open()
+        self._refuse_balance("search")
         if not isinstance(kernel, str) and not hasattr(kernel, "validate"):
             raise ValueError(f"{name_of(kernel)} is not a kernel: put @zlb.kernel above its definition")
         rules = self._options.change(timeout=timeout, verify=verify)

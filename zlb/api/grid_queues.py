@@ -10,6 +10,7 @@ import datetime  # noqa: F401 - msgspec crashes later if a Ctrl-C interrupts its
 import os
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -28,13 +29,14 @@ if TYPE_CHECKING:
     from zlb.calls.packing.run_packages import RunPackages
     from zlb.calls.program.submitter.environment import NamedVariables
     from zlb.calls.program.submitter.program_tracker import ProgramTracker
+    from zlb.tasks.requests.connection import RequestConnection
     from zlb.tasks.task_queue import NamedCallQueue
     from zlb.workspace.project.definition import ProjectArgument
     from zlb.workspace.project.project_files import ProjectFiles
 
 
 class GridQueues:
-    """The queues for calls of functions and of named tasks. A grid shares them with the views that `options` returns.
+    """The queues for calls of functions, named tasks and requests. A grid shares them with its views from `options`.
 
     `wait_s` is how long the first call waits for a peer.
     """
@@ -50,6 +52,7 @@ class GridQueues:
     ) -> None:
         self.calls: CallQueue | None = None
         self.named_calls: NamedCallQueue | None = None
+        self.requests: RequestConnection | None = None
         self.away_notice = ""
         """What the user is told when a call runs on another machine. `ProcessPoolExecutor` sets it before
         `open_calls`."""
@@ -101,17 +104,29 @@ class GridQueues:
             self.named_calls = self.named_calls or NamedCallQueue()
             return self.named_calls
 
+    def open_requests(self) -> RequestConnection:
+        from zlb.tasks.requests.connection import RequestConnection
+
+        with self._lock:
+            if self._is_shut:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            if self.requests is None:
+                self.requests = RequestConnection(self._machines.find_target(), self._wait_s)
+                # A program may drop a grid without shutting it down. `program_exit` handles the others.
+                weakref.finalize(self, self.requests.shutdown, False, False, False).atexit = False
+            return self.requests
+
     def shut_down(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:
         """This imports nothing: a Ctrl-C or a signal handler may have interrupted the loading."""
         with self._lock:
             self._is_shut = True
-        named_calls = self.named_calls
-        if named_calls is not None:  # cancel them before waiting for anything
-            named_calls.shutdown(False, cancel_waiting, cancel_running)
+        task_queues = [queue for queue in (self.named_calls, self.requests) if queue is not None]
+        for queue in task_queues:  # cancel them before waiting for anything
+            queue.shutdown(False, cancel_waiting, cancel_running)
         if self.calls is not None:
             self.calls.shutdown(wait, cancel_waiting, cancel_running)
-        if named_calls is not None:
-            named_calls.shutdown(wait, cancel_waiting, cancel_running)
+        for queue in task_queues:
+            queue.shutdown(wait, cancel_waiting, cancel_running)
         self._machines.close()
 
 

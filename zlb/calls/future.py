@@ -80,7 +80,10 @@ class Future(futures.Future[T]):
         return self._has_started() and not self.done()
 
     def cancel(self) -> bool:
-        """Cancel the call, also while it runs: its process gets SIGINT, and a second later SIGKILL."""
+        """Cancel the call, also while it runs: its process gets SIGINT, and a second later SIGKILL.
+
+        A request that has started runs to its end, and only its result is discarded.
+        """
         if self.cancelled():
             return True
         try:

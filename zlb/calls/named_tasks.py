@@ -47,14 +47,20 @@ class NamedTask:
         return self.function(*args, **kwargs)
 
 
+defined_tasks: dict[tuple[str, str], NamedTask] = {}
+"""The latest task that this process has defined under each module and name, for requests on a local grid."""
+
+
 def task(function: Callable[..., Any]) -> NamedTask:
     """Have `zlb.Grid` call a function by its name, as a decorator: arguments and results are plain data.
 
-    Its package needs an entry point: `zlb.tasks: NAME = MODULE:NAME`.
+    For requests, start peers with `--tasks MODULE`. Other calls need an entry point in the function's package:
+    `zlb.tasks: NAME = MODULE:NAME` (docs/guides/tasks.md).
     """
     if not isinstance(function, FunctionType) or function.__name__ == "<lambda>":
         raise TypeError(f"a task must be a named function, not {function!r}")
-    return NamedTask(function)
+    named = defined_tasks[function.__module__, function.__name__] = NamedTask(function)
+    return named
 
 
 @lru_cache

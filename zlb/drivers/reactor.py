@@ -48,7 +48,7 @@ class NoBus:
 
 
 class Reactor:
-    """Runs `node` over `bus`, if it has one, until it emits `Stopped`, or for `SHUTDOWN_NS_MAX` after `stop`.
+    """Runs `node` over `bus`, if it has one, until it emits `Stopped`, or for `shutdown_ns` after `stop`.
 
     `on_event` gets every event the node emits, in this thread; `workers` performs runs; `save` makes records durable
     before it returns. Records of all that came in at once are saved at once: what follows the first of them in the
@@ -65,7 +65,9 @@ class Reactor:
         on_event: Callable[[Event], None],
         workers: RunExecutor | None = None,
         save: Callable[[Sequence[Record]], None] | None = None,
+        shutdown_ns: int = SHUTDOWN_NS_MAX,
     ) -> None:
+        self._shutdown_ns = shutdown_ns
         self.node, self.on_event, self.workers, self.save = node, on_event, workers, save
         self.bus = cast("Bus", NoBus()) if bus is None else bus
         if bus is not None and isinstance(node, GuardedNode):
@@ -169,7 +171,7 @@ class Reactor:
         return effects
 
     def _on_stop(self, now: int) -> list[Effect]:
-        self._stop_by = min(self._stop_by, now + SHUTDOWN_NS_MAX)
+        self._stop_by = min(self._stop_by, now + self._shutdown_ns)
         return self.node.on_stop(now)
 
     def _perform(self, effects: list[Effect]) -> None:

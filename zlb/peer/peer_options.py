@@ -65,6 +65,8 @@ class PeerOptions:
     """The devices on which it hashes; None for the CPU alone."""
     limits: PeerLimits = field(default=NO_LIMITS, compare=False)
     """The limits that the user has given, which win over saved ones. See `with_limits`."""
+    tasks: tuple[str, ...] = ()
+    """The modules whose `@zlb.task` functions it serves as requests."""
 
     def with_limits(self, limits: PeerLimits) -> PeerOptions:
         """Return the options with `slots` and `lending` set to the limits that are given."""

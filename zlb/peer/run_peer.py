@@ -20,7 +20,7 @@ from zlb.core.errors import ErrorCode, ExitCode, ZlbError
 from zlb.core.events import Event, NameTaken, Notice, RosterKnown
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.labels import list_name_labels, read_labels
-from zlb.core.limits import DEVICES_MAX
+from zlb.core.limits import DEVICES_MAX, REQUEST_STOP_NS, SHUTDOWN_NS_MAX
 from zlb.core.work import TASK_FAMILY
 from zlb.drivers.bus.bus import Bus
 from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
@@ -74,6 +74,10 @@ class WorkDone(NamedTuple):
 
 
 PeerEvent = Event | PeerStarted | WorkDone
+VOLUNTEER_SERVES_NOTHING = (
+    "--tasks needs the role submitter, because volunteers never see requests: "
+    "ask the grid's owner for such an invitation"
+)
 GUEST_NEEDS_PORT = (
     "a guest gets no relay: behind NAT or a firewall, this peer works only on searches. "
     "For commands and functions, open its port, or ask the grid's owner for a new invitation"
@@ -118,11 +122,13 @@ def make_peer_reactor(
     gpus: Gpus = NO_GPUS,
     devices: Sequence[DeviceInfo] = (),
     setup: PeerSetup = PLAIN_SETUP,
+    task_modules: tuple[str, ...] = (),
 ) -> Reactor:
     """Return a reactor that drives a peer with kernel threads. Its bus listens.
 
     The peer is called `bus.me`. It dials `endpoints`, and `hints` if no tracker answers. It runs Python functions of
-    `owners`. Raise `ZlbError` (USAGE) if the environment asks for a kernel variant that this CPU lacks.
+    `owners`, and serves the tasks of `task_modules`.
+    Raise `ZlbError` (USAGE) if the environment asks for a kernel variant that this CPU lacks.
     """
     from zlb.calls.host.function_owners import FunctionOwners
     from zlb.calls.host.function_runs import FunctionRuns
@@ -152,6 +158,7 @@ def make_peer_reactor(
             knows_kernel=knows_kernel,
             read_usage=UsageMeter().read,
             device_probes=make_device_probes(config.worker),
+            has_tasks=bool(task_modules),
         ),
     )
     slots = config.worker.slots
@@ -162,10 +169,19 @@ def make_peer_reactor(
         lending,
         node.capacity,
     )
-    reactor = Reactor(node, bus, on_event, workers, state.save)
+    shutdown_ns = SHUTDOWN_NS_MAX + (REQUEST_STOP_NS if task_modules else 0)
+    reactor = Reactor(node, bus, on_event, workers, state.save, shutdown_ns)
     on_space = cache(partial(note_space, state.path))
     calls = HostedSessions(node, workers.get_pool, reactor, resources, on_space, gpus)
     reactor.on_event = lambda event: calls.handle(event) if isinstance(event, HostEvent) else on_event(event)
+    if task_modules:
+        from zlb.tasks.requests.workers import RequestWorkers
+
+        pool = workers.get_pool()
+        calls.watch_pool(pool)
+        request_workers = RequestWorkers(task_modules, node, pool, reactor.call, owners.confinement, gpus)
+        workers.serve = request_workers.run
+        reactor.call(request_workers.start_missing)
     return reactor
 
 
@@ -215,6 +231,8 @@ def _run_as(
 
     Only then return the endpoint that it listened on: others still look for a peer there.
     """
+    if options.tasks and options.grid and not permits(options.grid.role, Operation.SUBMIT_TASKS):
+        raise ZlbError(VOLUNTEER_SERVES_NOTHING, ExitCode.USAGE)
     sandbox = open_sandbox(options, state.path)
     gpus = _choose_gpus(options, on_event)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
@@ -255,6 +273,7 @@ def _run_as(
         gpus=gpus,
         devices=options.hash_on.devices if options.hash_on else (),
         setup=setup,
+        task_modules=options.tasks,
     )
     _record_trackers(reactor, options)
     on_event(PeerStarted(bus.me, bus.listen, bus.publish_endpoint or Endpoint(""), slots))

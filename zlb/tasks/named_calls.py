@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from zlb.calls.client.options import DEFAULT_OPTIONS, Options
 from zlb.core.ids import JobId
@@ -12,6 +12,7 @@ from zlb.core.limits import SECOND
 from zlb.membership.grid_target import GridTarget
 
 if TYPE_CHECKING:
+    from zlb.calls.named_tasks import NamedTask
     from zlb.search.job import TaskJob
 
 
@@ -22,6 +23,26 @@ def find_name(function: object) -> str | None:
     if type(function).__name__ != "NamedTask":  # so that others do not load what tasks need
         return None
     return str(function.__name__)  # type: ignore[attr-defined]
+
+
+def name_request(function: object) -> str:
+    """Return the name under which `--tasks` serves a function. Raise `TypeError` if it is no task."""
+    if isinstance(function, str):
+        return function
+    if not _is_task(function):
+        raise TypeError(f"with balance=True, submit a @zlb.task or its name, not {function!r:.80}")
+    return function.__name__
+
+
+def _is_task(function: object) -> TypeGuard[NamedTask]:
+    return type(function).__name__ == "NamedTask"  # so that others do not load what tasks need
+
+
+def check_request_options(options: Options) -> None:
+    """Raise `ValueError` for an option that requests do not take."""
+    for name in ("verify", "priority", "memory", "cores", "gpus", "outputs"):
+        if getattr(options, name) != getattr(DEFAULT_OPTIONS, name):
+            raise ValueError(f"balance=True takes only timeout, retries and labels, not {name}")
 
 
 def check_call(target: GridTarget, name: str, params: dict[str, object], options: Options) -> bytes:

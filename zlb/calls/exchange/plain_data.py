@@ -52,7 +52,10 @@ class DataTooLarge(ValueError):
 class DataWriter:
     """Appends values to `document`. With `splits`, the contents of large arrays go to `buffers` without a copy."""
 
-    def __init__(self, splits: bool = False, translate: Callable[[str], str] = str) -> None:
+    def __init__(
+        self, splits: bool = False, translate: Callable[[str], str] = str, bytes_max: int = 0
+    ) -> None:
+        self._bytes_max = bytes_max or DATA_RESULT_BYTES_MAX
         self._translate = translate
         self.document = bytearray()
         self.buffers: list[memoryview] = []
@@ -142,8 +145,8 @@ class DataWriter:
             raise DataTooLarge(f"it has more than {DATA_VALUES_MAX:,} values: return a NumPy array")
 
     def _check_size(self, more: int) -> None:
-        if len(self.document) + self._buffer_bytes + more > DATA_RESULT_BYTES_MAX:
-            raise DataTooLarge(f"it has more than {DATA_RESULT_BYTES_MAX:,} bytes")
+        if len(self.document) + self._buffer_bytes + more > self._bytes_max:
+            raise DataTooLarge(f"it has more than {self._bytes_max:,} bytes")
 
 
 def encode_error(error: BaseException, trace: str) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pickle
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -17,7 +18,7 @@ from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.core.capacity import Capacity
 from zlb.core.ids import RunId
 from zlb.core.limits import WORKER_IDLE_NS
-from zlb.core.work import TASK_FAMILY, Outcome, Searched, SearchRange, Work, WorkFailed
+from zlb.core.work import TASK_FAMILY, Outcome, Searched, SearchRange, Serve, Work, WorkFailed
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.run_executor import RunExecutor
@@ -46,6 +47,8 @@ class FunctionRuns(RunExecutor):
         self._named_tasks = WorkerGroup(confinement=confinement)
         """Tasks are not signed, so a peer with a sandbox confines all of them."""
         self._pool: WorkerPool | None = None
+        self.serve: Callable[[RunId, Serve], None] | None = None
+        """Set on a peer with `--tasks`. It performs these runs, and gives their outcomes to the node itself."""
 
     def get_pool(self) -> WorkerPool:
         """Return the pool, which is started on first use."""
@@ -54,7 +57,10 @@ class FunctionRuns(RunExecutor):
         return self._pool
 
     def run(self, run_id: RunId, work: Work) -> None:
-        if isinstance(work, SearchRange) and work.kernel.startswith(f"{TASK_FAMILY}:"):
+        if isinstance(work, Serve):
+            assert self.serve is not None
+            self.serve(run_id, work)
+        elif isinstance(work, SearchRange) and work.kernel.startswith(f"{TASK_FAMILY}:"):
             arguments = PackedArguments((), pickle.dumps(([work[:5]], {})), ())
             on_end = partial(self._on_searched, run_id, work)
             batch = Batch(NO_PROGRAM, pack_function(search_in_child), arguments, on_end)
@@ -114,6 +120,5 @@ class FunctionRuns(RunExecutor):
             else:
                 self._end(run_id, Searched(*found, end.busy_ns))
         else:
-            last = batch.output.decode(errors="replace").strip().rpartition("\n")[2]
-            said = f" ({last})" if last else ""
+            said = batch.quote_last_line()
             self._end(run_id, WorkFailed(f"{work.kernel} ended its process by {end.how}{said}"))

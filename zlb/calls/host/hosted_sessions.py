@@ -163,13 +163,17 @@ class HostedSessions:
         self._reports: deque[Report] = deque()
         self._is_due = False
 
+    def watch_pool(self, pool: WorkerPool) -> None:
+        """From now on, the reactor reads the replies of the pool's direct groups."""
+        expect_large_messages()
+        if pool.collect_descriptor is not None:
+            self._reactor.watch(pool.collect_descriptor, partial(self._collect, pool.collect_descriptor))
+
     def handle(self, event: HostEvent) -> None:
         pool = self._get_pool()
         number = event.session
         if (session := self._sessions.get(number)) is None:
-            expect_large_messages()
-            if pool.collect_descriptor is not None:
-                self._reactor.watch(pool.collect_descriptor, partial(self._collect, pool.collect_descriptor))
+            self.watch_pool(pool)
             session = self._sessions[number] = self._open_session(number, pool)
             self._open_files(number, session)
         match event:

@@ -179,6 +179,11 @@ class Batch(BatchTerms, BatchRecord):
     def keep_output(self, data: bytes) -> None:
         self.output = (self.output + _log_reader.to_text(data))[-OUTPUT_KEPT:]
 
+    def quote_last_line(self) -> str:
+        """Return the last line of its output in parentheses, to be appended to an error; empty if it has none."""
+        last = self.output.decode(errors="replace").strip().rpartition("\n")[2]
+        return f" ({last})" if last else ""
+
     def keep_tail(self, stream: int, tail: bytes) -> None:
         tail = tail[-JOURNAL_TEXT_BYTES_MAX:]  # a sandboxed worker may send anything
         if stream == 1:

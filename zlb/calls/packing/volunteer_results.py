@@ -63,12 +63,14 @@ def decode_results(results: DataResults, calls: int) -> Decoded:
     try:
         document, *buffers = _split(results.packed)
         reader = _DataReader(document, iter(buffers), ENVELOPE_VALUES + VALUES_PER_CALL * calls)
-        envelope = reader.read(0)
-        if reader.offset != len(document):
-            raise ValueError("its length is wrong")
-        return _open_envelope(envelope, calls)
+        return _open_envelope(reader.read_whole(), calls)
     except Exception as error:  # noqa: BLE001 - struct, NumPy and the built-in types each have their own
         raise InvalidData(escape_controls(str(error)[: limits.TEXT_BYTES_MAX])) from None
+
+
+def decode_value(document: bytes) -> Any:
+    """Read the only value of a `DataWriter` without buffers. A malformed document may raise any `Exception`."""
+    return _DataReader(memoryview(document), iter(()), 0).read_whole()
 
 
 def _split(packed: bytes | Blob) -> list[memoryview]:
@@ -86,6 +88,12 @@ class _DataReader:
         self._document, self._buffers = document, buffers
         self._values_left = limits.DATA_VALUES_MAX + extra_values
         self.offset = 0
+
+    def read_whole(self) -> Any:
+        value = self.read(0)
+        if self.offset != len(self._document):
+            raise ValueError("its length is wrong")
+        return value
 
     def read(self, depth: int) -> Any:
         document, start = self._document, self.offset + 1

@@ -258,7 +258,10 @@ class ConfinedWorker(WorkerHandle):
         if not self.batches and kind != ReplyKind.READY:
             raise _BrokenProtocol("a reply without a request")
         if not flags & messages.IN_FILE:
-            if size > limits.SANDBOX_REPLY_BYTES_MAX:
+            most = (
+                limits.REQUEST_MESSAGE_BYTES_MAX if self.serves_requests else limits.SANDBOX_REPLY_BYTES_MAX
+            )
+            if size > most:
                 raise _BrokenProtocol(f"a reply of {size:,} bytes")
         elif not (self._takes_files and 0 < size <= self._confinement.sandbox.limits.memory):
             raise _BrokenProtocol(f"a result of {size:,} bytes")

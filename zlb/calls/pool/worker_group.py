@@ -68,6 +68,10 @@ class WorkerGroup:
     is_at_home: bool = False
     """Whether it runs on its submitter's machine: locally, or on that peer."""
     peer_labels: tuple[str, ...] = ()
+    serves_requests: bool = False
+    """Whether its workers are those of `--tasks`. They see all of `gpus`, and never end for being idle or large."""
+    on_exit: Callable[[], None] | None = None
+    """Called after one of its workers has ended."""
     suspended_at: int = 0
     """Since when its workers are frozen; 0 if they are not."""
     is_muted: bool = False
@@ -155,6 +159,8 @@ class WorkerGroup:
         variables = {}
         if batch.gpus and self.gpus:
             variables = self.gpus.make_environment(batch.devices)
+        elif self.serves_requests and self.gpus:
+            variables = self.gpus.show_only_these()
         if self.is_at_home:
             variables[AT_HOME_VARIABLE] = "1"
         if self.peer_labels:

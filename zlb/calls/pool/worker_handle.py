@@ -158,6 +158,8 @@ class WorkerHandle(WorkerProcess):
     """
 
     is_confined = False
+    serves_requests = False
+    """That of its group. The pool sets it."""
     gpus = 0
     devices: tuple[str, ...] = ()
     """Those of all its batches, because a process cannot move to other GPUs."""
@@ -392,6 +394,8 @@ class WorkerHandle(WorkerProcess):
                 ending = Died(FILES_CLEANED)
             on_end(batch, ending)
             self.answered += 1
+            if self.serves_requests:  # its successor would load the same model
+                flags &= ~messages.GROWN
             self.is_retired |= (
                 flags & (messages.GROWN | messages.INTERRUPTED | messages.CLEANED) > 0
                 or self.answered >= self._tasks_max

@@ -359,6 +359,7 @@ class WorkerPool:
             worker = group.confinement.start_worker(
                 group.environment.paths if group.environment else (), *arguments, variables
             )
+        worker.serves_requests = group.serves_requests
         self._workers[worker] = group
         self._check_by(0)  # an idle one may have to make room, and a sandbox's limits are polled from now on
         group.workers.append(worker)
@@ -528,6 +529,8 @@ class WorkerPool:
             worker.batches[0].ran_ns = time.monotonic_ns() - worker.since
         while worker.batches:
             self._end(worker.batches.popleft(), INTERRUPTED_END if group.is_closed else died)
+        if group.on_exit:
+            self._callbacks.append((group.on_exit,))
         self._check_at = 0
 
     def _retire(self, worker: WorkerHandle) -> None:
@@ -582,12 +585,18 @@ class WorkerPool:
             if group.capacity:
                 group.release_idle(group.capacity)
         # A worker for which a batch is waiting would be started again at once.
-        workers = [worker for worker, group in self._workers.items() if not group.is_waiting_for(worker)]
+        workers = [
+            worker
+            for worker, group in self._workers.items()
+            if not (group.serves_requests or group.is_waiting_for(worker))
+        ]
         if victim := self._idle_workers.choose_victim(now, workers):
             self._retire(victim)
         self._check_by(self._idle_workers.poll_at)
 
     def _check_idle(self, now: int, worker: WorkerHandle, group: WorkerGroup) -> None:
+        if group.serves_requests:
+            return
         idle_ns = now - worker.since
         # Not at once: a map from before a module's reload may still alternate with newer calls.
         is_outdated = any(other.generation > worker.generation for other in group.workers)

@@ -68,10 +68,12 @@ Examples:
   zlb-peer --join 'zlb1:…'
   zlb-peer --peer tcp://127.0.0.1:7001 --slots 2
   zlb-peer --tracker tcp://127.0.0.1:7101 --tracker tcp://127.0.0.1:7102
+  zlb-peer --tasks model --label expert-1
   zlb-peer --idle-only --max-cpu 50 --quiet-hours 22:00-07:00
 
 On Ctrl-C or SIGTERM the peer returns unfinished work and exits with code 0.
 On SIGUSR1 it first lets running functions and commands finish.
+Running requests finish in both cases, after SIGTERM for up to 25 s.
 """
 
 
@@ -142,6 +144,12 @@ On SIGUSR1 it first lets running functions and commands finish.
 @option(
     "--label", metavar="NAME", multiple=True, help="A label by which calls can choose this peer; repeatable."
 )
+@option(
+    "--tasks",
+    metavar="MODULE",
+    multiple=True,
+    help="Keep this module imported in each slot, and serve its @zlb.task functions as requests; repeatable.",
+)
 @option("--max-cpu", type=types.PercentType(), default=100, help="CPU limit per slot, in percent.")
 @option(
     "--nice",
@@ -161,7 +169,7 @@ On SIGUSR1 it first lets running functions and commands finish.
     "--policy",
     metavar="NAME",
     show_default=BALANCING_POLICY,
-    help="Load balancing policy for tasks, such as random or least-loaded+stealing.",
+    help="Load balancing policy for requests and zlb tasks, such as random or least-loaded+stealing.",
 )
 @option("--pay-to", type=PayoutAddressType(), help="Bitcoin address for this peer's share of mined blocks.")
 @option(
@@ -274,6 +282,8 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
             raise click.UsageError(
                 "--insecure cannot be combined with --join, --sandbox or --functions-from, which need keys"
             )
+        if given["tasks"]:
+            raise click.UsageError("--insecure allows searches only, so it cannot be combined with --tasks")
         if given["publish"]:
             log.warning("--publish has no effect with --insecure, where loads travel over links; drop it")
         require_no_grid(state_dir)
@@ -301,7 +311,7 @@ def make_options(ctx: click.Context, given: Mapping[str, Any], is_service: bool 
     options = replace(options, grid=grid)
     if ctx.get_parameter_source("listen") is not ParameterSource.DEFAULT:
         return options
-    listen = choose_listen(grid, wants_visitors=options.settings.wants_visitors)
+    listen = choose_listen(grid, wants_visitors=options.settings.wants_visitors or bool(options.tasks))
     return replace(options, listen=listen)
 
 
@@ -371,6 +381,7 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         policy = load_policy(given["policy"]) if given["policy"] else None
         read_labels(given["label"])
         gpus = _read_gpus(given["gpus"])
+        tasks = tuple(map(_read_module, given["tasks"]))
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     if (given["allow_read"] or given["allow_network"]) and not given["sandbox"]:
@@ -393,6 +404,7 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         allow_network=given["allow_network"],
         trust_owner=given["trust_owner"],
         gpus=gpus,
+        tasks=tasks,
         labels=tuple(given["label"]),
         hash_on=find_devices(given["hash_on"]),
     )
@@ -408,6 +420,13 @@ def _read_limits(given: Mapping[str, Any]) -> PeerLimits:
         idle_only=given["idle_only"],
         quiet_hours=tuple(dict.fromkeys(given["quiet_hours"])),
     )
+
+
+def _read_module(text: str) -> str:
+    """Raise `ValueError` unless it can be the name of a module."""
+    if text.endswith(".py") or not all(map(str.isidentifier, text.split("."))):
+        raise ValueError(f"--tasks takes the name of a module, such as model for model.py, not {text!r}")
+    return text
 
 
 def _read_gpus(text: str | None) -> Gpus | None:

@@ -43,6 +43,12 @@ class Gpus(NamedTuple):
             environment[ORDER_VARIABLE] = BUS_ORDER
         return environment
 
+    def show_only_these(self) -> dict[str, str]:
+        """Return the variables with which a process sees all of these devices, and no others."""
+        if self.names:
+            return self.make_environment(self.names)
+        return dict.fromkeys((CUDA, HIP, ROCR), "")
+
 
 class _Device(NamedTuple):
     """A GPU, or one instance of a partitioned GPU."""

@@ -1,0 +1,216 @@
+"""A `Grid`'s connection for requests: the futures, and the thread that drives its `RequestSubmitter`.
+
+The program's threads pack the arguments, and pass steps to the thread `zlb-requests`. Only that thread touches the
+node. It unpacks the results and finishes the futures. `_changed` guards what both kinds of threads use.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import os
+import random
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any
+
+import zmq
+
+from zlb.calls.client.options import Options
+from zlb.calls.client.program_exit import check_not_exiting, live_queues
+from zlb.calls.future import Future
+from zlb.core import humanize
+from zlb.core.effects import Effect
+from zlb.core.errors import NobodyAnswers
+from zlb.core.events import Event, NeighbourRefused, NeighbourUp, Notice
+from zlb.core.grid_errors import Refused, Unreachable, WorkerLost
+from zlb.core.limits import SECOND, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
+from zlb.core.timers import NEVER
+from zlb.core.work import Ending
+from zlb.drivers.random_names import draw_node_id
+from zlb.drivers.reactor import Reactor
+from zlb.drivers.system.signals import wait_interruptibly
+from zlb.drivers.system.this_process import expect_large_messages
+from zlb.membership.connections import open_bus
+from zlb.membership.grid_target import GridTarget
+from zlb.nodes.request_submitter import RequestSubmitter
+from zlb.protocols.balancing.requests.client import Request, RequestEnded
+from zlb.protocols.balancing.requests.replicas import Wanted
+from zlb.tasks.requests.payloads import pack_arguments, read_answer
+
+log = logging.getLogger("zlb")
+
+
+class RequestConnection:
+    """The requests of one `Grid` and its views. `wait_s` is its argument `wait`."""
+
+    def __init__(self, target: GridTarget, wait_s: float | None) -> None:
+        self._endpoints = target.endpoints
+        self._pid = os.getpid()
+        self._changed = threading.Condition()
+        self._ids = itertools.count()
+        self._open: dict[int, tuple[Request, Future[Any]]] = {}
+        """The requests that the node has not ended. A cancelled one stays until then, as do its arguments."""
+        self._open_bytes = 0
+        self._awaited: set[int] = set()
+        """Those of them whose futures are not done."""
+        self._unsent: list[Request] = []
+        self._is_shut = False
+        self._failure = ""
+        """Why the thread has ended; empty until then."""
+        self._refusal = ""
+        """What a peer has last said against this program."""
+
+        expect_large_messages()
+        self._context = zmq.Context()
+        bus = open_bus(draw_node_id("g"), target.state_dir, target.endpoints, context=self._context)
+        wait_ns = None if wait_s is None else int(min(wait_s * SECOND, NEVER))
+        self._node = RequestSubmitter(bus.me, time.time_ns(), target.endpoints, random.Random(), wait_ns)
+        self._reactor = Reactor(self._node, bus, self._on_event)
+        self._thread = threading.Thread(target=self._run, name="zlb-requests", daemon=True)
+        live_queues[self] = True
+        self._thread.start()
+
+    # -- for any thread
+
+    def submit(
+        self, task: str, args: Sequence[Any], kwargs: Mapping[str, Any], options: Options
+    ) -> Future[Any]:
+        """Raise what `pack_arguments` does, and `Refused` if too many requests are unfinished."""
+        params = pack_arguments(task, args, kwargs)
+        wanted = Wanted(task, options.labels)
+        request = Request(next(self._ids), wanted, params, options.timeout_ns, options.retries)
+        is_sent = partial(self._node.requests.is_sent, request.id)
+        future: Future[Any] = Future(partial(self._cancel, request.id), is_sent)
+        future.function_name = task
+        with self._changed:
+            self._check_room(request)
+            self._open[request.id] = request, future
+            self._open_bytes += len(params)
+            self._awaited.add(request.id)
+            self._unsent.append(request)
+            is_first = len(self._unsent) == 1
+        if is_first:
+            self._reactor.call(self._send_unsent)
+        return future
+
+    def _check_room(self, request: Request) -> None:
+        check_not_exiting()
+        if self._is_shut:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        if self._failure:
+            raise Unreachable(self._failure)
+        if len(self._open) >= TASKS_HELD_MAX or self._open_bytes + len(request.params) > TASKS_HELD_BYTES_MAX:
+            held = (
+                f"{len(self._open):,} requests with {self._open_bytes >> 20} MiB of arguments are unfinished"
+            )
+            raise Refused(f"this Grid is overloaded: {held}. Wait for results, or add replicas")
+
+    def shutdown(self, wait: bool, cancel_waiting: bool, cancel_running: bool) -> None:
+        """Accept no more requests. The connection closes once all futures are done."""
+        if os.getpid() != self._pid:  # a fork has no requests
+            return
+        with self._changed:
+            self._is_shut = True
+            futures = [future for _, future in self._open.values()]
+            self._close_if_done()
+        for future in reversed(futures):
+            if cancel_running or (cancel_waiting and not future.running()):
+                future.cancel()
+        if wait and threading.current_thread() is not self._thread:
+            with self._changed:
+                wait_interruptibly(partial(self._changed.wait_for, lambda: not self._awaited))
+            self._thread.join()
+
+    def _cancel(self, request_id: int, _future: Future[Any]) -> None:
+        def step(now: int) -> list[Effect]:
+            return self._send_unsent(now) + self._node.requests.cancel(now, request_id)
+
+        self._reactor.call(step)
+        self._stop_awaiting(request_id)
+
+    def _stop_awaiting(self, request_id: int) -> None:
+        with self._changed:
+            self._awaited.discard(request_id)
+            self._close_if_done()
+
+    def _close_if_done(self) -> None:
+        if self._is_shut and not self._awaited:
+            self._changed.notify_all()
+            self._reactor.stop()
+
+    # -- in the node's thread
+
+    def _run(self) -> None:
+        failure = "the grid was shut down"
+        try:
+            self._reactor.run()
+        except BaseException as error:
+            failure = f"the connection to the grid has failed: {error!r}"
+            raise
+        finally:
+            with self._changed:
+                self._failure = failure
+                left, self._open = self._open, {}
+            for request, future in left.values():
+                future.finish(None, WorkerLost(failure))
+                self._stop_awaiting(request.id)
+            self._context.term()  # delivers the goodbyes
+            live_queues.pop(self, None)
+
+    def _send_unsent(self, now: int) -> list[Effect]:
+        with self._changed:
+            requests, self._unsent = self._unsent, []
+        return self._node.requests.submit(now, requests)
+
+    def _on_event(self, event: Event) -> None:
+        match event:
+            case RequestEnded():
+                self._on_ended(event)
+            case Notice(text):
+                log.warning("%s", _show(text))
+            case NeighbourRefused(where, _, detail):
+                self._refusal = f"{where} refused: {detail}"
+            case NeighbourUp():
+                self._refusal = ""
+
+    def _on_ended(self, ended: RequestEnded) -> None:
+        with self._changed:
+            request, future = self._open.pop(ended.request)
+            self._open_bytes -= len(request.params)
+        future.where = ended.node
+        try:
+            result = self._read_result(request, ended)
+        except Exception as error:  # noqa: BLE001 - raised to whoever asks for the result
+            future.finish(None, error.with_traceback(None))
+        else:
+            future.finish(result, None)
+        self._stop_awaiting(request.id)
+
+    def _read_result(self, request: Request, ended: RequestEnded) -> Any:
+        """Return what the task has returned, or raise what the program is to see."""
+        if ended.ending is Ending.RETURNED:
+            return read_answer("", ended.ending, ended.value)
+        subject = request.wanted.task
+        if ended.node:
+            subject += f" on {_show(ended.node)}"
+        if ended.ending is Ending.RAISED:
+            return read_answer(subject, ended.ending, ended.value)
+        if ended.ending is Ending.TIMED_OUT:
+            raise TimeoutError(f"{subject} took longer than {request.timeout_ns / SECOND:g} s")
+        if ended.ending is Ending.OVERLOADED:
+            raise Refused(f"{subject} was not started, because that peer is overloaded: its queue is full")
+        why = _show(ended.value.decode(errors="replace"))
+        if ended.ending is Ending.LOST:
+            raise WorkerLost(f"{subject} may have run, but has no result (retries={request.retries}): {why}")
+        if self._refusal and not self._node.requests.has_offers:
+            raise Refused(f"no peer serves {request.wanted}: {_show(self._refusal)}")
+        if not self._node.neighbours.count:
+            raise Unreachable(str(NobodyAnswers("peer", self._endpoints)))
+        raise Refused(f"no peer serves {request.wanted}: {why}")
+
+
+def _show(text: str) -> str:
+    return humanize.escape_controls(humanize.shorten(text))

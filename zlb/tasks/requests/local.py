@@ -1,0 +1,49 @@
+"""Turns a request into an ordinary call, for a local grid or an engine. Its data obeys the same rules as on peers."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+from zlb.calls.named_tasks import NamedTask, defined_tasks, is_installed, load_task
+from zlb.tasks.requests.payloads import answer, read_answer
+
+
+class LocalRequest:
+    """A callable that takes the packed arguments of a request. Raise `ValueError` if this program lacks the task."""
+
+    def __init__(self, task: str | NamedTask) -> None:
+        if isinstance(task, str):
+            task = _find_defined(task)
+        self.__name__ = self.__qualname__ = task if isinstance(task, str) else task.__name__
+        self._source: Any = task
+        """The name of an entry point, the task's module, or a function that has to be pickled."""
+        if isinstance(task, NamedTask):
+            module = sys.modules.get(task.__module__)
+            is_importable = task.__module__ != "__main__" and getattr(module, task.__name__, None) is task
+            # A worker imports a module once. With the function, each call would carry the module's model.
+            self._source = module if is_importable else task.function
+
+    def __call__(self, params: bytes) -> Any:
+        return read_answer(self.__name__, *answer(self.__name__, self._load(), params))
+
+    def _load(self) -> Any:
+        if isinstance(self._source, str):
+            return load_task(self._source)
+        if callable(self._source):
+            return self._source
+        return getattr(self._source, self.__name__)
+
+
+def _find_defined(name: str) -> str | NamedTask:
+    """Return the task of that name that this program has imported, or else the name if a package provides it."""
+    found = [task for task in list(defined_tasks.values()) if task.__name__ == name]
+    if len(found) > 1:
+        modules = " and ".join(task.__module__ for task in found)
+        raise ValueError(f"{modules} each have a task named {name}: submit the function instead of its name")
+    if found:
+        return found[0]
+    if is_installed(name):
+        return name
+    advice = 'name a peer, as in Grid("tcp://127.0.0.1:7001"), or import the module of the task first'
+    raise ValueError(f"this Grid uses no peers, and this program has no task named {name!r:.70}: {advice}")

@@ -1,0 +1,85 @@
+"""Runs in a worker of `zlb peer --tasks`: imports the modules once, and then answers requests.
+
+The peer unpickles nothing, so both functions return bytes. `workers.py` reads them.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Annotated
+
+import msgspec
+
+from zlb.calls.named_tasks import NamedTask
+from zlb.calls.task_functions import describe_failure
+from zlb.core.limits import DATA_TEXT_MAX, NODE_ID_BYTES_MAX, SERVED_TASKS_MAX
+from zlb.core.message import Key
+from zlb.core.work import Ending
+from zlb.tasks.requests.payloads import answer
+
+_tasks: dict[str, NamedTask] = {}
+
+
+class ImportReport(msgspec.Struct, frozen=True):
+    """The names of the tasks that a worker has imported, or why it has none."""
+
+    tasks: Annotated[tuple[Key, ...], msgspec.Meta(max_length=SERVED_TASKS_MAX)] = ()
+    failure: str = ""
+    trace: str = ""
+    is_usage_error: bool = False
+    """Whether the peer's options are at fault, and not an exception in the user's code."""
+
+
+class _WrongModules(Exception):
+    """The modules that `--tasks` names cannot be served."""
+
+
+def import_tasks(modules: Sequence[str], directory: str) -> bytes:
+    """Return a packed `ImportReport`. As with `python -m`, modules in `directory` precede installed ones."""
+    sys.path.insert(0, directory)
+    try:
+        _tasks.update(_find_tasks(modules, directory))
+        report = ImportReport(tuple(_tasks))
+    except _WrongModules as error:
+        report = ImportReport(failure=str(error), is_usage_error=True)
+    except BaseException as error:  # noqa: BLE001 - whatever the user's module raises goes to the peer's log
+        failure, trace = describe_failure(error, DATA_TEXT_MAX)
+        report = ImportReport(failure=failure, trace=trace)
+    return msgspec.msgpack.encode(report)
+
+
+def _find_tasks(modules: Sequence[str], directory: str) -> dict[str, NamedTask]:
+    found: dict[str, NamedTask] = {}
+    for name in modules:
+        try:
+            module = import_module(name)
+        except ModuleNotFoundError as error:
+            if not f"{name}.".startswith(f"{error.name}."):  # something that the module imports
+                raise
+            raise _WrongModules(f"the module {name} is neither installed nor in {directory!a}") from None
+        tasks = [value for value in vars(module).values() if type(value) is NamedTask]
+        if not tasks:
+            raise _WrongModules(f"{module!a} has no function with the decorator @zlb.task")
+        for task in tasks:
+            other = found.setdefault(task.__name__, task)
+            if other.function is not task.function:
+                where = f"in {other.__module__} and in {task.__module__}"
+                raise _WrongModules(f"two tasks are named {task.__name__}, {where}: rename one")
+    if len(found) > SERVED_TASKS_MAX or max(map(len, found)) > NODE_ID_BYTES_MAX:
+        limit = f"{SERVED_TASKS_MAX} tasks, with names of up to {NODE_ID_BYTES_MAX} characters"
+        raise _WrongModules(f"a peer serves at most {limit}")
+    return found
+
+
+def serve_request(task: str, params: bytes) -> bytes:
+    """Return the `Ending` as one byte, followed by its value."""
+    if task not in _tasks:  # the pool has started this process in place of one that has just died
+        return bytes((Ending.HANDED_BACK,))
+    ending, value = answer(task, _tasks[task].function, params)
+    return bytes((ending,)) + value
+
+
+import_tasks.returns_packed = True  # type: ignore[attr-defined]
+serve_request.returns_packed = True  # type: ignore[attr-defined]
