@@ -44,6 +44,8 @@ from tests.modes.scenario import KINDS, Scenario
 from tests.modes.searcher import Searcher
 from tests.modes.searches import Search, draw_search
 from tests.modes.spares import TakingRun, draw_taking_run, try_taking_run
+from tests.modes.tasks.grid import TaskGrid
+from tests.modes.tasks.runs import TaskRun, draw_task_run
 from tests.modes.trial import Verdict, shrink, try_against_release, try_scenario
 from tests.modes.volunteer_grid import VolunteerGrid
 from tests.modes.volunteer_runs import VolunteerRun, draw_volunteer_run
@@ -169,6 +171,14 @@ def list_volunteer_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple
     grid.stop()
 
 
+def list_task_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    lab.is_lean = True
+    draw = partial(draw_task_run, without=options.without)
+    grid = TaskGrid(lab)
+    yield from list_trials(options, choose_scenarios(options, draw, TaskRun.from_json), grid.try_run)
+    grid.stop()
+
+
 def list_engines(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
     modes = options.mode or ["far-dask", "shared-dask"]
     kinds = [name for kind in options.work or KINDS for name in (kind, kind, f"project {kind}")]
@@ -248,6 +258,7 @@ SUBJECTS = {
     "spares": list_taking_runs,
     "searches": list_searches,
     "volunteers": list_volunteer_runs,
+    "tasks": list_task_runs,
     "engines": list_engines,
     "gateways": list_gateways,
     "jobs": list_job_commands,

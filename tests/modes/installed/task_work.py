@@ -1,0 +1,96 @@
+"""The tasks of `bin/compare tasks`, and the program that calls them: `python -m task_work PLAN`.
+
+Each call notes its start and its end in the file `$TASK_NOTES`, which all machines share.
+"""
+
+import asyncio
+import hashlib
+import json
+import os
+import socket
+import sys
+import time
+
+import zlb
+
+
+def note(what, key):
+    with open(os.environ["TASK_NOTES"], "a") as notes:
+        notes.write(f"{what} {key} {socket.gethostname()} {time.monotonic()}\n")
+
+
+def compute(key, value, raises):
+    """The part of a task that the oracle runs too."""
+    if raises:
+        raise LookupError(f"no {key}")
+    return [key, value]
+
+
+@zlb.task
+def work(key, seconds, value, raises):
+    note("start", key)
+    time.sleep(seconds)
+    note("end", key)
+    return compute(key, value, raises)
+
+
+@zlb.task
+async def work_async(key, seconds, value, raises):
+    note("start", key)
+    await asyncio.sleep(seconds)
+    note("end", key)
+    return compute(key, value, raises)
+
+
+def make_value(kind, number):
+    if kind == "plain":
+        return {"number": 3**number, "text": "é\n" * number, "list": [None, 0.1, b"\0"]}
+    if kind == "tuples":
+        return (number, {(1, 2): frozenset([3])}, 2j)
+    import numpy as np
+
+    size = (4 << 20) if number == 0 else 8 * 1000 * number
+    return np.random.default_rng(number).random(size // 8).reshape(2, -1).T
+
+
+def describe(result):
+    key, value = result
+    if hasattr(value, "dtype"):
+        value = value.dtype.str, value.shape, hashlib.sha256(value.tobytes()).hexdigest()
+    return repr([key, value])
+
+
+def wait_for(future):
+    if future.cancelled():
+        return "cancelled"
+    try:
+        return describe(future.result())
+    except zlb.JobFailed as error:
+        return str(error).partition(" raised ")[2] or repr(error)
+    except (zlb.WorkerLost, TimeoutError) as error:
+        return type(error).__name__
+
+
+def main(plan):
+    calls = [(key, seconds, make_value(*value), raises) for key, seconds, value, raises in plan["calls"]]
+    with zlb.Grid() as grid:
+        view = grid.options(**plan["options"])
+        if plan["is_map"]:
+            results = view.map(plan["task"], *zip(*calls, strict=True))
+            return {call[0]: describe(result) for call, result in zip(calls, results, strict=True)}
+        futures = {}
+        for call in calls:
+            futures[call[0]] = view.submit(plan["task"], *call)
+            time.sleep(plan["pause_s"])
+        if plan["cancelled"]:
+            next(iter(futures.values())).exception()
+        for key in plan["cancelled"]:
+            if futures[key].cancel():
+                note("cancel", key)
+        return {key: wait_for(future) for key, future in futures.items()}
+
+
+if __name__ == "__main__":
+    print(json.dumps(main(json.loads(sys.argv[1]))))
+elif "TASK_NOTES" in os.environ:
+    note("import", "-")
