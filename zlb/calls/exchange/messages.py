@@ -71,6 +71,19 @@ def work_path(scratch: str, pid: int) -> str:
     return os.path.join(scratch, f"w{pid}")
 
 
+def claim_first_batch(scratch: str, ticket: int) -> bool:
+    """Return whether the caller is the first to ask for this batch. Raise `OSError` if the disk cannot tell.
+
+    A worker takes the ticket of its first batch before it runs the initializer. It calls this afterwards, and its pool
+    calls it to withdraw a cancelled batch meanwhile. So the calls either start or are withdrawn, never both.
+    """
+    try:
+        os.mkdir(os.path.join(scratch, f"claim{ticket}"))
+    except FileExistsError:
+        return False
+    return True
+
+
 def pack_request(request: tuple[object, ...]) -> bytes:
     packed = marshal.dumps(request)  # type: ignore[arg-type]
     return LENGTH.pack(len(packed)) + packed

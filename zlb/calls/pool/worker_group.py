@@ -98,6 +98,8 @@ class WorkerGroup:
     warn: Callable[[str], None] = logging.getLogger("zlb").warning
     """Tells the user about the run's software, even without a `link`."""
     wait_reason: str = ""
+    setup_ns: int = 0
+    """The longest time that one of its workers has spent on its set-up, whether or not that has ended."""
     _held: dict[WorkerHandle, Needs] = field(default_factory=dict)
     _room: LocalRoom | None = None
     _lacks_cores: bool = False

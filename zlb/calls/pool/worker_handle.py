@@ -204,6 +204,10 @@ class WorkerHandle(WorkerProcess):
         """The number of batches that it has ended."""
         self.is_ready = False
         """Whether its set-up, including the initializer, is done."""
+        self.setup_ns = 0
+        """How long that has taken."""
+        self._placeholder: Batch | None = None
+        """Stands for a batch that was withdrawn during the set-up, and takes its empty reply."""
         self.is_retired = False
         """It gets no more batches, and is killed once it has none."""
         self._is_frozen = False
@@ -349,6 +353,27 @@ class WorkerHandle(WorkerProcess):
             batch.started = False
         return batches
 
+    @property
+    def has_withdrawn(self) -> bool:
+        """Whether it is still being set up for a batch that was withdrawn."""
+        return not self.is_ready and bool(self.batches) and self.batches[0] is self._placeholder
+
+    def withdraw(self) -> Batch | None:
+        """Remove and return its first batch, if the initializer still keeps the calls from starting."""
+        batch = self.batches[0]
+        if self.is_ready or self.is_confined or batch.files or not batch.program.setup.initializer:
+            return None
+        try:
+            if not messages.claim_first_batch(self._scratch, batch.ticket):
+                return None
+        except OSError:  # the pool interrupts it instead
+            return None
+        self._placeholder = Batch(batch.program, batch.function, batch.arguments, lambda _batch, _end: None)
+        self._placeholder.ticket = batch.ticket
+        self.batches[0] = self._placeholder
+        batch.started = False
+        return batch
+
     def read_replies(self, on_end: Callable[[Batch, Returned | Died], None]) -> bool:
         """Pass all answered batches to `on_end`. Return False if the connection is closed."""
         while data := self.read(REPLIES):
@@ -415,6 +440,7 @@ class WorkerHandle(WorkerProcess):
                 if limit := self.batches[0].memory:
                     self._memory.watch = MemoryWatch(self.find_interpreter(), limit, data)
             case ReplyKind.READY:
+                self.setup_ns = self.setup_ns or time.monotonic_ns() - self.since
                 self.is_ready = True
                 self.since = time.monotonic_ns()
             case ReplyKind.UNMET:

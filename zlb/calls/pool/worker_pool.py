@@ -516,6 +516,7 @@ class WorkerPool:
     def _on_exit(self, worker: WorkerHandle) -> None:
         group = self._workers.pop(worker)
         group.workers.remove(worker)
+        group.setup_ns = max(group.setup_ns, worker.setup_ns)
         if worker.answered:  # else workers may be unable to start at all, which must not repeat for ever
             group.queue.extendleft(worker.take_back())
         self._events.ignore(worker, REPLIES, STDOUT, STDERR, EXITED)
@@ -616,8 +617,22 @@ class WorkerPool:
             return False
         return group.device_locks is not None and not group.device_locks.is_wanted(worker.devices)
 
+    def _check_setup(self, now: int, worker: WorkerHandle, group: WorkerGroup) -> None:
+        """Let an initializer outlast the cancelling of its first call, or impatient callers would never get a worker.
+
+        It may also hang. So it gets twice as long as any earlier set-up of the run, finished or not.
+        """
+        if not (worker.batches[0].stopped or worker.has_withdrawn):
+            return
+        if now - worker.since >= 2 * group.setup_ns:
+            group.setup_ns = now - worker.since
+            worker.batches[0].stopped = True
+        elif not worker.has_withdrawn and (withdrawn := worker.withdraw()):
+            self._end(withdrawn, Recalled())
+
     def _check_worker(self, now: int, worker: WorkerHandle, group: WorkerGroup) -> int:
         """Enforce time limits. Return when to check again."""
+        group.setup_ns = max(group.setup_ns, worker.setup_ns)
         if len(worker.batches) > 1 and (now >= worker.overdue_at or worker.batches[0].stopped):
             group.queue.extendleft(worker.take_back())
         if not worker.batches:
@@ -625,6 +640,8 @@ class WorkerPool:
             return NEVER
         if len(worker.batches) > 1:  # a signal might hit the wrong one
             return now + CHECK_NS if now >= worker.overdue_at else worker.overdue_at
+        if not worker.is_ready and not worker.is_retired:
+            self._check_setup(now, worker, group)
         batch = worker.batches[0]
         if batch.measures_memory:
             worker.sample_memory(now, self._sampler, len(self._workers))

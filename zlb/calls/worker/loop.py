@@ -33,6 +33,7 @@ from zlb.calls.exchange.messages import (
     LOAD_FAILED,
     STORE_FAILED,
     ReplyKind,
+    claim_first_batch,
     pack_interim_reply,
     work_path,
 )
@@ -84,6 +85,8 @@ class WorkerLoop:
         self._directory: WorkDirectory | None = None
         """Set from the start of a batch with files until its outputs have been written."""
         self._strays = StrayFiles(os.path.realpath(self._scratch))
+        self._is_ready = False
+        """Whether a set-up has succeeded."""
         self._has_modules = False
         """Whether the program's modules were sent. Files that calls write beside those copies are strays."""
         self._pid = os.getpid()
@@ -121,7 +124,7 @@ class WorkerLoop:
         """Run a batch, and send its reply."""
         received_at = time.perf_counter_ns()
         self._began = received_at
-        results = self._call_all(*batch)
+        results = self._call_all(ticket, *batch)
         if os.getpid() != self._pid:  # a call has forked, and the copy has returned
             os._exit(0)
         self._settle_files(results)
@@ -157,6 +160,7 @@ class WorkerLoop:
 
     def _call_all(
         self,
+        ticket: int,
         memory: int,
         files: list[Source],
         key: int,
@@ -172,7 +176,11 @@ class WorkerLoop:
         try:
             self._is_interruptible = True
             if self._setup is not None:
+                may_be_withdrawn = self._setup[2] and not self._is_ready  # during the initializer
                 self._set_up(*self._setup, files)
+                if may_be_withdrawn and self._is_withdrawn(ticket):
+                    self._is_interruptible = False
+                    return results
             if files or self._common_files:
                 self._enter_directory(files)
             function = self._loader.load_function(key, code)
@@ -205,6 +213,12 @@ class WorkerLoop:
             self._program.report_paths()
         self._pack(results, function, values)
         return results
+
+    def _is_withdrawn(self, ticket: int) -> bool:
+        try:
+            return not claim_first_batch(self._scratch, ticket)
+        except OSError:  # then the pool has not made the claim either
+            return False
 
     def _report_failure(self, results: BatchResults, count: int) -> None:
         """Add the notices that may explain an error, after `count` calls were made."""
@@ -310,6 +324,7 @@ class WorkerLoop:
         self._common_files = files
         self._leave_directory()
         self._parent.write(pack_interim_reply(ReplyKind.READY))
+        self._is_ready = True
         self._setup = None
 
     @cached_property
