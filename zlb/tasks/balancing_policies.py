@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+import logging
 import random
+from collections.abc import Callable
+from functools import partial
 from importlib.metadata import entry_points
+from typing import ParamSpec, TypeVar
 
-from zlb.protocols.balancing.policy import Candidate, Choose, Policy, route_once
+from zlb.protocols.balancing.policy import Candidate, Choose, Move, Policy, Position, Queue, Route, route_once
 from zlb.protocols.balancing.policy_names import POLICIES, TRUST, find_policy
+from zlb.protocols.balancing.routing_policies import choose_of_two
 
 GROUP = "zlb.policies"
+P = ParamSpec("P")
+T = TypeVar("T")
+log = logging.getLogger("zlb")
 
 
 def load_policy(name: str) -> Policy:
@@ -39,3 +47,46 @@ def _try_out(name: str, choose: Choose) -> None:
         raise ValueError(f"policy {name!r} fails: {type(error).__name__}: {error}") from error
     if index not in (0, 1):
         raise ValueError(f"policy {name!r} returned {index!r}; it must return the index of a candidate")
+
+
+def guard_policy(name: str, policy: Policy) -> Policy:
+    """Return the policy for a peer, which an exception or an invalid index must not end.
+
+    Whenever it fails, two choices route the task, or nothing moves. Only the first failure is logged.
+    """
+    has_failed = False
+
+    def guard(decide: Callable[P, T], fallback: Callable[P, T], consequence: str) -> Callable[P, T]:
+        def guarded(*args: P.args, **kwargs: P.kwargs) -> T:
+            nonlocal has_failed
+            try:
+                return decide(*args, **kwargs)
+            except Exception as error:
+                if not has_failed:
+                    log.exception(
+                        "policy %s has failed with %r; whenever it does, %s", name, error, consequence
+                    )
+                has_failed = True
+                return fallback(*args, **kwargs)
+
+        return guarded
+
+    route, move = policy.route, policy.move
+    if route is not None:
+        route = guard(partial(_route_checked, route), route_once(choose_of_two), "two-choices decides")
+    if move is not None:
+        asks = guard(move.asks, lambda _queue: False, "no task moves")
+        checked: Callable[[Queue, int], list[int]] = partial(_give_checked, move)
+        gives = guard(checked, lambda _queue, _theirs_ns: [], "no task moves")
+        move = move._replace(asks=asks, gives=gives)
+    return policy._replace(route=route, move=move)
+
+
+def _route_checked(route: Route, position: Position, cost_ns: int, rng: random.Random, /) -> int:
+    """Raise `IndexError` or `TypeError` unless the result is the index of a candidate."""
+    return range(len(position.candidates))[route(position, cost_ns, rng)]
+
+
+def _give_checked(move: Move, queue: Queue, theirs_ns: int, /) -> list[int]:
+    valid = range(len(queue.costs))
+    return list(dict.fromkeys(valid[index] for index in move.gives(queue, theirs_ns)))

@@ -375,10 +375,10 @@ def choose_listen(grid: GridMembership | None, wants_visitors: bool = False) -> 
 def read_options(given: Mapping[str, Any]) -> PeerOptions:
     """Return the options that `zlb peer` and `zlb grid create` share. Nothing is changed yet."""
     from zlb.peer.run_peer import PeerOptions, open_sandbox
-    from zlb.tasks.balancing_policies import load_policy
+    from zlb.tasks.balancing_policies import guard_policy, load_policy
 
     try:
-        policy = load_policy(given["policy"]) if given["policy"] else None
+        policy = guard_policy(given["policy"], load_policy(given["policy"])) if given["policy"] else None
         read_labels(given["label"])
         gpus = _read_gpus(given["gpus"])
         tasks = tuple(map(_read_module, given["tasks"]))
