@@ -400,7 +400,8 @@ class Grid(Executor):
         self, task: str, iterables: Iterable[Iterable[Any]], timeout: float | None, progress: bool | str
     ) -> TaskJob:
         self._check_task(task)
-        job = start_task(self._machines.find_target(), task, iterables, {}, self._options, timeout)
+        target = self._machines.find_target()
+        job = start_task(target, task, iterables, {}, self._options, timeout, self._machines.uses_volunteers)
         if progress:
             job.show_progress(progress if isinstance(progress, str) else task)
         return job

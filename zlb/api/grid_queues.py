@@ -101,7 +101,7 @@ class GridQueues:
         from zlb.tasks.task_queue import NamedCallQueue
 
         with self._lock:
-            self.named_calls = self.named_calls or NamedCallQueue()
+            self.named_calls = self.named_calls or NamedCallQueue(self._machines.uses_volunteers)
             return self.named_calls
 
     def open_requests(self) -> RequestConnection:

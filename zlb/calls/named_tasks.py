@@ -9,14 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
 from functools import lru_cache
-from itertools import repeat
+from itertools import islice, repeat
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from zlb.calls.task_functions import call_task
 from zlb.core.errors import RemoteProtocolError
-from zlb.core.limits import HITS_PER_JOB_MAX, TASK_RESULT_BYTES_MAX, TASK_RESULTS_BYTES
+from zlb.core.limits import HITS_PER_JOB_MAX, PARAMS_BYTES_MAX, TASK_RESULT_BYTES_MAX, TASK_RESULTS_BYTES
 from zlb.core.work import TASK_FAMILY
 from zlb.kernels.interface import Found, Hit, KernelError
 from zlb.wire import values
@@ -101,10 +102,29 @@ def pack_iterables(
     `keywords` are those of all calls, or a list with those of each call.
     """
     columns: list[object] = []
-    for one in iterables:
-        short = isinstance(one, range)
-        columns.append({"range": [one.start, one.stop, one.step]} if short else list(one))  # type: ignore[attr-defined]
+    for column in _cut_to_shortest(list(iterables)):
+        if isinstance(column, range):
+            columns.append({"range": [column.start, column.stop, column.step]})
+        else:
+            columns.append(column)
     return {"columns": values.replace_scalars(columns), "keywords": values.replace_scalars(keywords)}
+
+
+def _cut_to_shortest(iterables: list[Iterable[Any]]) -> Sequence[Iterable[Any]]:
+    """Return ranges and lists of one length, as `zip` would pair them. Any of the iterables may be endless.
+
+    A list of `PARAMS_BYTES_MAX` items cannot be packed, so longer inputs are refused later, and never just cut.
+    """
+    if all(isinstance(one, range) for one in iterables):
+        return iterables
+    lengths = [len(one[:PARAMS_BYTES_MAX]) for one in iterables if isinstance(one, range | list | tuple)]
+    count = min(lengths, default=PARAMS_BYTES_MAX)
+    columns: list[Sequence[Any]] = []
+    for one in iterables:
+        column = one[:count] if isinstance(one, range) else list(islice(one, count))
+        count = len(column)
+        columns.append(column)
+    return [column[:count] for column in columns]
 
 
 class Arguments:
@@ -199,7 +219,7 @@ class TaskSearch:
         # The arguments stay cached for the job's other calls, and for repeats of this one.
         keywords, *arguments = (deepcopy(part) if type(part) in (list, dict) else part for part in row)
         try:
-            result = self._function(*arguments, **keywords)
+            result = call_task(self._function, arguments, keywords)
             packed = values.pack({"value": values.replace_scalars(result)})
             if len(packed) > TASK_RESULT_BYTES_MAX:
                 raise ValueError(

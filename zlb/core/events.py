@@ -176,6 +176,12 @@ class JobWaits(NamedTuple):
     why: str
 
 
+class VolunteersUsed(NamedTuple):
+    """A volunteer has got calls of a named task. Emitted once for the job."""
+
+    job: JobId
+
+
 class JobPolled(NamedTuple):
     """The state of an open job at the trackers. `waits` says why it makes no progress, if that is known."""
 
@@ -400,6 +406,7 @@ Event = (
     | WorkCredited
     | JobWaits
     | JobPolled
+    | VolunteersUsed
     | TrackerOutage
     | LoadHeard
     | FalseResult

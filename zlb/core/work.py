@@ -131,10 +131,19 @@ Outcome: TypeAlias = "Searched | Served | Measured | WorkFailed | DeviceLost | D
 
 TASK_FAMILY = "task"
 """Jobs whose kernel is called `task:NAME` call the named task NAME for each of their integers."""
+NO_SECOND_COPY = "no_second_copy"
+"""A key among the parameters of such a job that forbids the rescue of its stuck calls."""
+WITH_VOLUNTEERS = "with volunteers"
+"""The `detail` of such a job if it is complete, and volunteers have got calls of it. It is part of the protocol."""
 
 
 def is_named_task(kernel: str) -> bool:
     return kernel.startswith(f"{TASK_FAMILY}:")
+
+
+def find_task_name(kernel: str) -> str:
+    """Return the named task that a kernel stands for; empty for other kernels."""
+    return kernel.partition(":")[2] if is_named_task(kernel) else ""
 
 
 def count_room(digest: bytes) -> int:

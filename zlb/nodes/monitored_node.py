@@ -71,11 +71,16 @@ class MonitoredNode(LinkedNode):
             may_name_subworkers=self._may_name_subworkers,
             may_sublease=lambda: permits(self.neighbours.find_own_role(), Operation.COORDINATE),
             is_crowded=lambda: self.neighbours.is_crowded,
+            is_volunteer=self._is_volunteer,
         )
 
     def _may_name_subworkers(self) -> bool:
         """Only trackers restrict that, so a node that coordinates for them overrides this."""
         return True
+
+    def _is_volunteer(self, worker: NodeId) -> bool:
+        links = self.neighbours
+        return worker != links.me and not links.permits(worker, Operation.SUBMIT_TASKS)
 
     def _is_trusted_hub(self, node: NodeId) -> bool:
         """Return whether a neighbour is believed about which of its subworkers searched what.

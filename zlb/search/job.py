@@ -23,12 +23,13 @@ from zlb.core.events import (
     JobPolled,
     JobProgress,
     JobWaits,
+    VolunteersUsed,
     WorkerAccused,
 )
 from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
-from zlb.core.work import Hit
+from zlb.core.work import WITH_VOLUNTEERS, Hit
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.signals import wait_interruptibly
 from zlb.private_interfaces import register_at_exit
@@ -37,6 +38,11 @@ from zlb.progress import notebook_bar
 Run = Callable[[Callable[[Event], None], StopToken], JobEnded | None]
 """Blocks until a job has ended, and calls back with its events. It returns None if it stops following before."""
 HitMaker = Callable[[int, bytes], Hit]
+VOLUNTEERS_UNASKED = (
+    "a volunteer runs calls of a named task: it sees their arguments, and its results are not checked. "
+    'To check them, use options(verify="quorum:2"). To accept that, pass Grid(volunteers=True). '
+    "Requests with options(balance=True) never reach volunteers"
+)
 
 
 class Progress(NamedTuple):
@@ -202,6 +208,8 @@ class Job:
             ended = self._run(self._on_event, self._stop)
         except BaseException as error:  # noqa: BLE001 - raised by `result`
             failure = explain(error)
+        if ended is not None and ended.detail == WITH_VOLUNTEERS:  # trackers pass on only this
+            self._on_event(VolunteersUsed(ended.job))
         with self._changed:
             self._ended, self._failure = ended, failure
             if ended is not None:
@@ -316,3 +324,14 @@ class TaskJob(Job):
         if error:
             raise JobFailed(f"call {number} of {self.id} raised {error}")
         return value
+
+
+class UncheckedTaskJob(TaskJob):
+    """A `TaskJob` of a program that has neither asked for volunteers, nor said how to check results."""
+
+    def _on_event(self, event: Event) -> None:
+        if isinstance(event, VolunteersUsed):
+            from zlb.log_once import log_once  # see `_warn`
+
+            log_once(VOLUNTEERS_UNASKED)
+        super()._on_event(event)

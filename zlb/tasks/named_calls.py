@@ -2,27 +2,66 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, TypeGuard
 
 from zlb.calls.client.options import DEFAULT_OPTIONS, Options
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
+from zlb.core.work import NO_SECOND_COPY
+from zlb.log_once import log_once
 from zlb.membership.grid_target import GridTarget
 
 if TYPE_CHECKING:
+    from importlib.metadata import EntryPoint
+
     from zlb.calls.named_tasks import NamedTask
     from zlb.search.job import TaskJob
+
+STILL_REPEATED = (
+    "retries=0 keeps a slow named call from getting a second copy, but the call is still repeated if its process or "
+    "peer is lost. To run it at most once, use options(balance=True)"
+)
 
 
 def find_name(function: object) -> str | None:
     """Return the name of a named task; None for any other function."""
     if isinstance(function, str):
         return function
-    if type(function).__name__ != "NamedTask":  # so that others do not load what tasks need
+    if not _is_task(function):
         return None
-    return str(function.__name__)  # type: ignore[attr-defined]
+    return _find_entry_name(function)
+
+
+@lru_cache
+def _find_entry_name(task: NamedTask) -> str:
+    """Return the task's own name, unless this machine has registered that for another function.
+
+    Any other renaming could send a name that the peers lack. No module is imported to find out.
+    """
+    from importlib.metadata import entry_points
+
+    from zlb.calls.named_tasks import GROUP
+
+    name = task.__name__
+    entries = entry_points(group=GROUP)
+    own_names = sorted(entry.name for entry in entries if _names_task(entry, task))
+    if name in own_names or name not in entries.names:
+        return name
+    if own_names:
+        return own_names[0]
+    log_once(f"{task.__module__}.{name} has no entry point, so its calls run the task {entries[name].value}")
+    return name
+
+
+def _names_task(entry: EntryPoint, task: NamedTask) -> bool:
+    if (entry.module, entry.attr) == (task.__module__, task.__qualname__):
+        return True
+    exported = getattr(sys.modules.get(entry.module), "__dict__", {}).get(entry.attr)
+    return exported is task or exported is task.function
 
 
 def name_request(function: object) -> str:
@@ -53,9 +92,14 @@ def check_call(target: GridTarget, name: str, params: dict[str, object], options
     from zlb.calls.named_tasks import is_installed, load_task
     from zlb.wire import values
 
+    if not options.retries:
+        options = options._replace(retries=DEFAULT_OPTIONS.retries)
+        params = params | {NO_SECOND_COPY: True}
+        log_once(STILL_REPEATED)
     if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
-        refused = "timeout, retries, wait, memory, cores, gpus, labels or outputs"
-        raise ValueError(f"named tasks take only priority and verify, not {refused}")
+        refused = "timeout, other retries, wait, memory, cores, gpus, labels or outputs"
+        advice = "for timeout, retries and labels, use options(balance=True)"
+        raise ValueError(f"named tasks take only priority and verify, or retries=0, not {refused}: {advice}")
     if not (target.endpoints or is_installed(name)):
         load_task(name)
     try:
@@ -71,15 +115,18 @@ def start_task(
     keywords: dict[str, Any] | list[dict[str, Any]],
     options: Options,
     timeout: float | None,
+    uses_volunteers: bool,
 ) -> TaskJob:
     """Call a task with each row of arguments. Raise what `check_call` does."""
     from zlb.calls.named_tasks import Arguments, load_task, pack_iterables
     from zlb.core.events import JobEnded
     from zlb.search.grid_search import make_request, start_job
-    from zlb.search.job import TaskJob
+    from zlb.search.job import TaskJob, UncheckedTaskJob
 
     params = pack_iterables(iterables, keywords)
     check_call(target, name, params, options)
+    if not options.retries:
+        params[NO_SECOND_COPY] = True
     if not target.endpoints:
         load_task(name)
     count = Arguments(params).count
@@ -91,4 +138,5 @@ def start_task(
     request = make_request(
         target, f"task:{name}", range(count), "all", options._replace(timeout=timeout), params
     )
-    return start_job(request, TaskJob)
+    expects_volunteers = uses_volunteers or options.verify is not None
+    return start_job(request, TaskJob if expects_volunteers else UncheckedTaskJob)

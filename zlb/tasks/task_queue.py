@@ -29,6 +29,7 @@ from zlb.core.limits import PARAMS_BYTES_MAX
 from zlb.drivers.system.cores import count_cores
 from zlb.drivers.system.file_descriptors import read_limit
 from zlb.drivers.system.signals import wait_interruptibly
+from zlb.log_once import log_once
 from zlb.membership.grid_target import GridTarget
 from zlb.private_interfaces import register_at_exit
 from zlb.search.job import Job, TaskJob
@@ -46,6 +47,10 @@ KEYWORD_JOBS_MAX = 100
 """Peers before release 0.3.0 need the same keywords for all calls of a job. Beyond this backlog, speed counts more."""
 SPLIT_FAILURES = ("ended its process", "MB of results")
 """These failures of a job come from some of its calls, so the others must get another chance."""
+MAY_STILL_RUN = (
+    "a cancelled call of a named task may still run, because it shares a job with calls that are not cancelled. "
+    "Requests with options(balance=True) can be cancelled singly"
+)
 
 
 class _Kind(NamedTuple):
@@ -65,7 +70,11 @@ class _Call(NamedTuple):
 
 
 class NamedCallQueue:
-    def __init__(self) -> None:
+    """The named calls of one `Grid`. `uses_volunteers` is its argument `volunteers`."""
+
+    def __init__(self, uses_volunteers: bool = False) -> None:
+        self._uses_volunteers = uses_volunteers
+        self._is_cancelling_all = False
         self._changed = threading.Condition()
         self._waiting: dict[_Kind, deque[_Call]] = {}
         self._running: Counter[str] = Counter()
@@ -114,6 +123,7 @@ class NamedCallQueue:
     def shutdown(self, wait: bool, cancel_waiting: bool, cancel_running: bool = False) -> None:
         with self._changed:
             futures = list(self._unfinished)
+            self._is_cancelling_all |= cancel_running
         for future in reversed(futures):
             if cancel_running or (cancel_waiting and not future.running()):
                 future.cancel()
@@ -192,7 +202,9 @@ class NamedCallQueue:
         columns = zip(*(call.arguments for call in calls), strict=True)
         for call in calls:
             call.future.begin()
-        return start_task(kind.target, kind.name, columns, keywords, kind.options, None)
+        return start_task(
+            kind.target, kind.name, columns, keywords, kind.options, None, self._uses_volunteers
+        )
 
     def _run_in_background(self, kind: _Kind, calls: list[_Call], job: TaskJob | None) -> None:
         threading.Thread(
@@ -206,7 +218,7 @@ class NamedCallQueue:
             calls = [call for call in parts.pop() if job or not call.future.done()]
             try:
                 if calls:
-                    _deliver(job or self._start_job(kind, calls), calls)
+                    self._deliver(job or self._start_job(kind, calls), calls)
             except CancelledError:
                 for call in calls:
                     call.future.cancel()
@@ -220,26 +232,27 @@ class NamedCallQueue:
             job = None
         self._count_end(kind)
 
+    def _deliver(self, job: TaskJob, calls: list[_Call]) -> None:
+        """Pass on each result when it arrives. Cancel the job once nobody waits for the rest."""
+        wanted = {call.future for call in calls}
+
+        def on_done(future: Any) -> None:
+            wanted.discard(future)
+            if wanted and future.cancelled() and job.running() and not self._is_cancelling_all:
+                log_once(MAY_STILL_RUN)
+            if not wanted and job.running() and any(call.future.cancelled() for call in calls):
+                job.cancel()
+
+        for call in calls:
+            call.future.add_done_callback(on_done)
+        for number, packed in Job.__iter__(job):
+            value, error = read_result(packed)
+            failure = JobFailed(f"call {number} of {job.id} raised {error}") if error else None
+            calls[number].future.finish(value, failure)
+
 
 def _has_same_keywords(one: _Call, other: _Call) -> bool:
     return repr(one.keywords) == repr(other.keywords)  # `==` would take 1 for 1.0
-
-
-def _deliver(job: TaskJob, calls: list[_Call]) -> None:
-    """Pass on each result when it arrives. Cancel the job once nobody waits for the rest."""
-    wanted = {call.future for call in calls}
-
-    def on_done(future: Any) -> None:
-        wanted.discard(future)
-        if not wanted and job.running() and any(call.future.cancelled() for call in calls):
-            job.cancel()
-
-    for call in calls:
-        call.future.add_done_callback(on_done)
-    for number, packed in Job.__iter__(job):
-        value, error = read_result(packed)
-        failure = JobFailed(f"call {number} of {job.id} raised {error}") if error else None
-        calls[number].future.finish(value, failure)
 
 
 _open: dict[NamedCallQueue, None] = {}

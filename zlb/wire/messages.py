@@ -270,6 +270,8 @@ class TaskReport(Message, frozen=True):
     epoch: Count = 0
     bans: SubworkerBans = ()
     """Subworkers that the sender has caught."""
+    has_volunteers: bool = False
+    """Whether the sender has passed calls of a named task on to a volunteer."""
 
 
 class TaskAck(Message, frozen=True):

@@ -35,7 +35,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect
 from zlb.core.errors import ErrorCode
-from zlb.core.events import JobEnded, JobProgress, JobSnapshot, Notice
+from zlb.core.events import JobEnded, JobProgress, JobSnapshot, Notice, VolunteersUsed
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import (
@@ -44,7 +44,7 @@ from zlb.core.limits import (
 )
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
-from zlb.core.work import Hit, Oracle, SearchJob, StopRule
+from zlb.core.work import WITH_VOLUNTEERS, Hit, Oracle, SearchJob, StopRule, is_named_task
 from zlb.protocols.search.coordinator.checkpoints import CheckpointBuffer, ReportId, ResumedState
 from zlb.protocols.search.coordinator.found_hits import FoundHits
 from zlb.protocols.search.coordinator.lease_server import LinkFacts
@@ -166,6 +166,8 @@ class Coordinator(Core):
         """When to look for silent and stalled leases next; `NEVER` before the start and after the end."""
         self._checks_until = NEVER
         """Once every integer is done: when to stop waiting for the last spot checks."""
+        self._has_volunteers = False
+        """Whether a volunteer has got calls of a named task."""
 
     @property
     def has_work(self) -> bool:
@@ -268,6 +270,8 @@ class Coordinator(Core):
         record = self.supervisor.find_worker(now, src, message.incarnation)
         if record is not None:
             self.supervisor.answer_request(now, record, message, self._spec(), self._gate.is_open(now))
+            if record.leases and is_named_task(self.job.kernel) and self.supervisor.links.is_volunteer(src):
+                self._note_volunteers()
         return self._end_step(now)
 
     def on_task_report(self, now: int, src: NodeId, message: TaskReport) -> list[Effect]:
@@ -278,6 +282,8 @@ class Coordinator(Core):
         if record is None:
             return self._end_step(now)
         self.supervisor.accept_bans(record, message.bans)
+        if message.has_volunteers and is_named_task(self.job.kernel):
+            self._note_volunteers()
         for part in message.parts:
             lease = self.ledger.find(LeaseId(part.lease))
             if part.lease == NO_LEASE:
@@ -301,6 +307,11 @@ class Coordinator(Core):
             self._waits.on_advance(now)
         self._acknowledge(src, message)
         return self._end_step(now)
+
+    def _note_volunteers(self) -> None:
+        if not self._has_volunteers:
+            self._has_volunteers = True
+            self._emit(VolunteersUsed(self.job.id))
 
     def drop_coverage(self) -> None:
         """Collect no more rows for a certificate: the tracker has no room for them."""
@@ -471,12 +482,12 @@ class Coordinator(Core):
             self._checks_until = min(self._checks_until, now + SPOT_NS)
             if now < self._checks_until:
                 return
-        if self.supervisor.reject_unproven_orphans():
+        if self.supervisor.scheduler.awaits_rescues(now) or self.supervisor.reject_unproven_orphans():
             return
         if self.found.release_lowest():
             self._end(now, "found", "")
         elif self.job.rule is StopRule.ALL:
-            self._end(now, "complete", "")
+            self._end(now, "complete", WITH_VOLUNTEERS if self._has_volunteers else "")
         else:
             self._end(now, "exhausted", "")
 

@@ -3,7 +3,7 @@
 When the pool is empty, stragglers give back what they have not begun, or another worker searches the same integers.
 
 Speculative execution would waste work on every wrong guess. So a lease is duplicated only if its worker is silent, or
-an idle worker could have finished it 64 times.
+an idle worker could have finished it 64 times. Named tasks wait longer still: see `call_patience.py`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from zlb.core.ids import JobId, LeaseId, NodeId
 from zlb.core.limits import INTEGERS_MAX, LEASES_AHEAD_MAX, LEASES_PER_MESSAGE_MAX, MS, SECOND
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
+from zlb.protocols.search.coordinator.call_patience import CallPatience
 from zlb.protocols.search.coordinator.ledger import Lease, Ledger
 from zlb.protocols.search.coordinator.spot_checks import SpotChecks
 from zlb.protocols.search.coordinator.stalls import StalledLeases
@@ -52,10 +53,12 @@ RECHECKS_PER_CHUNK = 20
 SLOWER_MAX = 64
 """A worker may claim to be at most this many times slower than an idle one: beyond, its leases are late all the
 same."""
+RECALL_NS = 5 * SECOND
+"""By then, `stalls.py` has taken back a lease that waits for a slot beside an idle worker."""
 
 
 class LeaseScheduler(Core):
-    """Leases the integers of `ledger` to `workers`."""
+    """Leases the integers of `ledger` to `workers`. A job of a named task has `calls`."""
 
     def __init__(
         self,
@@ -66,6 +69,7 @@ class LeaseScheduler(Core):
         sample_checker: SampleChecker,
         spot_checks: SpotChecks,
         stalls: StalledLeases,
+        calls: CallPatience | None = None,
     ) -> None:
         super().__init__()
         self.job = job
@@ -75,6 +79,11 @@ class LeaseScheduler(Core):
         self.sample_checker = sample_checker
         self.spot_checks = spot_checks
         self._stalls = stalls
+        self._calls = calls
+        self._rescues: set[LeaseId] = set()
+        """The backups of calls that were stuck on trusted peers."""
+        self._slow_call: Lease | None = None
+        """A lease on a trusted peer that has used half of its patience, while another peer was idle."""
         self._underserved: dict[NodeId, int] = {}
         """Workers that got less than they asked for, and until when they need no advert."""
         self._to_back_up: LeaseId | None = None
@@ -185,6 +194,32 @@ class LeaseScheduler(Core):
                 break  # the remaining workers are busier, so they cannot help either
         return late
 
+    def is_rescue(self, lease: Lease) -> bool:
+        """Return whether it is the second copy of a call. Stopping that could spoil what the first has written."""
+        return lease.id in self._rescues
+
+    def awaits_rescues(self, now: int) -> bool:
+        """Return whether such a copy is still running, and is not stuck itself."""
+        running = (self.ledger.leases[one] for one in self._rescues if one in self.ledger.leases)
+        calls = self._calls
+        return calls is not None and any(now - lease.advanced_at < calls.trusted_ns for lease in running)
+
+    def explain_slow_call(self, now: int) -> str:
+        """Announce a rescue, from before it begins until the call has a result; empty if none is near."""
+        lease, calls = self._slow_call, self._calls
+        if lease is None or calls is None or not lease.remaining:
+            return ""
+        patience_ns = calls.trusted_ns << calls.count_revocations(lease.span)
+        if now - lease.advanced_at <= patience_ns // 2:
+            return ""
+        call, _ = next(iter(lease.remaining))
+        slow = f"call {call} has no result from {lease.worker} after {patience_ns // 2 // SECOND} s"
+        if not calls.may_rescue:
+            return f"{slow}. With retries=0, no other peer runs it: if it is stuck, stop that peer"
+        return (
+            f"{slow}. After {patience_ns // SECOND} s another peer starts it again; retries=0 prevents that"
+        )
+
     def on_lost(self, node: NodeId) -> None:
         """Forget that a worker wanted more: it is gone."""
         self._underserved.pop(node, None)
@@ -263,7 +298,10 @@ class LeaseScheduler(Core):
         if lease is None or lease.worker == record.node or record.node in lease.failed:
             return None
         self._to_back_up = None
-        return self.ledger.back_up(lease, record.node, now)
+        backup = self.ledger.back_up(lease, record.node, now)
+        if backup is not None and self._calls is not None and not self._calls.is_volunteer(lease.worker):
+            self._rescues.add(backup.id)
+        return backup
 
     # -- stragglers
 
@@ -323,7 +361,11 @@ class LeaseScheduler(Core):
         usual_ns = median(self._expect_ns(lease, self.workers[lease.worker]) for lease in leases)
         for lease in leases:
             is_silent = now - lease.heard_at > self.config.silence_ns // 2
-            is_late = now - lease.granted_at > self._find_patience_ns(lease, usual_ns, idle)
+            patience_ns = self._find_patience_ns(lease, usual_ns, idle)
+            is_late = now - lease.granted_at > patience_ns
+            if self._calls is not None and idle != lease.worker:
+                is_late = self._is_call_late(now, self._calls, lease, patience_ns) and self._calls.may_rescue
+                is_silent = is_silent and self._calls.is_volunteer(lease.worker) and self._calls.may_rescue
             if not (is_silent or is_late):
                 continue
             if idle == lease.worker or idle in lease.failed:
@@ -334,6 +376,17 @@ class LeaseScheduler(Core):
             if is_late and lease.twin is None and self.ledger.may_search(idle, lease):
                 return [lease]
         return []
+
+    def _is_call_late(self, now: int, calls: CallPatience, lease: Lease, usual_patience_ns: int) -> bool:
+        revocations = calls.count_revocations(lease.span)
+        if calls.is_volunteer(lease.worker) and calls.may_rescue:
+            if revocations:
+                usual_patience_ns = max(usual_patience_ns, RECALL_NS) << revocations
+            return now - lease.granted_at > usual_patience_ns
+        patience_ns = calls.trusted_ns << revocations
+        if now - lease.advanced_at > patience_ns // 2 and not self.explain_slow_call(now):
+            self._slow_call = lease
+        return now - lease.advanced_at > patience_ns
 
     def _find_patience_ns(self, lease: Lease, usual_ns: float, idle: NodeId) -> int:
         """Return the age at which a lease is late. Its worker's own rate counts, up to `SLOWER_MAX`."""

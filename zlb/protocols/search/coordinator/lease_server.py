@@ -47,6 +47,8 @@ class LinkFacts(NamedTuple):
     """Whether our role may sublease. If not, each neighbour would refuse our adverts with a warning."""
     is_crowded: Callable[[], bool]
     """Whether we have so many neighbours that most have no other link. They need not wait for the coordinator."""
+    is_volunteer: Callable[[NodeId], bool]
+    """Whether a worker's role is below that of a submitter."""
 
 
 NO_LINKS = LinkFacts(
@@ -55,6 +57,7 @@ NO_LINKS = LinkFacts(
     may_name_subworkers=lambda: False,
     may_sublease=lambda: False,
     is_crowded=lambda: False,
+    is_volunteer=lambda node: False,
 )
 """For a search without hubs, such as one within a process. It permits nothing, and finds no worker too old."""
 

@@ -43,6 +43,8 @@ class Lease(Struct):
     recheck: bool = False
     """Its integers are done already. They are searched again for a spot check."""
     granted_at: int = 0
+    advanced_at: int = 0
+    """When it was granted, or its worker last reported a result of it."""
     queue_ns: int = 0
     """How long its worker was busy with earlier leases when this was granted."""
     gave_back: bool = False
@@ -60,6 +62,7 @@ class Lease(Struct):
 
     def __post_init__(self) -> None:
         self.granted_at = self.heard_at
+        self.advanced_at = self.heard_at
         self.remaining = IntervalSet([self.span])
         self.unreported = IntervalSet([self.span])
 

@@ -18,6 +18,7 @@ BANNED_NAMED_MAX = 4
 OR_LOCALLY = ", or search with --local"
 REMEDY = f"Start another peer{OR_LOCALLY}"
 BUSY = f"the peers are busy with other work (see zlb jobs): waiting for a free slot. {REMEDY}"
+ONLY_REQUESTS = "A module of zlb peer --tasks needs options(balance=True)"
 SLOW = f"waiting for results: the peers have their parts, but may be compiling, throttled or slow. {REMEDY}"
 
 
@@ -78,6 +79,8 @@ class WaitWatch(Subcore):
         eligible = supervisor.find_eligible()
         if why := supervisor.ledger.explain_wait(eligible):
             return why
+        if why := supervisor.scheduler.explain_slow_call(now):
+            return why
         if not expects_results:
             self._advanced_at = now
         if self.measure_wait_ns(now) < NO_PROGRESS_NS:
@@ -95,7 +98,7 @@ class WaitWatch(Subcore):
         if not eligible:
             return f"no peer is connected: waiting for one. {REMEDY}"
         if self._family == TASK_FAMILY:
-            return f"no free peer has the task {self._task} installed: waiting for one"
+            return f"no free peer has the task {self._task} installed: waiting for one. {ONLY_REQUESTS}"
         return f"all peers are paused, busy or too far away: waiting for one. {REMEDY}"
 
     def _explain_busy(self, eligible: list[NodeId]) -> str:

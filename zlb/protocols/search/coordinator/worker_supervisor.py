@@ -24,11 +24,12 @@ from zlb.core.effects import Effect
 from zlb.core.events import Notice, WorkerAccused
 from zlb.core.ids import NO_LEASE, LeaseId, NodeId, Span
 from zlb.core.interval_set import IntervalSet, count_integers
-from zlb.core.limits import INTEGERS_MAX, SECOND, SUBWORKER_SPANS_MAX, TEXT_BYTES_MAX, WORKERS_PER_JOB_MAX
-from zlb.core.work import Hit, Oracle, SearchJob
+from zlb.core.limits import INTEGERS_MAX, SUBWORKER_SPANS_MAX, TEXT_BYTES_MAX, WORKERS_PER_JOB_MAX
+from zlb.core.work import Hit, Oracle, SearchJob, is_named_task
+from zlb.protocols.search.coordinator.call_patience import CallPatience
 from zlb.protocols.search.coordinator.checkpoints import CheckpointBuffer
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
-from zlb.protocols.search.coordinator.lease_scheduler import LeaseScheduler
+from zlb.protocols.search.coordinator.lease_scheduler import RECALL_NS, LeaseScheduler
 from zlb.protocols.search.coordinator.lease_server import LeaseServer, LinkFacts
 from zlb.protocols.search.coordinator.ledger import Lease, Ledger, LedgerUpdate
 from zlb.protocols.search.coordinator.machine_bans import MachineBans
@@ -41,14 +42,20 @@ from zlb.protocols.search.verification.authors import split_by_author
 from zlb.protocols.search.verification.coverage_rows import CoverageRows, make_thinner
 from zlb.protocols.search.verification.samples import SampleChecker, share_word, verify_hits
 from zlb.protocols.search.verification.trust import PROBATION, STRANGER, Trust
-from zlb.wire.messages import LeaseGrant, LeaseReport, SubworkerBan, TaskCancel, TaskReport, patterns_to_wire
+from zlb.wire.messages import (
+    LeaseGrant,
+    LeaseReport,
+    SubworkerBan,
+    TaskCancel,
+    TaskReport,
+    TaskShrink,
+    patterns_to_wire,
+)
 from zlb.wire.puzzle_support import is_extended_job
 
 FAILURES_MAX = 3
 """The job fails after this many workers have failed on the same integers. A worker is banned after this many successive
 failures."""
-RECALL_NS = 5 * SECOND
-"""By then, `stalls.py` has taken back a lease that waits for a slot beside an idle worker."""
 REPORTS = 3
 """A healthy worker reports this many times within `silence_ns`."""
 
@@ -92,8 +99,16 @@ class WorkerSupervisor(LeaseServer):
         share = share_word(job.id, job.params)
         self.sample_checker = SampleChecker(oracle.word, config.verify, rng, share)
         self.spot_checks = SpotChecks(self.sample_checker, rng)
+        self._calls = CallPatience(job.params, links.is_volunteer) if is_named_task(job.kernel) else None
         self.scheduler = LeaseScheduler(
-            job.id, config, ledger, self.workers, self.sample_checker, self.spot_checks, self.stalls
+            job.id,
+            config,
+            ledger,
+            self.workers,
+            self.sample_checker,
+            self.spot_checks,
+            self.stalls,
+            self._calls,
         )
         self.coverage = CoverageRows() if config.rows else None
         """The rows of a certificate."""
@@ -208,6 +223,9 @@ class WorkerSupervisor(LeaseServer):
         record = self.workers[lease.worker]
         record.trust = record.trust.add_timeout()
         record.add_late_lease(now, lease.granted_at)
+        if self._calls is not None:
+            first_call, _ = next(iter(lease.remaining))
+            self._calls.on_revoked(first_call)
         self._cancel(lease, silent=True)
         if record.failures >= FAILURES_MAX and not self._is_needed_for_quorum(lease.worker):
             self._ban(record, f"did not finish {record.failures} subjobs in a row that others waited for")
@@ -267,6 +285,9 @@ class WorkerSupervisor(LeaseServer):
             new = count_integers(_find_unreported(lease, _read_done(part)))
             if new:
                 record.reported_at = record.heard_at
+                lease.advanced_at = record.heard_at
+                if self._calls is not None:
+                    self._calls.on_finished(record.node, part.busy_ns)
             record.sizer.add_run(new, part.busy_ns)
         by_author = {record.node: part}
         if part.subworkers and self.links.is_trusted_hub(record.node):
@@ -384,7 +405,11 @@ class WorkerSupervisor(LeaseServer):
         if part.returned:
             self.ledger.give_back(lease, [returned.span for returned in part.returned])
         if lease.twin is not None and not lease.remaining:
-            self._cancel(self.ledger.leases[lease.twin], silent=False)
+            twin = self.ledger.leases[lease.twin]
+            if self.scheduler.is_rescue(twin):
+                self._send(twin.worker, TaskShrink(self.job.id, twin.id, 0))
+            else:
+                self._cancel(twin, silent=False)
         if lease.id not in self.ledger.leases:
             self._draw_check(record, lease)  # the report came late
         elif part.error:

@@ -190,6 +190,8 @@ class HeldJob(Struct):
     """Whether the coordinator probably has more to lease."""
     is_open_above: bool = False
     """Whether the last advert had integers to lease, although we may have got none."""
+    has_volunteers: bool = False
+    """See `TaskReport`."""
     yields_until: int = 0
     """Until then, it is asked for leases only while a slot is idle."""
     closer_until: int = 0

@@ -57,7 +57,7 @@ class LeaseReporter(Subcore):
         self._out += job.claims
         number = next(self._sequence)
         bans = tuple(islice(job.bans.values(), limits.SUBWORKER_SPANS_MAX))
-        report = TaskReport(job.id, self.incarnation, number, parts, job.epoch, bans)
+        report = TaskReport(job.id, self.incarnation, number, parts, job.epoch, bans, job.has_volunteers)
         job.reports[number] = waiting = self._requester.send_until_answered(now, job, report)
         waiting.receipts = receipts
         if job.leases or job.orphans:

@@ -33,8 +33,9 @@ from zlb.core.limits import (
     TEAM_NAMED_MAX,
     WORKERS_PER_JOB_MAX,
 )
-from zlb.core.work import Checker, Hit, Oracle
+from zlb.core.work import Checker, Hit, Oracle, is_named_task
 from zlb.protocols.membership.failure_detector import FailureDetector
+from zlb.protocols.search.coordinator.call_patience import CallPatience
 from zlb.protocols.search.coordinator.checkpoints import ReportId
 from zlb.protocols.search.coordinator.lease_scheduler import BACKUP_FACTOR, SLOWER_MAX
 from zlb.protocols.search.coordinator.lease_server import LeaseServer, LinkFacts
@@ -84,9 +85,12 @@ class Sublease(Struct):
     span: Span
     granted_at: int
     unreported: IntervalSet = field(default_factory=IntervalSet)
+    advanced_at: int = 0
+    """When it was granted, or its worker last reported a result of it."""
 
     def __post_init__(self) -> None:
         self.unreported = IntervalSet([self.span])
+        self.advanced_at = self.granted_at
 
 
 class SubleaseServer(LeaseServer):
@@ -126,6 +130,8 @@ class SubleaseServer(LeaseServer):
         """The slots and power of each subworker, as they stand in the two totals."""
         self._slots_below = 0
         self._power_below = 0.0
+        self._calls: CallPatience | None = None
+        """Set for a named task, from the first request of a subworker."""
         self._left = 0
         """An estimate of `job.left`, which takes a pass over the leases; 0 if that is due."""
 
@@ -222,7 +228,11 @@ class SubleaseServer(LeaseServer):
             return
         if record.request < 0:
             self._emit(Notice(f"passes job {self.job_id} on to {src}"))
+        if self._calls is None and is_named_task(self.job.kernel):
+            self._calls = CallPatience(self.job.spec.params, self.links.is_volunteer)
         self.answer_request(now, record, message, self.job.spec)
+        if self._calls is not None and record.leases and self.links.is_volunteer(src):
+            self.job.has_volunteers = True
 
     def on_task_report(self, now: int, src: NodeId, message: TaskReport) -> None:
         """Take in what a subworker has searched, as if we had."""
@@ -235,6 +245,7 @@ class SubleaseServer(LeaseServer):
         if message.bans and self.links.is_trusted_hub(src):
             for ban in message.bans:
                 self._accuse(ban)
+        self.job.has_volunteers |= message.has_volunteers
         report = ReportId(src, message.incarnation, message.sequence)
         receipt = self.job.open_receipt(report)
         if receipt is not None and (fault := self._accept_report(now, src, message, receipt)):
@@ -360,6 +371,11 @@ class SubleaseServer(LeaseServer):
 
     def _is_late(self, now: int, sublease: Sublease) -> bool:
         """The time allowed doubles with each stall of a lease, because its integers may just be slow."""
+        if self._calls is not None:
+            if not self._calls.may_rescue:
+                return False
+            if not self._calls.is_volunteer(sublease.worker):
+                return now - sublease.advanced_at > self._calls.trusted_ns << sublease.lease.stalls
         usual_rate = self.job.rate or self.mean_rate
         rate = max(self.workers[sublease.worker].sizer.rate, usual_rate / SLOWER_MAX)
         if rate <= 0:
@@ -475,6 +491,9 @@ class SubleaseServer(LeaseServer):
         if is_live:
             self._renewals.hear(now, sublease.id)
         if record is not None and is_live:
+            if size and self._calls is not None:
+                sublease.advanced_at = now
+                self._calls.on_finished(record.node, part.busy_ns)
             record.tested += size
             record.sizer.add_run(size, part.busy_ns)
             self._recount(record)

@@ -1,0 +1,57 @@
+"""Decides when a call of a named task counts as stuck, for coordinators and hubs.
+
+Integers that are late can simply be searched twice. A call has effects, and may take any time: a second copy that is
+killed when the first returns leaves half a file. But without any second copy, a stuck call would hang its job for ever.
+So a trusted peer that still reports gets far more time than a search would allow. A volunteer does not, because it
+could hold calls on purpose.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import cached_property
+
+from zlb.core.errors import RemoteProtocolError
+from zlb.core.ids import NodeId, Span
+from zlb.core.limits import SECOND
+from zlb.core.work import NO_SECOND_COPY
+from zlb.wire import values
+
+RESCUE_NS_MIN = 60 * SECOND
+RESCUE_FACTOR = 10
+"""A call on a trusted peer is stuck after this multiple of the job's longest finished call."""
+
+
+class CallPatience:
+    """The time limits for the calls of one job, whose packed parameters are `params`."""
+
+    def __init__(self, params: bytes, is_volunteer: Callable[[NodeId], bool]) -> None:
+        self._params = params
+        self.is_volunteer = is_volunteer
+        self.trusted_ns = RESCUE_NS_MIN
+        """How long a trusted peer may hold a lease without a result. To be read only."""
+        self._revocations: Counter[int] = Counter()
+        """By the number of a call."""
+
+    @cached_property
+    def may_rescue(self) -> bool:
+        """False if the job was submitted with `retries=0`."""
+        try:
+            return NO_SECOND_COPY not in values.unpack(self._params)
+        except RemoteProtocolError:  # the workers report that, and start no call
+            return True
+
+    def on_finished(self, worker: NodeId, busy_ns: int) -> None:
+        """Note the run time of the calls that were reported together. None of them has taken longer."""
+        if not self.is_volunteer(worker):
+            self.trusted_ns = max(self.trusted_ns, RESCUE_FACTOR * busy_ns)
+
+    def on_revoked(self, call: int) -> None:
+        self._revocations[call] += 1
+
+    def count_revocations(self, span: Span) -> int:
+        """Return how often a quorum has taken one of these calls back. Each time doubles the patience."""
+        return max(
+            (count for call, count in self._revocations.items() if span[0] <= call < span[1]), default=0
+        )
