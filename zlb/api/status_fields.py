@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
@@ -14,6 +15,7 @@ from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
     from zlb.core.job_summary import Attempt, JobSummary, RunningItem
+    from zlb.nodes.dashboard import Observation
     from zlb.nodes.observer import PeerWatched
     from zlb.nodes.program_board import ProgramJob
     from zlb.protocols.tracker.queries import JobLine, PeerLine
@@ -45,7 +47,20 @@ def host_fields(status: NodeStatus | None) -> dict[str, Any]:
         "gpus": [{"name": name, "used": used / WHOLE_DEVICE} for name, used in status.gpus] if status else [],
         "labels": list(status.labels) if status else [],
         "hash_devices": [_device_fields(device) for device in status.hash_devices] if status else [],
+        "served": [asdict(task) for task in status.served] if status else [],
     }
+
+
+def list_served_tasks(seen: Observation) -> list[dict[str, Any]]:
+    """Return a row for each task that living peers serve as requests, with the sums of their figures."""
+    sums: dict[str, Counter[str]] = {}
+    for peer in seen.peers:
+        status = seen.find_status(peer.node)
+        for task in status.served if status else ():
+            figures = {"replicas": min(1, task.workers), **asdict(task)}
+            del figures["name"]
+            sums.setdefault(task.name, Counter()).update(figures)
+    return [{"task": name, **sums[name]} for name in sorted(sums)]
 
 
 def _device_fields(device: DeviceStatus) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Says what a hash search looks for, and which text an integer stands for."""
+"""Says what a hash search looks for, and which text an integer stands for. For a named task, it shows results."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from zlb.core import humanize
 from zlb.core.errors import RemoteProtocolError
+from zlb.core.work import is_named_task
 from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.hashes.puzzles.encoding import Encoding, read_encoding
 from zlb.kernels.interface import KernelError
@@ -13,11 +14,13 @@ from zlb.search.request import DEFAULT_ENCODING, DEFAULT_MATCH
 from zlb.wire import values
 
 SHOWN_BYTES = 64
+ERROR_START = values.pack({"error": None})[:-1]
 
 
 class JobGoal(NamedTuple):
     description: str = ""
     encoding: Encoding | None = None
+    is_task: bool = False
 
     def written(self, n: int) -> str | None:
         """Return the characters that were hashed for `n`, unless they are just the number."""
@@ -27,7 +30,7 @@ class JobGoal(NamedTuple):
 def read_goal(kernel: str, packed: bytes) -> JobGoal:
     """The parameters come from the network. Those that are absent, invalid or of another kernel give no description."""
     if kernel not in HASHES:
-        return JobGoal()
+        return JobGoal(is_task=is_named_task(kernel))
     try:
         params = values.unpack(packed)
         encoding = read_encoding(params.get("encoding", DEFAULT_ENCODING))
@@ -56,6 +59,17 @@ def read_goal(kernel: str, packed: bytes) -> JobGoal:
     if encoding.name != DEFAULT_ENCODING:
         parts.append(f"encoding {encoding.name}")
     return JobGoal(", ".join(parts), encoding)
+
+
+def describe_result(packed: bytes) -> str:
+    """Return the result of a named call as text. A status report has only the start of a long one."""
+    try:
+        result = values.unpack(packed)
+    except RemoteProtocolError:
+        return "raised an exception" if packed.startswith(ERROR_START) else "(too long to show here)"
+    if "error" in result:
+        return f"raised {result['error']!r}"
+    return repr(result.get("value"))
 
 
 def _show_bytes(value: bytes) -> str:

@@ -39,6 +39,12 @@ CALLS: Gauges = {
     f"calls_{field}": (field, f"Python calls of a recent program that are {field}.")
     for field in ("running", "done", "failed")
 }
+TASK: Gauges = {
+    "task_replicas": ("replicas", "Peers that offer the task."),
+    "task_workers": ("workers", "Processes on those peers that have it loaded."),
+    "task_running_requests": ("running", "Requests that are running."),
+    "task_queued_requests": ("queued", "Requests that wait at peers or in clients."),
+}
 TRACKER: Gauges = {
     "tracker_up": ("up", "Whether the tracker is reachable."),
     "tracker_leader": ("leader", "Whether the tracker is the Raft leader."),
@@ -67,6 +73,8 @@ class SnapshotCollector(Collector):
         ]
         yield from _gauges(JOB, jobs, "id", "name")
         yield from _gauges(CALLS, snapshot.calls, "node", "submitter")
+        yield from _gauges(TASK, snapshot.tasks, "task")
+        yield _count_requests(snapshot)
         trackers = [
             row | {"leader": row["role"] == "leader", "up": row["role"] not in ("unknown", "unreachable")}
             for row in snapshot.trackers
@@ -90,6 +98,17 @@ def _counters(snapshot: GridSnapshot) -> Iterator[Metric]:
             if (count := peer[f"calls_{outcome}"]) is not None:
                 peers.add_metric([peer["node"], outcome], count)
     yield from (grid, peers)
+
+
+def _count_requests(snapshot: GridSnapshot) -> Metric:
+    """Each peer has its own series, because its counts begin again when it restarts."""
+    labels = ["node", "task", "outcome"]
+    family = CounterMetricFamily("zlb_peer_requests", "Requests that have ended on a peer.", labels=labels)
+    for peer in snapshot.peers:
+        for task in peer.get("served") or ():
+            for outcome in ("done", "failed"):
+                family.add_metric([peer["node"], task["name"], outcome], task[outcome])
+    return family
 
 
 def _count(name: str, rows: list[Row], field: str, values: list[str]) -> GaugeMetricFamily:

@@ -14,6 +14,7 @@ from zlb.api.status_fields import (
     format_time,
     host_fields,
     job_fields,
+    list_served_tasks,
     peer_fields,
     roster_fields,
     summary_fields,
@@ -26,6 +27,7 @@ from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, NO_PROGRESS_NS, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
 from zlb.core.machine_names import name_nodes
+from zlb.core.work import find_task_name
 from zlb.membership.added_hosts import AddedHost
 from zlb.nodes.dashboard import Observation, ReportedJob, ReportedNode
 from zlb.nodes.observer import PeerWatched
@@ -37,7 +39,7 @@ from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.search.wait_reasons import NO_COORDINATOR
 from zlb.web.grid_link import ENDED_SHOWN, Hits, TrackerPoll
-from zlb.web.job_goal import JobGoal, read_goal
+from zlb.web.job_goal import JobGoal, describe_result, read_goal
 from zlb.web.searches import HostedSearch
 from zlb.web.totals import GridTotals
 from zlb.wire.status_messages import WorkerStatus
@@ -60,6 +62,7 @@ class GridSnapshot(Struct):
     peers: list[Row] = []
     jobs: list[Row] = []
     calls: list[Row] = []
+    tasks: list[Row] = []
     trackers: list[Row] = []
     mining: list[Row] = []
     credit: list[Row] = []
@@ -200,6 +203,7 @@ class SnapshotBuilder:
                 for node, report in seen.nodes.items()
                 for calls in report.status.calls
             ],
+            tasks=list_served_tasks(seen),
             trackers=_list_trackers(tracked),
             mining=[
                 asdict(mining) | {"node": node, "accounts": list(map(asdict, mining.accounts))}
@@ -397,6 +401,7 @@ class SnapshotBuilder:
             "eta_s": (line.size - line.done) / speed if speed and line.status is Status.RUNNING else None,
             "last_hits": hit_fields(((n, digest[:HIT_DIGEST_BYTES]) for n, digest in hits), goal),
             "goal": goal.description,
+            "task": find_task_name(line.kernel),
             "calls": None,
             "managed": is_managed,
             "offered": seen.offered.get(line.job) if line.status in OPEN else None,
@@ -479,6 +484,8 @@ def hit_fields(hits: Iterable[tuple[int, bytes]], goal: JobGoal) -> list[Row]:
         row: Row = {"n": str(n), "digest": digest.hex()}
         if text := goal.written(n):
             row["text"] = text
+        if goal.is_task:
+            row["result"] = describe_result(digest)
         rows.append(row)
     return rows
 

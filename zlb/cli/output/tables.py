@@ -13,6 +13,7 @@ from zlb.core import humanize
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.machine_names import name_nodes
+from zlb.core.work import find_task_name
 from zlb.nodes.observer import PeerWatched
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.search.verification.credit import MILLION, split
@@ -67,7 +68,7 @@ def describe_title(entry: CatalogEntry) -> str:
     summary = entry.summary
     if summary is not None and summary.kind == "commands":
         return humanize.text(entry.name or summary.progress.name)
-    return humanize.text(entry.name or entry.line.name)
+    return humanize.text(entry.name or entry.line.name or find_task_name(entry.line.kernel))
 
 
 def _describe_status(entry: CatalogEntry) -> str:

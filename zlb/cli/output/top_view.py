@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from zlb.api.catalog.listing import CatalogEntry
 from zlb.api.catalog.run_watch import WatchedRun
+from zlb.api.status_fields import list_served_tasks
 from zlb.cli.output import tables
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, summarize_command_failure, summarize_traceback
@@ -19,6 +20,7 @@ from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.endpoints import shown
 from zlb.core.errors import ZlbError
 from zlb.core.machine_names import name_nodes
+from zlb.core.work import find_task_name
 from zlb.membership.version_differences import list_differences
 from zlb.protocols.tracker.commands import OPEN
 
@@ -85,6 +87,7 @@ def as_lines(
         *humanize.table(*tables.drop_empty_columns(HEAD, rows)),
         *down,
         *_list_bans(bans, names),
+        *_list_tasks(seen),
         *_list_devices(seen, names),
         *_list_functions(seen, names),
         *_list_versions(seen),
@@ -114,6 +117,7 @@ def draw(
     notes = [
         *down[: height // 4],
         *_list_bans(bans, names)[: height // 6],
+        *_list_tasks(seen)[: height // 4],
         *_list_devices(seen, names)[: height // 4],
         *_list_functions(seen, names)[: height // 6],
         *_list_versions(seen)[: height // 8],
@@ -162,6 +166,16 @@ def _name_hidden(seen: Observation, names: Names) -> list[str]:
 
 def _list_bans(bans: Bans, names: Names) -> list[str]:
     return [f"{names[node]} is banned: {humanize.text(why)}" for node, why in bans.items()]
+
+
+def _list_tasks(seen: Observation) -> list[str]:
+    """Give a line to each task that peers serve as requests."""
+    lines = []
+    for row in list_served_tasks(seen):
+        size = f"{humanize.count(row['replicas'], 'replica')} with {humanize.count(row['workers'], 'worker')}"
+        counts = ", ".join(f"{row[state]:,} {state}" for state in ("running", "queued", "done", "failed"))
+        lines.append(f"task {humanize.text(row['task'])}: {size}; {counts}")
+    return lines
 
 
 def _list_devices(seen: Observation, names: Names) -> list[str]:
@@ -263,7 +277,7 @@ def _draw_searches(jobs: Sequence[JobLine], width: int) -> Table:
     for line in jobs:
         figures = humanize.share(line.done, line.size), humanize.number(line.hits)
         date = tables.format_date(line.submitted_wall_ns) if line.submitted_wall_ns else ""
-        name = _line(humanize.text(line.name))
+        name = _line(humanize.text(line.name or find_task_name(line.kernel)))
         name.truncate(width // 4)
         texts = humanize.shorten(line.coordinator), date, name.plain
         rows.append((line.job, *figures, *(text or tables.NOTHING for text in texts)))

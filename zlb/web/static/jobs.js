@@ -6,9 +6,10 @@ import { drawProgram, listCallFacts } from "./programs.js";
 import { find, resize, show, table, tint } from "./widgets.js";
 
 /**
- * @typedef {{n: string, digest: string, text?: ?string}} Hit
+ * @typedef {{n: string, digest: string, text?: ?string, result?: string}} Hit
  * @typedef {{cell_size: string, nodes: string[], names: string[], cells: number[]}} RangeMap
  * @typedef {{job: string, name: string, kernel: string, status: string, detail: string, size: string, done: string,
+ *   task?: string,
  *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
  *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number,
  *   calls: ?import("./programs.js").Calls, kind?: string, submitter?: ?string, keeper?: ?string,
@@ -113,7 +114,7 @@ export function addCard(job, isExpanded) {
 export function drawJob(card, job, canChange) {
   const share = Number(job.done) / Number(job.size); // not finite if a program's total is unknown
   show(find(".title", card), describeTitle(job));
-  const when = [job.name && job.job, job.submitted && format.date(job.submitted)];
+  const when = [(job.name || job.task) && job.job, job.submitted && format.date(job.submitted)];
   show(find(".when", card), when.filter(Boolean).join(" · "));
   find(".uncollected", card).hidden = !job.uncollected || isOpen(job);
   const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : undefined;
@@ -135,9 +136,9 @@ export function drawJob(card, job, canChange) {
     show(find("dd", fact), facts[index][1]);
   });
   show(find(".detail", card), job.detail);
-  table(find(".hits", card), "Latest hits", [...job.last_hits].reverse(), [
-    { title: "Hit", value: (hit) => (hit.text ? `${hit.text} (${hit.n})` : hit.n), style: "mono" },
-    { title: "Digest", value: (hit) => hit.digest, style: "mono muted clip" },
+  table(find(".hits", card), job.task ? "Latest results" : "Latest hits", [...job.last_hits].reverse(), [
+    { title: job.task ? "Call" : "Hit", value: (hit) => (hit.text ? `${hit.text} (${hit.n})` : hit.n), style: "mono" },
+    { title: job.task ? "Result" : "Digest", value: (hit) => hit.result ?? hit.digest, style: "mono muted clip" },
   ]);
   const owner = job.epoch ? "a tracker that is not connected" : "its submitter";
   const control = isOpen(job) && !job.managed ? ` · controlled by ${owner}` : "";
@@ -161,9 +162,9 @@ export function drawJob(card, job, canChange) {
  * The script of a command is zlb itself, which says nothing.
  * @param {Job} job
  */
-function describeTitle({ job, name, kind, calls }) {
+function describeTitle({ job, name, kind, calls, task }) {
   const isUnnamedCommand = calls && kind === "commands" && name === `${calls.script}: ${calls.function}`;
-  return isUnnamedCommand ? calls.function : name || job;
+  return isUnnamedCommand ? calls.function : name || task || job;
 }
 
 /**
@@ -180,13 +181,18 @@ function drawBar(bar, job, share) {
   find(".failures", bar).style.width = `${100 * failed}%`;
 }
 
-/** @param {Job} job */
+/**
+ * @param {Job} job
+ * @returns {Record<string, string>}
+ */
 function listSearchFacts(job) {
+  const time = { [isOpen(job) ? "ETA" : "Took"]: format.duration(isOpen(job) ? job.eta_s : job.elapsed_s) };
+  if (job.task) return { Done: format.count(job.done), Calls: format.count(job.size), ...time };
   return {
     Searched: format.count(job.done),
     Range: format.count(job.size),
     Speed: format.rate(isOpen(job) ? job.speed : Number(job.done) / (job.elapsed_s || 1)),
-    ...(isOpen(job) ? { ETA: format.duration(job.eta_s) } : { Took: format.duration(job.elapsed_s) }),
+    ...time,
     "Searched twice": format.count(job.recomputed),
     Hits: job.hits,
   };

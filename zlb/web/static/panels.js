@@ -14,6 +14,8 @@ import { chart, find, findInput, show, table } from "./widgets.js";
  * @property {import("./jobs.js").Job[]} jobs
  * @property {{node: string, name: string, program: string, running: number, done: number, failed: number,
  *   last_error: string}[]} calls
+ * @property {{task: string, replicas: number, workers: number, running: number, queued: number, done: number,
+ *   failed: number}[]} tasks
  * @property {{node: string, role: string, term: number, lag: ?number}[]} trackers
  * @property {{chain: string, height: number, blocks: number, shares: number,
  *   accounts: {address: string, hashes: number, owed: number, paid: number}[]}[]} mining
@@ -45,6 +47,7 @@ export function draw(snapshot, canChange) {
   drawPeers(snapshot);
   drawJobs(snapshot.jobs, snapshot.older_jobs, canChange);
   drawHints(snapshot);
+  drawTasks(snapshot);
   drawCalls(snapshot);
   drawMining(snapshot);
   drawSidebar(snapshot);
@@ -131,6 +134,24 @@ function drawPeers({ peers }) {
 function drawHints({ examples }) {
   show(find("#submit-hint"), examples?.submit ?? "");
   show(find("#grid-hint"), examples?.grid ?? "");
+}
+
+/** @param {Snapshot} snapshot */
+function drawTasks({ tasks }) {
+  find("#served").hidden = !tasks.length;
+  table(find("#tasks"), "Served tasks", tasks, [
+    { title: "Task", value: (row) => row.task, style: "mono clip", hint: (row) => row.task },
+    {
+      title: "Replicas",
+      value: (row) => format.count(row.replicas),
+      style: (row) => (row.replicas ? "number" : "number bad"),
+    },
+    { title: "Workers", value: (row) => format.count(row.workers), style: "number" },
+    { title: "Running", value: (row) => format.count(row.running), style: "number" },
+    { title: "Queued", value: (row) => format.count(row.queued), style: "number" },
+    { title: "Done", value: (row) => format.count(row.done), style: "number" },
+    { title: "Failed", value: (row) => format.count(row.failed), style: "number" },
+  ]);
 }
 
 /** @param {Snapshot} snapshot */
