@@ -38,6 +38,7 @@ NO_TIME = ("--seconds", "0")
 PARTS = {
     **dict.fromkeys(("bus", "feeds", "files", "gateway"), NO_TIME),
     "balance": ("--tasks", "100", "--seconds", "0.01", "--peers", "4", "--simulated", "10"),
+    "serving": ("--requests", "100"),
     "named_tasks": NO_TIME,
     "checking": ("--seconds", "0.01"),
     "bulk": ("--only", "loopback"),
