@@ -42,7 +42,7 @@ OTHER_PAGES = [*sorted(set(ROOT.glob("docs/guides/**/*.md")) - set(FIRST_GUIDES)
 SYSTEM_ROW = re.compile(r"^\| \*\*(\w+)\*\* \|.*\| `(.*)` \|.*$", re.MULTILINE)
 SHOWN_BY_SYSTEM = {
     "Grid": "828028…",
-    "Balancer": "…two-choices+stealing…",
+    "Balancer": "…600 of 600 answers are correct…",
     "Feeds": "…level 3…",
     "Files": "…hello, world…",
     "Gateways": "…B serves on…",

@@ -111,7 +111,7 @@ def test_hashcash(root: Path, environment: dict[str, str]) -> None:
 def test_experts_answer_all_requests_and_are_loaded_once(root: Path, environment: dict[str, str]) -> None:
     *_, joined, last = run(root, environment, "experts.py", "--requests", "150")
     assert " e: " in joined and " d: " not in joined
-    assert last.startswith("150 of 150 answers are correct") and last.endswith(" 0 repeated")
+    assert last.startswith("150 of 150 answers are correct") and last.endswith("5 replicas, 5 loads")
 
 
 def test_peers_share_tasks_though_one_is_killed_and_one_stopped(
