@@ -19,6 +19,7 @@ jobs:
           - { subject: projects, seeds: 500 }
           - { subject: gateways, seeds: 300 }
           - { subject: searches, seeds: 200 }
+          - { subject: tasks, seeds: 200 }
           - { subject: engines, seeds: 300 }
           - { subject: engines --mode ray, seeds: 40 }
           - { subject: jobs, seeds: 50 }

@@ -16,6 +16,7 @@ from zlb.core.limits import LOAD_NS_MAX, LOG_NUMBER_MAX
 from zlb.core.message import Message
 from zlb.core.replica import Entry, EntryKind
 from zlb.core.software import Platform, Wanted
+from zlb.core.work import Ending
 from zlb.wire import balancing_messages as b
 from zlb.wire import call_messages as c
 from zlb.wire import feed_messages as feed
@@ -26,6 +27,7 @@ from zlb.wire import job_messages as j
 from zlb.wire import membership_messages as g
 from zlb.wire import messages as m
 from zlb.wire import raft_messages as raft
+from zlb.wire import request_messages as r
 from zlb.wire import status_messages as status
 from zlb.wire import tracker_messages as t
 from zlb.wire import transport_messages as transport
@@ -52,7 +54,8 @@ SAMPLES: list[Message] = [
                       status.MiningStatus("regtest", 101, 1, 9, (status.AccountStatus("bcrt1q", 4.0, 5, 6),)),
                       ("tcp://127.0.0.1:7101",), (status.ProgramStatus("c2", "linked", 5, PROGRESS),), (2, 3),
                       status.MachineUsage(0.5, 1, 2),
-                      hash_devices=(status.DeviceStatus("opencl:0", "Fast", "hashing", "md5", 2e10),)),
+                      hash_devices=(status.DeviceStatus("opencl:0", "Fast", "hashing", "md5", 2e10),),
+                      served=(status.TaskStatus("predict", 2, 1, 3, 40, 5),)),
     status.JobStatus("j", 1, "sha256", "shares", "running", "", 3, 1, 1, 2, 1, 9, (Hit(0, b"d"),),
                      (status.WorkerStatus("p1", 1, 0.5, ""),), 1, (14, 9, 0), b"\x80"),
     status.Forwarded("u1", "c1", b"frame", "browser-1"),
@@ -231,6 +234,11 @@ SAMPLES: list[Message] = [
     feed.FeedTable("temperature", 2, 4_000_000_000),
     feed.FeedTable("t", 1, 7, (feed.Subscription("s1", 2, "r1", 10_000_000),), True, True),
     b.TasksCancel(("s/1",)),
+    r.RequestsAsk((("predict", 7),)),
+    r.RequestsOffer(1, 2, TOP, r.ServiceState.READY, ("predict",), ("expert-1",), 2, 5, True, ""),
+    r.RequestsSent(TOP, 3, (r.SentRequest(4, "predict", b"\x01", 5, 1, False, ("p2",)),)),
+    r.RequestsDone((r.RequestReply(4, Ending.RETURNED, b"\x02", 9), r.RequestReply(5, Ending.HANDED_BACK, to="p2")), 0),
+    r.RequestsWaiting(True),
     calls.FunctionsAsk(b"\x01" * 32, "3.11"),
     calls.FunctionsAnswer(0, "no"),
     calls.DataRequest(b"\x02" * 32, 1),

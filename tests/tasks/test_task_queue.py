@@ -108,3 +108,13 @@ def test_an_exception_cancels_running_and_waiting_calls(site, state_dir):
     with pytest.raises(KeyError):
         fail()
     assert all(future.cancelled() for future in futures)
+
+
+def test_cancelling_one_call_of_a_shared_job_warns(site, state_dir, monkeypatch, caplog):
+    monkeypatch.setattr(task_queue, "LINGER_S", 0.5)
+    with zlb.Grid(1, state_dir=state_dir) as grid:
+        futures = [grid.submit("echo", n, gate=str(site / "gate")) for n in range(4)]
+        wait_until(futures[-1].running)
+        assert futures[-1].cancel()
+        wait_until(lambda: "may still run" in caplog.text)
+        (site / "gate").touch()

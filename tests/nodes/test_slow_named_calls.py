@@ -1,0 +1,160 @@
+"""How often a slow or stuck call of a named task starts, in the simulator."""
+
+from functools import partial
+
+import pytest
+
+from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig
+from zlb.core.events import JobEnded, JobWaits, VolunteersUsed
+from zlb.core.limits import SECOND
+from zlb.core.work import NO_SECOND_COPY, WITH_VOLUNTEERS, Hit, Oracle, Searched, SearchJob, StopRule
+from zlb.nodes.peer import Peer
+from zlb.nodes.submitter import Submitter
+from zlb.protocols.membership.permissions import GridRole
+from zlb.sim.engine.world import World
+from zlb.wire import values
+
+pytestmark = pytest.mark.slow
+ORACLE = Oracle(lambda n: None, by_vote=True)
+STUCK = 10**6
+
+
+class Slot:
+    """Runs the calls of one run after those of another."""
+
+    def __init__(self, grid, name):
+        self.grid, self.name = grid, name
+        self.runs, self.stopped = {}, []
+        self.began_at = self.ends_at = None
+
+    def run(self, now, run_id, work):
+        self.runs[run_id] = work.start
+        self._begin(now)
+
+    def _begin(self, now):
+        if self.runs and self.ends_at is None:
+            call = next(iter(self.runs.values()))
+            self.grid.starts.append((call, self.name, now // SECOND))
+            self.began_at = now
+            self.ends_at = now + int(self.grid.take_seconds(self.name) * SECOND)
+
+    def stop(self, now, run_id):
+        if run_id == next(iter(self.runs), None):
+            self.grid.killed.append(self.name)
+            self.ends_at = None
+        if run_id in self.runs:
+            self.stopped.append((run_id, Searched(self.runs.pop(run_id), (), 0)))
+        self._begin(now)
+
+    def next_at(self):
+        return 0 if self.stopped else self.ends_at
+
+    def finish(self, now):
+        if self.stopped:
+            return self.stopped.pop()
+        run_id = next(iter(self.runs))
+        call, busy_ns, self.ends_at = self.runs.pop(run_id), now - self.began_at, None
+        self._begin(now)
+        return run_id, Searched(call + 1, (Hit(call, b"result"),), busy_ns)
+
+
+class Grid:
+    """A job on one-slot peers. Those whose names begin with v are volunteers; `hidden` ones only dial the first."""
+
+    def __init__(self, names, take_seconds, calls=1, copies=1, params=(), hidden=()):
+        self.take_seconds = take_seconds
+        self.starts, self.killed, self.events = [], [], []
+        self.world = World(1, None, lambda _name, event: self.events.append(event))
+        self.endpoints = [f"tcp://{name}:1" for name in names]
+        for name in (*names, *hidden):
+            listen = f"tcp://{name}:1" if name in names else ""
+            self.world.add(
+                name, partial(self._boot_peer, name, listen), partial(Slot, self, name), listen or None
+            )
+        self.world.run(SECOND)
+        job = SearchJob("j", "task:work", values.pack(dict.fromkeys(params)), ((0, calls),), StopRule.ALL, 0)
+        method = Method.QUORUM if copies > 1 else Method.NONE
+        config = SubmitterConfig(coordinator=CoordinatorConfig(method, copies, split_ns=SECOND // 5))
+
+        def boot(incarnation, _records, rng):
+            node = Submitter("s", incarnation, "", self.endpoints, job, ORACLE, config, rng)
+            node.attach(self)
+            return node
+
+        self.world.add("s", boot, partial(Slot, self, "s"))
+        while not self.find(JobEnded) and self.world.now < 220 * SECOND:
+            self.world.run(self.world.now + SECOND)
+
+    def _boot_peer(self, name, listen, incarnation, _records, rng):
+        config = PeerConfig(measure_kernel="")
+        peer = Peer(name, incarnation, listen, "", self.endpoints[:1], config, rng, {}, lambda *_: ORACLE)
+        peer.attach(self)
+        return peer
+
+    def role_of(self, node):
+        return GridRole.WORKER if node.startswith("v") else GridRole.SUBMITTER
+
+    def find_own_role(self):
+        return GridRole.SUBMITTER
+
+    def find(self, kind):
+        return [event for event in self.events if isinstance(event, kind)]
+
+
+def in_turn(*seconds):
+    """The durations of successive starts. The last one holds for all further starts."""
+    left = list(seconds)
+    return lambda _name: left.pop(0) if len(left) > 1 else left[0]
+
+
+@pytest.mark.parametrize("copies", [1, 2])
+def test_a_slow_call_on_healthy_peers_gets_no_second_copy(copies):
+    grid = Grid("abc", in_turn(25), copies=copies)
+    assert len(grid.starts) == copies
+    assert [(ended.status, ended.detail) for ended in grid.find(JobEnded)] == [("complete", "")]
+    assert not grid.find(JobWaits) and not grid.find(VolunteersUsed)
+
+
+def test_a_stuck_call_is_rescued_after_a_minute_and_that_is_announced():
+    grid = Grid("ab", in_turn(STUCK, 1))
+    assert [at for _, _, at in grid.starts] == [1, 61]
+    assert "After 60 s another peer starts it again" in grid.find(JobWaits)[0].why
+    assert grid.find(JobEnded)
+
+
+def test_the_patience_grows_with_the_longest_finished_call():
+    grid = Grid("ab", in_turn(10, 90), calls=2)
+    assert len(grid.starts) == 2 and grid.find(JobEnded)
+
+
+def test_the_later_copy_is_not_killed_when_the_first_returns():
+    grid = Grid("ab", in_turn(70))
+    assert len(grid.starts) == 2 and not grid.killed
+    assert grid.find(JobEnded)[0].elapsed_ns >= 130 * SECOND
+
+
+@pytest.mark.parametrize("names", ["ab", ("v1", "v2")])
+def test_retries_0_forbids_the_rescue(names):
+    grid = Grid(names, in_turn(80, 1), params=[NO_SECOND_COPY])
+    assert len(grid.starts) == 1
+    assert "With retries=0" in grid.find(JobWaits)[0].why
+
+
+def test_a_volunteer_cannot_hold_a_call():
+    (ended,) = Grid(["v1", "v2"], in_turn(STUCK, 1)).find(JobEnded)
+    assert ended.elapsed_ns < 6 * SECOND and ended.detail == WITH_VOLUNTEERS
+
+
+def test_a_quorum_of_volunteers_finishes_a_long_call():
+    (ended,) = Grid(["v1", "v2", "v3"], in_turn(25), copies=2).find(JobEnded)
+    assert ended.status == "complete"
+
+
+@pytest.mark.parametrize(
+    ("below", "params", "is_repeated"), [("b", (), False), ("v", (), True), ("v", [NO_SECOND_COPY], False)]
+)
+def test_a_hub_is_as_patient_as_a_coordinator_and_reports_its_volunteers(below, params, is_repeated):
+    grid = Grid("a", lambda name: 0.05 if name == "a" else 25, calls=120, hidden=[below], params=params)
+    assert below in {name for _, name, _ in grid.starts}
+    assert (len(grid.starts) > 120) is is_repeated
+    assert len(grid.find(VolunteersUsed)) == (below == "v")

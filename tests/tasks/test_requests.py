@@ -1,0 +1,239 @@
+"""Requests with real peers and worker processes. The protocol is tested in `tests/protocols/balancing`."""
+
+import asyncio
+import json
+import os
+import signal
+import sys
+from importlib import import_module
+
+import numpy as np
+import pytest
+
+from tests.support.processes import ENOUGH_S, Peer, free_endpoints, spawning
+from tests.support.sandboxed_peer import make_home, needs_sandbox, start_sandboxed_peer
+from tests.support.waiting import wait_until
+from zlb import Grid, JobFailed, Refused, Unreachable, WorkerLost
+from zlb.protocols.balancing.requests import client
+from zlb.tasks.requests import connection
+
+pytestmark = pytest.mark.slow
+MODEL = """
+import asyncio, os, time, zlb
+
+if weights := os.environ.get("WEIGHTS"):
+    open(weights).close()
+
+@zlb.task
+def mirror(*args, **kwargs):
+    return args, kwargs
+
+@zlb.task
+def evaluate(text):
+    return eval(text)
+
+@zlb.task
+def hold(path, crashes=False):
+    with open(path, "a") as file:
+        file.write("start ")
+    while not os.path.exists(f"{path}.go"):
+        os._exit(7) if crashes else time.sleep(0.01)
+    return os.getpid()
+
+@zlb.task
+async def find_loop():
+    await asyncio.sleep(0)
+    return id(asyncio.get_running_loop())
+"""
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    site = tmp_path_factory.mktemp("site")
+    for name, text in {"served_model": MODEL, "namesake": MODEL, "taskless": ""}.items():
+        (site / f"{name}.py").write_text(text)
+    return site
+
+
+def start_replica(spawn, site, *options, sign="serving the tasks", endpoint="", **variables):
+    endpoint = endpoint or free_endpoints(1)[0]
+    options = "--listen", endpoint, "--slots=1", "--simd=hashlib", "--tasks=served_model", *options
+    peer = spawn(
+        Peer, "zlb.cli.commands.peer", *options, more={"PYTHONPATH": str(site), **variables}, prefix=("env",)
+    )
+    peer.endpoint = endpoint
+    peer.wait_for(sign)
+    return peer
+
+
+@pytest.fixture(scope="module")
+def replica(environment, site):
+    with spawning(environment) as spawn:
+        yield start_replica(spawn, site, "--label=Expert-1", "--gpus=1,2", CUDA_VISIBLE_DEVICES="0,1,2")
+
+
+@pytest.fixture
+def serving(replica):
+    with Grid(replica.endpoint, wait=ENOUGH_S) as grid:
+        yield grid.options(balance=True)
+
+
+def evaluate(serving, text):
+    return serving.submit("evaluate", text).result(ENOUGH_S)
+
+
+@pytest.fixture(params=["on a peer", "local"])
+def anywhere(request, site, monkeypatch):
+    if request.param == "on a peer":
+        yield request.getfixturevalue("serving")
+        return
+    monkeypatch.syspath_prepend(site)
+    import_module("served_model")
+    with Grid(1) as grid:
+        yield grid.options(balance=True)
+    del sys.modules["served_model"]
+
+
+def test_data_and_exceptions_follow_the_same_rules_everywhere(anywhere):
+    array = np.arange(1 << 19, dtype=np.float64).reshape(4, -1).T
+    (returned, pair), keywords = anywhere.submit("mirror", array, (1, {2}), fn=b"x").result(ENOUGH_S)
+    np.testing.assert_array_equal(returned, array, strict=True)
+    assert (pair, keywords) == ((1, {2}), {"fn": b"x"})
+    with pytest.raises(ValueError, match="at most 4 MiB"):
+        anywhere.submit("mirror", bytes(5 << 20))
+    with pytest.raises(TypeError, match="contains a range"):
+        anywhere.submit("mirror", range(3))
+    for text, message in {
+        "bytes(5 << 20)": "the result of evaluate is too large",
+        "range(3)": "the result of evaluate contains a range",
+        "exit('\\x1b\\ud800')": r"SystemExit: \\x1b\\ud800",
+        "1 / 0": "raised ZeroDivisionError",
+    }.items():
+        with pytest.raises(JobFailed, match=message) as raised:
+            evaluate(anywhere, text)
+    assert "return eval(text)" in str(raised.value.__cause__)
+
+    async def ask_twice():
+        return {await anywhere.submit("find_loop"), await anywhere.submit("find_loop")}
+
+    assert len(asyncio.run(ask_twice())) == 1
+
+
+def test_a_cancelled_request_and_a_departed_client_unload_nothing(serving, replica, tmp_path):
+    worker = evaluate(serving, "os.getpid()")
+    with Grid(replica.endpoint, wait=ENOUGH_S) as other:
+        future = other.options(balance=True).submit("hold", str(tmp_path / "a"))
+        wait_until((tmp_path / "a").exists)
+        assert future.cancel()
+    (tmp_path / "a.go").touch()
+    assert evaluate(serving, "os.getpid()") == worker
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        other.options(balance=True).submit("mirror")
+
+
+def test_a_worker_is_replaced_after_a_crash_a_timeout_or_a_kill(serving, replica, tmp_path):
+    for retries in (0, 1):
+        path = tmp_path / str(retries)
+        with pytest.raises(WorkerLost, match="exit status 7"):
+            serving.options(retries=retries).submit("hold", str(path), crashes=True).result(ENOUGH_S)
+        assert path.read_text().count("start") == retries + 1
+    with pytest.raises(TimeoutError, match=r"longer than 0\.1 s"):
+        evaluate(serving.options(timeout=0.1), "time.sleep(600)")
+    os.kill(evaluate(serving, "os.getpid()"), signal.SIGKILL)
+    replica.wait_for("its process has ended")
+    assert evaluate(serving.options(retries=0), "print('hello') or 1") == 1
+    replica.wait_for("task: hello")
+
+
+def test_workers_see_the_labels_and_gpus_of_their_peer(serving):
+    variables = evaluate(serving.options(labels="expert-1|expert-7"), "dict(os.environ)")
+    assert variables["CUDA_VISIBLE_DEVICES"] == "1,2"
+    assert "Expert-1" in variables["ZLB_PEER_LABELS"].split(",")
+
+
+def test_an_overloaded_grid_refuses_at_once_and_recovers(serving, tmp_path, monkeypatch):
+    monkeypatch.setattr(connection, "TASKS_HELD_BYTES_MAX", 10_000)
+    serving.submit("hold", str(tmp_path / "a"))
+    queued = serving.submit("mirror", bytes(6000))
+    with pytest.raises(Refused, match="overloaded: 2 requests"):
+        serving.submit("mirror", bytes(6000))
+    (tmp_path / "a.go").touch()
+    assert queued.result(ENOUGH_S) == serving.submit("mirror", bytes(6000)).result(ENOUGH_S)
+
+
+def test_top_shows_each_task(serving, replica, zlb):
+    serving.submit("mirror").result(ENOUGH_S)
+    top = "top", "--once", "--peer", replica.endpoint
+    wait_until(lambda: "task mirror: 1 replica with 1 worker; 0 running, 0 queued" in zlb(*top).out)
+    wait_until(lambda: len(json.loads(zlb(*top, "--json").out.splitlines()[0])["served"]) == 4)
+
+
+def test_a_grid_outlasts_an_absent_peer_a_failed_import_and_a_stop(spawn, site, tmp_path, monkeypatch):
+    monkeypatch.setattr(client, "CONNECT_NS", 0)
+    (endpoint,) = free_endpoints(1)
+    weights = tmp_path / "weights"
+    with Grid(endpoint, wait=0) as grid:
+        serving = grid.options(balance=True, retries=0)
+        with pytest.raises(Unreachable):
+            evaluate(serving, "1")
+        options = {"endpoint": endpoint, "WEIGHTS": str(weights), "CUDA_VISIBLE_DEVICES": "0"}
+        peer = start_replica(spawn, site, "--gpus=none", sign="cannot import the tasks", **options)
+        wait_until(lambda: "its tasks: FileNotFoundError" in str(serving.submit("mirror").exception()))
+        weights.touch()
+        wait_until(lambda: not serving.submit("mirror").exception())
+        assert evaluate(serving, "os.environ['CUDA_VISIBLE_DEVICES']") == ""
+
+        future = serving.submit("evaluate", "print('began') or time.sleep(3) or 'ended'")
+        peer.wait_for("began")
+        assert peer.end(signal.SIGTERM) == 0
+        assert future.result(ENOUGH_S) == "ended"
+
+
+@pytest.mark.parametrize(
+    ("option", "message"),
+    [
+        ("--tasks=missing", "the module missing is neither installed nor in"),
+        ("--tasks=taskless", "has no function with the decorator"),
+        ("--tasks=namesake", "two tasks are named mirror"),
+        ("--tasks=model.py", "takes the name of a module"),
+        ("--insecure", "cannot be combined with --tasks"),
+    ],
+)
+def test_wrong_modules_are_usage_errors(spawn, site, option, message):
+    assert start_replica(spawn, site, option, sign=message).popen.wait(ENOUGH_S) == 2
+
+
+def test_what_requests_cannot_do_is_refused():
+    with Grid(1) as grid:
+        serving = grid.options(balance=True)
+        for option in {"verify": "quorum:2"}, {"priority": 9}, {"memory": 1}, {"cores": 1}, {"outputs": "a"}:
+            with pytest.raises(ValueError, match=f"not {next(iter(option))}"):
+                serving.options(**option)
+            with pytest.raises(ValueError, match="takes only timeout"):
+                grid.options(**option).options(balance=True)
+        with pytest.raises(ValueError, match="only to submit"):
+            serving.map("mirror", [1])
+        with pytest.raises(ValueError, match="only to submit"):
+            serving.search("sha256", range(9), difficulty=1)
+        with pytest.raises(TypeError, match=r"submit a @zlb\.task"):
+            serving.submit(abs, 1)
+        with pytest.raises(ValueError, match="no task named 'unknown'"):
+            serving.submit("unknown")
+
+
+@needs_sandbox
+def test_a_sandboxed_worker_returns_4_mib_and_sees_only_what_is_allowed():
+    with make_home() as home:
+        (home / "served_model.py").write_text(MODEL)
+        (home / "secret").touch()
+        options = (
+            "--slots=1",
+            "--nice=0",
+            "--simd=hashlib",
+            "--tasks=served_model",
+            "--allow-read=served_model.py",
+        )
+        with start_sandboxed_peer(home, *options) as peer, Grid(peer.endpoint, wait=ENOUGH_S) as grid:
+            serving = grid.options(balance=True)
+            assert evaluate(serving, "bytes(4 << 20)") == bytes(4 << 20)
+            assert not evaluate(serving, f"os.path.exists('{home}/secret')")
