@@ -94,6 +94,10 @@ class Reactor:
         self._steps.append(step)
         self._wakeup.ring()
 
+    def call_next(self, step: Step) -> None:
+        """Like `call`, but from within a step, where the loop needs no wake-up."""
+        self._steps.append(step)
+
     def watch(self, descriptor: int, step: Step) -> None:
         """Take `step` whenever `descriptor` is readable. Only for the reactor's own thread."""
         self._readers[descriptor] = step

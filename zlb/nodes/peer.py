@@ -16,7 +16,7 @@ A step, such as `on_tick`, has three stages:
 2. `_settle` delivers `_to_me` and hands out free capacity. Without it, both wait for a later step.
 3. `flush` returns `_out` and empties it. So a step that calls another step must put the result back into `_out`.
 
-Call frames and routine load reports bypass these stages where they can: see `on_message`.
+Call frames, requests and routine load reports bypass these stages where they can: see `on_message`.
 """
 
 from __future__ import annotations
@@ -60,6 +60,7 @@ from zlb.core.timers import NEVER
 from zlb.core.work import (
     Checker,
     Outcome,
+    Served,
     cannot_check,
 )
 from zlb.nodes.linked_node import TimedCore
@@ -165,7 +166,7 @@ class Peer(MonitoredNode):
         self._to_me: deque[Message] = deque()
         """Messages between our own coordinators and our worker."""
         self._others_due_at: int | None = None
-        """The deadline before a series of call frames or load reports, which cannot make most parts due sooner."""
+        """The deadline before a series of the shortcuts in `on_message`, which cannot make most parts due sooner."""
 
         self.gossip = Gossip(me, incarnation, config.gossip)
         self.neighbours = Links(
@@ -262,11 +263,15 @@ class Peer(MonitoredNode):
         return super().flush()
 
     def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
-        """Call frames and load reports bypass the other parts, which would cost more than they do themselves."""
+        """Call frames, requests and load reports bypass the other parts, which would cost more than they do."""
         node = NodeId(src)
         if self.life.stop_at == NEVER and self.neighbours.is_linked(node):
             if type(message) is CallFrame:
                 return self._on_call_frame(now, node, message)
+            if type(message) is RequestsSent:
+                self.neighbours.on_heard(now, node, message)
+                self.gossip.wake(now)
+                return self._after_requests(now, self.tasks.on_message(now, node, message) or [])
             if type(message) is LoadUpdate and self._is_routine(node, message):
                 return self._on_routine_load(now, node, message)
         if type(message) is Hello and not (
@@ -283,9 +288,16 @@ class Peer(MonitoredNode):
     def _on_routine_load(self, now: int, node: NodeId, message: LoadUpdate) -> list[Effect]:
         self.neighbours.on_heard(now, node, message)
         self._on_load_update(now, node, message)
+        self._note_tasks_deadline()
+        return []
+
+    def _note_tasks_deadline(self) -> None:
         due_at = self._others_due_at
         self._others_due_at = self.deadline() if due_at is None else min(due_at, self.tasks.deadline())
-        return []
+
+    def _after_requests(self, now: int, effects: list[Effect]) -> list[Effect]:
+        self._note_tasks_deadline()
+        return self._after_calls(now, effects)
 
     def _on_call_frame(self, now: int, node: NodeId, message: CallFrame) -> list[Effect]:
         self.neighbours.on_heard(now, node, message)
@@ -348,6 +360,8 @@ class Peer(MonitoredNode):
 
     def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> list[Effect]:
         """Pass the outcome of a run to the worker, the task queue, or the measurement."""
+        if type(outcome) is Served and self.life.stop_at == NEVER:
+            return self._after_requests(now, self.tasks.on_done(now, run_id, outcome) or [])
         if run_id == self._measurement.run_id:
             self._measurement.on_done(now, outcome, is_cancelled=self.life.is_ending)
         elif (effects := self.tasks.on_done(now, run_id, outcome)) is not None:
@@ -492,12 +506,12 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.worker.on_message(now, src, message))
             case DataRequest() | DataPiece() | DataAsk() | DataHeld():
                 self._absorb(now, self.data.on_message(now, src, message) or [])
-            case TasksMove() | RequestsSent():
+            case TasksMove():
                 self.gossip.wake(now)  # the sender suspects a peer that reports rarely
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case TasksMoved() | TasksWanted() | TasksDone() | TasksDoneAck() | TasksCancel():
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
-            case RequestsAsk() | RequestsWaiting():
+            case RequestsAsk() | RequestsSent() | RequestsWaiting():
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case FunctionsAsk():
                 self._programs.on_functions_ask(src)

@@ -179,7 +179,7 @@ def make_peer_reactor(
 
         pool = workers.get_pool()
         calls.watch_pool(pool)
-        request_workers = RequestWorkers(task_modules, node, pool, reactor.call, owners.confinement, gpus)
+        request_workers = RequestWorkers(task_modules, node, pool, reactor, owners.confinement, gpus)
         workers.serve = request_workers.run
         reactor.call(request_workers.start_missing)
     return reactor

@@ -36,7 +36,7 @@ from zlb.core.ids import RunId
 from zlb.core.limits import REQUEST_BYTES_MAX, TEXT_BYTES_MAX
 from zlb.core.timers import Backoff
 from zlb.core.work import Ending, Serve, Served
-from zlb.drivers.reactor import Step
+from zlb.drivers.reactor import Reactor, Step
 from zlb.drivers.system.gpus import Gpus
 from zlb.nodes.peer import Peer
 from zlb.protocols.balancing.requests.desk import Service
@@ -52,14 +52,14 @@ log = logging.getLogger("zlb")
 
 
 class RequestWorkers:
-    """The workers that perform the `Serve` runs of `peer`. `call` passes a step to its reactor."""
+    """The workers that perform the `Serve` runs of `peer`, which `reactor` drives."""
 
     def __init__(
         self,
         modules: tuple[str, ...],
         peer: Peer,
         pool: WorkerPool,
-        call: Callable[[Step], None],
+        reactor: Reactor,
         confinement: Confinement | None,
         gpus: Gpus,
     ) -> None:
@@ -67,7 +67,9 @@ class RequestWorkers:
         self._directory = os.getcwd()
         self._peer = peer
         self._pool = pool
-        self._call = call
+        self._reactor = reactor
+        self._thread_id = 0
+        """The reactor's, from its first step here."""
         self._confinement = confinement
         self._gpus = gpus
         self._serve_request = pack_function(serve_request)
@@ -84,6 +86,7 @@ class RequestWorkers:
 
     def start_missing(self, now: int) -> list[Effect]:
         """Start a worker for each slot that lacks one."""
+        self._thread_id = threading.get_ident()
         if self._peer.life.is_ending:
             return []
         if self._peer.life.rest_reason:  # the machine's owner may have needed the worker's memory
@@ -106,8 +109,18 @@ class RequestWorkers:
 
     def run(self, run_id: RunId, work: Serve) -> None:
         """Start a request. The peer orders that only while a worker is idle."""
+        if not self._idle:  # it has died while the order waited for a record to become durable
+            self._call(lambda now: self._peer.on_done(now, run_id, Served(Ending.HANDED_BACK)))
+            return
         on_end = partial(self._on_served, run_id)
         self._submit(self._idle.pop(), self._serve_request, (work.task, work.params), on_end, work.timeout_ns)
+
+    def _call(self, step: Step) -> None:
+        """Pass a step to the reactor, whose own thread reads most replies."""
+        if threading.get_ident() == self._thread_id:
+            self._reactor.call_next(step)
+        else:
+            self._reactor.call(step)
 
     def _submit(
         self,
