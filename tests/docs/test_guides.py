@@ -29,6 +29,7 @@ from typing import NamedTuple
 import pytest
 
 from tests.support import bitcoind
+from tests.support.namespaces import ISOLATED
 from tests.support.skips import require_command
 from zlb.core.range_syntax import parse_range
 
@@ -53,8 +54,6 @@ TERMINAL = re.compile(r" +# terminal (\d)$", re.MULTILINE)
 BACKGROUND = re.compile(r" &( +#.*)?$")
 SELF_CONTAINED = re.compile(r"examples/|zlb (demo|feed demo|sim)")
 """Commands that leave nothing in the home directory, as their own tests check."""
-ISOLATED = ["unshare", "--net", "--map-root-user", "--pid", "--mount-proc", "--kill-child"]
-"""All ports are free in there, and every process ends with the shell."""
 TIMEOUT_S = 240
 README_TIMEOUT_S = 900
 

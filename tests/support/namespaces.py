@@ -16,6 +16,8 @@ from tests.support.processes import ENOUGH_S, Answer, Peer, run_zlb
 
 NETWORKS = itertools.cycle("abcdefgh")
 """What is taken down takes its time to go, and its name with it."""
+ISOLATED = ["unshare", "--net", "--map-root-user", "--pid", "--mount-proc", "--kill-child"]
+"""All ports are free in there, and every process ends with the shell."""
 
 
 def ip(*words: str) -> None:

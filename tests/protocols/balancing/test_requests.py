@@ -173,6 +173,15 @@ def test_bad_requests_put_no_replica_out():
     assert not grid.notices
 
 
+def test_a_replica_that_has_had_all_bad_requests_shares_the_next_burst():
+    grid = start_grid(Site(), Site())
+    grid.world.call(grid.world.now, "p1", lambda peer, now: peer.on_rest(now, "in use"))
+    send_steadily(grid, 5, fate=Ending.RAISED)
+    grid.world.call(grid.world.now, "p1", Peer.on_resume)
+    grid.pass_time(10 * MS)
+    assert count_starts(send_steadily(grid, 2, 0, duration_ns=3 * SECOND)) == {"p0": 1, "p1": 1}
+
+
 @pytest.mark.slow
 def test_large_arguments_cross_a_slow_link_once():
     grid = RequestGrid(1, [Site(policy="random")] * 3)

@@ -291,16 +291,13 @@ class RequestClient(Core):
 
     def _recall_for(self, now: int, idle: NodeId) -> None:
         """Steal for an idle replica. It cannot do that itself if it is new, or has no link with the busy one."""
+        lanes = {lane for lane in self._lanes.values() if lane.sent and idle in self._list_usable(now, lane)}
         longest: list[int] = []
         victim = idle
         for node, replica in self._replicas.items():
             if not (replica.offer.migrates and replica.load_ns) or replica.is_silent(now):
                 continue
-            numbers = []
-            for number, key in replica.attempts.items():
-                lane = self._open[key].lane
-                if idle in lane.replicas and not lane.health.is_suspect(idle):
-                    numbers.append(number)
+            numbers = [number for number, key in replica.attempts.items() if self._open[key].lane in lanes]
             if len(numbers) > len(longest):
                 victim, longest = node, numbers
         self._recall(victim, longest[len(longest) // 2 :])

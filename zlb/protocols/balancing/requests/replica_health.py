@@ -17,8 +17,8 @@ from zlb.core.limits import SECOND
 
 SUSPECT_FAILURES = 3
 GAP_MAX = 1024
-PROBE_NS = 30 * SECOND
-"""A suspect is tried again after this time, however few requests there are."""
+PROBE_NS_MAX = 30 * SECOND
+"""However few requests end, a suspect waits only a second for each success of its gap, and no longer than this."""
 REPORTED_GAP = 64
 """A gap that chance hardly explains, so that the user is told."""
 
@@ -57,7 +57,8 @@ class ReplicaHealth:
         streak = self._streaks[node]
         if streak.probe is not None:
             return False
-        return self._successes - streak.successes_before >= streak.gap or now - streak.failed_at >= PROBE_NS
+        has_waited = now - streak.failed_at >= min(streak.gap * SECOND, PROBE_NS_MAX)
+        return has_waited or self._successes - streak.successes_before >= streak.gap
 
     def on_sent(self, node: NodeId, attempt: int) -> None:
         if self.is_suspect(node):

@@ -138,7 +138,7 @@ class RequestQueue(TaskQueue):
 
     def deadline(self) -> int:
         at = min(super().deadline(), self._desk.deadline())
-        if self._has_tasks:
+        if self._hints.is_active:
             return min(at, self._hints.deadline(self._is_free))
         return at
 
@@ -309,7 +309,7 @@ class RequestQueue(TaskQueue):
     def _send_due(self, now: int) -> None:
         super()._send_due(now)
         self._desk.send_due(now)
-        if not self._has_tasks:
+        if not self._hints.is_active:
             return
         self._hints.tell_due(now, bool(self._tasks.waiting), self._has_request_for)
         if self._is_free and (victim := self._hints.choose_victim(now)):

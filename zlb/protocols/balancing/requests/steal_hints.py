@@ -34,6 +34,11 @@ class StealHints(Subcore):
         """The neighbours at which requests wait, in the order in which they are asked."""
         self._ask_at = 0
 
+    @property
+    def is_active(self) -> bool:
+        """Whether there is anybody to tell or to ask."""
+        return bool(self._untold or self._victims)
+
     def deadline(self, is_free: bool) -> int:
         if is_free and self._victims:
             return min(self._tell_at, self._ask_at)
