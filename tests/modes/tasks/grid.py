@@ -14,7 +14,7 @@ from tests.modes.installation import Unavailable
 from tests.modes.machines import Lab
 from tests.modes.outcomes import Difference
 from tests.modes.processes import Process, Stuck, Terminal
-from tests.modes.tasks.runs import THIRD, VICTIM, Note, TaskRun
+from tests.modes.tasks.runs import OLDER_RELAYS, THIRD, VICTIM, Note, TaskRun
 from tests.modes.trial import Verdict
 from tests.modes.volunteer_grid import FIREWALLED_PORT, OPEN_PORT
 
@@ -85,7 +85,8 @@ class TaskGrid:
         for peer in self._peers:
             if "Traceback" in peer.log or not peer.is_running():
                 differences.append(Difference("peer", "no crash", peer.machine.name, said=peer.log))
-        return differences
+        by_kind = {(one.aspect, str(one.actual).partition("[")[0]): one for one in differences}
+        return list(by_kind.values())  # a report shows only the first few
 
     def _has_settled(self) -> bool:
         return all(
@@ -140,9 +141,9 @@ class TaskGrid:
             join_grid(
                 self.lab, self._peers[0].machine, machine, "--volunteer" if kind == "volunteer" else "--own"
             )
-        port = FIREWALLED_PORT if kind in ("behind NAT", "volunteer") else OPEN_PORT
+        port = FIREWALLED_PORT if kind in ("behind NAT", "volunteer", OLDER_RELAYS) else OPEN_PORT
         options = ["--slots=1", "--simd=hashlib", f"--listen=tcp://{machine.address}:{port}"]
-        if run.is_balanced and kind not in ("older", "volunteer"):
+        if run.is_balanced and kind != "volunteer" and not run.is_older(machine.name):
             options.append("--tasks=task_work")
         firewall = f'ip rule add sport {FIREWALLED_PORT} blackhole 2>/dev/null; exec "$@"'
         peer = Server(
@@ -152,9 +153,8 @@ class TaskGrid:
         self._start_peer(run, peer, "peer" if len(self._peers) > 1 else "grid create")
 
     def _start_peer(self, run: TaskRun, peer: Server, command: str = "peer") -> None:
-        is_older = peer.machine.name == THIRD and run.third_peer == "older"
         sign = "serving the tasks" if "--tasks=task_work" in peer.options else "listening"
-        self.lab.release = RELEASE_0_10 if is_older else ""
+        self.lab.release = RELEASE_0_10 if run.is_older(peer.machine.name) else ""
         try:
             peer.start(command, sign, **self._variables)
         finally:

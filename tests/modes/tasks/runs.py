@@ -11,6 +11,8 @@ from tests.modes.installed.task_work import compute, describe, make_value
 from tests.modes.outcomes import Difference
 
 VICTIM, THIRD = "desk2", "desk3"
+OLDER_RELAYS = "behind older relays"
+"""The third peer is behind NAT, and the other two are of release 0.10.0."""
 DURATIONS = {"short": [0.02] * 24, "medium": [1.0] * 12, "mixed": [4.5, *[0.1] * 8, 2.0], "long": [9.0]}
 TIMEOUT_S = 3.5
 CANCEL_S = 1.5
@@ -33,7 +35,7 @@ class TaskRun:
     """Programs that call a task on three one-slot peers, of which the second may fail."""
 
     is_balanced: bool = flag(0.55)
-    third_peer: str = choice("", "older", "behind NAT", "volunteer", rate=0.5)
+    third_peer: str = choice("", "older", "behind NAT", "volunteer", OLDER_RELAYS, rate=0.5)
     durations: str = choice("short", "medium", "mixed", "long", rate=0.75)
     clients: int = choice(1, 2, 3)
     fault: str = choice("", "kill", "short pause", "long pause", "drain", "stop", "restart all", rate=0.5)
@@ -51,7 +53,12 @@ class TaskRun:
     def servers(self) -> tuple:
         return self.is_balanced, self.third_peer
 
+    def is_older(self, machine: str) -> bool:
+        return self.third_peer == ("older" if machine == THIRD else OLDER_RELAYS)
+
     def is_valid(self) -> bool:
+        if self.third_peer == OLDER_RELAYS and (self.fault or self.has_labels or not self.is_balanced):
+            return False
         if self.is_balanced:
             restarts_relay = (
                 self.fault in ("drain", "stop", "restart all") and self.third_peer == "behind NAT"
