@@ -111,6 +111,13 @@ def test_systemd_gets_the_path_of_a_unit_outside_its_directory(login, tmp_path: 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("login", ["systemctl"], indirect=True)
+def test_the_service_of_a_replica_lets_requests_finish(login, call) -> None:
+    assert call("service", "install", "--tasks", "model").exit_code == 0
+    assert "TimeoutStopSec=30\nKillMode=mixed\n" in login.path.read_text()
+
+
+@pytest.mark.slow
 def test_a_failed_installation_changes_nothing(login, call, tmp_path: Path) -> None:
     for mistake in (("--policy", "none"), ("--join", "zlb1:a"), ("--state-dir", "a\nExecStart=b")):
         assert call("service", "install", *mistake).exit_code == 2

@@ -14,6 +14,9 @@ from zlb.core.work import NO_SECOND_COPY, WITH_VOLUNTEERS
 from zlb.membership.grid_target import GridTarget
 from zlb.search import grid_search
 from zlb.tasks.named_calls import find_name, start_task
+from zlb.web.job_goal import read_goal
+from zlb.web.snapshot import hit_fields
+from zlb.wire import values
 
 TARGET = GridTarget(Path(), 1, peers=("tcp://127.0.0.1:1",))
 
@@ -36,6 +39,13 @@ def test_a_map_ends_with_its_shortest_iterable(make):
 def test_an_endless_map_is_refused():
     with pytest.raises(TypeError, match="at most"):
         start_task(TARGET, "add", [itertools.repeat(0)], {}, DEFAULT_OPTIONS, None, False)
+
+
+def test_the_dashboard_shows_results_as_text():
+    results = {"value": [1, "a"]}, {"value": "a" * 40}, {"error": "KeyError: " + "a" * 40}
+    hits = [(0, values.pack(result)[:32]) for result in results]
+    shown = [row["result"] for row in hit_fields(hits, read_goal("task:add", b""))]
+    assert shown == ["[1, 'a']", "(too long to show here)", "raised an exception"]
 
 
 def test_a_named_task_can_be_a_coroutine():

@@ -13,6 +13,7 @@ import pytest
 from tests.support.processes import ENOUGH_S, Peer, free_endpoints, spawning
 from tests.support.sandboxed_peer import make_home, needs_sandbox, start_sandboxed_peer
 from tests.support.waiting import wait_until
+from tests.support.web import WebServer
 from zlb import Grid, JobFailed, Refused, Unreachable, WorkerLost
 from zlb.protocols.balancing.requests import client
 from zlb.tasks.requests import connection
@@ -166,6 +167,15 @@ def test_top_shows_each_task(serving, replica, zlb):
     top = "top", "--once", "--peer", replica.endpoint
     wait_until(lambda: "task mirror: 1 replica with 1 worker; 0 running, 0 queued" in zlb(*top).out)
     wait_until(lambda: len(json.loads(zlb(*top, "--json").out.splitlines()[0])["served"]) == 4)
+
+
+def test_the_metrics_have_each_task(serving, replica, spawn):
+    serving.submit("mirror").result(ENOUGH_S)
+    server = WebServer(spawn, "--peer", replica.endpoint)
+    wait_until(lambda: 'zlb_task_replicas{task="mirror"} 1.0' in server.request("/metrics").text)
+    text = server.request("/metrics").text
+    assert 'zlb_task_queued_requests{task="mirror"} 0.0' in text
+    assert 'outcome="failed",task="mirror"} 0.0' in text
 
 
 def test_a_grid_outlasts_an_absent_peer_a_failed_import_and_a_stop(spawn, site, tmp_path, monkeypatch):

@@ -141,11 +141,7 @@ function drawTasks({ tasks }) {
   find("#served").hidden = !tasks.length;
   table(find("#tasks"), "Served tasks", tasks, [
     { title: "Task", value: (row) => row.task, style: "mono clip", hint: (row) => row.task },
-    {
-      title: "Replicas",
-      value: (row) => format.count(row.replicas),
-      style: (row) => (row.replicas ? "number" : "number bad"),
-    },
+    { title: "Replicas", value: (row) => format.count(row.replicas), style: "number" },
     { title: "Workers", value: (row) => format.count(row.workers), style: "number" },
     { title: "Running", value: (row) => format.count(row.running), style: "number" },
     { title: "Queued", value: (row) => format.count(row.queued), style: "number" },

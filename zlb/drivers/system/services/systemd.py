@@ -23,7 +23,9 @@ _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
 _systemctl = partial(run_manager, "systemctl", "--user")
 
 
-def define_unit(command: str, search_path: str | None, description: str = DESCRIPTION) -> str:
+def define_unit(
+    command: str, search_path: str | None, description: str = DESCRIPTION, has_tasks: bool = False
+) -> str:
     """Return the unit with this `ExecStart` and `PATH`. examples/zlb-peer.service is made from it too.
 
     Without a `search_path`, the command sets up its own environment, and has all the rights of a login.
@@ -32,6 +34,9 @@ def define_unit(command: str, search_path: str | None, description: str = DESCRI
     if search_path is not None:
         environment = f'Environment="PATH={search_path}"\n'
         privileges = "NoNewPrivileges=yes\n"
+    stopping = "TimeoutStopSec=10"
+    if has_tasks:  # SIGTERM must reach only the peer, which lets the requests in its workers finish
+        stopping = "TimeoutStopSec=30\nKillMode=mixed"
     return f"""\
 [Unit]
 Description={description}
@@ -42,7 +47,7 @@ ExecStart={command}
 {environment}Restart=on-failure
 RestartSec=10
 RestartPreventExitStatus={ExitCode.USAGE:d}
-TimeoutStopSec=10
+{stopping}
 # Nice values count only within a unit.
 CPUWeight=10
 # A function that runs out of memory must not take the peer with it.
@@ -113,16 +118,18 @@ class SystemdUnit(LoginService):
         return ""
 
     def _define(self, arguments: Sequence[str]) -> str:
+        has_tasks = any(word.partition("=")[0] == "--tasks" for word in arguments)
         instance = self._instance
         if instance is None:
             command = _join_words(sys.executable, "-P", "-m", "zlb", "peer", *arguments)
-            return f"# {MARKER}\n{define_unit(command, read_search_path().translate(_ESCAPES))}"
+            unit = define_unit(command, read_search_path().translate(_ESCAPES), has_tasks=has_tasks)
+            return f"# {MARKER}\n{unit}"
         # All hosts that share this home directory read the unit. Of conditions with "|", one must hold.
         condition = f"ConditionHost={socket.gethostname()}"
         if instance.machine_id:
             condition = f"ConditionHost=|{socket.gethostname()}\nConditionHost=|{instance.machine_id}"
         command = _join_words(*instance.make_command(arguments))
-        unit = define_unit(command, None, f"zlb {instance.role}, installed by zlb grid add")
+        unit = define_unit(command, None, f"zlb {instance.role}, installed by zlb grid add", has_tasks)
         return f"# {MARKER}\n[Unit]\n{condition}\n\n{unit}"
 
     def _start(self) -> None:
