@@ -61,7 +61,7 @@ class Slot:
 class Grid:
     """A job on one-slot peers. Those whose names begin with v are volunteers; `hidden` ones only dial the first."""
 
-    def __init__(self, names, take_seconds, calls=1, copies=1, params=(), hidden=()):
+    def __init__(self, names, take_seconds, calls=1, copies=1, params=(), hidden=(), **options):
         self.take_seconds = take_seconds
         self.starts, self.killed, self.events = [], [], []
         self.world = World(1, None, lambda _name, event: self.events.append(event))
@@ -74,7 +74,9 @@ class Grid:
         self.world.run(SECOND)
         job = SearchJob("j", "task:work", values.pack(dict.fromkeys(params)), ((0, calls),), StopRule.ALL, 0)
         method = Method.QUORUM if copies > 1 else Method.NONE
-        config = SubmitterConfig(coordinator=CoordinatorConfig(method, copies, split_ns=SECOND // 5))
+        config = SubmitterConfig(
+            coordinator=CoordinatorConfig(method, copies, split_ns=SECOND // 5, **options)
+        )
 
         def boot(incarnation, _records, rng):
             node = Submitter("s", incarnation, "", self.endpoints, job, ORACLE, config, rng)
@@ -125,6 +127,11 @@ def test_a_stuck_call_is_rescued_after_a_minute_and_that_is_announced():
 def test_the_patience_grows_with_the_longest_finished_call():
     grid = Grid("ab", in_turn(10, 90), calls=2)
     assert len(grid.starts) == 2 and grid.find(JobEnded)
+
+
+def test_a_long_lease_that_keeps_reporting_results_is_not_stuck():
+    grid = Grid("ab", in_turn(0.5), calls=150, chunk_count=150)
+    assert len(grid.starts) == 150 and not grid.find(JobWaits)
 
 
 def test_the_later_copy_is_not_killed_when_the_first_returns():

@@ -5,16 +5,20 @@ import json
 import os
 import signal
 import sys
+from contextlib import closing
 from importlib import import_module
 
 import numpy as np
 import pytest
 
+from tests.support.pool_calls import run
 from tests.support.processes import ENOUGH_S, Peer, free_endpoints, spawning
 from tests.support.sandboxed_peer import make_home, needs_sandbox, start_sandboxed_peer
-from tests.support.waiting import wait_until
+from tests.support.waiting import is_alive, wait_until
 from tests.support.web import WebServer
 from zlb import Grid, JobFailed, Refused, Unreachable, WorkerLost
+from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.protocols.balancing.requests import client
 from zlb.tasks.requests import connection
 
@@ -144,6 +148,15 @@ def test_a_worker_is_replaced_after_a_crash_a_timeout_or_a_kill(serving, replica
     replica.wait_for("its process has ended")
     assert evaluate(serving.options(retries=0), "print('hello') or 1") == 1
     replica.wait_for("task: hello")
+
+
+def test_an_idle_worker_of_requests_outlasts_other_workers():
+    with closing(WorkerPool(1, idle_ns=1)) as pool:
+        lasting = WorkerGroup(serves_requests=True)
+        worker = run(pool, lasting, os.getpid)
+        other = run(pool, WorkerGroup(), os.getpid)
+        wait_until(lambda: not is_alive(other))
+        assert run(pool, lasting, os.getpid) == worker
 
 
 def test_workers_see_the_labels_and_gpus_of_their_peer(serving):

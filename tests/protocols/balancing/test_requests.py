@@ -14,7 +14,8 @@ from zlb.core.work import Ending
 from zlb.nodes.peer import Peer
 from zlb.protocols.balancing import task_table
 from zlb.protocols.balancing.requests import desk
-from zlb.wire.request_messages import RequestsSent
+from zlb.protocols.balancing.requests.unconfirmed import Unconfirmed
+from zlb.wire.request_messages import RequestReply, RequestsDone, RequestsSent
 
 
 def start_grid(*sites, **options):
@@ -66,6 +67,32 @@ def test_a_request_that_outlasts_the_stop_of_its_peer_uses_a_retry(retries, endi
     grid.world.call(grid.world.now + SECOND, "p0", Peer.on_stop)
     grid.finish()
     assert (call.ended.ending, len(call.starts)) == (ending, retries + 1)
+
+
+def test_a_stop_does_not_deny_the_start_of_a_request_whose_reply_was_lost():
+    grid = start_grid(Site())
+    client = grid.world.machines["c0"].node
+    receive = client.on_message
+    client.on_message = lambda *given: [] if isinstance(given[-1], RequestsDone) else receive(*given)
+    grid.world.call(grid.world.now + SECOND, "p0", Peer.on_stop)
+    assert count_endings(send_steadily(grid, 1)) == {Ending.LOST: 1}
+
+
+def test_a_lost_item_is_repeated_while_later_ones_keep_the_link_busy():
+    items = Unconfirmed()
+    lost, arrived, in_transit = (RequestReply(number, Ending.RETURNED) for number in (1, 2, 3))
+    for reply in lost, arrived, in_transit:
+        items.add(reply.number, reply)
+    items.take_due()
+    items.confirm("2")
+    items.on_progress(5 * SECOND)
+    items.repeat_lost(5 * SECOND)
+    assert items.take_due() == [(lost,)]
+
+
+def test_a_broken_replica_cannot_steal_the_rest_of_a_burst():
+    grid = start_grid(Site(), Site(), Site(is_broken=True))
+    assert count_endings(send_steadily(grid, 45, 0, duration_ns=100 * MS))[Ending.RAISED] <= 25
 
 
 def test_draining_waits_for_a_long_request():
