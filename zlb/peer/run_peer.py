@@ -34,6 +34,7 @@ from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.gpus import NO_GPUS, Gpus, find_gpus
 from zlb.drivers.system.host_name import read_host_name
 from zlb.drivers.system.memory import memory_here
+from zlb.log_once import log_once
 from zlb.membership.connections import expand_trackers, open_bus
 from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
@@ -75,8 +76,8 @@ class WorkDone(NamedTuple):
 
 PeerEvent = Event | PeerStarted | WorkDone
 VOLUNTEER_SERVES_NOTHING = (
-    "--tasks needs the role submitter, because volunteers never see requests: "
-    "ask the grid's owner for such an invitation"
+    "--tasks has no effect, because volunteers never see requests: "
+    "ask the grid's owner for an invitation as submitter"
 )
 GUEST_NEEDS_PORT = (
     "a guest gets no relay: behind NAT or a firewall, this peer works only on searches. "
@@ -98,6 +99,9 @@ def run_peer(
     """
     stop = stop or StopToken()
     options = apply_settings(options)
+    if options.tasks and options.grid and not permits(options.grid.role, Operation.SUBMIT_TASKS):
+        log_once(VOLUNTEER_SERVES_NOTHING)
+        options = replace(options, tasks=())
     state.share = options.lending.share
     # A peer that cheats for a demonstration gets a throwaway name: this machine's own name is to stay trusted.
     me = new_identity() if os.environ.get(CHEAT_VARIABLE) else state.claim_identity()
@@ -231,8 +235,6 @@ def _run_as(
 
     Only then return the endpoint that it listened on: others still look for a peer there.
     """
-    if options.tasks and options.grid and not permits(options.grid.role, Operation.SUBMIT_TASKS):
-        raise ZlbError(VOLUNTEER_SERVES_NOTHING, ExitCode.USAGE)
     sandbox = open_sandbox(options, state.path)
     gpus = _choose_gpus(options, on_event)
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()

@@ -143,7 +143,7 @@ class TaskGrid:
             )
         port = FIREWALLED_PORT if kind in ("behind NAT", "volunteer", OLDER_RELAYS) else OPEN_PORT
         options = ["--slots=1", "--simd=hashlib", f"--listen=tcp://{machine.address}:{port}"]
-        if run.is_balanced and kind != "volunteer" and not run.is_older(machine.name):
+        if run.is_balanced and not run.is_older(machine.name):
             options.append("--tasks=task_work")
         firewall = f'ip rule add sport {FIREWALLED_PORT} blackhole 2>/dev/null; exec "$@"'
         peer = Server(
@@ -153,7 +153,10 @@ class TaskGrid:
         self._start_peer(run, peer, "peer" if len(self._peers) > 1 else "grid create")
 
     def _start_peer(self, run: TaskRun, peer: Server, command: str = "peer") -> None:
-        sign = "serving the tasks" if "--tasks=task_work" in peer.options else "listening"
+        sign = "listening"
+        if "--tasks=task_work" in peer.options:
+            is_volunteer = peer.machine.name == THIRD and run.third_peer == "volunteer"
+            sign = "--tasks has no effect" if is_volunteer else "serving the tasks"
         self.lab.release = RELEASE_0_10 if run.is_older(peer.machine.name) else ""
         try:
             peer.start(command, sign, **self._variables)
