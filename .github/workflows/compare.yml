@@ -18,6 +18,7 @@ jobs:
           - { subject: scenarios --release, seeds: 300 }
           - { subject: projects, seeds: 500 }
           - { subject: gateways, seeds: 300 }
+          - { subject: files, seeds: 1000 }
           - { subject: searches, seeds: 200 }
           - { subject: tasks, seeds: 200 }
           - { subject: engines, seeds: 300 }

@@ -31,6 +31,7 @@ import psutil
 
 from tests.compat.releases import PREVIOUS
 from tests.modes.engines.searches import EngineSearch, draw_engine_search, try_engine_search
+from tests.modes.files.runs import FileRun, draw_file_run, open_player
 from tests.modes.gateways.setups import GatewaySetup, draw_setup, play_setup
 from tests.modes.generator import draw_scenario
 from tests.modes.installation import CHECKOUT, Unavailable
@@ -63,7 +64,8 @@ def parse_arguments() -> argparse.Namespace:
         nargs="?",
         choices=SUBJECTS,
         default="scenarios",
-        help="commands and maps (default), projects, spares, searches, volunteers, engines, gateways, jobs or examples",
+        help="commands and maps (default), projects, spares, searches, volunteers, engines, gateways, files, "
+        "jobs or examples",
     )
     add("--first", type=int, default=0, metavar="N", help="the first seed")
     add("--seeds", type=int, default=20, metavar="N", help="how many seeds to run")
@@ -91,7 +93,9 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("--release is only for scenarios and projects")
     if options.subject == "projects" and not set(options.mode or ()) <= set(PROJECT_MODES):
         parser.error("release 0.4.0 has no projects")
-    if options.subject in ("spares", "searches", "volunteers", "gateways") and (options.mode or options.work):
+    if options.subject in ("spares", "searches", "volunteers", "gateways", "files") and (
+        options.mode or options.work
+    ):
         parser.error(f"{options.subject} have no --mode or --work: use --having")
     if any((mode in ENGINE_MODES) != (options.subject == "engines") for mode in options.mode or ()):
         parser.error(f"engines, and no other subject, have the modes {', '.join(ENGINE_MODES)}")
@@ -217,6 +221,19 @@ def list_gateways(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, 
     lab.unreaped_cpu_s += sum(sum(child.cpu_times()[:4]) for child in psutil.Process().children())
 
 
+def list_file_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
+    def try_run(run: FileRun) -> Verdict:
+        report = play(run)
+        if report["fault"]:
+            difference = Difference("files", None, report["fault"], said=report["said"])
+            return Verdict([difference], script="\n".join(report["steps"]))
+        return Verdict([], remark="with restarts" if report["restarts"] else "without a restart")
+
+    runs = choose_scenarios(options, partial(draw_file_run, without=options.without), FileRun.from_json)
+    with open_player(options.checkout.resolve(), lab.root / "files") as play:
+        yield from list_trials(options, runs, try_run)
+
+
 def list_job_commands(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
     from tests.modes.job_model import play_job_commands  # hypothesis is slow to load
 
@@ -261,6 +278,7 @@ SUBJECTS = {
     "tasks": list_task_runs,
     "engines": list_engines,
     "gateways": list_gateways,
+    "files": list_file_runs,
     "jobs": list_job_commands,
     "examples": list_examples,
 }
