@@ -12,6 +12,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import IO, Any
+from weakref import WeakValueDictionary
+
+from msgspec.structs import replace
 
 from zlb.core import files
 from zlb.core.files import Attributes, Content, FileKind, FileResult, Follow, Handle, Listing, NamedFile
@@ -29,7 +32,7 @@ from zlb.files.address import parse_address
 from zlb.files.connection import LINK_ERRORS, PATIENCE_NS, FileConnection, MaybeDone, ThreadConnections
 from zlb.files.permissions import DEFAULT_FILE_MODE
 from zlb.files.replacement import Replacement
-from zlb.files.stable_writer import StableWriter
+from zlb.files.stable_writer import StableWriter, restore_writes
 from zlb.files.staged_file import StagedBuffer, StagedFile, StagedRandomBuffer, StagedText
 
 Path = str | bytes
@@ -56,6 +59,8 @@ class FileClient:
         self.endpoint, _ = parse_address(address)
         self._patience_ns = patience_ns
         self._connections = ThreadConnections(self.endpoint, self.state_dir, patience_ns)
+        self._open_files: WeakValueDictionary[int, RemoteFile] = WeakValueDictionary()
+        """By `id`. A restarted server has forgotten all renames, so their handles must have the present paths."""
 
     @property
     def connection(self) -> FileConnection:
@@ -163,7 +168,11 @@ class FileClient:
 
     def rename(self, path: Path, to: Path) -> None:
         """Rename a file or directory. It replaces a file of the new name atomically."""
-        self._ask(files.RenameFile(_encode(path), _encode(to), self.stat(path).handle), path)
+        old = self.stat(path).handle
+        new = _attributes(self._ask(files.RenameFile(_encode(path), _encode(to), old), path)).handle
+        for reference in self._open_files.valuerefs():  # a copy, because other threads may open files
+            if file := reference():
+                file._follow_rename(old.path, new.path)
 
     def link(self, path: Path, to: Path) -> None:
         """Give a file a second name."""
@@ -234,9 +243,17 @@ class FileClient:
             files.ReadFile(handle, at, min(FILE_READ_BYTES_MAX, offset + count - at))
             for at in range(offset, offset + count, FILE_READ_BYTES_MAX)
         )
-        for content in self.connection.ask_all(pieces, name):
+        connection = self.connection
+        restore_writes(connection, handle, name)
+        restarts = connection.restarts
+        done = 0
+        for content in connection.ask_all(pieces, name):
             assert isinstance(content, Content)
+            if connection.restarts != restarts:  # the remaining pieces may lack our own writes
+                yield from self.read_pieces(handle, offset + done, count - done, name)
+                break
             yield content.data
+            done += len(content.data)
             if len(content.data) < FILE_READ_BYTES_MAX:
                 break
 
@@ -255,11 +272,19 @@ class FileClient:
 
     def resize(self, handle: Handle, size: int, name: Path | None = None) -> None:
         """Truncate a file, or extend it with zeros."""
-        self._ask(files.ResizeFile(handle, size), name)
+        connection = self.connection
+        if connection.unsynced:
+            StableWriter(connection, handle, name).resize(size)
+        else:
+            connection.ask(files.ResizeFile(handle, size), name)
 
     def get_attributes(self, handle: Handle, name: Path | None = None) -> Attributes:
         """Return the attributes of an open file."""
-        return _attributes(self._ask(files.GetAttributes(handle), name))
+        connection = self.connection
+        while True:
+            found = connection.ask(files.GetAttributes(handle), name)
+            if not restore_writes(connection, handle, name):
+                return _attributes(found)
 
     def _open_staged(self, path: Path, mode: str, text: dict[str, Any]) -> IO[Any]:
         replacement, existing = self.prepare_replacement(path), None
@@ -296,6 +321,7 @@ class RemoteFile(io.RawIOBase):
         self._ahead = ReadAhead(client, handle, name)
         self._readable, self._writable, self._appends = readable, writable, appends
         self._writer: StableWriter | None = None
+        client._open_files[id(self)] = self
 
     def readable(self) -> bool:
         """Return whether it was opened for reading."""
@@ -350,6 +376,7 @@ class RemoteFile(io.RawIOBase):
         """Return when everything written is on stable storage. Nothing is to be closed at the server."""
         if not self.closed:
             self._ahead.stop()
+            self._client._open_files.pop(id(self), None)
             try:
                 self.sync()
             finally:
@@ -373,8 +400,26 @@ class RemoteFile(io.RawIOBase):
         """Truncate the file, or extend it with zeros."""
         size = self._offset if size is None else size
         self._ahead.stop()
-        self._client.resize(self._handle, size, self.name)
+        if self._writer is None:
+            self._client.resize(self._handle, size, self.name)
+        else:
+            self._writer.resize(size)  # it may have the connection of another thread
         return size
+
+    def _follow_rename(self, old: bytes, new: bytes) -> None:
+        """Update the handle, if the file or a directory above it was called `old`."""
+        path = self._handle.path
+        if not path:  # `serve-blocks` finds files without one
+            return
+        if path != old and not path.startswith(old + b"/"):
+            return
+        path = new + path.removeprefix(old)
+        if len(path) > FILE_PATH_BYTES_MAX:  # it would not fit in a handle
+            return
+        self._handle = replace(self._handle, path=path)
+        self._ahead = ReadAhead(self._client, self._handle, self.name)
+        if self._writer is not None:
+            self._writer.handle = self._handle
 
 
 def link_error(path: Path) -> OSError:

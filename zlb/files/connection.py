@@ -28,6 +28,7 @@ from zlb.drivers.system.directories import PEER_STATE_VARIABLE
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.signals import limit_poll
 from zlb.files.address import show_address
+from zlb.files.unsynced_writes import UnsyncedWrites
 from zlb.membership.connections import open_bus
 from zlb.protocols.files.calls import FileCalls, limit_in_flight
 from zlb.wire.file_messages import FileReply
@@ -39,6 +40,8 @@ CONNECT_NS = 5 * SECOND
 """A server that has never answered is waited for this long."""
 PATIENCE_NS = 120 * SECOND
 """How long to wait for a server that has answered before: it may be restarting."""
+REDIAL_NS = 200 * MS
+"""How often to try a server whose name has led nowhere. Once there is a socket, ZeroMQ reconnects by itself."""
 LINK_ERRORS = {
     errno.ELOOP: "a symbolic link that the server does not follow: since 0.8.0, it follows those that stay "
     "inside its directory, and only for reading",
@@ -75,6 +78,10 @@ class FileConnection:
         """A file that is being written keeps its connection, even if another thread continues it."""
         self.requests = 0
         """The number of requests sent, for statistics."""
+        self.restarts = 0
+        """How many restarts of servers were noticed."""
+        self.unsynced = weakref.WeakValueDictionary[tuple[int, int, int], UnsyncedWrites]()
+        """For each file that has a `StableWriter`, by server, number and generation."""
         name = f"f-{secrets.token_hex(8)}"
         self._name = name
         self._problems: deque[str] = deque(maxlen=1)
@@ -89,11 +96,6 @@ class FileConnection:
         self._answers: dict[tuple[Endpoint, int], FileAnswered] = {}
         self._unwanted: deque[tuple[Endpoint, int]] = deque()
         """Requests that were given up, by whatever thread."""
-
-    @property
-    def restarts(self) -> int:
-        """How many restarts of servers were noticed."""
-        return sum(calls.restarts for calls in self._calls.values())
 
     def close(self) -> None:
         """Close all connections."""
@@ -231,14 +233,17 @@ class FileConnection:
 
     def _poll(self, now: int) -> None:
         deadline = min((calls.deadline() for calls in self._calls.values()), default=now)
-        wait_ms = max(0, min(deadline - now, SECOND)) // MS
-        for socket, _ in self._bus.poller.poll(limit_poll(wait_ms)):
+        wait_ms = max(0, min(deadline - now, REDIAL_NS)) // MS
+        ready = self._bus.poller.poll(limit_poll(wait_ms))
+        for socket, _ in ready:
             for src, message in self._bus.receive(socket):
                 self._on_message(src, message)
         now = self._resume_bus()
         for calls in self._calls.values():
             if now >= calls.deadline():
                 self._perform(calls.server, calls.on_tick(now))
+            elif not ready and self._bus.redial(calls.server):
+                self._perform(calls.server, calls.on_dialled(now))
 
     def _resume_bus(self) -> int:
         """Run the timers of the bus, and return the time."""
@@ -251,7 +256,10 @@ class FileConnection:
         calls = self._calls.get(Endpoint(src))
         if isinstance(message, FileReply) and calls is not None:
             self._answered.add(calls.server)
-            self._perform(calls.server, calls.on_reply(time.monotonic_ns(), message))
+            known_restarts = calls.restarts
+            effects = calls.on_reply(time.monotonic_ns(), message)
+            self.restarts += calls.restarts - known_restarts
+            self._perform(calls.server, effects)
         elif isinstance(message, TransferProgress) and calls is not None:
             calls.on_progress(time.monotonic_ns())
         elif isinstance(message, ErrorReply):

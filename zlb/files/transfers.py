@@ -127,10 +127,14 @@ def stage(client: FileClient, source: CopySource, path: bytes, on_progress: OnPr
                 break
             if writer.has_unsynced_data:  # holes do not count towards the writer's own limit
                 writer.sync()
-        client.resize(there.handle, offset, path)
-        if source.modified_ns is not None:
-            client.connection.ask(files.SetModified(there.handle, source.modified_ns), path)
-        writer.sync()
+        restarts = None
+        while restarts != client.connection.restarts:  # after a restart, size and time may be wrong
+            restarts = client.connection.restarts
+            writer.restore()
+            writer.resize(offset)
+            if source.modified_ns is not None:
+                client.connection.ask(files.SetModified(there.handle, source.modified_ns), path)
+            writer.sync()
     except NoFileServer:
         raise
     except BaseException as error:

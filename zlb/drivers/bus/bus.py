@@ -261,6 +261,10 @@ class Bus:
             self.hang_up(endpoint)
         return wrong
 
+    def redial(self, endpoint: Endpoint) -> bool:
+        """Dial an endpoint that has no socket, as when its name led nowhere. Return whether it has got one now."""
+        return endpoint not in self._dealers.at and self._dealers.dial(endpoint) is not None
+
     def link(self, node: NodeId, connection: Address, publish: str) -> None:
         """Perform the effect `Link`."""
         route = self._find_route(connection)

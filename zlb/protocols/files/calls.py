@@ -124,13 +124,22 @@ class FileCalls(Core):
         if now >= self.deadline():
             self._heard_at, self._wait_ns = now, min(2 * self._wait_ns, max(self._wait_ns, SILENCE_NS_MAX))
             self._out.append(HangUp(self.server))
-            requests = self._list_unanswered()
-            self._is_probing = any(len(codec.encode(request)) > limits.BULK_BYTES_MIN for request in requests)
-            if self._is_probing:
-                requests = [FileRequest(self.client, PROBE_SEQUENCE, 0, Lookup(b""), has_bulk_lane=True)]
-            for request in requests:
-                self._send(self.server, request)
+            self._repeat_unanswered()
         return self.flush()
+
+    def on_dialled(self, now: int) -> list[Effect]:
+        """Repeat the requests that were lost because the server could not be dialled."""
+        self._heard_at = now
+        self._repeat_unanswered()
+        return self.flush()
+
+    def _repeat_unanswered(self) -> None:
+        requests = self._list_unanswered()
+        self._is_probing = any(len(codec.encode(request)) > limits.BULK_BYTES_MIN for request in requests)
+        if self._is_probing:
+            requests = [FileRequest(self.client, PROBE_SEQUENCE, 0, Lookup(b""), has_bulk_lane=True)]
+        for request in requests:
+            self._send(self.server, request)
 
     def _list_unanswered(self) -> list[FileRequest]:
         return [
