@@ -1,6 +1,7 @@
 """Who may mean a pattern: programs do, while zarr and mappers mean names."""
 
 import asyncio
+import pickle
 
 import fsspec
 import pytest
@@ -11,7 +12,7 @@ pytestmark = pytest.mark.slow
 NEW_NAMES = "run[1]", "run[12]", "run[1, 2]", "run?", "run*"
 
 
-@pytest.mark.parametrize("way", ["url", "mapper", "group", "cache", "own store"])
+@pytest.mark.parametrize("way", ["url", "mapper", "group", "pickled group", "cache", "own store"])
 def test_a_new_array_deletes_nothing_else(way, remote, url, exported, caplog):
     zarr = pytest.importorskip("zarr")
     from fsspec.implementations.asyn_wrapper import AsyncFileSystemWrapper
@@ -25,6 +26,8 @@ def test_a_new_array_deletes_nothing_else(way, remote, url, exported, caplog):
             zarr.create_array(remote.get_mapper(name), **array)
         elif way == "group":
             zarr.open_group(fsspec.get_mapper(url), mode="a").create_array(name, **array)
+        elif way == "pickled group":
+            pickle.loads(pickle.dumps(zarr.open_group(url, mode="a"))).create_array(name, **array)
         elif way == "cache":
             zarr.create_array(f"simplecache::{url}/{name}", **array)
         else:
@@ -61,6 +64,17 @@ def test_an_asynchronous_instance_needs_a_wildcard_for_a_pattern(url, exported):
     assert files.find("/") == ["/c1"]
 
 
+def test_an_asynchronous_instance_says_once_how_to_match_brackets(url, exported, caplog, monkeypatch):
+    monkeypatch.setattr("zlb.files.patterns._warned", set())
+    write_files(exported, "p1", "q[12]")
+    files, _ = fsspec.url_to_fs(url, asynchronous=True)
+    assert files.cat("q[12]") == b"q[12]" and not caplog.messages
+    assert files.cat(["p[12]", "p[13]"], on_error="omit") == {}
+    (warning,) = caplog.messages
+    assert "'p[12]'" in warning and "glob()" in warning
+    assert files.cat(files.glob("p[12]")) == {"/p1": b"p1"}
+
+
 def test_a_programs_own_wrapper_takes_patterns(remote, exported):
     wrappers = pytest.importorskip("fsspec.implementations.asyn_wrapper")
     write_files(exported, "run1", "run3")
@@ -71,7 +85,15 @@ def test_a_programs_own_wrapper_takes_patterns(remote, exported):
 def test_a_read_that_finds_no_such_index_tries_the_pattern(remote, exported, caplog):
     write_files(exported, "d/p1")
     assert remote.cat("d/p[1]") == remote.cat("*/p[1]") == {"/d/p1": b"d/p1"}
-    assert caplog.messages == ["nothing is called 'd/p[1]', so it is a pattern for '/d/p1' (1 in all)"]
+    remedy = "to get FileNotFoundError instead, write [[] for [, or use open()"
+    assert caplog.messages == [
+        f"nothing is called '{path}', so it is a pattern for '/d/p1' (1 in all): {remedy}"
+        for path in ("d/p[1]", "*/p[1]")
+    ]
+    for read, path in (remote.cat, "d/p[[]1]"), (remote.cat, "*/p[[]1]"), (remote.open, "d/p[1]"):
+        with pytest.raises(FileNotFoundError):
+            read(path)
+    assert remote.cat("d/p[1]*") and len(caplog.messages) == 2
     remote.cp("d/p[1]", "copy/", recursive=True)
     remote.cp(["d/p[1]"], "listed/", recursive=True)
     remote.get("d/p[1]", f"{exported}/down")

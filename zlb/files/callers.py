@@ -25,7 +25,10 @@ MAPPER = frozenset({"fsspec.mapping"})
 MOUNT = frozenset({"fsspec.fuse"})
 RSYNC = frozenset({"fsspec.generic"})
 TABLE_READERS = frozenset({"pyarrow.fs", "dask.dataframe.io.parquet.arrow"})
+WRAPPER = frozenset({"fsspec.implementations.asyn_wrapper"})
 ZARR = frozenset({"zarr.storage._fsspec"})
+FOR_ZARR = "for_zarr"
+"""Marks the storage options of a file system that zarr has opened from a URL. They survive pickling."""
 
 
 def is_called_by(modules: frozenset[str]) -> bool:
@@ -40,6 +43,7 @@ class MethodWithZarrVariant:
     """A method that is `variant` if zarr looks it up, and otherwise `ordinary`.
 
     zarr looks up all methods when it opens a store. It calls them later in other threads, whose stacks never show it.
+    When a store is unpickled, only fsspec's wrapper looks them up.
     """
 
     def __init__(self, ordinary: Callable[..., Any], variant: Callable[..., Any]) -> None:
@@ -47,5 +51,7 @@ class MethodWithZarrVariant:
         self._variant = variant
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
-        function = self._variant if is_called_by(ZARR) else self._ordinary
+        is_for_zarr = FOR_ZARR in getattr(instance, "storage_options", ())
+        callers = ZARR | WRAPPER if is_for_zarr else ZARR
+        function = self._variant if is_called_by(callers) else self._ordinary
         return function.__get__(instance, owner)

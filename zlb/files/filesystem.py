@@ -25,7 +25,7 @@ from zlb.core.files import Attributes, FileKind
 from zlb.drivers.file_names import encode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import SCHEME, show_address
-from zlb.files.callers import MOUNT, MethodWithZarrVariant, is_called_by
+from zlb.files.callers import FOR_ZARR, MOUNT, ZARR, MethodWithZarrVariant, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import PATIENCE_NS
 from zlb.files.copying import MODES_LOST, find_replaceable, is_special
@@ -98,6 +98,8 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
             first, options = head
             if read_address(first) != read_address(path):
                 ZlbFileSystem(**options | _read_server(first)).addresses.check(path)
+        if is_called_by(ZARR):
+            return _read_server(path) | {FOR_ZARR: True}
         return _read_server(path)
 
     def unstrip_protocol(self, name: str) -> str:

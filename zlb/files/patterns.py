@@ -21,11 +21,13 @@ from fsspec import AbstractFileSystem
 
 from zlb.drivers.system.errors import os_error
 from zlb.files.callers import MAPPER, is_called_by
+from zlb.log_once import log_once
 
 log = logging.getLogger(__name__)
 INDEX = re.compile(r"\[\w\]")
 """Brackets that offer no choice make no pattern, except for a read that finds nothing otherwise."""
 WILDCARD = re.compile("[*?]")
+_warned: set[str] = set()
 
 
 class Use(Enum):
@@ -44,6 +46,7 @@ def find_pattern(files: AbstractFileSystem, path: Any, use: Use) -> str | None:
     if not has_magic(name) or is_called_by(MAPPER):
         return None
     if getattr(files, "needs_wildcard", False) and not WILDCARD.search(name):
+        _warn_of_literal_brackets(files, path)
         return None
     pattern = _escape_existing(files, path, _has_choice)
     if use is not Use.READ or not INDEX.search(name):
@@ -52,6 +55,26 @@ def find_pattern(files: AbstractFileSystem, path: Any, use: Use) -> str | None:
     if wider == pattern or (pattern and files.glob(pattern, on_error="omit")):
         return pattern
     return wider if files.glob(wider, on_error="omit") else pattern
+
+
+def _warn_of_literal_brackets(files: AbstractFileSystem, path: Any) -> None:
+    """Say once that a path is no pattern, although it is one for other instances, and was one in release 0.9.0."""
+    if not _warned and _escape_existing(files, path, _has_choice):
+        text = f"nothing is called {path!r}, and with asynchronous=True brackets alone make no pattern"
+        remedy = "pass the result of glob(), or omit that option"
+        log_once(f"{text}: to match files, {remedy}", topic="brackets", seen=_warned, logger=__name__)
+
+
+def _warn_if_meant_as_name(
+    files: AbstractFileSystem, path: Any, use: Use, pattern: str, matches: list[str]
+) -> None:
+    effect = "that deletes" if use is Use.DELETE else "for"
+    text = f"nothing is called {path!r}, so it is a pattern {effect} {matches[0]!r} ({len(matches)} in all)"
+    has_matched_index = INDEX.search(pattern) and pattern != _escape_existing(files, path, _has_choice)
+    if has_matched_index:
+        log.warning("%s: to get FileNotFoundError instead, write [[] for [, or use open()", text)
+    elif not WILDCARD.search(pattern):
+        log.warning("%s", text)
 
 
 def _escape_existing(files: AbstractFileSystem, path: Any, is_pattern: Callable[[str], bool]) -> str | None:
@@ -93,10 +116,8 @@ def expand(
             tops = files.glob(pattern, maxdepth=maxdepth, **options)
             if recursive and not tops:
                 raise os_error(errno.ENOENT, path)
-            if tops and not WILDCARD.search(pattern):  # it may have been meant as a name
-                text = "nothing is called %r, so it is a pattern %s %r (%d in all)"
-                effect = "that deletes" if use is Use.DELETE else "for"
-                log.warning(text, path, effect, tops[0], len(tops))
+            if tops:
+                _warn_if_meant_as_name(files, path, use, pattern, tops)
             if depth is not None:
                 depth -= 1
         elif recursive and not files.exists(path):
