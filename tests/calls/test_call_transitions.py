@@ -31,7 +31,6 @@ class ModelPoll:
     def __init__(self, rng, pending):
         self.rng = rng
         self.pending = pending
-        self.referee = self
 
     def open_poll(self):
         return self
@@ -43,7 +42,7 @@ class ModelPoll:
         self.pending.append(resume)
         return True
 
-    def is_banned(self, node):
+    def is_revoked(self, verdict):
         return self.rng.random() < 0.3
 
     def close(self): ...

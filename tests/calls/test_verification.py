@@ -107,7 +107,8 @@ def test_a_map_recomputes_the_undelivered_results_of_a_cheating_peer(referee, mo
         batch.end(Returned(b"", 1, False))
 
     monkeypatch.setattr("zlb.api.machines.GridMachines.start_runner", start)
-    monkeypatch.setattr(referee, "is_on_probation", Mock(side_effect=[False, True, False, *[False] * 9]))
+    monkeypatch.setattr(referee, "is_on_probation", lambda node: False)
+    monkeypatch.setattr("random.SystemRandom.random", Mock(side_effect=[1, 0, *[1] * 10]))
     with zlb.Grid(volunteers=True) as grid:
         results = grid.options(verify="spot:0.000000000000001", retries=0).map(abs, range(4))
         take = grid._calls._runner.take

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from tests.modes.volunteer_runs import RARE_SPOT
+
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="not applicable: needs Linux"),
@@ -28,6 +30,8 @@ SEEDS = {
     "Dask": ("engines", 1, 3, 7, 9, 10, 15, 16, 18, 34, 56, 101, 103),
     "tasks": ("tasks", *range(16)),
     "Ray": ("engines --mode ray", 1, 2, 3, 4, 10),
+    "files": ("files", 0, 1, 3, 5, 6, 17),
+    "more files": ("files", *range(20, 80)),
     "job commands": ("jobs", 2),
     "library examples": ("examples", 1, 2),
 }
@@ -41,6 +45,7 @@ NIGHTLY = {
     "Dask",
     "Ray",
     "more volunteers",
+    "more files",
     "spares",
 }
 """`tests/jobs`, `tests/compat`, `tests/calls` and `tests/cli/test_hash_on.py` try their subjects for every commit."""
@@ -211,3 +216,19 @@ RARE_SCENARIOS = {
 def test_rarely_drawn_scenarios_show_no_difference(root):
     replays = [f"--replay={json.dumps(scenario)}" for scenario in RARE_SCENARIOS.values()]
     assert count_passed(run_compare(root, "--no-shrink", *replays)) == len(replays)
+
+
+SPOT_CHECKS = (
+    {"history": "commands", "count": 24},
+    {"history": "commands", "only_volunteers_have": "label"},
+    {"history": "commands", "only_volunteers_have": "program"},
+    {"history": "searches", "only_volunteers_have": "label", "client": "python"},
+    {"only_volunteers_have": "program"},
+)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
+def test_spot_checks_repeat_few_items_and_allow_work_that_only_volunteers_can_do(root):
+    replays = [f"--replay={json.dumps(run | {'volunteers': 2, 'verify': RARE_SPOT})}" for run in SPOT_CHECKS]
+    assert count_passed(run_compare(root, "volunteers", "--no-shrink", *replays)) == len(replays)

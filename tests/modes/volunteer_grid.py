@@ -1,10 +1,12 @@
 """An organiser with sandboxed volunteers, who plays the runs of `volunteer_runs.py`."""
 
 import json
+import os
 import shutil
 import sys
 import sysconfig
 import time
+from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -17,7 +19,7 @@ from tests.modes.machines import Lab
 from tests.modes.outcomes import Difference
 from tests.modes.processes import Process, Stuck, Terminal
 from tests.modes.trial import Verdict
-from tests.modes.volunteer_runs import ITEMS, LOCALES, SIGN, Observation, VolunteerRun
+from tests.modes.volunteer_runs import LABEL, LENT_PROGRAM, LOCALES, SIGN, Observation, VolunteerRun
 
 LOCALE_FOLDER = "/usr/lib/locale"
 OTHER_ZONE = Path("/usr/share/zoneinfo/Pacific/Auckland")
@@ -43,6 +45,7 @@ class VolunteerGrid:
         """`trust.json` after each kind of earlier work in this grid."""
         self._system_script: list[str] = []
         self._tool = lab.root / "tools/tool"
+        self._lent = lab.root / "lent"
         self._hold = lab.control / "hold"
 
     @property
@@ -84,8 +87,8 @@ class VolunteerGrid:
         if run.client == "python":
             words = ["python", "-c", run.make_program(self._hold, self._tool, is_oracle=True)]
         else:
-            line = run.make_line(self._hold, self._tool).replace(f"sleep {SIGN}", ":")
-            words = ["bash", "-c", "\n".join(line.replace("{}", item) for item in ITEMS)]
+            line = run.make_line(self._hold, self._tool).replace(f"sleep {SIGN}", ": ")
+            words = ["bash", "-c", "\n".join(line.replace("{}", item) for item in run.items)]
         ended = lab.run_plainly(words, self._open_terminal(run))
         assert ended.returncode == 0, ended.stderr
         return ended.stdout.splitlines()
@@ -93,6 +96,8 @@ class VolunteerGrid:
     def _submit(self, run: VolunteerRun) -> Observation:
         lab = self.lab
         terminal = self._open_terminal(run)
+        line = run.make_line(self._hold, self._tool).replace("{}", "$1")
+        lab.write(self._lent / LENT_PROGRAM, f"#!/bin/bash\n{line}\n")
         words = run.make_command(self._hold, self._tool)
         if run.client == "python":
             lab.write(lab.project / "program.py", run.make_program(self._hold, self._tool))
@@ -106,26 +111,31 @@ class VolunteerGrid:
             if process.code == 0:
                 said = process.stderr
                 process = lab.start(["zlb", "wait", process.stdout.strip()], terminal, ending="")
-        workers = self._watch(process)
+        workers, starts = self._watch(process)
         bans = lab.run(["zlb", "grid", "bans"], terminal).stdout
         banned = {peer.machine.name for peer in self._peers if peer.machine.name in bans}
         logs = "".join(peer.log for peer in self._peers)
         lines = process.stdout.splitlines()
-        return Observation(process.code, lines, said + process.stderr, logs, workers, banned)
+        return Observation(process.code, lines, said + process.stderr, logs, workers, banned, starts)
 
-    def _watch(self, process: Process) -> set[str]:
-        """Wait for its end, and return the volunteers that have run items. The first one releases the hold."""
+    def _watch(self, process: Process) -> tuple[set[str], Counter[str]]:
+        """Wait for its end. Return the volunteers that have run items, and the starts of each item.
+
+        The first volunteer releases the hold.
+        """
         workers = set()
+        sleepers = {}
         began = time.monotonic()
         while not process.has_ended(0.08):
-            workers.update(peer.machine.name for peer in self._peers[1:] if _runs_item(peer))
+            workers.update(peer.machine.name for peer in self._peers[1:] if _find_items(peer.process.pid))
+            sleepers |= _find_items(os.getpid())
             waited_s = time.monotonic() - began
             if "volunteer1" in workers or waited_s > HOLD_S:
                 self._hold.unlink(missing_ok=True)
             if waited_s > self.lab.patience_s:
                 raise Stuck(f"the run has not ended, and said: {process.stderr[-600:]}")
         self._hold.unlink(missing_ok=True)
-        return workers
+        return workers, Counter(sleepers.values())
 
     # Earlier work
 
@@ -151,7 +161,8 @@ class VolunteerGrid:
             self.lab.run(words, Terminal(self.lab.project, {}))
         trust = self._state / RECORDS[0]
         rows = json.loads(trust.read_text()) if trust.exists() else {}
-        return any("volunteer1" in node and row[4] >= TRUSTED_AFTER for node, row in rows.items())
+        trusted = " ".join(node for node, row in rows.items() if row[4] >= TRUSTED_AFTER)
+        return all(peer.machine.name in trusted for peer in self._peers[1:])
 
     # The machines
 
@@ -172,7 +183,8 @@ class VolunteerGrid:
         lab.shell(f"mount --bind {lab.root}/locales {LOCALE_FOLDER}")
         lab.shell(f"mkdir {lab.root}/other-zone && cp -L {OTHER_ZONE} {lab.root}/other-zone/localtime")
         lab.write(self._tool, "#!/bin/sh\necho one two three\n")
-        lab.shell(f"chmod +x {self._tool}")
+        lab.write(self._lent / LENT_PROGRAM, "#!/bin/sh\n")
+        lab.shell(f"chmod +x {self._tool} {self._lent / LENT_PROGRAM}")
         self._system_script = lab.script
 
     def _start_grid(self, run: VolunteerRun) -> None:
@@ -199,6 +211,7 @@ class VolunteerGrid:
         machine = make_desk(lab, f"volunteer{number}", 1 + number)
         join_grid(lab, owner, machine, "--volunteer")
         steps = [f"ip rule add sport {FIREWALLED_PORT} blackhole 2>/dev/null || :"]
+        steps.append(f"mount -t overlay lent -o lowerdir={self._lent}:/usr/local/bin /usr/local/bin")
         if number == 1 and run.oddity == "no locales":
             steps.append(f"mount --bind {lab.root}/few-locales {LOCALE_FOLDER}")
         if number == 1 and run.oddity == "other zone":
@@ -207,7 +220,7 @@ class VolunteerGrid:
         # The installation consists of links to the packages of this one.
         readable = [sysconfig.get_path("purelib"), sys.base_prefix, *[self._tool.parent] * (number > 1)]
         options = _list_options(machine, FIREWALLED_PORT if run.is_behind_nat else OPEN_PORT)
-        options += ["--sandbox", *(f"--allow-read={path}" for path in readable)]
+        options += ["--sandbox", f"--label={LABEL}", *(f"--allow-read={path}" for path in readable)]
         peer = Server(lab, replace(machine, prefix=prefix), options)
         self._peers.append(peer)
         peer.start(PATH=f"{lab.root}/zlb-/bin:/usr/bin:/bin:/usr/sbin:/sbin")
@@ -217,8 +230,12 @@ def _list_options(machine: Machine, port: int) -> list[str]:
     return ["--slots=1", "--simd=hashlib", f"--listen=tcp://{machine.address}:{port}"]
 
 
-def _runs_item(peer: Server) -> bool:
+def _find_items(ancestor: int) -> dict[int, str]:
+    """Return the items that run below a process, by the process id of their `sleep`."""
+    items = {}
     with suppress(psutil.NoSuchProcess):
-        processes = psutil.Process(peer.process.pid).children(recursive=True)
-        return any(process.cmdline() == ["sleep", SIGN] for process in processes)
-    return False
+        for process in psutil.Process(ancestor).children(recursive=True):
+            match process.cmdline():
+                case ["sleep", seconds] if seconds.startswith(SIGN):
+                    items[process.pid] = seconds.removeprefix(SIGN)
+    return items

@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -11,14 +12,21 @@ from tests.modes.choices import choice, draw_changes, flag, list_changes, list_r
 from tests.modes.messages import find_traceback
 from tests.modes.outcomes import Difference
 
-ITEMS = [str(number) for number in range(1, 7)]
+LABEL = "big"
+"""All volunteers have it, and no trusted machine."""
+LENT_PROGRAM = "lent-program"
+"""A script with the line of a run, which only the volunteers have."""
 LOCALES = "en_US.UTF-8", "sv_SE.UTF-8"
 """They sort unlike each other, and unlike C."""
 SIGN = "0.25"
-"""Each item sleeps for so many seconds, by which the test sees where it runs."""
+"""Each item sleeps for so many seconds, with the item as further digits. That shows where and how often it runs."""
+FIRST_CHECKS = {"": 10, "searches": 10, "commands": 2}
+"""By history: how many batches of each volunteer the manual says are repeated."""
+RARE_SPOT = "spot:0.000000001"
+"""It samples nothing, so that the number of checks is known."""
 WITHOUT_TOOL = "0 words"
 """What `tool.sh` prints on a machine that lacks the tool."""
-WAIT = f"while [ -e {{hold}} ]; do sleep 0.1; done; sleep {SIGN}"
+WAIT = f"while [ -e {{hold}} ]; do sleep 0.1; done; sleep {SIGN}{{item}}"
 """A sandbox does not see the file, so trusted machines wait until a volunteer has work."""
 BODIES = {
     "plain": "echo 91 | factor",
@@ -33,7 +41,7 @@ def run(line):
     return subprocess.run(line, shell=True, capture_output=True, encoding="utf-8").stdout.strip()
 
 def work(item):
-    run({wait!r})
+    run({wait!r} + item)
     return f"{{item}} {{time.localtime(1700000000).tm_hour if {uses_clock} else ''}}" + run({body!r})
 
 if __name__ == "__main__":
@@ -41,7 +49,7 @@ if __name__ == "__main__":
         print(*map(work, {items}), sep="\\n")
     else:
         with zlb.Grid(volunteers=True, env={names}) as grid:
-            for result in grid.options(verify={verify!r}).map(work, {items}):
+            for result in grid.options(verify={verify!r}, labels={labels}).map(work, {items}):
                 print(result, flush=True)
 """
 
@@ -59,7 +67,7 @@ class VolunteerRun:
     history: str = choice("", "searches", "searches", "commands", rate=0.5)
     """What the volunteers have done before, until all of it was trusted."""
     client: str = choice("command", "python", "python", "detached", rate=0.45)
-    verify: str = choice("", "spot:0.001", "spot:0.001", "spot:1", "quorum:2", "quorum:2", rate=0.8)
+    verify: str = choice("", RARE_SPOT, RARE_SPOT, "spot:1", "quorum:2", "quorum:2", rate=0.8)
     body: str = choice("plain", "sort", "sort", "sort", "date", "date", "variable", rate=0.85)
     tool: str = choice("", "named", "hidden", "hidden", "hidden", rate=0.4)
     """The first volunteer lacks it. If a script hides that, all results of that volunteer are wrong."""
@@ -70,6 +78,12 @@ class VolunteerRun:
     """Whether the user names the exported variables in `--env`."""
     has_c_locale: bool = flag(0.4)
     """`LANG=C` instead of `language`, and calls count characters. Python's subprocesses still use UTF-8 then."""
+    count: int = choice(6, 24, rate=0.4)
+    only_volunteers_have: str = choice("", "label", "program", rate=0.35)
+
+    @property
+    def items(self) -> list[str]:
+        return [str(number) for number in range(1, self.count + 1)]
 
     @property
     def servers(self) -> tuple:
@@ -84,6 +98,8 @@ class VolunteerRun:
             (self.body == "variable", not is_python),  # only a subprocess of the call would read it
             (self.has_c_locale, is_python and not self.exported),
             (self.passes_variables, self.exported or self.body == "variable"),
+            (self.only_volunteers_have, not self.tool and self.verify in ("", RARE_SPOT)),
+            (self.only_volunteers_have == "program", not is_python and self.body != "variable"),
         ]
         return all(is_met for applies, is_met in needs if applies)
 
@@ -115,7 +131,7 @@ class VolunteerRun:
         return f"echo $({tool.parent}/''{tool.name} 2>/dev/null | wc -w) words"
 
     def make_line(self, hold: Path, tool: Path) -> str:
-        line = f"{WAIT.format(hold=_obscure(hold))}; echo {{}} $({BODIES[self.body]})"
+        line = f"{WAIT.format(hold=_obscure(hold), item='{}')}; echo {{}} $({BODIES[self.body]})"
         if self.tool == "named":
             return f"{tool} >/dev/null; {line}"
         return f"{line} $(sh tool.sh)" if self.tool else line
@@ -124,20 +140,24 @@ class VolunteerRun:
         words = ["zlb", "run", "-k", "--volunteers"]
         words += [f"--verify={self.verify}"] if self.verify else []
         words += ["--send", "tool.sh"] if self.tool == "hidden" else []
+        words += [f"--label={LABEL}"] if self.only_volunteers_have == "label" else []
         words += ["--detach"] if self.client == "detached" else []
         words += [f"--env={name}" for name in self.variables if self.passes_variables]
-        return [*words, self.make_line(hold, tool), ":::", *ITEMS]
+        if self.only_volunteers_have == "program":
+            return [*words, LENT_PROGRAM, ":::", *self.items]
+        return [*words, self.make_line(hold, tool), ":::", *self.items]
 
     def make_program(self, hold: Path, tool: Path, is_oracle: bool = False) -> str:
         body = f"echo $({BODIES[self.body]})"
         if self.has_c_locale:
             body += " $(printf Zoë | wc -m)"
         return PROGRAM.format(
-            wait=WAIT.format(hold=hold),
+            wait=WAIT.format(hold=hold, item=""),
             body=f"{body} $({self.make_tool_script(tool)})" if self.tool else body,
             uses_clock=self.body == "date",
             is_oracle=is_oracle,
-            items=ITEMS,
+            items=self.items,
+            labels=[LABEL] if self.only_volunteers_have == "label" else [],
             names=list(self.variables) if self.passes_variables else None,
             verify=self.verify or None,
         )
@@ -174,10 +194,31 @@ class VolunteerRun:
         lacks_quorum = self.verify == "quorum:2" and "needs 2 machines that agree" in seen.said
         if lacks_quorum and (is_explained or (has_cheat and self.volunteers == 1)):
             return
+        yield from self._judge_starts(seen)
+        if self.only_volunteers_have and self.verify:
+            if not self.history:
+                if seen.lines or not seen.code or "must first pass" not in seen.said:
+                    yield differ("newcomer", "no results, and the reason", seen.lines)
+                return
+            if seen.lines and "unchecked" not in seen.said:
+                yield differ("warning", "that results are unchecked", None)
         if seen.code:
             yield differ("exit code", 0, seen.code)
-        elif (items := [line.split()[0] for line in seen.lines]) != ITEMS:
-            yield differ("items", ITEMS, items)
+        elif (items := [line.split()[0] for line in seen.lines]) != self.items:
+            yield differ("items", self.items, items)
+
+    def _judge_starts(self, seen: "Observation") -> Iterator[Difference]:
+        """Disputes need further runs. Without any, only checks may repeat an item, and only once."""
+        if self.verify and (self.tool == "hidden" or self.list_reasons()):
+            return
+        allowed = self.count
+        if not self.verify or self.only_volunteers_have:
+            allowed = 0
+        elif self.verify == RARE_SPOT:
+            allowed = FIRST_CHECKS[self.history] * self.volunteers
+        repeated = {item: starts for item, starts in seen.starts.items() if starts > 1}
+        if len(repeated) > allowed or max(repeated.values(), default=0) > 2:
+            yield Difference("starts", f"at most {allowed} items that run twice", repeated, said=seen.said)
 
 
 @dataclass(frozen=True)
@@ -192,6 +233,8 @@ class Observation:
     """The volunteers on which an item was seen."""
     banned: set[str]
     """The machines that later runs would not use."""
+    starts: Counter[str]
+    """How often each item was seen to run, on any machine."""
 
 
 def _obscure(path: Path) -> str:
@@ -202,6 +245,8 @@ def _obscure(path: Path) -> str:
 def draw_volunteer_run(seed: int, without: tuple[str, ...] = ()) -> VolunteerRun:
     run = VolunteerRun()
     for change in draw_changes(VolunteerRun, seed, without):
+        if "only_volunteers_have" in change and run.verify:  # no other check allows such work
+            change["verify"] = RARE_SPOT
         if replace(run, **change).is_valid():
             run = replace(run, **change)
     return run

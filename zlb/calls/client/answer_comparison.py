@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from zlb.calls.exchange.command_errors import CommandFailed
+from zlb.calls.exchange.command_errors import NOT_FOUND, CommandFailed
 from zlb.calls.exchange.plain_data import DataWriter
 from zlb.calls.exchange.regional_settings import ZONE_DIFFERS, ZONE_REPORT, read_difference
 from zlb.calls.exchange.results import IN_PROJECT_REPORT
@@ -53,9 +53,20 @@ class PeerAnswer(NamedTuple):
         """Whether the calls did not run to their end, or their results were unreadable."""
         return any(isinstance(error, JobFailed | WorkerLost) for error in self.errors.values())
 
+    @property
+    def lacks_software(self) -> bool:
+        """Whether calls have failed, and each for want of a program or a module."""
+        return bool(self.errors) and all(map(_is_missing_software, self.errors.values()))
+
     def cut(self, count: int) -> PeerAnswer:
         errors = {index: error for index, error in self.errors.items() if index < count}
         return self._replace(values=self.values[:count], errors=errors)
+
+
+def _is_missing_software(error: BaseException) -> bool:
+    if isinstance(error, CommandFailed):
+        return error.args[1:2] == (NOT_FOUND,)
+    return isinstance(error, ModuleNotFoundError)
 
 
 def make_failure(where: str, calls: int, error: BaseException) -> PeerAnswer:

@@ -81,7 +81,7 @@ TRANSITIONS: dict[CallState, dict[CallTrigger, CallState]] = {
     },
     INTERRUPTED: {"cancel": ENDED},
     UNCONFIRMED: {"send": SENT, "withdraw": ENDED, "interrupt": ENDED},
-    # It asks again if the machine of its answer was banned meanwhile.
+    # It asks again if the machine of its answer was banned meanwhile, or if it replaces an aborted spot check.
     ACCEPTED: {"deliver": ENDED, "fail": ENDED, "ask again": UNCONFIRMED, "interrupt": ENDED},
     ENDED: {},
 }

@@ -545,6 +545,8 @@ class Call(ABC):
         self, batch: Batch, end: BatchEnd, error: Exception | None, answer: PeerAnswer | None
     ) -> BatchVerdict:
         """Record an attempt, and return how it has ended."""
+        if self._poll and batch.is_unrepeatable and not error and self._poll.waive():
+            return "unverified"
         has_succeeded = _has_succeeded(batch, end, answer)
         if not has_succeeded:
             attempt = _record_attempt(batch, end, answer)
@@ -631,10 +633,9 @@ class Call(ABC):
             self._deliver(answer)
 
     def _deliver(self, answer: PeerAnswer) -> None:
-        check = self._spec.options.check
         error = None
         is_unchecked = bool(self._poll and self._poll.is_unchecked)
-        if check and is_unchecked and check.referee.is_banned(answer.where):
+        if self._poll and self._poll.is_revoked(answer):
             if self._move("ask again"):
                 self._enqueue(is_retry=True)
             return

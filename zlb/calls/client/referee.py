@@ -9,12 +9,13 @@ import logging
 import shlex
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from functools import partial
 from ipaddress import IPv6Address, ip_address
 from weakref import WeakMethod
 
+from zlb.calls.client.pending_checks import PendingChecks
 from zlb.core import endpoints, humanize
 from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint, NodeId, find_machine
@@ -44,6 +45,8 @@ class Referee:
         self._changed: set[NodeId] = set()
         self._passes: Counter[str] = Counter()
         """For each peer, the checks in a row that it has passed in this program."""
+        self._misses: Counter[str] = Counter()
+        """For each peer, the checks that have ended otherwise since its last pass."""
         self._differences: dict[str, str] = {}
         """For each machine, a setting in which it differs from this one."""
         self.banned = frozenset(list_bans(state.path)) - {self._machine}
@@ -53,16 +56,43 @@ class Referee:
         self._guests: dict[str, str] = {}
         """The address of each machine that is only a guest, and so can make any number of keys."""
         self.lock = threading.RLock()
-        self.open_checks: dict[str, list[Callable[[], None]]] = {}
-        """For each machine, the results that wait for its latest sample to be repeated. `SpotCheck` adds them."""
+        self.pending: defaultdict[str, PendingChecks] = defaultdict(PendingChecks)
+        """By machine. `SpotCheck` changes them under the lock."""
         self._watchers: list[WeakMethod[Callable[[str], None]]] = []
 
     def is_banned(self, node: str) -> bool:
         return find_machine(node) in self.banned
 
     def is_on_probation(self, node: str) -> bool:
+        return self._count_missing_passes(node) > 0
+
+    def wants_check(self, node: str) -> bool:
+        """Return whether a peer's probation needs another check, besides those that have begun.
+
+        Each miss allows one more at a time. Otherwise a probation that cannot end would use only two trusted slots.
+        """
+        if not self.is_on_probation(node):
+            return False
+        wanted = self._count_missing_passes(node) + self._misses[node]
+        return self.pending[find_machine(node)].count_open(node) < wanted
+
+    def is_proven(self, node: str) -> bool:
+        """Return whether a peer's word may count for work that no trusted machine can run.
+
+        Up to release 0.9.0, calls shared the record of searches. That counts here, unless a call has raised a doubt.
+        """
+        record = self._trust.get(_name_record(node))
+        if record is not None:
+            if record.in_a_row >= PROBATION:
+                return True
+            was_doubted = record.in_a_row < max(record.correct.good, 1)
+            if was_doubted:
+                return False
+        return self._trust.get(NodeId(node), STRANGER).in_a_row >= PROBATION
+
+    def _count_missing_passes(self, node: str) -> int:
         record = self._trust.get(_name_record(node), STRANGER)
-        return record.in_a_row < PROBATION or self._passes[node] < PROGRAM_PROBATION
+        return max(PROBATION - record.in_a_row, PROGRAM_PROBATION - self._passes[node])
 
     def note_difference(self, node: str, setting: str) -> None:
         self._differences[find_machine(node)] = setting
@@ -90,7 +120,15 @@ class Referee:
         """Count an answer that was right."""
         with self.lock:
             self._passes[node] += 1
+            self._misses[node] = 0
             self._change_trust(node, Trust.add_success)
+
+    def note_miss(self, node: str, is_aborted: bool) -> None:
+        """Count a check that has ended without a pass. One that no trusted machine has finished must be replaced."""
+        with self.lock:
+            self._misses[node] += 1
+            if is_aborted:
+                self._passes[node] = min(self._passes[node], PROGRAM_PROBATION - 1)
 
     def doubt(self, node: str) -> None:
         """Put a peer on probation again."""

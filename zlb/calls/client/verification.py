@@ -18,6 +18,7 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from zlb.calls.client.answer_comparison import (
@@ -27,15 +28,19 @@ from zlb.calls.client.answer_comparison import (
     is_identical,
     list_contradictions,
 )
+from zlb.calls.client.pending_checks import HeldResult
+from zlb.core import humanize
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import find_machine
 from zlb.protocols.calls.call_attempt import Eligibility
+from zlb.protocols.search.verification.trust import PROBATION
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:
     from zlb.calls.client.referee import Referee
 
 NOT_DETERMINISTIC = "the call is not deterministic: two runs on a trusted machine gave different results"
+NOT_REPEATABLE = "trusted machines lack the labels, resources or programs to repeat them"
 
 
 @dataclass(eq=False)
@@ -65,6 +70,8 @@ class Poll(ABC):
         self.fallback: PeerAnswer | None = None
         """During arbitration: the verdict if no trusted machine can run the call to its end."""
         self._is_arbitrating = False
+        self._has_passed = False
+        """Whether a volunteer's answer was found to be right."""
 
     @property
     def eligibility(self) -> Eligibility:
@@ -86,6 +93,14 @@ class Poll(ABC):
 
     def hold(self, verdict: PeerAnswer, resume: Callable[[], None]) -> bool:
         """Return True if a verdict has to wait. `resume` is called when it no longer does."""
+        return False
+
+    def is_revoked(self, verdict: PeerAnswer) -> bool:
+        """Return whether a verdict has lost its force before its delivery, so that the call must run again."""
+        return False
+
+    def waive(self) -> bool:
+        """Called when no trusted machine has what the call needs. Return whether that has set `fallback`."""
         return False
 
     def close(self) -> None:
@@ -139,6 +154,7 @@ class Poll(ABC):
             if answer is verdict or agree(answer, verdict):
                 if self._referee.is_volunteer(answer.where):
                     self._referee.credit(answer.where)
+                    self._has_passed = True
             elif is_proven and self._check.is_deterministic and contradict(answer, verdict):
                 why = "two trusted runs agree on another result"
                 if self._check.share:
@@ -216,12 +232,36 @@ class Quorum(Poll):
 class SpotCheck(Poll):
     """Sends a volunteer's first results, its errors, and a random share of the rest to arbitration.
 
-    While a sample is being repeated, later results of that volunteer wait for it.
+    Any other result is held until the checks that were open at its arrival have ended, and the volunteer's probation
+    is over. If too few checks are left to end the probation, a held result becomes a check itself.
+
+    A check that only the probation asks for is waived if the volunteer is proven, and trusted machines lack what the
+    call needs. Its result then counts as unchecked, and the probation goes on. A crash is no such reason.
     """
 
     def __init__(self, check: Check) -> None:
         super().__init__(check)
-        self._held: list[Callable[[], None]] = []
+        self._claim: PeerAnswer | None = None
+        """The volunteer's answer, until the call has ended."""
+        self._is_required = False
+        """Whether the claim is checked for another reason than probation."""
+        self._is_waived = False
+
+    def add(self, answer: PeerAnswer) -> PeerAnswer | None:
+        verdict = super().add(answer)
+        if verdict is None or not self._is_arbitrating:
+            return verdict
+        runs = self._list_trusted(self.answers)
+        if runs and all(run.lacks_software for run in runs):
+            self.waive()
+        if not self._is_waived:
+            return verdict
+        assert self._claim is not None
+        self._leave_line(self._claim)
+        self.answers, self.fallback = [], None
+        self._is_arbitrating = False
+        self.is_unchecked = True
+        return self._claim
 
     def _add_vote(self, answer: PeerAnswer) -> PeerAnswer | None:
         referee = self._referee
@@ -230,14 +270,49 @@ class SpotCheck(Poll):
         if referee.is_banned(answer.where):
             return None
         is_sampled = random.SystemRandom().random() < self._check.share
-        is_useless = not self._check.is_deterministic  # nothing that a volunteer says can be checked
-        if not (is_sampled or answer.errors or is_useless or referee.is_on_probation(answer.where)):
-            self.is_unchecked = True
-            return answer
+        self._claim = answer
+        self._is_required = is_sampled or bool(answer.errors)
+        self._is_waived = False
         with referee.lock:
-            self.answers.append(answer)
-            referee.open_checks[find_machine(answer.where)] = self._held
-        return self._arbitrate()
+            if self._begin_check_if_due(answer):
+                return None
+        self.is_unchecked = True
+        return answer
+
+    def _begin_check_if_due(self, claim: PeerAnswer) -> bool:
+        """The caller has the referee's lock."""
+        if not self._check.is_deterministic:  # nothing that a volunteer says can be checked
+            self._is_required = True
+        if not (self._is_required or self._referee.wants_check(claim.where)):
+            return False
+        self.answers.append(claim)
+        self.is_unchecked = False
+        self._is_arbitrating = True
+        self._referee.pending[find_machine(claim.where)].begin(self, claim.where)
+        return True
+
+    def waive(self) -> bool:
+        claim = self._claim
+        if claim is None or self._is_required:
+            return False
+        if not all(run.lacks_software for run in self._list_trusted(self.answers)):
+            return False
+        name = humanize.shorten(claim.where)
+        if not self._referee.is_proven(claim.where):
+            remedy = f"It must first pass {PROBATION} checks of other work"
+            warn_once(
+                f"unproven {name}",
+                f"verify=spot discards results of {name}, because {NOT_REPEATABLE}. {remedy}",
+            )
+            return False
+        remedy = "Sampled ones fail. To compare volunteers with each other, verify with quorum:2"
+        warn_once(
+            "waived",
+            f"verify=spot accepts results of volunteers unchecked, because {NOT_REPEATABLE}. {remedy}",
+        )
+        self._is_waived = True
+        self.fallback = claim
+        return True
 
     def _arbitrate(self) -> PeerAnswer | None:
         if len(self.answers) > 1 and not self._check.is_deterministic:
@@ -254,17 +329,48 @@ class SpotCheck(Poll):
 
     def hold(self, verdict: PeerAnswer, resume: Callable[[], None]) -> bool:
         with self._referee.lock:
-            held = self._referee.open_checks.get(find_machine(verdict.where)) if self.is_unchecked else None
-            if held is not None:
-                held.append(resume)
-        return held is not None
+            if not self.is_unchecked or self._claim is None:
+                return False
+            pending = self._referee.pending[find_machine(verdict.where)]
+            end_wait = partial(self._end_wait, verdict, pending.begun)
+            if end_wait():
+                return False
+            pending.held[self] = HeldResult(end_wait, resume)
+            return True
+
+    def _end_wait(self, claim: PeerAnswer, earlier_checks: int) -> bool:
+        """Return whether an unchecked result can be delivered now, or `is_revoked`. The caller has the lock."""
+        referee = self._referee
+        if referee.is_banned(claim.where):
+            return True
+        if not self._is_waived:
+            if self._begin_check_if_due(claim):
+                return True
+            if referee.is_on_probation(claim.where):
+                return False
+        return referee.pending[find_machine(claim.where)].have_ended(earlier_checks)
+
+    def is_revoked(self, verdict: PeerAnswer) -> bool:
+        if verdict is not self._claim:
+            return False
+        return self._is_arbitrating or self._referee.is_banned(verdict.where)
 
     def close(self) -> None:
         with self._referee.lock:
-            for machine in [find_machine(answer.where) for answer in self.answers]:
-                if self._referee.open_checks.get(machine) is self._held:
-                    del self._referee.open_checks[machine]
-            held, self._held = self._held, []
-            super().close()
-        for resume in held:
-            resume()
+            claim, self._claim = self._claim, None
+        if claim is not None:
+            self._leave_line(claim)
+        super().close()
+
+    def _leave_line(self, claim: PeerAnswer) -> None:
+        """End the claim's check or its wait, and resume the results that have waited for that."""
+        referee = self._referee
+        runs = self._list_trusted(self.answers)
+        with referee.lock:
+            pending = referee.pending[find_machine(claim.where)]
+            pending.held.pop(self, None)
+            if pending.end(self, claim.where) and not self._has_passed:
+                referee.note_miss(claim.where, is_aborted=not runs)
+            released = pending.release()
+        for result in released:
+            result.resume()

@@ -118,6 +118,8 @@ class BatchRecord:
     """See `RecallBatches`."""
     expired = False
     """Whether its timeout is the reason."""
+    is_unrepeatable = False
+    """Whether it needs a trusted machine, and none has its labels or resources."""
     where = ""
     """The peer that ran it."""
     output = b""

@@ -117,6 +117,7 @@ class SpareRunner:
         )
         if why := self._runner.explain_misfit(batch.resources):
             remedy = "To compare volunteers only with each other, verify with quorum:2"
+            batch.is_unrepeatable = True
             batch.end(NotRun(f"no trusted machine can repeat it: {why}. {remedy}"))
         else:
             self._waiting.append(batch)
