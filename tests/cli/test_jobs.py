@@ -486,6 +486,7 @@ def test_credit_of_jobs_and_of_all_there_ever_were(call: Call, tracked: Any) -> 
 
 def test_the_end_of_a_job_tells_who_did_it(call: Call, tracked: Any) -> None:
     assert call("credit").stderr == "no peer has contributed anything yet\n"
+    assert "the machine that runs zlb mine" in call("credit", "--mining").stderr
     tracked.job("j-1")
     tracked.work()
     more = ((0, 1),), (), 1, 0

@@ -115,6 +115,8 @@ def test_a_volunteer_behind_nat_reads_its_own_credit_and_nothing_else(
     assert sum_by_machine(own) == {"home": credit["home"]} and credit["hub"]
     with pytest.raises(AssertionError, match="a worker may not read the status"):
         home.run("-m", "zlb", "credit", "--reward", "100")
+    with pytest.raises(AssertionError, match="cannot look up names"):
+        home.run("-m", "zlb", "credit", "nightly")
 
 
 @pytest.mark.nightly

@@ -83,7 +83,9 @@ def check_machine(state_dir: Path) -> Iterator[Finding]:
     yield _check_membership(grid)
     key = endpoints.with_key(f"tcp://{next(iter(list_own_addresses()), 'HOST')}", grid.curve.public)
     yield Finding("key", f"other members can name this machine as {key.removeprefix('tcp://')}")
-    yield Finding("code", f"its peers run {describe_functions(read_settings(grid))}")
+    yield Finding(
+        "code", f"its peers run {describe_functions(read_settings(grid))}, unless started with other options"
+    )
     yield from _check_options(grid)
     yield from _check_peers(grid)
     if endpoints.needs_key(Endpoint(grid.record.listen or grid.record.local or "tcp://127.0.0.1:1")):

@@ -9,13 +9,16 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.permissions import Operation, permits
+from zlb.protocols.tracker.commands import Denied
 from zlb.protocols.tracker.queries import CreditLine, ListOwnCredit
+from zlb.tracker.tracker_client import TrackersRefuse
 
 NO_OWN_CREDIT = "this machine has no credit yet: only searches that the grid's trackers keep earn it"
 NO_TRACKER = (
     "this grid keeps no credit that this machine can read: trackers keep it, and this machine's peer has met none. "
     "The grid's owner can start one that volunteers reach with zlb tracker --listen 'tcp://*:7101'"
 )
+ONLY_IDS = "A volunteer cannot look up names: give the whole id of the job, or none for all jobs"
 OLD_TRACKER = "Trackers before zlb 0.10.0 show volunteers no credit"
 
 
@@ -39,4 +42,6 @@ def ask_own_credit(source: TrackerSource, jobs: tuple[str, ...]) -> list[CreditL
     except ZlbError as error:
         if trackers.is_denied:
             raise ZlbError(f"{error}. {OLD_TRACKER}", error.exit_code) from None
+        if isinstance(error, TrackersRefuse) and error.why is Denied.NO_SUCH_JOB:
+            raise ZlbError(f"{error}. {ONLY_IDS}", error.exit_code) from None
         raise

@@ -421,7 +421,11 @@ def credit(
         if not json:
             for note in explain_mining_credit(reports, reward):
                 click.echo(note, err=True)
-    if not (searched or mined or json):
+    if searched or mined or json:
+        return
+    if mining and not reports:
+        click.echo("this machine has no mining ledger: ask on the machine that runs zlb mine", err=True)
+    else:
         click.echo(NO_OWN_CREDIT if is_own else "no peer has contributed anything yet", err=True)
 
 
