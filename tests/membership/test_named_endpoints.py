@@ -37,7 +37,7 @@ OPERATION = next(operation for operation in OPERATIONS if hasattr(operation, "of
 
 
 def run_at_once(target, args, **_):
-    return SimpleNamespace(start=lambda: target(*args))
+    return SimpleNamespace(start=lambda: target(*args), join=lambda timeout: None)
 
 
 class Desk:
@@ -171,6 +171,27 @@ def test_without_the_owner_the_machine_at_the_address_shows_its_name(offline, de
     assert (desk.dial(), desk.warnings) == (at(store), [])
     desk.place(offline.owner)
     assert desk.dial() is None  # the name was remembered
+
+
+def test_a_peer_may_be_a_volunteer_of_another_name(offline, desk):
+    volunteer = offline.join("vol", offline.invite(GridRole.WORKER))
+    desk.place(volunteer)
+    with closing(
+        connections.open_bus("c", desk.grid.state_dir, listen="tcp://127.0.0.1:*", dials_peers=True)
+    ) as bus:
+        bus.keys.names.add(STORE)
+        assert bus.keys.names.complete(STORE) == at(volunteer, "192.0.2.7")
+    assert desk.warnings[0] == "the name store leads to the volunteer vol"
+
+
+@pytest.mark.parametrize("role", [GridRole.SUBMITTER, GridRole.WORKER])
+def test_a_full_name_reaches_a_trusted_member_without_a_peer(offline, desk, role):
+    store = desk.listeners["192.0.2.7"] = offline.join("store", offline.invite(role))
+    desk.dns["store.example"] = desk.dns["store"]
+    expected = at(store, "store.example") if role is GridRole.SUBMITTER else None
+    assert desk.dial("tcp://store.example:7201") == expected
+    desk.listeners["192.0.2.7"] = offline.join("nas")
+    assert desk.dial("tcp://store.example:7201") is None
 
 
 def test_an_alias_is_not_dialled_unchecked_and_outlasts_a_restart(offline, desk):

@@ -45,6 +45,7 @@ def open_bus(
     queue_max: int = SEND_QUEUE_MAX,
     insecure: bool = False,
     is_tracker: bool = False,
+    dials_peers: bool = False,
     offers: Operation | None = None,
     on_problem: Callable[[str], object] = log_once,
 ) -> Bus:
@@ -53,6 +54,7 @@ def open_bus(
     In a grid the node is called `bus.me` instead of `me`, unless it `is_tracker`: Raft knows those by name.
     A node that must flush its last messages passes a `context` of its own, which is terminated if opening fails.
     With `insecure`, a machine that is in no grid links without keys: never pass it for Python calls or files.
+    If it `dials_peers`, a host name that leads to a volunteer of another name gets a warning instead of a refusal.
     A service names the operation that it `offers` at `listen`, and gets a warning if other members would refuse it.
     `on_problem` is told why an endpoint cannot be reached, also later and in other threads.
     Raise `ZlbError` as `Bus` does, and (USAGE) if an endpoint needs a key that this machine lacks.
@@ -73,7 +75,7 @@ def open_bus(
                 catch_up_service(grid)
             elif _list_keyed(dialled):
                 catch_up_client(grid, dialled)
-            keys = _follow_grid(grid, dialled, on_problem)
+            keys = _follow_grid(grid, dialled, on_problem, dials_peers)
             require_keys(dialled, keys)
             if listen is None:
                 expected = _await_hosts(grid, dialled)
@@ -144,7 +146,10 @@ def _await_hosts(grid: GridMembership, dialled: tuple[Endpoint, ...]) -> frozens
 
 
 def _follow_grid(
-    grid: GridMembership, dialled: tuple[Endpoint, ...], on_problem: Callable[[str], object]
+    grid: GridMembership,
+    dialled: tuple[Endpoint, ...],
+    on_problem: Callable[[str], object],
+    dials_peers: bool,
 ) -> Keys:
     """Return keys that stay current while the bus is open."""
     # loads cryptography, which a machine outside a grid may not need
@@ -152,7 +157,7 @@ def _follow_grid(
     from zlb.membership.upkeep import Upkeep
 
     upkeep = Upkeep(grid, dialled, lambda peers: open_bus(draw_node_id("k"), grid.state_dir, peers))
-    return upkeep.keys._replace(names=NamedEndpoints(grid.state_dir, on_problem))
+    return upkeep.keys._replace(names=NamedEndpoints(grid.state_dir, on_problem, dials_peers))
 
 
 def _list_keyed(dialled: tuple[Endpoint, ...]) -> list[Endpoint]:

@@ -21,7 +21,7 @@ from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.timers import Backoff
-from zlb.drivers.dns import list_addresses
+from zlb.drivers.dns import SOON_S, list_addresses
 from zlb.log_once import log_once
 from zlb.membership.grid_membership import GridMembership, require_grid
 from zlb.membership.host_routes import find_routes
@@ -55,6 +55,8 @@ class _NamedEndpoint:
     given: Endpoint
     name: str
     offers: Operation | None
+    is_peer: bool = False
+    """Whether it may be a volunteer, whatever its name. Their roles decide what peers are given."""
     completed: Endpoint | None = None
     """The same as `given` if that needs nothing; None if it must not be dialled."""
     is_member: bool = False
@@ -69,10 +71,11 @@ class _NamedEndpoint:
 class NamedEndpoints:
     """The endpoints without keys that one bus was given. Those that it only hears of cause no lookup.
 
-    `report` gets each new reason why one cannot be dialled, in any thread.
+    `report` gets each new reason why one cannot be dialled, in any thread. See `open_bus` for `dials_peers`.
     """
 
-    def __init__(self, state_dir: Path, report: Callable[[str], object]) -> None:
+    def __init__(self, state_dir: Path, report: Callable[[str], object], dials_peers: bool = False) -> None:
+        self._dials_peers = dials_peers
         self._state_dir = state_dir
         self._report = report
         self._client = NameClient()
@@ -92,13 +95,17 @@ class NamedEndpoints:
             self._report(str(problem))
 
     def complete(self, endpoint: Endpoint) -> Endpoint | None:
-        """Return what to dial for any endpoint; None if nothing, for now. This never waits."""
+        """Return what to dial for any endpoint; None if nothing, for now. This waits `SOON_S` at most."""
         entry = self._entries.get(endpoint)
         if entry is None:
             return endpoint
         if time.monotonic() >= entry.retry_at:
             entry.retry_at = math.inf
-            threading.Thread(target=self._retry, args=(entry,), name="member name", daemon=True).start()
+            was_absent = entry.completed is None and entry.problem is None
+            lookup = threading.Thread(target=self._retry, args=(entry,), name="member name", daemon=True)
+            lookup.start()
+            if was_absent:  # or a late service would be used only by the next dial
+                lookup.join(SOON_S)
         return entry.completed
 
     def is_member(self, endpoint: Endpoint) -> bool:
@@ -115,7 +122,8 @@ class NamedEndpoints:
         parts = endpoints.parse(endpoint)
         if parts.key or endpoints.is_local(endpoint) or endpoint in self._entries:
             return None
-        entry = self._entries[endpoint] = _NamedEndpoint(endpoint, name or parts.host.lower(), offers)
+        entry = _NamedEndpoint(endpoint, name or parts.host.lower(), offers, self._dials_peers)
+        self._entries[endpoint] = entry
         self._update(entry, is_retry=False)
         return entry.problem
 
@@ -161,6 +169,8 @@ class NamedEndpoints:
             if hosts and (resident := _find_resident(grid, entry, hosts, error)):
                 _failed_lookups[alias] = time.monotonic(), type(error)()
                 return resident
+            if hosts and (holder := self._find_by_first_label(grid, entry, hosts, is_retry)):
+                return holder
             remedy = (
                 "If it runs a peer, try again after zlb peers. "
                 f"Without a lookup, write KEY@{parts.address}, with the key that zlb doctor prints on that machine"
@@ -184,6 +194,20 @@ class NamedEndpoints:
                 f"the name {parts.host} leads to the member {holder.name}, which has replaced {entry.name} there"
             )
         return holder
+
+    def _find_by_first_label(
+        self, grid: GridMembership, entry: _NamedEndpoint, hosts: list[str], is_retry: bool
+    ) -> Holder | None:
+        """Take `store.example.org` for the member `store`, unless that is a volunteer or another machine answers."""
+        label, dot, _ = entry.name.partition(".")
+        if not dot:
+            return None
+        short = _NamedEndpoint(entry.given, label, entry.offers)
+        with suppress(NameUnresolved):  # the caller reports the full name
+            member = self._find_member(grid, short, True, is_retry)
+            if is_trusted(member.certificate) and not _explain_unusable(short, member, True):
+                return Place(grid, entry.given, hosts).check_member(member)
+        return None
 
     def _find_member(
         self, grid: GridMembership, entry: _NamedEndpoint, has_address: bool, is_retry: bool
@@ -215,6 +239,9 @@ def _find_resident(
     if resident is None or resident.name in (entry.name, host.lower().partition(".")[0]):
         return resident
     if not resident.is_trusted:
+        if entry.is_peer:
+            log_once(f"the name {host} leads to the volunteer {resident.name}")
+            return resident
         remedy = f"{CHECK_DNS}, or if you mean that volunteer, write its address as a number"
         raise NameUnresolved(f"the name {host} leads to the volunteer {resident.name}: {remedy}")
     is_own_alias = resident.name == grid.record.name and isinstance(lookup_error, NoSuchMember)

@@ -242,7 +242,14 @@ def _run_as(
     # An insecure peer publishes over its links, which reach other machines.
     publish = None if options.insecure else options.publish or publish_beside(options.listen)
     bus = open_bus(
-        me.node, state.path, named, options.listen, publish, context=context, insecure=options.insecure
+        me.node,
+        state.path,
+        named,
+        options.listen,
+        publish,
+        context=context,
+        insecure=options.insecure,
+        dials_peers=True,
     )
     assert bus.listen is not None
     dialled = _list_dialled(options, expand_trackers(bus, options.trackers))

@@ -129,7 +129,7 @@ def _prepare_for_peers(
     coordinator = replace(request.options.coordinator, remembers=True, depth=job_depth())
     publish = Endpoint("tcp://127.0.0.1:*") if all(map(endpoints.is_local, peers)) else None
     insecure = publish is None and not is_named_task(job.kernel)
-    bus = open_bus(draw_node_id("c"), state.path, peers, publish=publish, insecure=insecure)
+    bus = open_bus(draw_node_id("c"), state.path, peers, publish=publish, insecure=insecure, dials_peers=True)
     warn_of_down_hosts(state.path)
     node = Submitter(
         bus.me,

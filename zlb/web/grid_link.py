@@ -78,7 +78,11 @@ class GridLink:
         self.hosted: dict[str, HostedSearch] = {}
         self._loop = asyncio.get_running_loop()
         self._bus = open_bus(
-            draw_node_id("u"), target.state_dir, target.peers + target.trackers, insecure=True
+            draw_node_id("u"),
+            target.state_dir,
+            target.peers + target.trackers,
+            insecure=True,
+            dials_peers=True,
         )
         self.node = DashboardNode(
             self._bus.me,

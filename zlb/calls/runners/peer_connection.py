@@ -166,7 +166,7 @@ class PeerConnection(SchedulerDriver):
         self._thread = threading.Thread(target=self._run, name="zlb-grid", daemon=True)
 
     def _open_bus(self, name: NodeId) -> Bus:
-        bus = open_bus(name, self._state_dir, self._endpoints, context=self._context)
+        bus = open_bus(name, self._state_dir, self._endpoints, context=self._context, dials_peers=True)
         bus.guard.checks_accounts = True  # because we unpickle what peers return
         if bus.keys is not None:
             bus.keys = bus.keys._replace(refresh=partial(self._refresh_keys, bus.keys))
