@@ -86,8 +86,8 @@ class Tracker(LinkedNode):
         founders: Founders | None = None,
     ) -> None:
         super().__init__()
-        self.me, self.listen = me, listen
-        """Our name in the cluster, and where others can dial us."""
+        self.me = me
+        """Our name in the cluster."""
         self.registry = Registry()
         """The replicated state: peers, jobs and trackers, as far as the log is applied."""
         sessions = Sessions(self.registry)
@@ -136,6 +136,11 @@ class Tracker(LinkedNode):
         """Whether `Stopped` was emitted."""
 
     @property
+    def listen(self) -> str:
+        """Where others can dial us."""
+        return self.neighbours.listen
+
+    @property
     def duties(self) -> LeaderDuties | None:
         """The duties of a leader; only while we lead."""
         return self.leadership.duties
@@ -163,6 +168,12 @@ class Tracker(LinkedNode):
             self.timers.set("stop", now + SECOND)
         else:
             self._end(now)
+        return self.flush()
+
+    def on_moved(self, now: int, listen: str) -> list[Effect]:
+        """Tell others to dial `listen` from now on. As leader, `_look` puts it into the registry."""
+        self.neighbours.listen = listen
+        self._emit(Notice(f"this machine's address has changed: {self.me} is now at {shown(listen)}"))
         return self.flush()
 
     def _on_timer(self, now: int, name: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,7 @@ from zlb.membership.addresses import list_remote_endpoints
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.permissions import Operation, permits
+from zlb.tracker.own_address import follow_address
 
 if TYPE_CHECKING:
     from zlb.tracker.raft_store import RaftStorage
@@ -134,7 +135,14 @@ def run_tracker(
         on_event(Notice(line))
     try:
         _look_up_members(options, bus)
-        run_reactor(Reactor(node, bus, on_event, save=store.save), stop)  # type: ignore[arg-type]
+        reactor = Reactor(node, bus, on_event, save=store.save)  # type: ignore[arg-type]
+
+        def on_moved(listen: str) -> None:
+            reactor.call(partial(node.on_moved, listen=listen))
+
+        may_move = endpoints.is_wildcard(bus.listen) and not options.advertise
+        with follow_address(node.listen, on_moved) if may_move else nullcontext():
+            run_reactor(reactor, stop)
     finally:
         store.close()
 

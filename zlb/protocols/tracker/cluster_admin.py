@@ -42,7 +42,7 @@ class ClusterAdmin(Core):
         self, neighbours: Links, replica: Replica, registry: Registry, founding: Founding, upgrade: Upgrade
     ) -> None:
         super().__init__()
-        self.me, self.listen = neighbours.me, neighbours.listen
+        self.me = neighbours.me
         self.neighbours, self.replica, self.registry = neighbours, replica, registry
         self._founding, self._upgrade = founding, upgrade
         self._candidate: JoiningTracker | None = None
@@ -203,4 +203,6 @@ class ClusterAdmin(Core):
 
     def endpoint_of(self, node: NodeId) -> str:
         announced = self.neighbours.listen_of(node) if self.neighbours.is_linked(node) else ""
-        return self.listen if node == self.me else announced or self.registry.trackers.get(node, "")
+        return (
+            self.neighbours.listen if node == self.me else announced or self.registry.trackers.get(node, "")
+        )
