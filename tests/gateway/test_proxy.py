@@ -300,6 +300,30 @@ def test_preflight_does_not_wait_for_the_lines_without_a_model(rig, spawn):
         assert server.head.startswith(method)
 
 
+def test_one_probe_at_a_time_needs_no_slot_while_another_line_is_free(rig, spawn):
+    def send(line):
+        return rig.send(line + b" HTTP/1.1\r\nHost: a\r\n\r\n")
+
+    def refuse(line):
+        assert read(send(line)).startswith(b"HTTP/1.1 503 ")
+
+    named = rig.enter_context(Rig(spawn))
+    rig.start(f"--backend={named.backend} model=a", "--slots=1", "--queue-timeout=200ms")
+    send(b"GET /slow")
+    rig.accept()
+    refuse(b"DELETE /health")
+    refuse(b"GET /v1/files/health")
+    for line in b"GET /health", b"HEAD /healthz":
+        client = send(line)
+        server = rig.accept()
+        refuse(line)
+        server.sendall(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+        assert read(client).startswith(b"HTTP/1.1 204 ")
+    send(b"GET /slow?model=a")
+    named.accept()
+    refuse(b"GET /health")
+
+
 def test_refused_bodies_return_their_memory(rig):
     rig.backend += " model=a"
     rig.start()

@@ -34,6 +34,7 @@ from zlb.protocols.gateway.backend import Readiness
 from zlb.protocols.gateway.path_readings import AmbiguousTarget
 from zlb.protocols.gateway.pools import BackendPool
 from zlb.protocols.gateway.router import Route
+from zlb.protocols.gateway.settings import RequestMatch, split_path
 from zlb.protocols.gateway.slot_queue import QueuedRequest
 from zlb.protocols.gateway.verdicts import Verdict, judge_status
 
@@ -46,6 +47,8 @@ CLIENT_LEFT = 499
 """The status that nginx logs for a client that did not wait for its answer."""
 CONNECTION_LOGIN = re.compile(rb"\n(?i:(?:proxy-)?authorization:\s*(?:ntlm|negotiate|kerberos))")
 """Finds credentials in a head that authenticate its connection, and not only this request."""
+PROBE_PATHS = ("health",), ("healthz",)
+"""Below the path of a pool."""
 UNREACHABLE = ErrorResponse(502, "the server cannot be reached")
 
 
@@ -105,6 +108,8 @@ class HttpExchange:
     _connection: BackendConnection
     _response: HttpResponse
     """Set when its head is sent to the client."""
+    _probed: RequestMatch | None = None
+    """Its entry in `Proxy.slotless_probes`, if it has one."""
 
     def __init__(self, proxy: Proxy, client: ExchangeClient, request: HttpRequest) -> None:
         self._proxy = proxy
@@ -157,7 +162,9 @@ class HttpExchange:
             preferred = self._find_preferred(now, pool)
 
         route = None
-        if pool.has_slots and (request.is_websocket or self._lists_models):  # neither needs a slot
+        if pool.has_slots and (
+            request.is_websocket or self._lists_models or self._probed
+        ):  # none needs a slot
             avoided = self._tried + pool.list_unready(now)
             route = router.begin(now, request.method, request.path, avoided, preferred, pool)
         if route is None and (not pool.has_slots or request.is_websocket):
@@ -186,7 +193,11 @@ class HttpExchange:
             return None
         model = model or find_queried_model(request.target, pool.models)
         if not (model or request.has_body):
-            return self._choose_without_model(now, pool)
+            chosen = self._choose_without_model(now, pool)
+            if chosen is not pool and self._may_probe_without_slot(now, pool, chosen):
+                self._probed = pool.match
+                self._proxy.slotless_probes.add(pool.match)
+            return chosen
         part = pool.models.get(model) or pool.models.get("")
         if part is None:
             self._answer_error(refuse_model(model))
@@ -212,6 +223,16 @@ class HttpExchange:
         if has_cookies and self._find_preferred(now, pool) != self._find_preferred(now, part):
             return pool
         return part
+
+    def _may_probe_without_slot(self, now: int, pool: BackendPool, part: BackendPool) -> bool:
+        """Return whether this is a health probe that would wait for `part`, although the pool is not overloaded."""
+        request = self._request
+        if request.method not in ("GET", "HEAD") or self._probed or pool.match in self._proxy.slotless_probes:
+            return False
+        if split_path(request.path)[len(pool.match.segments) :] not in PROBE_PATHS:
+            return False
+        free = self._proxy.queue.core.list_free(now, pool)
+        return bool(free) and not any(backend in part.backends for backend in free)
 
     def _collect_body(self, held: HeldBody) -> None:
         self._active_at = monotonic_ns()
@@ -608,6 +629,8 @@ class HttpExchange:
 
     def _end(self, now: int, status: int) -> None:
         self._state = ENDED
+        if self._probed:
+            self._proxy.slotless_probes.discard(self._probed)
         if self._held is not None:
             self._held.discard()
         took_ns = now - self._arrived

@@ -23,6 +23,7 @@ from zlb.gateway.queue_driver import QueueDriver
 from zlb.gateway.status import AnswerCounts
 from zlb.protocols.gateway.backend import Backend
 from zlb.protocols.gateway.router import Route, Router
+from zlb.protocols.gateway.settings import RequestMatch
 from zlb.protocols.gateway.verdicts import Verdict
 
 DRAIN_POLL_S = 0.05
@@ -69,6 +70,8 @@ class Proxy:
         ends."""
         self.arriving: WeakSet[WatchedConnection] = WeakSet()
         """Clients in their TLS handshake. Nobody is told if one fails."""
+        self.slotless_probes: set[RequestMatch] = set()
+        """The pools in which a client's health probe is under way without a slot."""
         self.body_budget = BodyBudget()
         self.backend_connections = BackendConnections()
         self.is_draining = False

@@ -239,6 +239,12 @@ class SlotQueue(Core, Generic[Owner]):
             waiting += max(0, report.waiting - len(self._arbiter.list_grants(gateway)))
         return GatewayTotals(1 + len(reports), waiting, sums[:GATEWAY_BACKENDS_MAX])
 
+    def list_free(self, now: int, pool: BackendPool) -> list[Backend]:
+        """Return the working backends of a pool that have a free slot, according to the latest reports."""
+        taken = {use.address: use.requests for use in self.count_totals().uses}
+        suitable = self._router.list_suitable(now, pool, ALL_ROUTES, (), None)
+        return [one for one in suitable if not one.slots or taken.get(one.address, 0) < one.slots]
+
     def _warn_of_conflicts(self, now: int) -> None:
         for warning in self.choice.find_new_conflicts(now, self._router.limits_digest):
             self._emit(Notice(warning))
