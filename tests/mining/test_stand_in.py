@@ -2,6 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -24,7 +25,7 @@ class Threads:
 
 @pytest.fixture
 def play(monkeypatch):
-    """Play steps, and return what the threads saw. A step is seconds, "report", or the arguments of `switch`."""
+    """Play steps, and return what the threads saw. A step is seconds, an event, or the arguments of `switch`."""
     clock = SimpleNamespace(now=0.0)
     monkeypatch.setattr(stand_in, "time", SimpleNamespace(monotonic=lambda: clock.now))
     monkeypatch.setattr(stand_in, "POLL_S", 0)
@@ -35,6 +36,8 @@ def play(monkeypatch):
         for step in steps:
             if step == "report":
                 one.reset_wait()
+            elif step == "nobody answers":
+                one.skip_wait()
             elif isinstance(step, tuple):
                 one.switch(*step)
             else:
@@ -101,3 +104,22 @@ def test_the_last_credit_of_one_part_arrives_although_the_other_fails(failing):
         return set(delivered)
 
     assert asyncio.run(disconnect()) == {"peers", "stand-in"} - {failing}
+
+
+def test_without_any_peer_the_threads_start_at_once_and_stop_at_the_first_report(play):
+    assert play("nobody answers", A, "report") == ["opened", None, "a", "closed", "relieved", "end"]
+
+
+def test_a_miner_keeps_its_links_to_a_grid_that_is_down(monkeypatch):
+    of_peers, local = Mock(close=AsyncMock()), Mock(close=AsyncMock())
+    monkeypatch.setattr("zlb.mining.rig.Hashers", Mock(side_effect=[of_peers, local]))
+    monkeypatch.setattr("zlb.mining.rig.CONNECT_S", 0)
+
+    async def connect():
+        rig = Rig("regtest", None, Mock(), asyncio.Event())
+        await rig.connect(Mock(is_named=False), None)
+        await asyncio.sleep(0)
+        assert local.switch.called and not of_peers.close.called
+        await rig.disconnect()
+
+    asyncio.run(connect())

@@ -9,7 +9,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from copy import copy
-from functools import partial
 
 from msgspec.structs import asdict
 
@@ -54,6 +53,8 @@ WARM_UP_HASHES = 1 << 20
 TYPICAL_CORE_HASHES_PER_S = 30e6
 REPEAT_S, WARNINGS_MAX = 60.0, 100
 """In each such period a warning is given once, and only this many are given."""
+NO_LOCAL_PEER = "no peer on this machine is mining: hashing in this process until one is"
+NO_GRID_PEER = "no peer of the grid answers: mining on this machine until one does"
 
 
 class Reporter:
@@ -83,6 +84,7 @@ class Rig:
         self.store, self.report, self.stopping = store, report, stopping
         self.status = RigStatus(chain)
         self.is_local = False
+        """Whether this process hashes, and no peer has ever been linked."""
         self.block_s_min = 0.0
         """A lower bound on the expected time to a block. `SoloMining` sets it if it spaces its blocks."""
         self.forfeit_listeners: list[Callable[[], None]] = []
@@ -109,16 +111,14 @@ class Rig:
             return
         if await wait_until(self._linked, CONNECT_S):
             if not (target.is_named or identify_grid(target.state_dir)):
-                self._stand_in = StandIn(partial(self._start_stand_in, target, state), self._forget_stand_in)
-                self._stand_in.task.add_done_callback(lambda _: self.stopping.set())
+                self._add_stand_in(target, state, NO_LOCAL_PEER)
             return
         if self._refusal:
             raise ZlbError(self._refusal, ExitCode.UNREACHABLE)
         if target.is_named:
             raise NobodyAnswers("tracker" if target.trackers else "peer", target.endpoints)
-        await self.disconnect()
-        self.report.warn("no peer of the grid answers: mining on this machine")
-        await self.connect(target._replace(peers=()), state)
+        self.is_local = True
+        self._add_stand_in(target, state, NO_GRID_PEER).skip_wait()
 
     async def disconnect(self) -> None:
         """Deliver the last credit and solutions of the peers and of this process, even if one of them fails."""
@@ -196,9 +196,14 @@ class Rig:
     def _open_hashers(self, target: GridTarget, state: State) -> Hashers:
         return Hashers(target, state, self.status.chain, self._extranonces, self._on_event, self.stopping.set)
 
-    def _start_stand_in(self, target: GridTarget, state: State) -> Hashers:
-        self.report.warn_sparingly("no peer on this machine is mining: hashing in this process until one is")
-        return self._open_hashers(target._replace(peers=()), state)
+    def _add_stand_in(self, target: GridTarget, state: State, warning: str) -> StandIn:
+        def start() -> Hashers:
+            self.report.warn_sparingly(warning)
+            return self._open_hashers(target._replace(peers=()), state)
+
+        self._stand_in = StandIn(start, self._forget_stand_in)
+        self._stand_in.task.add_done_callback(lambda _: self.stopping.set())
+        return self._stand_in
 
     def _forget_stand_in(self) -> None:
         self._addresses.pop(LOCAL, None)
@@ -221,6 +226,7 @@ class Rig:
                 for listener in self.forfeit_listeners:
                     listener()
             case NeighbourUp():
+                self.is_local = False
                 self._linked.set()
             case NeighbourLost(node, reason) if node in self._addresses:
                 del self._addresses[node]

@@ -1,8 +1,9 @@
-"""Keeps mining going if the peers that were found on this machine are busy, refuse the work, or have gone."""
+"""Keeps mining going if the peers that were found are busy, refuse the work, or have gone."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable
 
@@ -41,6 +42,10 @@ class StandIn:
         if self._hashers is not None:
             self._hand_over(self._hashers)
 
+    def skip_wait(self) -> None:
+        """Hash at once, because no peer has answered."""
+        self._awaited_since = -math.inf
+
     def reset_wait(self) -> None:
         """Give the peers `PATIENCE_S` from now, as after each of their reports."""
         self._awaited_since = None if self._work is None else time.monotonic()
@@ -51,13 +56,14 @@ class StandIn:
         await self.task
 
     async def _run(self) -> None:
-        while not await wait_until(self._closing, POLL_S):
+        while not self._closing.is_set():
             if self._is_needed() and self._hashers is None:
                 self._hashers = self._open_hashers()
                 self._hand_over(self._hashers)
             elif not self._is_needed() and self._hashers is not None:
                 await self._stop()
                 self._on_relieved()
+            await wait_until(self._closing, POLL_S)
         await self._stop()
 
     def _is_needed(self) -> bool:
