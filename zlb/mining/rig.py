@@ -108,6 +108,10 @@ class Rig:
         self.is_local = not target.endpoints
         self._hashers = self._open_hashers(target, state)
         if self.is_local:
+            if not (target.is_named or target.devices):
+                self.report.say(
+                    "no peer was found: mining on this machine; restart zlb mine to use later peers"
+                )
             return
         if await wait_until(self._linked, CONNECT_S):
             if not (target.is_named or identify_grid(target.state_dir)):

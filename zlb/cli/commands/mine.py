@@ -222,9 +222,6 @@ def _choose_target(ctx: click.Context, uses_own_peers: bool) -> tuple[GridTarget
     is_chosen = target.is_named or hash_on.is_typed(ctx)
     if not is_chosen and uses_own_peers:
         target, found = find_default_target(target, bypass="this process coordinates the mining")
-        if not target.endpoints:
-            alone = "no peer was found: mining on this machine; restart zlb mine to use later peers"
-            found = f"{found}; {alone}" if found else alone
     elif not is_chosen:
         target = target._replace(peers=find_grid_peers(target.state_dir))
     return hash_on.add_devices(ctx, target), found
