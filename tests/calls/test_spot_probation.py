@@ -17,10 +17,13 @@ from zlb.wire.call_batches import Died, NotRun
 CALLS = 14
 NO_LABEL, CRASH = NotRun("no trusted machine can repeat it"), Died("SIGSEGV")
 LACKS = NO_LABEL, decline("tool: command not found"), ModuleNotFoundError("torch")
+RUNNING = []
+"""The batches that were taken and have not ended. After a failed test, they would keep Python from exiting."""
 
 
 def end(batch, where, outcome):
     """`outcome` is a result, an exception, or the end of a batch without either."""
+    RUNNING.remove(batch)
     batch.is_unrepeatable = outcome is NO_LABEL
     batch.where = "" if batch.is_unrepeatable else where
     if outcome is NO_LABEL or outcome is CRASH:
@@ -50,7 +53,9 @@ class Program:
         return Mock(is_remote=False, is_engine=False, slots=1, referee=self.referee)
 
     def take(self):
-        return list(iter(lambda: self._feed(0), None))
+        batches = list(iter(lambda: self._feed(0), None))
+        RUNNING.extend(batches)
+        return batches
 
     def submit(self, count=CALLS, share="0.000000000000001", outcome=1.0):
         """Let the volunteer answer new calls. Return the checks that follow."""
@@ -85,9 +90,12 @@ def start(tmp_path, monkeypatch):
         return programs[0]
 
     yield start
-    assert all(future.done() for future in programs[0].futures)
-    programs[0].grid.shutdown()
-    programs[0].referee.close()
+    (program,) = programs
+    unfinished = [future for future in program.futures if not future.done()]
+    program.finish(RUNNING[:] + program.take(), CRASH)
+    program.grid.shutdown()
+    program.referee.close()
+    assert not unfinished
 
 
 @pytest.mark.parametrize(("record", "count"), [("calls eve", 2), ("eve", PROBATION)])
@@ -159,3 +167,10 @@ def test_a_volunteers_own_lack_is_checked(start):
     program = start("calls eve")
     program.finish(program.submit(outcome=LACKS[1]), "right")
     assert program.results == ["right"] * CALLS
+
+
+def test_a_pass_ends_the_further_checks_that_misses_have_allowed(start):
+    program = start("calls eve")
+    program.finish(program.submit(3), CRASH)
+    program.finish(program.submit(1), 1.0)
+    assert program.finish(program.submit(), 1.0) == [1]

@@ -98,6 +98,17 @@ def test_a_spot_check_repeats_first_results_and_errors_and_holds_later_ones(refe
     assert resumed and not referee.banned and not later.hold(verdict, print)
 
 
+def test_a_held_result_that_was_cancelled_replaces_no_check(referee):
+    check, resume = Check(referee, 1, 1e-30), Mock()
+    *checks, held = (check.open_poll() for _ in range(PROBATION + 1))
+    for poll in checks:
+        poll.add(say("eve", 1))
+    assert held.hold(held.add(say("eve", 1)), resume)
+    held.close()
+    checks[0].close()
+    resume.assert_not_called()
+
+
 def test_a_map_recomputes_the_undelivered_results_of_a_cheating_peer(referee, monkeypatch):
     def start(machines, queue, wait_s, feed, on_output):
         return Mock(is_remote=False, is_engine=False, slots=1, referee=referee, take=feed)

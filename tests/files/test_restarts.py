@@ -95,3 +95,25 @@ def test_a_server_is_asked_as_soon_as_it_can_be_dialled(client, monkeypatch):
     monkeypatch.setattr(Dealers, "dial", lambda *arguments: refusals.pop() if refusals else dial(*arguments))
     monkeypatch.setattr("zlb.protocols.files.calls.SILENCE_NS", 1000 * SECOND)
     assert client.stat("").kind is files.FileKind.DIRECTORY and not refusals
+
+
+@pytest.mark.slow
+def test_what_a_second_handle_has_truncated_stays_away(client, exported, pretend_restart):
+    with client.open_raw("a", os.O_RDWR | os.O_CREAT) as file:
+        file.write(b"abc")
+        client.open_raw("a", os.O_RDWR | os.O_TRUNC).close()
+        pretend_restart()
+    assert (exported / "a").read_bytes() == b""
+
+
+@pytest.mark.slow
+def test_a_read_that_meets_a_crash_still_has_the_own_writes(client, exported, pretend_restart, monkeypatch):
+    monkeypatch.setattr("zlb.files.client.FILE_READ_BYTES_MAX", 1)
+    data = bytes(range(200))
+    with client.open_raw("a", os.O_RDWR | os.O_CREAT) as file:
+        file.write(data)
+        pieces = client.read_pieces(client.stat("a").handle, 0, 150)
+        first = next(pieces)
+        (exported / "a").write_bytes(b"")
+        pretend_restart()
+        assert b"".join([first, *pieces]) == data[:150]
