@@ -14,7 +14,6 @@ Besides *equal* and *different*, the summary counts these seeds:
 """
 
 import argparse
-import json
 import multiprocessing
 import os
 import shlex
@@ -30,7 +29,7 @@ from textwrap import indent
 import psutil
 
 from tests.compat.releases import PREVIOUS
-from tests.modes.engines.searches import EngineSearch, draw_engine_search, try_engine_search
+from tests.modes.engines.trials import draw_engine_trial, parse_engine_trial, try_engine_trial
 from tests.modes.files.runs import FileRun, draw_file_run, open_player
 from tests.modes.gateways.setups import GatewaySetup, draw_setup, play_setup
 from tests.modes.generator import draw_scenario
@@ -53,7 +52,6 @@ from tests.modes.volunteer_runs import VolunteerRun, draw_volunteer_run
 
 Check = Callable[[], Verdict]
 """It prints a report if there are differences."""
-SEEDS_PER_ENGINE_SEARCH = 10
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -65,7 +63,7 @@ def parse_arguments() -> argparse.Namespace:
         choices=SUBJECTS,
         default="scenarios",
         help="commands and maps (default), projects, spares, searches, volunteers, engines, gateways, files, "
-        "jobs or examples",
+        "tasks, jobs or examples",
     )
     add("--first", type=int, default=0, metavar="N", help="the first seed")
     add("--seeds", type=int, default=20, metavar="N", help="how many seeds to run")
@@ -89,11 +87,11 @@ def parse_arguments() -> argparse.Namespace:
     add("--having", action="append", default=[], metavar="TEXT", help="run only scenarios whose JSON has it")
     add("--without", action="append", default=[], metavar="TEXT", help="draw no choice whose JSON has it")
     options = parser.parse_args()
-    if options.release and options.subject not in ("scenarios", "projects"):
-        parser.error("--release is only for scenarios and projects")
+    if options.release and options.subject not in ("scenarios", "projects", "spares", "engines"):
+        parser.error("--release is only for scenarios, projects, spares and engines")
     if options.subject == "projects" and not set(options.mode or ()) <= set(PROJECT_MODES):
         parser.error("release 0.4.0 has no projects")
-    if options.subject in ("spares", "searches", "volunteers", "gateways", "files") and (
+    if options.subject in ("spares", "searches", "volunteers", "gateways", "files", "tasks") and (
         options.mode or options.work
     ):
         parser.error(f"{options.subject} have no --mode or --work: use --having")
@@ -157,7 +155,7 @@ def list_scenarios(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str,
 def list_taking_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
     lab.is_lean = True
     runs = choose_scenarios(options, partial(draw_taking_run, without=options.without), TakingRun.from_json)
-    return list_trials(options, runs, partial(try_taking_run, lab))
+    return list_trials(options, runs, partial(try_taking_run, lab, release=options.release or ""))
 
 
 def list_searches(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
@@ -184,21 +182,12 @@ def list_task_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str,
 
 
 def list_engines(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
-    modes = options.mode or ["far-dask", "shared-dask"]
-    kinds = [name for kind in options.work or KINDS for name in (kind, kind, f"project {kind}")]
-
-    def draw(seed: int) -> Scenario | EngineSearch:
-        if seed % SEEDS_PER_ENGINE_SEARCH == 0 and not options.work:
-            return draw_engine_search(seed, modes)
-        return draw_scenario(seed, modes, kinds, options.without)
-
-    def parse(text: str) -> Scenario | EngineSearch:
-        return (EngineSearch if "search" in json.loads(text) else Scenario).from_json(text)
-
-    def play(drawn: Scenario | EngineSearch) -> Verdict:
-        return (try_scenario if isinstance(drawn, Scenario) else try_engine_search)(lab, drawn)
-
-    return list_trials(options, choose_scenarios(options, draw, parse), play)
+    release = options.release or ""
+    draw = partial(
+        draw_engine_trial, modes=options.mode, work=options.work, without=options.without, release=release
+    )
+    trials = choose_scenarios(options, draw, parse_engine_trial)
+    return list_trials(options, trials, partial(try_engine_trial, lab, release=release))
 
 
 def list_gateways(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
