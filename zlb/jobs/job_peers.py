@@ -40,7 +40,7 @@ class JobPeers:
     """The links to the peers at `endpoints` and to those that they know. They last until it is closed."""
 
     def __init__(self, endpoints: Sequence[Endpoint], state_dir: Path) -> None:
-        bus = open_bus(draw_node_id("u"), state_dir, tuple(endpoints))
+        bus = open_bus(draw_node_id("u"), state_dir, tuple(endpoints), dials_peers=True)
         self.machine = find_machine(bus.me)
         self._keys = bus.keys
         self._node = JobAsker(bus.me, time.time_ns(), endpoints, random.Random())

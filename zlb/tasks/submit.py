@@ -93,7 +93,7 @@ def run_tasks(
         if max(task.search.stop - task.search.start, task.cost_ns) > COUNT_MAX:
             why = "the size of its range and its cost in ns must be below 2**64"
             raise ZlbError(f"task {task.id.rpartition('/')[2]}: {why}", ExitCode.USAGE)
-    bus = open_bus(draw_node_id("t"), Path(state_dir or default_state_dir()), peers)
+    bus = open_bus(draw_node_id("t"), Path(state_dir or default_state_dir()), peers, dials_peers=True)
     left = {task.id for task in tasks}
     refusals: list[str] = []
 

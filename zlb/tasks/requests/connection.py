@@ -65,7 +65,9 @@ class RequestConnection:
 
         expect_large_messages()
         self._context = zmq.Context()
-        bus = open_bus(draw_node_id("g"), target.state_dir, target.endpoints, context=self._context)
+        bus = open_bus(
+            draw_node_id("g"), target.state_dir, target.endpoints, context=self._context, dials_peers=True
+        )
         wait_ns = None if wait_s is None else int(min(wait_s * SECOND, NEVER))
         self._node = RequestSubmitter(bus.me, time.time_ns(), target.endpoints, random.Random(), wait_ns)
         self._reactor = Reactor(self._node, bus, self._on_event)
