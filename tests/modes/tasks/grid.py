@@ -66,7 +66,7 @@ class TaskGrid:
         clients = [
             lab.start(["env", "python", "-m", "task_work", json.dumps(one)], terminal) for one in plans
         ]
-        if run.fault:
+        if run.fault or run.clients_pause:
             self._cause_fault(run, clients)
         for client in clients:
             lab.wait(client, "a client")
@@ -107,10 +107,16 @@ class TaskGrid:
             return is_due or all(client.has_ended() for client in clients)
 
         self.lab.wait_until(lambda: time.sleep(0.02) or is_time(), "a start", pause_s=0)
+        if run.clients_pause:
+            self.lab.note("# The clients pause.")
+            _pause(
+                [psutil.Process(one.pid) for one in clients if not one.has_ended()], PAUSES_S["long pause"]
+            )
+            return
         self.lab.note(f"# The fault: {run.fault}.")
         victim = self._peers[1]
         if run.fault in PAUSES_S:
-            _pause(victim, PAUSES_S[run.fault])
+            _pause(victim.list_own_processes()[-1:], PAUSES_S[run.fault])
             return
         for peer in self._peers if run.fault == "restart all" else [victim]:
             if run.fault == "drain":
@@ -164,9 +170,8 @@ class TaskGrid:
             self.lab.release = ""
 
 
-def _pause(peer: Server, seconds: float) -> None:
-    main = peer.list_own_processes()[-1]
-    processes = [main, *main.children(recursive=True)]
+def _pause(parents: list[psutil.Process], seconds: float) -> None:
+    processes = [one for parent in parents for one in (parent, *parent.children(recursive=True))]
     for number, wait_s in (signal.SIGSTOP, seconds), (signal.SIGCONT, 0):
         for process in processes:
             with suppress(psutil.NoSuchProcess):

@@ -48,6 +48,8 @@ class TaskRun:
     values: str = choice("plain", "tuples", "arrays", rate=0.5)
     has_labels: bool = flag(0.3)
     has_timeout: bool = flag(0.3)
+    clients_pause: bool = flag(0.3)
+    """Whether they stop for so long that all peers drop them. That may cost each request one retry."""
 
     @property
     def servers(self) -> tuple:
@@ -57,6 +59,8 @@ class TaskRun:
         return self.third_peer == ("older" if machine == THIRD else OLDER_RELAYS)
 
     def is_valid(self) -> bool:
+        if self.clients_pause and (self.fault or self.cancels or not (self.is_balanced and self.retries)):
+            return False
         if self.third_peer == OLDER_RELAYS and (self.fault or self.has_labels or not self.is_balanced):
             return False
         if self.is_balanced:
@@ -89,7 +93,7 @@ class TaskRun:
             (f"c{client}-{number}", seconds, (self.values, number), self.raises and number % 3 == 1)
             for number, seconds in enumerate(DURATIONS[self.durations])
         ]
-        options = {"retries": self.retries}
+        options = {"retries": 1 if self.clients_pause else self.retries}
         if self.is_balanced:
             options["balance"] = True
         if self.quorum:
@@ -159,7 +163,7 @@ class TaskRun:
             unreliable.add(THIRD)
         repeats = sum(host in unreliable for host in hosts)
         if self.is_balanced:
-            return 1 + min(repeats, self.retries)
+            return 1 + min(repeats + self.clients_pause, self.retries)
         return 1 + self.quorum + repeats
 
 

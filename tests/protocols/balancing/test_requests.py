@@ -69,6 +69,18 @@ def test_a_request_that_outlasts_the_stop_of_its_peer_uses_a_retry(retries, endi
     assert (call.ended.ending, len(call.starts)) == (ending, retries + 1)
 
 
+@pytest.mark.parametrize("peers", [2, 3, 8])
+def test_a_pause_of_the_client_costs_only_one_retry(peers):
+    grid = start_grid(*[Site()] * peers)
+    calls = [grid.submit(Call(2 * SECOND, retries=1)) for _ in range(3 * peers)]
+    grid.pass_time(SECOND)
+    for number in range(peers):  # all have found it silent
+        grid.world.call(grid.world.now, f"p{number}", lambda peer, now: peer.tasks.on_lost(now, "c0"))
+    grid.finish()
+    assert count_endings(calls) == {Ending.RETURNED: len(calls)}
+    assert len({call.starts[-1] for call in calls}) == peers
+
+
 def test_a_stop_does_not_deny_the_start_of_a_request_whose_reply_was_lost():
     grid = start_grid(Site())
     client = grid.world.machines["c0"].node

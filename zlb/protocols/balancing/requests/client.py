@@ -240,6 +240,10 @@ class RequestClient(Core):
             if (offer.incarnation, offer.sequence) <= (known.offer.incarnation, known.offer.sequence):
                 return
             if offer.session != known.offer.session:
+                if not known.is_doubted:
+                    # If this program has paused, all sessions are over. Finding that out must not cost a retry each.
+                    for other in self._replicas.values():
+                        other.is_doubted = True
                 self._end_session(now, node, Ending.LOST, "its peer has lost the link to this program")
         if offer.state is ServiceState.CLOSED:
             self._end_session(now, node, Ending.HANDED_BACK, "")
@@ -249,6 +253,7 @@ class RequestClient(Core):
         if replica is None:
             replica = self._replicas[node] = Replica(now, offer)
         replica.offer = offer
+        replica.is_doubted = False
         replica.note_load(now, offer.load_ns)
         if has_changed:
             self._remember(node, offer)

@@ -52,6 +52,8 @@ class Replica:
         self.attempts: dict[int, int] = {}
         """The id of the request of each attempt that has no reply, oldest first."""
         self.load_ns = offer.load_ns
+        self.is_doubted = False
+        """Whether the session may be over, since another peer has dropped this client. Its next offer settles that."""
         self._heard_at = now
 
     def note_load(self, now: int, load_ns: int) -> None:
@@ -59,7 +61,7 @@ class Replica:
         self._heard_at = now
 
     def is_silent(self, now: int) -> bool:
-        return now - self._heard_at > SUSPECT_NS
+        return self.is_doubted or now - self._heard_at > SUSPECT_NS
 
     def see(self, now: int, cost_ns: int) -> Candidate:
         """Estimate its load from its last report and our own requests there."""
