@@ -99,11 +99,15 @@ def anywhere(request, site, monkeypatch):
     del sys.modules["served_model"]
 
 
+def test_a_task_sees_no_arguments_of_its_worker(serving):
+    assert evaluate(serving, "os.sys.argv[1:]") == []
+
+
 def test_data_and_exceptions_follow_the_same_rules_everywhere(anywhere):
     array = np.arange(1 << 19, dtype=np.float64).reshape(4, -1).T
-    (returned, pair), keywords = anywhere.submit("mirror", array, (1, {2}), fn=b"x").result(ENOUGH_S)
+    (returned, pair), keywords = anywhere.submit("mirror", array, (1, {2}), fn=b"x", self=1).result(ENOUGH_S)
     np.testing.assert_array_equal(returned, array, strict=True)
-    assert (pair, keywords) == ((1, {2}), {"fn": b"x"})
+    assert (pair, keywords) == ((1, {2}), {"fn": b"x", "self": 1})
     with pytest.raises(ValueError, match="at most 4 MiB"):
         anywhere.submit("mirror", bytes(5 << 20))
     with pytest.raises(TypeError, match="contains a range"):

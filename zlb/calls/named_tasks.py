@@ -43,7 +43,7 @@ class NamedTask:
         self.__name__, self.__module__ = function.__name__, function.__module__
         self.__qualname__, self.__doc__ = function.__qualname__, function.__doc__
 
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call the function itself."""
         return self.function(*args, **kwargs)
 

@@ -39,6 +39,7 @@ class _WrongModules(Exception):
 def import_tasks(modules: Sequence[str], directory: str) -> bytes:
     """Return a packed `ImportReport`. As with `python -m`, modules in `directory` precede installed ones."""
     sys.path.insert(0, directory)
+    del sys.argv[1:]  # the worker's own arguments, which a module might parse
     try:
         _tasks.update(_find_tasks(modules, directory))
         report = ImportReport(tuple(_tasks))
@@ -61,7 +62,7 @@ def _find_tasks(modules: Sequence[str], directory: str) -> dict[str, NamedTask]:
             raise _WrongModules(f"the module {name} is neither installed nor in {directory!a}") from None
         tasks = [value for value in vars(module).values() if type(value) is NamedTask]
         if not tasks:
-            raise _WrongModules(f"{module!a} has no function with the decorator @zlb.task")
+            raise _WrongModules(f"{module!a} has no function with the decorator @zlb.task on top")
         for task in tasks:
             other = found.setdefault(task.__name__, task)
             if other.function is not task.function:
