@@ -14,7 +14,7 @@ import statistics
 import time
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from importlib.util import find_spec
 from typing import Any
@@ -151,14 +151,23 @@ def measure_broken_replica() -> Figures:
 def measure_growth(requests: int) -> Figures:
     """Compare each process after a tenth of the requests and after all."""
     with running_peers([(), ()]) as where, connect(where) as submit:
-        processes = [psutil.Process(), *psutil.Process().children(recursive=True)]
         sizes = []
         for count in (requests // 10, requests - requests // 10):
             for sent in range(0, count, BURST):
                 send_burst(submit, min(BURST, count - sent))
-            sizes.append([process.memory_info().rss for process in processes])
-    growth = max(after - before for before, after in zip(*sizes, strict=True))
+            sizes.append(_measure_processes())
+    before, after = sizes
+    growth = max(size - before.get(pid, 0) for pid, size in after.items())
     return {"largest growth of a process, MB": growth / 1e6}
+
+
+def _measure_processes() -> dict[int, int]:
+    """Return the resident size of this process and of each descendant."""
+    sizes = {}
+    for process in psutil.Process(), *psutil.Process().children(recursive=True):
+        with suppress(psutil.NoSuchProcess):  # a new peer measures its hash rate in a short-lived process
+            sizes[process.pid] = process.memory_info().rss
+    return sizes
 
 
 @click.command(help=__doc__)
