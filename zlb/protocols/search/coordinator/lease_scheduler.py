@@ -200,7 +200,7 @@ class LeaseScheduler(Core):
 
     def awaits_rescues(self, now: int) -> bool:
         """Return whether such a copy is still running, and is not stuck itself."""
-        running = (self.ledger.leases[one] for one in self._rescues if one in self.ledger.leases)
+        running = (self.ledger.leases[one] for one in sorted(self._rescues) if one in self.ledger.leases)
         calls = self._calls
         return calls is not None and any(now - lease.advanced_at < calls.trusted_ns for lease in running)
 
