@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from importlib.metadata import entry_points
 from typing import ParamSpec, TypeVar
@@ -54,6 +55,9 @@ def guard_policy(name: str, policy: Policy) -> Policy:
 
     Whenever it fails, two choices route the task, or nothing moves. Only the first failure is logged.
     """
+    with suppress(ValueError):  # the name has a part of the user's
+        if policy == find_policy(name):
+            return policy  # a built-in one needs no guard
     has_failed = False
 
     def guard(decide: Callable[P, T], fallback: Callable[P, T], consequence: str) -> Callable[P, T]:
