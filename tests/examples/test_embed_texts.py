@@ -127,8 +127,8 @@ def read_blocks(root):
 
 
 def test_the_guide_shows_the_code_of_the_example(root):
-    for name, block in zip(("embedding_model", "embedding_api"), read_blocks(root), strict=False):
-        assert (root / f"examples/{name}.py").read_text().endswith(f'"""\n\n{block}')
+    for name, block in zip(("embedding_model.py", "embedding_api.py"), read_blocks(root), strict=False):
+        assert (root / "examples" / name).read_text().endswith(f'"""\n\n{block}')
 
 
 @pytest.mark.nightly

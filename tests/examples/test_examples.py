@@ -109,6 +109,7 @@ def test_hashcash(root: Path, environment: dict[str, str]) -> None:
 
 @pytest.mark.nightly
 def test_experts_answer_all_requests_and_are_loaded_once(root: Path, environment: dict[str, str]) -> None:
+    """Its peers serve expert_model.py."""
     *_, joined, last = run(root, environment, "experts.py", "--requests", "150")
     assert " e: " in joined and " d: " not in joined
     assert last.startswith("150 of 150 answers are correct") and last.endswith("5 replicas, 5 loads")
