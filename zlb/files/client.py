@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import IO, Any
-from weakref import WeakValueDictionary
+from weakref import ref
 
 from msgspec.structs import replace
 
@@ -59,7 +59,7 @@ class FileClient:
         self.endpoint, _ = parse_address(address)
         self._patience_ns = patience_ns
         self._connections = ThreadConnections(self.endpoint, self.state_dir, patience_ns)
-        self._open_files: WeakValueDictionary[int, RemoteFile] = WeakValueDictionary()
+        self._open_files: dict[int, ref[RemoteFile]] = {}
         """By `id`. A restarted server has forgotten all renames, so their handles must have the present paths."""
 
     @property
@@ -170,7 +170,7 @@ class FileClient:
         """Rename a file or directory. It replaces a file of the new name atomically."""
         old = self.stat(path).handle
         new = _attributes(self._ask(files.RenameFile(_encode(path), _encode(to), old), path)).handle
-        for reference in self._open_files.valuerefs():  # a copy, because other threads may open files
+        for reference in self._open_files.copy().values():  # a copy, because other threads may open files
             if file := reference():
                 file._follow_rename(old.path, new.path)
 
@@ -321,7 +321,7 @@ class RemoteFile(io.RawIOBase):
         self._ahead = ReadAhead(client, handle, name)
         self._readable, self._writable, self._appends = readable, writable, appends
         self._writer: StableWriter | None = None
-        client._open_files[id(self)] = self
+        client._open_files[id(self)] = ref(self)  # `close` removes it, also during garbage collection
 
     def readable(self) -> bool:
         """Return whether it was opened for reading."""
