@@ -531,6 +531,46 @@ def test_what_calls_have_loaded_lasts_for_one_run_and_later_runs_are_told(worker
     assert "has for lab_prices.RATES, because" in caplog.text
 
 
+SWEEP = """\
+RATE, CACHE = 0, None
+def scale(x):
+    return CACHE.setdefault(x, x * RATE)
+"""
+
+
+@pytest.mark.parametrize("is_in_place", [False, True])
+def test_a_cache_that_the_program_empties_is_empty_after_a_further_module(is_in_place, worker):
+    sweep = load("lab_sweep", SWEEP)
+    report = load("lab_report", "def total(x):\n    return x")
+    sweep.CACHE = {}
+    with zlb.Grid(engine=worker) as grid:
+        for sweep.RATE in 1, 2:
+            if is_in_place:
+                sweep.CACHE.clear()
+            else:
+                sweep.CACHE = {}
+            scaled = grid.submit(sweep.scale, 10).result(DEADLINE_S)
+            assert grid.submit(report.total, scaled).result(DEADLINE_S) == 10 * sweep.RATE
+
+
+GUARDED_LOADS = [
+    "def load():\n    global done\n    done = done or fill()\ndone = False",
+    "def load():\n    load.done = hasattr(load, 'done') or fill()",
+    "def load():\n    DONE or DONE.add(fill())\nDONE = set()",
+    "class Table:\n    load = staticmethod(functools.cache(fill))\ndef load():\n    Table.load()",
+]
+
+
+@pytest.mark.parametrize("guarded", GUARDED_LOADS, ids=["flag", "attribute", "set", "method"])
+def test_a_table_is_not_reset_while_its_guard_stays(guarded, worker):
+    prices = load("lab_prices", f"{PRICES}def fill():\n    return RATES.setdefault('usd', 7)\n{guarded}")
+    report = load("lab_report", REPORT)
+    prices.put(2)
+    with zlb.Grid(engine=worker) as grid:
+        grid.submit(prices.read).result(DEADLINE_S)
+        assert grid.submit(report.read).result(DEADLINE_S)[0] == {"chf": 2, "usd": 7}
+
+
 @pytest.mark.parametrize("assigner", ["call", "task", "import"])
 def test_a_further_module_gets_the_programs_value_of_an_assigned_variable(assigner, worker):
     prices = load("lab_prices", PRICES)

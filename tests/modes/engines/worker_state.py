@@ -33,6 +33,10 @@ MODEL = """\
 import functools, types
 TABLE = {0}
 is_loaded = False
+def renew():
+    global TABLE
+    TABLE = {0}
+    add('first')
 def add(key):
     {1}
 def peek():
@@ -48,6 +52,13 @@ def consume():
 def produce():
     import distributed
     distributed.Queue("queue").put("met")
+"""
+REPORT = """\
+import model
+def read():
+    return model.read()
+def peek():
+    return model.peek()
 """
 PLAIN_START = """\
 import model, report
@@ -80,6 +91,7 @@ STUCK = "the user gives up"
 STEPS = {
     "nothing": "",
     "program adds": "model.add('later')",
+    "program resets": "model.renew()\nprint(call(report.peek))",
     "Client.run adds": "on_workers(model.add, 'later')",
     "Client.run reads": "print(on_workers(model.peek))",
     "equal calls meet": "print(meet(lambda: None))",
@@ -104,6 +116,8 @@ class StatefulProgram:
 
     def is_valid(self) -> bool:
         """A second run would rightly find what the first one's `Client.run` has added. Queues outlast a run too."""
+        if self.step == "program resets":  # other resets to an equal value are a documented limit
+            return self.sets_table and self.guard == "none"
         return not self.second_run or self.step in ("nothing", "program adds", "Client.run reads")
 
     def list_simplifications(self) -> Iterator[Callable[["StatefulProgram"], "StatefulProgram"]]:
@@ -121,6 +135,8 @@ class StatefulProgram:
         """Return the variable that zlb must name if the result differs; nothing if it must not differ."""
         if self.step == "unequal calls meet":
             return "model.UNREAD"
+        if self.step == "program resets":
+            return ""
         uses_other_tasks = self.step.startswith("Client.run")
         is_edited = is_second_run and self.second_run == "after an edit"
         if self.step == "program adds" or (uses_other_tasks and is_edited):
@@ -135,7 +151,7 @@ class StatefulProgram:
         body = "\n".join(lines)
         return {
             "model.py": MODEL.format(*TABLES[self.table], guard=GUARDS[self.guard]),
-            "report.py": "import model\ndef read():\n    return model.read()\n",
+            "report.py": REPORT,
             "plain.py": PLAIN_START + body,
             "main.py": GRID_START.format(engine=self.engine, stuck=STUCK) + body + "grid.shutdown()\n",
         }

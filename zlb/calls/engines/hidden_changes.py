@@ -24,7 +24,7 @@ MISSED = (
 )
 PRIVATE = (
     "calls have changed {} in an engine's worker. Your program has set it too, so other tasks and later runs do not "
-    f"see that change. If they should, {_TO_SHARE}. Later calls of this Grid do see it, even if your program sets "
+    f"see that change. If they should, {_TO_SHARE}. Later calls of this Grid may see it, even if your program sets "
     "the same value again: to reset it, use a new Grid"
 )
 RESET = (

@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from zlb.calls.engines.engine_worker import is_task_abandoned, lend_thread
 from zlb.calls.engines.hidden_changes import HiddenChanges, Outlines, Warnings, outline_all
+from zlb.calls.engines.left_values import list_stateful
 from zlb.calls.engines.wait_notices import announce_wait
 from zlb.calls.program.common.module_variables import ModuleChanges, Variable, name_variables, read_variable
 from zlb.calls.program.common.numeric_settings import apply_settings, select_process_wide
@@ -80,13 +81,20 @@ class _Variables:
         """Whether a call, another task or a reload has assigned one. The program may have set it again since."""
 
     def can_serve(self, settings: BatchSettings) -> bool:
-        """A run reaches further modules as it submits other functions. What calls have loaded must stay."""
+        """When a run reaches a further module, it gets the program's values afresh, unless that reset would be partial.
+
+        A complete reset is like a new worker, and a program that has emptied a cache relies on it. A partial one
+        would empty a table but leave the flag that says it is loaded. `HiddenChanges` names the variable either way.
+        """
         if self.users or settings.run != self._run:
             return False
         if settings.digests == self._latest_digests:
             return True
         is_edited = any(self._digests.get(name, digest) != digest for name, digest in settings.digests)
-        return not (is_edited or self._is_rebound())
+        if is_edited or self._is_rebound():
+            return False
+        imported = self._digests.keys() & sys.modules.keys()
+        return any(variable not in self._given for module in imported for variable in list_stateful(module))
 
     def _is_rebound(self) -> bool:
         return self._was_rebound or _is_any_assigned(self._own_values)
