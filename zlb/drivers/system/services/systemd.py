@@ -36,7 +36,7 @@ def define_unit(
         privileges = "NoNewPrivileges=yes\n"
     stopping = "TimeoutStopSec=10"
     if has_tasks:  # SIGTERM must reach only the peer, which lets the requests in its workers finish
-        stopping = "TimeoutStopSec=30\nKillMode=mixed"
+        stopping = f"TimeoutStopSec={REQUEST_STOP_NS // SECOND + 5}\nKillMode=mixed"
     return f"""\
 [Unit]
 Description={description}

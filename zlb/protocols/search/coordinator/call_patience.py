@@ -50,6 +50,10 @@ class CallPatience:
     def on_revoked(self, call: int) -> None:
         self._revocations[call] += 1
 
+    def find_limit_ns(self, span: Span) -> int:
+        """Return how long a trusted peer may hold these calls without a result."""
+        return self.trusted_ns << self.count_revocations(span)
+
     def count_revocations(self, span: Span) -> int:
         """Return how often a quorum has taken one of these calls back. Each time doubles the patience."""
         return max(

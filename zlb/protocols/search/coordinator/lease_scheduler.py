@@ -209,7 +209,7 @@ class LeaseScheduler(Core):
         lease, calls = self._slow_call, self._calls
         if lease is None or calls is None or not lease.remaining:
             return ""
-        patience_ns = calls.trusted_ns << calls.count_revocations(lease.span)
+        patience_ns = calls.find_limit_ns(lease.span)
         if now - lease.advanced_at <= patience_ns // 2:
             return ""
         call, _ = next(iter(lease.remaining))
@@ -378,12 +378,11 @@ class LeaseScheduler(Core):
         return []
 
     def _is_call_late(self, now: int, calls: CallPatience, lease: Lease, usual_patience_ns: int) -> bool:
-        revocations = calls.count_revocations(lease.span)
         if calls.is_volunteer(lease.worker) and calls.may_rescue:
-            if revocations:
+            if revocations := calls.count_revocations(lease.span):
                 usual_patience_ns = max(usual_patience_ns, RECALL_NS) << revocations
             return now - lease.granted_at > usual_patience_ns
-        patience_ns = calls.trusted_ns << revocations
+        patience_ns = calls.find_limit_ns(lease.span)
         if now - lease.advanced_at > patience_ns // 2 and not self.explain_slow_call(now):
             self._slow_call = lease
         return now - lease.advanced_at > patience_ns
