@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.limits import REQUEST_STOP_NS, SECOND
 from zlb.drivers.system.services.base import (
     DESCRIPTION,
     MARKER,
