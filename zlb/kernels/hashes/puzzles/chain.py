@@ -5,21 +5,21 @@
     md5 with times=100           md5, md5 repeated 98 times, md5
     md5 with then="hex,sha1"     md5, sha1 of the hex text
 
-This module computes chains with hashlib. `chain_code` emits them, for CPUs and devices alike.
+This module computes chains with `libraries`. `chain_code` emits them, for CPUs and devices alike.
 """
 
 from __future__ import annotations
 
-import hashlib
 from binascii import hexlify
-from collections.abc import Callable, Iterable
-from functools import cache, partial
+from collections.abc import Iterable
+from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from zlb.kernels.hashes.functions.registry import CHAINS, FUNCTIONS, SHORT_BLAKE2B, name_chain, name_constant
+from zlb.kernels.hashes.functions.libraries import find_in_cryptodome, find_in_hashlib
+from zlb.kernels.hashes.functions.registry import CHAINS, FUNCTIONS, name_chain, name_constant
 from zlb.kernels.interface import KernelError
 from zlb.kernels.validation import is_between
 
@@ -52,10 +52,10 @@ class Stage(Struct, frozen=True):
 
     def digests(self, prefix: bytes, rests: Iterable[bytes]) -> list[bytes]:
         """Apply the function once to each message `prefix` + rest."""
-        new = _find_in_hashlib(self.name)
+        new = find_in_hashlib(self.name) or find_in_cryptodome(self.name)
         if new is None:
             return [self.function.digest(prefix + rest) for rest in rests]
-        if len(prefix) < LONG_PREFIX_BYTES:
+        if len(prefix) < LONG_PREFIX_BYTES or not hasattr(new(b""), "copy"):
             return [new(prefix + rest).digest() for rest in rests]
         after_prefix = new(prefix)
         digests = []
@@ -93,8 +93,8 @@ class Chain(Struct, frozen=True):
 
     @property
     def is_in_hashlib(self) -> bool:
-        """Whether hashlib has all functions. Ours in Python take a thousand times as long."""
-        return all(_find_in_hashlib(stage.name) for stage in self.stages)
+        """Whether hashlib has all functions. PyCryptodome takes ten times as long, and our Python a thousand times."""
+        return all(find_in_hashlib(stage.name) for stage in self.stages)
 
     def digests(self, prefix: bytes, rests: Iterable[bytes]) -> list[bytes]:
         """Return the last digest for each message `prefix` + rest."""
@@ -149,17 +149,3 @@ def _load_function(name: str) -> HashFunction:
     module = import_module(f"zlb.kernels.hashes.functions.{FUNCTIONS[name].module}")
     function: HashFunction = getattr(module, name_constant(name))
     return function
-
-
-@cache
-def _find_in_hashlib(name: str) -> Callable[[bytes], Any] | None:
-    """Return hashlib's constructor. It has no Keccak-256, and RIPEMD-160 only with some builds of OpenSSL."""
-    if name in SHORT_BLAKE2B:
-        return partial(hashlib.blake2b, digest_size=FUNCTIONS[name].digest_bits // 8)
-    if hasattr(hashlib, name):
-        return getattr(hashlib, name)
-    try:
-        hashlib.new(name)
-    except ValueError:
-        return None
-    return partial(hashlib.new, name)

@@ -5,7 +5,7 @@ and compiled for its CPU variant, so no test suite has run the very code that a 
 
 The proof plants one digest at a time, in each lane of each stream, and for each version of a block header. If all lanes
 held a hit at once, one working lane would hide the others, because the loop records whole groups. The digests come from
-hashlib, or from the plain Python implementation of a hash that hashlib lacks.
+a library, or from the plain Python implementation of a hash that no installed library has.
 
 Verdicts are never stored on disk. Each process proves the code that it has loaded, whether from the compiler or from a
 file, which takes a few milliseconds.
