@@ -3,7 +3,7 @@
 import io
 import subprocess
 import sys
-from itertools import repeat
+from itertools import product, repeat
 
 import pytest
 
@@ -11,13 +11,23 @@ from zlb.cli.commands.feed_inputs import publish_lines
 from zlb.cli.options.puzzle_types import BytesType
 from zlb.core.errors import ZlbError
 from zlb.core.limits import FEED_VALUE_BYTES_MAX
-from zlb.core.text_input import SNIFF_BYTES, InputError, decode_lines, decode_pem, decode_words
+from zlb.core.text_input import SNIFF_BYTES, InputError, SuspectWords, decode_lines, decode_pem, decode_words
 from zlb.drivers.input_files import read_chunks
 from zlb.drivers.state_dir import State
 from zlb.gateway.backend_list import read_backends
 
 UNICODE = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
 PEM = "-----BEGIN CERTIFICATE-----\nAAAA\nBB==\n-----END CERTIFICATE-----\n"
+
+
+def read_words(chunks, warn):
+    content = b""
+    suspects = SuspectWords("f")
+    for block in decode_words(chunks, "f"):
+        suspects.check(block, content.count(b"\n"))
+        content += block
+    suspects.report(warn)
+    return content
 
 
 def cut(data):
@@ -37,7 +47,18 @@ def test_lines_equal_those_of_the_clean_file(encoding, form):
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_words_equal_those_of_the_clean_file(encoding, end):
     for text in (f"a b{end}café", f"a b{end}café{end}"):
-        assert decode_words([text.encode(encoding)], "f", pytest.fail) == "a b\ncafé\n".encode()
+        assert read_words([text.encode(encoding)], pytest.fail) == "a b\ncafé\n".encode()
+
+
+def test_line_ends_do_not_depend_on_the_chunks():
+    for characters in product(b"a\r\n", repeat=6):
+        content = bytes(characters)
+        expected = (content.removesuffix(b"\n") + b"\n").replace(b"\r\n", b"\n")
+        if expected.count(b"\n") == 1:
+            expected = expected.replace(b"\r", b"\n")
+        for size in 1, 2, 3, 6:
+            chunks = [content[at : at + size] for at in range(0, 6, size)]
+            assert b"".join(decode_words(chunks, "f")) == expected
 
 
 @pytest.mark.parametrize(
@@ -56,7 +77,7 @@ def test_words_equal_those_of_the_clean_file(encoding, end):
 @pytest.mark.parametrize("line", [1, 3])
 def test_suspect_words_are_kept_with_one_warning(word, cause, line):
     content, warnings = b"a\n" * (line - 1) + (word + b"\n") * 2, []
-    assert decode_words([content], "f", warnings.append) == content
+    assert read_words([content], warnings.append) == content
     (warning,) = warnings
     assert warning.startswith(f"f: line {line}: ") and cause in warning
 

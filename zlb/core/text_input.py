@@ -12,7 +12,7 @@ from __future__ import annotations
 import codecs
 import io
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import chain
 
 from zlb.core.errors import ExitCode, ZlbError
@@ -46,6 +46,17 @@ _DECOMPOSED = "an accent is a separate character (Unicode NFD), which hashes dif
 _HEX_WORD = (
     "$HEX[...] is searched as it is written, here and in any later line; put the decoded bytes into the list"
 )
+_NOT_UTF8 = "not UTF-8 (Latin-1?); words are searched with the bytes they have"
+_WORD_WARNINGS: dict[str, tuple[bytes, ...]] = {
+    **{
+        f"the {name} is part of the word, here and in any later line": patterns
+        for name, patterns in _SUSPECT_IN_WORDS.items()
+    },
+    "a blank line is searched as the empty word": (b"\n\n",),
+    _HEX_WORD: (b"\n$HEX[",),
+}
+WORD_PATTERNS = tuple(chain.from_iterable(_WORD_WARNINGS.values()))
+"""What `SuspectWords` looks for. A leading LF stands for the start of a line."""
 _CODE_FENCE = re.compile(r"```\w*")
 _PEM_BOUNDARY = re.compile(r"(-----(?:BEGIN|END) [A-Z0-9 ]+-----)")
 _NOT_BASE64 = re.compile(r"[^A-Za-z0-9+/=\s]")
@@ -168,35 +179,66 @@ def decode_pem(chunks: Iterable[bytes], source: str) -> bytes:
     return "".join(f"{line}\n" for line in clean).encode()
 
 
-def decode_words(chunks: Iterable[bytes], source: str, warn: Warn) -> bytes:
-    """Return a word list in which every line ends with LF. Warn once about each kind of suspect byte in it."""
-    buffer = io.BytesIO()
-    buffer.writelines(_transcode(chunks, source))
-    if buffer.tell() and buffer.getbuffer()[-1] != ord("\n"):
-        buffer.write(b"\n")
-    content = buffer.getvalue()
-    buffer.close()
-    if b"\r" in content:
-        content = content.replace(b"\r\n", b"\n")
-        if content.find(b"\n") == len(content) - 1:
-            # CR ends lines only in a list that has no other line ends
-            content = content.replace(b"\r", b"\n")
+def decode_words(chunks: Iterable[bytes], source: str) -> Iterator[bytes]:
+    """Yield a word list in blocks of whole lines, each of which ends with LF.
 
-    def report(line: int | None, text: str) -> None:
-        if line is not None:
-            warn(f"{source}: line {line}: {text}")
+    CR ends lines only in a list that has no other line ends. So nothing is yielded until a byte has followed an LF.
+    """
+    unfinished: list[bytes] = []
+    is_first = True
+    for chunk in _transcode(chunks, source):
+        if end := chunk.rfind(b"\n", 0, -1) + 1:
+            yield _replace_crlf(b"".join([*unfinished, memoryview(chunk)[:end]]))
+            unfinished.clear()
+            is_first = False
+        if chunk:
+            unfinished.append(chunk[end:])
+    if not unfinished:
+        return
+    if not unfinished[-1].endswith(b"\n"):
+        unfinished.append(b"\n")
+    last = b"".join(unfinished)
+    unfinished.clear()
+    last = _replace_crlf(last)
+    if is_first and last.find(b"\n") == len(last) - 1:
+        last = last.replace(b"\r", b"\n")
+    yield last
 
-    for name, patterns in _SUSPECT_IN_WORDS.items():
-        lines = filter(None, (_find_line(content, pattern) for pattern in patterns))
-        report(min(lines, default=None), f"the {name} is part of the word, here and in any later line")
-    report(_find_line(content, b"\n\n"), "a blank line is searched as the empty word")
-    report(_find_line(content, b"\n$HEX["), _HEX_WORD)
-    report(_find_non_utf8_line(content), "not UTF-8 (Latin-1?); words are searched with the bytes they have")
-    if accent := _COMBINING.search(content):
-        report(content.count(b"\n", 0, accent.start()) + 1, _DECOMPOSED)
-    if not content:
-        warn(f"{source}: the list is empty")
-    return content
+
+def _replace_crlf(text: bytes) -> bytes:
+    return text.replace(b"\r\n", b"\n") if b"\r" in text else text  # a single byte is ruled out much faster
+
+
+class SuspectWords:
+    """The first line with each kind of suspect byte, in a word list whose blocks are checked in order."""
+
+    def __init__(self, source: str) -> None:
+        self._source = source
+        self._is_empty = True
+        self._lines: dict[str, int] = {}
+        """By warning."""
+
+    def check(self, block: bytes, lines_before: int = 0, present: Container[bytes] = WORD_PATTERNS) -> None:
+        """It is much faster if the caller knows which of `WORD_PATTERNS` are `present` in the block."""
+        if block:
+            self._is_empty = False
+        found: dict[str, int | None] = {}
+        for warning, patterns in _WORD_WARNINGS.items():
+            if warning not in self._lines:
+                lines = (_find_line(block, pattern, pattern in present) for pattern in patterns)
+                found[warning] = min(filter(None, lines), default=None)
+        if _NOT_UTF8 not in self._lines and not block.isascii():
+            found[_NOT_UTF8] = _find_non_utf8_line(block)
+        if _DECOMPOSED not in self._lines and b"\xcc" in block and (accent := _COMBINING.search(block)):
+            found[_DECOMPOSED] = block.count(b"\n", 0, accent.start()) + 1
+        self._lines |= {warning: lines_before + line for warning, line in found.items() if line}
+
+    def report(self, warn: Warn) -> None:
+        for warning in (*_WORD_WARNINGS, _NOT_UTF8, _DECOMPOSED):
+            if warning in self._lines:
+                warn(f"{self._source}: line {self._lines[warning]}: {warning}")
+        if self._is_empty:
+            warn(f"{self._source}: the list is empty")
 
 
 def list_suspect_bytes(content: bytes) -> list[str]:
@@ -263,10 +305,12 @@ def _decode_legacy(line: bytes) -> str:
         return line.decode("latin-1")
 
 
-def _find_line(content: bytes, pattern: bytes) -> int | None:
+def _find_line(content: bytes, pattern: bytes, may_be_inside: bool) -> int | None:
     """Return the number of the first line with `pattern`, in which a leading LF stands for the start of a line."""
     if (b"\n" + content[: len(pattern)]).startswith(pattern):
         return 1
+    if not may_be_inside:
+        return None
     if pattern.strip(b"\n")[:1] not in content:  # a single byte is ruled out many times faster
         return None
     offset = content.find(pattern)

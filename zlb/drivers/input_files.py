@@ -29,7 +29,7 @@ def name_input(file: Path | IO[bytes]) -> str:
     return str(file if isinstance(file, Path) else getattr(file, "name", "<stdin>"))
 
 
-def read_chunks(file: Path | IO[bytes], bytes_max: int) -> Iterator[bytes]:
+def read_chunks(file: Path | IO[bytes], bytes_max: int, chunk_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
     """Yield the whole content, or raise `InputError`.
 
     A regular file that is too long is refused unread, a pipe or device as soon as it passes the limit.
@@ -40,7 +40,7 @@ def read_chunks(file: Path | IO[bytes], bytes_max: int) -> Iterator[bytes]:
             if _count_known_bytes(stream) > bytes_max:
                 raise too_long
             remaining = bytes_max
-            while (chunk := stream.read(min(CHUNK_BYTES, remaining + 1))) != b"":
+            while (chunk := stream.read(min(chunk_bytes, remaining + 1))) != b"":
                 if not chunk:  # None: the parent process left stdin non-blocking
                     select.select([stream], [], [])
                     continue
@@ -48,7 +48,7 @@ def read_chunks(file: Path | IO[bytes], bytes_max: int) -> Iterator[bytes]:
                 if remaining < 0:
                     raise too_long
                 yield chunk
-                if len(chunk) < CHUNK_BYTES and stream.isatty():  # one Ctrl-D is enough
+                if len(chunk) < chunk_bytes and stream.isatty():  # one Ctrl-D is enough
                     return
     except OSError as error:
         raise UnreadableInput(name_input(file), error.strerror or str(error)) from error

@@ -4,15 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels.hashes.searching.words import PartResult, get_finder
 from zlb.kernels.interface import WordKernel
 
 PARTS = 1_000
 """The number of parts: enough for the slots of a large grid, and to show progress in tenths of a percent."""
+FAST_PART_BYTES = 1 << 20
+"""Compiled loops search a part of this size in a few milliseconds, if each word takes one block."""
+TESTS_PER_HIT_MIN = 256
+"""With more frequent hits, most of the time goes to confirming them in Python."""
 
 
-def cut_list(content: bytes) -> list[tuple[int, int]]:
-    """Split a list into about `PARTS` parts of whole lines. Return the byte offsets at which each begins and ends."""
-    parts, start, size = [], 0, len(content) // PARTS
+def choose_fast_part_bytes(kernel: WordKernel, params: Mapping[str, object]) -> int:
+    """Return the best size of a part if compiled loops do most of this search, or else 0."""
+    if type(kernel) is not HashKernel:
+        return 0
+    puzzle = kernel.word_puzzle(params)
+    if puzzle.rule.tests_per_hit() < TESTS_PER_HIT_MIN:
+        return 0
+    blocks = puzzle.chain.hash_count + len(puzzle.suffix) // 64
+    return FAST_PART_BYTES // blocks
+
+
+def cut_list(content: bytes, size: int) -> list[tuple[int, int]]:
+    """Split a list at the first line end after every `size` bytes. Return where each part begins and ends."""
+    parts, start = [], 0
     while start < len(content):
         stop = content.find(b"\n", start + size) + 1 or len(content)
         parts.append((start, stop))
@@ -22,8 +39,10 @@ def cut_list(content: bytes) -> list[tuple[int, int]]:
 
 def search_part(
     kernel: WordKernel, params: Mapping[str, object], content: bytes, part: tuple[int, int]
-) -> tuple[int, list[tuple[int, bytes, bytes]]]:
-    """Search one part. Return the number of its words, and for each hit its index among them, the word and digest."""
+) -> PartResult:
+    """Search one part. Other releases call this by name, so its arguments and its result must stay as they are."""
+    if type(kernel) is HashKernel:  # a subclass may have its own `find_words`
+        return get_finder(kernel.word_puzzle(params)).search(content, part)
     start, stop = part
     words = content[start:stop].removesuffix(b"\n").split(b"\n")
     return len(words), [(place, words[place], digest) for place, digest in kernel.find_words(params, words)]

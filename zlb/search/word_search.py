@@ -1,38 +1,41 @@
-"""Searches of `zlb.Grid` for words: a list of them reaches each machine once, and its processes test parts of it."""
+"""Searches for words. The parts of a list are calls of a map, except that a local command may use `WordThreads`."""
 
 from __future__ import annotations
 
-import hashlib
-import logging
 import threading
 import time
-from bisect import bisect_right
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import CancelledError, Executor
+from contextlib import ExitStack
 from functools import partial
-from itertools import accumulate
+from itertools import chain, islice
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from zlb.core.events import Event, HitFound, JobEnded, JobProgress, JobSnapshot
 from zlb.core.grid_errors import JobFailed
 from zlb.core.ids import NodeId
-from zlb.core.limits import SECOND, TASK_DATA_BYTES_MAX
-from zlb.core.text_input import InputError, decode_words
+from zlb.core.limits import MS, SECOND
 from zlb.core.work import Hit, Oracle, SearchJob, StopRule
-from zlb.drivers.input_files import UnreadableInput, read_chunks
 from zlb.drivers.random_names import draw_job_id
 from zlb.drivers.stop_token import StopToken
 from zlb.kernels import Kernel, KernelError
+from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels.hashes.searching.words import get_finder
 from zlb.kernels.interface import WordKernel
-from zlb.kernels.word_lists import cut_list, search_part
-from zlb.maps.result_iterator import Results
+from zlb.kernels.word_lists import choose_fast_part_bytes, search_part
 from zlb.search.checkpoint_file import SearchCheckpoint, identify_kernel
 from zlb.search.job import Job
 from zlb.search.puzzle_params import count_listed
+from zlb.search.word_list import WordList
+from zlb.search.word_threads import WordThreads
 from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 
-log = logging.getLogger(__name__)
+if TYPE_CHECKING:
+    from zlb.maps.result_iterator import Results
+
+PROGRESS_NS = 50 * MS
+"""The least time between two reports of progress. Drawing one can take longer than searching a part."""
 
 
 class WordHit(Hit):
@@ -50,54 +53,40 @@ class WordHit(Hit):
         return self.word
 
 
-class WordList:
-    """A list, split into parts."""
-
-    def __init__(self, content: bytes) -> None:
-        self.content, self.parts = content, cut_list(content)
-        self.lines_before = [0, *accumulate(content.count(b"\n", *part) for part in self.parts)]
-        """For each part; the last item is the number of all lines."""
-        self._last_split: tuple[int, list[bytes]] = -1, []
-
-    def find_part(self, line: int) -> int:
-        """Return the index of the part that holds a line, which is counted from 1."""
-        return bisect_right(self.lines_before, line - 1) - 1
-
-    def read(self, line: int) -> bytes:
-        """Return a word. Reading in ascending order splits each part once."""
-        index = self.find_part(line)
-        if self._last_split[0] != index:
-            self._last_split = index, self.content[slice(*self.parts[index])].split(b"\n")
-        return self._last_split[1][line - 1 - self.lines_before[index]]
-
-
 class WordSearch:
     """A search that has begun: call it to see it to its end, once. `words` has those found, by their line."""
 
     def __init__(
         self,
-        results: Results[Any],
+        results: Results[Any] | WordThreads,
         word_list: WordList,
         checkpoint: SearchCheckpoint,
         resumed: int,
         kernel: Kernel,
         params: Mapping[str, object],
+        began_ns: int,
     ) -> None:
         """`results` begin after the first `resumed` lines."""
         self.id, self.lines = checkpoint.job.id, word_list.lines_before[-1]
         self.checkpoint, self.resumed = checkpoint, resumed
         self.words = {hit.n: _read_word(word_list.read(hit.n)) for hit in checkpoint.hits}
         self._results, self._hits_wanted = results, checkpoint.job.hits_wanted
-        self._began_ns = time.monotonic_ns()
+        self._word_list = word_list
+        self._began_ns = began_ns
+        self._progress_at_ns = 0
         self._is_extended = is_extended_puzzle(kernel.name, params)
         self._counts_digests = bool(self._hits_wanted and count_listed(kernel, params))
         """Whether each digest counts once, so that a repeated word cannot end the search before all are found."""
         self._digests = {hit.digest for hit in checkpoint.hits}
 
+    def close(self) -> None:
+        """Cancel what is left of the search."""
+        self._results.close()
+
     def __call__(self, on_event: Callable[[Event], None], stop: StopToken) -> JobEnded:
         """Report hits in the order of their lines, and how far the search is."""
         # not in a signal handler
-        stop.on_request(lambda: threading.Thread(target=self._results.close).start())
+        stop.on_request(lambda: threading.Thread(target=self.close).start())
         self.checkpoint.replay(on_event)
         with self.checkpoint.record(on_event) as listen:
             return self._collect(listen)
@@ -121,10 +110,9 @@ class WordSearch:
                     if len(self.words) == self._hits_wanted:
                         return self._end("found", "", line)
                 done += tested
-                took_ns = max(1, time.monotonic_ns() - self._began_ns)
-                per_s = (done - self.resumed) * SECOND / took_ns
                 on_event(JobSnapshot(self.id, ((1, done + 1),), None))
-                on_event(JobProgress(self.id, self.lines, done, len(self.words), per_s, took_ns, ()))
+                self._report_progress(on_event, done)
+                self._word_list.drop(done)
         except CancelledError:
             status, detail = "cancelled", "interrupted"
         except TimeoutError:
@@ -138,6 +126,13 @@ class WordSearch:
         finally:
             self._results.close()
         return self._end(status, detail, done)
+
+    def _report_progress(self, on_event: Callable[[Event], None], done: int) -> None:
+        took_ns = max(1, time.monotonic_ns() - self._began_ns)
+        if took_ns >= self._progress_at_ns or done == self.lines:
+            self._progress_at_ns = took_ns + PROGRESS_NS
+            per_s = (done - self.resumed) * SECOND / took_ns
+            on_event(JobProgress(self.id, self.lines, done, len(self.words), per_s, took_ns, ()))
 
     def _end(self, status: str, detail: str, done: int) -> JobEnded:
         took_ns = time.monotonic_ns() - self._began_ns
@@ -163,56 +158,89 @@ def start_word_search(
     params: Mapping[str, object],
     checkpoint_file: str | Path | None = None,
     on_engine: bool = False,
+    threads: int = 0,
 ) -> WordSearch:
     """Begin to search the lines of the file `words` for `hits_wanted` hits (0: all), for `timeout` seconds at most.
 
-    Raise `ValueError` for invalid arguments.
+    With `threads`, so many search in place of the grid if that is faster. Raise `ValueError` for invalid arguments.
     """
     if not hasattr(kernel, "find_words"):
         raise KernelError(f"kernel {kernel.name} searches integers, not words")
     tester = cast(WordKernel, kernel)
     tester.find_words(params, [])  # complains of wrong parameters
-    word_list = WordList(content := _read_list(Path(words)))
+    word_list = WordList(Path(words), choose_fast_part_bytes(tester, params))
+    with ExitStack() as on_failure:
+        parts = word_list.load()
+        first_parts = list(islice(parts, 1))  # `is_fast` is known from here on
+        began_ns = time.monotonic_ns()
+        here = None
+        if threads and word_list.is_fast:
+            finder = get_finder(cast(HashKernel, kernel).word_puzzle(params))
+            here = WordThreads(finder, threads, hits_wanted, timeout)
+            on_failure.callback(here.close)
+        for part in chain(first_parts, parts):
+            if here and checkpoint_file is None:  # only the whole list tells whether a checkpoint fits it
+                here.add(part)
+        checkpoint = _open_checkpoint(tester, params, word_list, hits_wanted, checkpoint_file)
+        first = word_list.find_part(dict(checkpoint.done).get(1, 1))
+        remaining = range(first, len(word_list.parts))
+        if here and checkpoint_file is not None:
+            for index in remaining:
+                here.add(word_list.parts[index])
+        results = here or _map_parts(grid, tester, params, word_list, remaining, timeout, on_engine)
+        on_failure.pop_all()
+    return WordSearch(results, word_list, checkpoint, word_list.lines_before[first], kernel, params, began_ns)
 
+
+def _open_checkpoint(
+    kernel: WordKernel,
+    params: Mapping[str, object],
+    word_list: WordList,
+    hits_wanted: int,
+    file: str | Path | None,
+) -> SearchCheckpoint:
     def identify() -> dict[str, str]:
-        return identify_kernel(kernel.name, kernel, params) | {
-            "word list": hashlib.sha256(content).hexdigest()
-        }
+        return identify_kernel(kernel.name, kernel, params) | {"word list": word_list.compute_digest()}
 
     def check(line: int) -> bytes | None:
-        return dict(tester.find_words(params, [word_list.read(line)])).get(0)
+        return dict(kernel.find_words(params, [word_list.read(line)])).get(0)
 
-    spans = ((1, word_list.lines_before[-1] + 1),) if content else ()
+    spans = ((1, word_list.lines_before[-1] + 1),) if word_list.parts else ()
     job = SearchJob(
         draw_job_id(), kernel.name, b"", spans, StopRule.COUNT if hits_wanted else StopRule.ALL, hits_wanted
     )
-    checkpoint = SearchCheckpoint(job, None if checkpoint_file is None else Path(checkpoint_file), identify)
+    checkpoint = SearchCheckpoint(job, None if file is None else Path(file), identify)
     checkpoint.load(Oracle(check))
     checkpoint.save()
-    first = word_list.find_part(dict(checkpoint.done).get(1, 1))
-    search, parts = partial(search_part, tester, dict(params)), word_list.parts[first:]
-    if on_engine:  # it would get the whole list again with each batch
-        pieces, bounds = (content[a:b] for a, b in parts), [(0, b - a) for a, b in parts]
-        results = grid.map(search, pieces, bounds, timeout=timeout)
+    return checkpoint
+
+
+def _map_parts(
+    grid: Executor,
+    kernel: WordKernel,
+    params: Mapping[str, object],
+    word_list: WordList,
+    indices: range,
+    timeout: float | None,
+    on_engine: bool,
+) -> Results[Any]:
+    """Each machine gets the whole list once, or each call gets its own part.
+
+    An engine would get the whole list again with each batch, and a fast search would mostly wait for it.
+    """
+    parts = word_list.parts
+    bounds = [parts[index].bounds for index in indices]
+    search = partial(search_part, kernel, dict(params))
+    columns: list[Iterable[object]]
+    if on_engine or word_list.is_fast or not parts:
+        columns = [(parts[index].text for index in indices), [(0, stop - start) for start, stop in bounds]]
     else:
-        search = partial(search, content)
-        if is_extended_puzzle(kernel.name, params):
-            # Peers before 0.8.0 cannot unpickle this reference, so the scheduler gives their parts to others.
-            vars(search)["needs"] = is_extended_puzzle
-        results = grid.map(search, parts, timeout=timeout)
-    assert isinstance(results, Results)
-    return WordSearch(results, word_list, checkpoint, word_list.lines_before[first], kernel, params)
-
-
-def _read_list(path: Path) -> bytes:
-    """Return the words of a file, one a line. Raise `ValueError` if it is too large, or no text."""
-    try:
-        content = decode_words(read_chunks(path, TASK_DATA_BYTES_MAX), str(path), log.warning)
-    except UnreadableInput as error:
-        raise error.__cause__ or error from None  # programs expect FileNotFoundError and the like
-    if len(content) > TASK_DATA_BYTES_MAX:
-        raise InputError(str(path), f"longer than the limit of {TASK_DATA_BYTES_MAX:,} bytes in UTF-8")
-    return content
+        search = partial(search, parts[0].content)
+        columns = [bounds]
+    if is_extended_puzzle(kernel.name, params) and not on_engine:
+        # Peers before 0.8.0 cannot unpickle this reference, so the scheduler gives their parts to others.
+        vars(search)["needs"] = is_extended_puzzle
+    return cast("Results[Any]", grid.map(search, *columns, timeout=timeout))
 
 
 def _read_word(word: bytes) -> str:

@@ -10,6 +10,7 @@ parsing. `--dry-run` prints the plan in place of the last step.
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -341,6 +342,8 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
     from zlb.api.grid import Grid
     from zlb.calls.packing.resources import cores_here
     from zlb.cli.output.job_report import exit_code, open_report
+    from zlb.drivers.process_setup import prepare_process
+    from zlb.drivers.state_dir import State
     from zlb.search.word_search import start_word_search
 
     for name in (*RANGE_FLAGS, *JOB_FLAGS):
@@ -362,6 +365,11 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
     slots = None
     if target.is_named and not runs_elsewhere:
         slots = target.slots or cores_here()
+    threads = 0
+    if slots or not (runs_elsewhere or identify_grid(target.state_dir)):
+        threads = slots or cores_here()
+    if name in HASHES and not runs_elsewhere:
+        prepare_process(State(target.state_dir).kernel_dir())
     with (
         Grid(
             *target.endpoints,
@@ -376,15 +384,15 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
             working = grid.count_slots()
         try:
             search = start_word_search(
-                grid, kernel, words, hits_wanted, timeout, params, flags.checkpoint, on_engine
+                grid, kernel, words, hits_wanted, timeout, params, flags.checkpoint, on_engine, threads
             )
         except ValueError as error:
             raise click.UsageError(str(error)) from None
         job = SearchJob(search.id, name, b"", ((1, search.lines + 1),), rule, hits_wanted)
         request = SearchRequest(target, job, kernel, params, job.spans, words=search.words)
-        with open_report(request, flags.output) as report:
+        with closing(search), open_report(request, flags.output) as report:
             if not on_engine:
-                working = grid.count_slots()
+                working = threads or grid.count_slots()
             report.screen.standing = f"{humanize.count(working, 'slot')} at work"
             if search.resumed:
                 report.on_resumed(search.resumed)

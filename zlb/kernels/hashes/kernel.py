@@ -40,11 +40,14 @@ class HashKernel(Struct, frozen=True):
         return HashSearch(puzzle)
 
     def find_words(self, params: Mapping[str, object], words: Sequence[bytes]) -> list[tuple[int, bytes]]:
-        """Messages have the word between prefix and suffix, in place of an integer."""
+        return self.word_puzzle(params).find_words(words)
+
+    def word_puzzle(self, params: Mapping[str, object]) -> Puzzle:
+        """Like `puzzle`. Messages have the word between prefix and suffix, in place of an integer."""
         for name in ("encoding", "versions"):
             if name in params:
                 raise KernelError(f"{name} applies only to integers; words are hashed unchanged")
-        return self.puzzle(params).find_words(words)
+        return self.puzzle(params)
 
     def puzzle(self, params: Mapping[str, object]) -> Puzzle:
         """Return the puzzle that `params` describe; raise KernelError if they are wrong."""

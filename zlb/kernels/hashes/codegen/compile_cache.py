@@ -1,7 +1,7 @@
 """Compiles search loops with LLVM when they are first needed, and keeps their object code in files.
 
 Loading such a file takes two milliseconds, and no numba. Its name has a hash of everything that the code depends on:
-the `LoopSpec`, the version of LLVM, and the source code that emitted it. Files are replaced atomically and begin with a
+the `Spec`, the version of LLVM, and the source code that emitted it. Files are replaced atomically and begin with a
 checksum, so that any number of processes may use them, and a process that dies while writing does no harm.
 """
 
@@ -18,14 +18,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+from typing import Protocol
 
 import llvmlite
-from llvmlite import binding
+from llvmlite import binding, ir
 
 from zlb import kernels
-from zlb.kernels.hashes.codegen import search_loop
 from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant, detect_features
-from zlb.kernels.hashes.functions.registry import name_chain
 from zlb.log_once import log_once
 
 log = logging.getLogger(__name__)
@@ -37,7 +36,21 @@ _CHECKSUM_BYTES = 32
 
 _compiling = threading.Lock()
 """Held while a loop is compiled or loaded: LLVM is used by one thread at a time."""
-_loaded: dict[search_loop.LoopSpec, Loop] = {}
+_loaded: dict[Spec, Loop] = {}
+
+
+class Spec(Protocol):
+    """A hashable description of a loop, such as `search_loop.LoopSpec`. Its `repr` has all that the code depends on."""
+
+    @property
+    def name(self) -> str:
+        """What messages and files call the loop."""
+
+    @property
+    def variant(self) -> CpuVariant: ...
+
+    def build(self) -> ir.Module:
+        """Return an LLVM module with the function `search`."""
 
 
 class Loop:
@@ -49,7 +62,7 @@ class Loop:
         self._engine.finalize_object()
         self.address: int = self._engine.get_function_address("search")
         self.call: Callable[[int], int] = ctypes.CFUNCTYPE(ctypes.c_int64, ctypes.c_void_p)(self.address)
-        """Call the loop with the address of its arguments (`search_loop.FRAME`). Returns the number of records."""
+        """Call the loop with the address of its arguments (for example `search_loop.FRAME`)."""
 
 
 @atexit.register
@@ -59,7 +72,7 @@ def _await_compiler() -> None:
         _compiling.release()
 
 
-def load(spec: search_loop.LoopSpec) -> Loop:
+def load(spec: Spec) -> Loop:
     """Return the loop for `spec`: from memory, from its file, or newly compiled."""
     loop = _loaded.get(spec)
     if loop is None:
@@ -70,7 +83,7 @@ def load(spec: search_loop.LoopSpec) -> Loop:
     return loop
 
 
-def contains(spec: search_loop.LoopSpec) -> bool:
+def contains(spec: Spec) -> bool:
     """Return whether the loop for `spec` is in memory or has a file."""
     return spec in _loaded or os.path.exists(_locate_file(spec))  # False also if the directory is unreadable
 
@@ -82,17 +95,13 @@ def directory() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "kernels"
 
 
-def _make_name(spec: search_loop.LoopSpec) -> str:
-    return name_chain(tuple(function.name for function in spec.functions))
-
-
-def _locate_file(spec: search_loop.LoopSpec) -> Path:
+def _locate_file(spec: Spec) -> Path:
     # `repr(spec)` is the same in every process. If it names no CPU, the code is for this machine's.
     made_for = repr(spec) + ("" if spec.variant.cpu else repr(host()))
-    return directory() / f"{_make_name(spec)}-{spec.variant.name}-{fingerprint(made_for)}.o"
+    return directory() / f"{spec.name}-{spec.variant.name}-{fingerprint(made_for)}.o"
 
 
-def _load_code(spec: search_loop.LoopSpec) -> bytes:
+def _load_code(spec: Spec) -> bytes:
     file = _locate_file(spec)
     try:
         content = file.read_bytes()
@@ -101,7 +110,7 @@ def _load_code(spec: search_loop.LoopSpec) -> bytes:
     checksum, code = content[:_CHECKSUM_BYTES], content[_CHECKSUM_BYTES:]
     if code and checksum == hashlib.sha256(code).digest():
         return code
-    notice = f"compiling {_make_name(spec)} (only the first time)"
+    notice = f"compiling {spec.name} (only the first time)"
     if not log_once(notice, level=logging.INFO, logger=__name__):
         log.debug("%s", notice)
     log.debug("... as %s", spec)
@@ -112,9 +121,9 @@ def _load_code(spec: search_loop.LoopSpec) -> bytes:
     return code
 
 
-def compile_loop(spec: search_loop.LoopSpec) -> bytes:
+def compile_loop(spec: Spec) -> bytes:
     """Compile the loop for `spec`. Return its object code."""
-    module = binding.parse_assembly(str(search_loop.build(spec)))
+    module = binding.parse_assembly(str(spec.build()))
     return machine_for(spec.variant).emit_object(module)
 
 

@@ -44,6 +44,7 @@ from zlb.kernels.hashes.codegen.partial_evaluation import Emitter, Lanes, Unifor
 from zlb.kernels.hashes.codegen.sha_instructions import COMPRESSORS, ShaCompressor
 from zlb.kernels.hashes.functions import md5
 from zlb.kernels.hashes.functions.hash_function import HashFunction, State, expand_block
+from zlb.kernels.hashes.functions.registry import name_chain
 from zlb.kernels.hashes.puzzles.chain import Stage
 from zlb.kernels.validation import PATTERNS_MAX
 
@@ -138,6 +139,10 @@ class LoopSpec(Struct, frozen=True):
         return self.function, *(stage.function for stage in self.later_stages)
 
     @property
+    def name(self) -> str:
+        return name_chain(tuple(function.name for function in self.functions))
+
+    @property
     def uses_slices(self) -> bool:
         """Whether Keccak runs on `bit_slices`. Their four streams are too many for other functions."""
         return self.variant.slices and all(function.sponge for function in self.functions)
@@ -204,6 +209,9 @@ class LoopSpec(Struct, frozen=True):
     def record_words(self) -> int:
         """The length of a record in words: row, index, set of versions, and the tested word of each lane and stream."""
         return RECORD_HEAD_WORDS + max(QUAD.count, self.streams * self.lanes)
+
+    def build(self) -> ir.Module:
+        return build(self)
 
 
 def build(spec: LoopSpec) -> ir.Module:

@@ -66,7 +66,7 @@ class HashFunction(Struct, frozen=True):
         """The number of words that hold the digest. It may end within the last."""
         return -(-self.digest_bytes // self.word_bytes)
 
-    def note_length(self, state: State, message_bytes: int) -> State:
+    def note_length(self, state: State, message_bytes: Any) -> State:
         """Return the initial state for a message of that length, which only BLAKE2b's depends on."""
         return (*state[:-1], message_bytes) if self.counts_bytes else state
 

@@ -1,0 +1,137 @@
+"""Long word lists, which are read in parts, and searched meanwhile."""
+
+import hashlib
+import json
+import threading
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+import zlb
+from zlb.core.events import HitFound
+from zlb.drivers.stop_token import StopToken
+from zlb.kernels import load_kernel
+from zlb.kernels.hashes.searching.words import WordFinder
+from zlb.kernels.word_lists import choose_fast_part_bytes
+from zlb.search import word_list
+from zlb.search.word_list import Part, WordList
+from zlb.search.word_search import start_word_search
+from zlb.search.word_threads import WordThreads
+
+pytestmark = pytest.mark.slow
+DEADLINE_S = 60
+MD5 = load_kernel("md5")
+WORDS = [b"word%d" % n for n in range(10_000)]
+CONTENT = b"\n".join(WORDS) + b"\n"
+HITS = [line for line, word in enumerate(WORDS, 1) if hashlib.md5(word).digest()[-1] == 0]
+
+
+@pytest.fixture
+def path(tmp_path, monkeypatch):
+    monkeypatch.setattr(word_list, "LONG_BYTES", 10_000)
+    (tmp_path / "list").write_bytes(CONTENT)
+    return tmp_path / "list"
+
+
+def start(path, timeout=None, checkpoint=None):
+    return start_word_search(None, MD5, path, 0, timeout, {"difficulty": 8}, checkpoint, threads=2)
+
+
+def finish(search):
+    events = []
+    ended = search(events.append, StopToken())
+    return ended.outcome, [event.n for event in events if isinstance(event, HitFound)]
+
+
+@pytest.mark.parametrize(("end", "encoding"), [("\n", "utf-8"), ("\r\n", "utf-16"), ("\r", "utf-8-sig")])
+def test_a_later_change_of_the_file_has_no_effect(path, end, encoding):
+    path.write_text(CONTENT.decode(), encoding, newline=end)
+    search = start(path)
+    path.write_text("other")
+    assert search.lines == len(WORDS)
+    assert finish(search) == ("complete", HITS)
+
+
+def test_processes_get_the_parts_one_by_one(path, state_dir):
+    path.write_bytes(CONTENT.replace(b"\n", b"\r"))
+    with zlb.Grid(1, state_dir=state_dir) as grid:
+        assert [hit.n for hit in grid.search("md5", words=path, difficulty=8, until="all")] == HITS
+
+
+def test_hashing_begins_during_reading_and_never_holds_it_back(path, monkeypatch):
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    def read_chunks(*arguments):
+        yield CONTENT
+        assert has_begun.wait(DEADLINE_S)
+        yield CONTENT
+
+    monkeypatch.setattr(word_list, "read_chunks", read_chunks)
+    monkeypatch.setattr(WordFinder, "load", lambda finder: has_begun.set() or may_end.wait(DEADLINE_S))
+    try:
+        assert finish(start(path, timeout=0.01)) == ("timeout", [])
+    finally:
+        may_end.set()
+
+
+def test_parts_that_were_held_back_are_searched_if_the_hits_do_not_suffice():
+    finder = SimpleNamespace(load=bool, search=lambda content, bounds: (1, [content]))
+    threads = WordThreads(finder, count=1, hits_wanted=1, timeout=None)
+    for content in b"a", b"b", b"c":
+        threads.add(Part(content, (0, 1)))
+        (only,) = threads._futures
+        only.result(DEADLINE_S)
+    assert [hits for _, hits in threads] == [[b"a"], [b"b"], [b"c"]]
+    threads.close()
+
+
+def test_an_interrupted_search_has_a_checkpoint_of_the_list_that_it_has_read(path, tmp_path, monkeypatch):
+    monkeypatch.setattr(word_list, "DROP_SHARE", 1)
+    search = start(path)
+    path.unlink()
+
+    def interrupt(event):
+        if isinstance(event, HitFound) and event.n == HITS[20]:
+            search.close()
+
+    assert search(interrupt, StopToken()).detail == "interrupted"
+    assert 0 not in search._word_list.parts
+    search.checkpoint.save_automatically(tmp_path)
+    saved = search.checkpoint.path
+    assert json.loads(saved.read_text())["search"]["word list"] == hashlib.sha256(CONTENT).hexdigest()
+    path.write_bytes(CONTENT)
+    resumed = start(path, checkpoint=saved)
+    assert HITS[20] <= resumed.resumed < len(WORDS)
+    assert finish(resumed) == ("complete", HITS)
+
+
+def test_only_searched_parts_are_dropped(path, monkeypatch):
+    monkeypatch.setattr(word_list, "time", SimpleNamespace(monotonic=count(1).__next__))
+    words = WordList(path, 1)
+    list(words.load())
+    for _ in range(200):
+        words.drop(words.lines_before[3] - 1)
+    assert min(words.parts) == 2
+
+
+def test_warnings_equal_those_of_a_list_that_is_read_whole(path, caplog):
+    suspects = b"a ", b"\ta", b">a", b"a\rb", b"\xe9", b"", b"$HEX[61]", b"e\xcc\x81", b"a\0"
+    path.write_bytes(b"".join(CONTENT + word + b"\n" for word in suspects) * 2)
+    for fast_part_bytes in 0, 1:
+        list(WordList(path, fast_part_bytes).load())
+    assert len(caplog.messages) == 18 and caplog.messages[:9] == caplog.messages[9:]
+
+
+def test_a_list_that_grows_beyond_the_limit_in_utf8_is_refused(path, monkeypatch):
+    monkeypatch.setattr(word_list, "TASK_DATA_BYTES_MAX", 21_000)
+    path.write_text("€€€€\n" * 2000, "utf-16")
+    with pytest.raises(ValueError, match="bytes in UTF-8"):
+        start(path)
+
+
+def test_searches_that_need_the_interpreter_stay_in_processes(path, monkeypatch):
+    assert not choose_fast_part_bytes(MD5, {"difficulty": 2})
+    monkeypatch.setenv("ZLB_SIMD", "hashlib")
+    words = WordList(path, 1)
+    assert list(words.load()) and not words.is_fast

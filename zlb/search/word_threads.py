@@ -1,0 +1,70 @@
+"""Searches the parts of a word list in threads, because copying them to processes takes longer than hashing them."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
+
+from zlb.kernels.hashes.searching.words import PartResult, WordFinder
+from zlb.search.word_list import Part
+
+
+class WordThreads:
+    """Like the `Results` of a map, for parts that are added one by one, before anybody iterates.
+
+    The thread that reads the list calls `add`, which never waits. Once there may be enough hits, further parts are
+    held back until their results are wanted, which leaves the cores to the reader.
+    """
+
+    def __init__(self, finder: WordFinder, count: int, hits_wanted: int, timeout: float | None) -> None:
+        """With `hits_wanted` 0, all are wanted. The `timeout` begins with the iteration."""
+        self._finder = finder
+        self._hits_wanted = hits_wanted
+        self._timeout = timeout
+        self._pool = ThreadPoolExecutor(count, "zlb-words")
+        self._futures: deque[Future[PartResult]] = deque()
+        self._held: deque[Part] = deque()
+        self._lock = threading.Lock()
+        """Guards the two below."""
+        self._hits = 0
+        self._is_closed = False
+
+    def add(self, part: Part) -> None:
+        if 0 < self._hits_wanted <= self._hits:
+            self._held.append(part)
+        else:
+            self._submit(part)
+
+    def __iter__(self) -> Iterator[PartResult]:
+        """Yield the results in order. Raise `TimeoutError`, or `CancelledError` after `close`."""
+        began = time.monotonic()
+        while self._futures:
+            left_s = None if self._timeout is None else began + self._timeout - time.monotonic()
+            yield self._futures.popleft().result(left_s)
+            if self._is_closed:
+                raise CancelledError
+            if not self._futures:
+                while self._held:
+                    self._submit(self._held.popleft())
+
+    def close(self) -> None:
+        """Cancel the parts that have not started. Any thread may call it."""
+        with self._lock:
+            self._is_closed = True
+        self._pool.shutdown(wait=False, cancel_futures=True)
+
+    def _submit(self, part: Part) -> None:
+        with self._lock:
+            if self._is_closed:
+                raise CancelledError
+            self._futures.append(self._pool.submit(self._search, part))
+
+    def _search(self, part: Part) -> PartResult:
+        self._finder.load()
+        lines, hits = self._finder.search(*part)
+        with self._lock:
+            self._hits += len(hits)
+        return lines, hits
