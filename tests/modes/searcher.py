@@ -78,6 +78,8 @@ class Searcher:
         outcome = self._submit(search)
         differences = list(compare([search.expect()], [outcome], "the oracle"))
         places = ("peers", WORKS, search.uses_peers), ("trackers", COORDINATES, search.uses_trackers)
+        if search.words:  # peers log no calls, but a search that they refuse says so
+            places = ()
         for name, sign, is_wanted in places:
             is_used = self._count(sign) > earlier[sign]
             if is_used != is_wanted:
@@ -89,9 +91,8 @@ class Searcher:
     def _submit(self, search: Search) -> Outcome:
         lab = self.lab
         words, variables = search.make_command(*self._endpoints)
-        if search.puzzle:
-            for name, content in search.drawn.files.items():
-                (lab.project / name).write_bytes(content)
+        for name, content in search.files.items():
+            (lab.project / name).write_bytes(content)
         terminal = Terminal(lab.project, variables)
         if search.fault == "tracker off":
             self.trackers[0].kill()
@@ -248,9 +249,11 @@ class Searcher:
 
 
 def _list_command_options(search: Search, index: int) -> list[str]:
+    trust = ["--trust-owner"] if search.has_grid and index else []
+    if search.words:
+        return trust
     if index >= search.busy:
         return []
-    trust = ["--trust-owner"] if search.has_grid and index else []
     return [f"--label=busy{index}", *trust]
 
 

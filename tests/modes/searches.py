@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import cache, partial
 
+from tests.modes import word_lists
 from tests.modes.choices import choice, draw_changes, flag, list_changes, list_resets
 from tests.modes.messages import ANYTHING
 from tests.modes.outcomes import Allowed, Outcome, in_any_order
@@ -40,6 +41,8 @@ class Search:
     """Honest ones."""
     has_grid: bool = flag(0.5)
     """In a grid each server has a desk. Otherwise all run on the laptop, with one state directory."""
+    words: str = choice("", "short", "long", "long", "long", rate=0.25)
+    """The size of a word list that replaces the range. `puzzle`, `algo`, `prefix` and `start` are its seed."""
     trackers: int = choice(0, 1, 3, rate=0.6)
     peers_name_trackers: bool = flag(0.4)
     """Otherwise they find them."""
@@ -70,13 +73,27 @@ class Search:
     """If not 0, `puzzles.py` draws a mask, a chain or a list of digests. This, `algo` and `prefix` are its seed."""
 
     @property
+    def is_drawn(self) -> bool:
+        return bool(self.puzzle or self.words)
+
+    @property
+    def files(self) -> dict[str, bytes]:
+        """What the search needs in its directory."""
+        if self.words:
+            return self.drawn.files | {word_lists.FILE: self.drawn.content}
+        return self.drawn.files if self.puzzle else {}
+
+    @property
     def drawn(self) -> DrawnPuzzle:
+        if self.words:
+            seed = f"{self.puzzle} {self.algo} {self.prefix} {self.start}"
+            return word_lists.draw_word_puzzle(seed, self.words, self.goal)
         return draw_for_search(f"{self.puzzle} {self.algo} {self.prefix}", self.numbers, self.goal)
 
     @property
     def servers(self) -> tuple:
         """Equal for searches that can use the same servers."""
-        peers = self.peers, self.peers_name_trackers, self.cheat, self.is_slow, self.hash_on
+        peers = self.peers, self.peers_name_trackers, self.cheat, self.is_slow, self.hash_on, bool(self.words)
         return self.has_grid, self.trackers, self.lending, self.has_hub, self.busy, *peers
 
     @property
@@ -113,6 +130,10 @@ class Search:
         is_quorum = self.verify == "quorum:2"
         working = self.peers - self.busy - (self.lending in ("resting", "throttled"))
         needs = [
+            (
+                self.words,
+                not (self.trackers or self.verify or self.hash_on or self.has_hub or self.is_disturbed),
+            ),
             (self.has_grid or self.trackers or self.target in PEER_TARGETS, self.peers),
             (self.peers_name_trackers or self.target in TRACKER_TARGETS, self.trackers),
             (is_quorum, self.uses_peers and working > 1),
@@ -155,8 +176,9 @@ class Search:
         trackers = {"--tracker": trackers[-1:], "every --tracker": trackers}.get(self.target, [])
         if self.client == "python":
             return ["python", "-c", self._make_program(peers, trackers, engine)], variables
-        words = ["zlb", "submit", f"--range={self.start}:+{SIZE}"]
-        words += self.drawn.options if self.puzzle else [f"--algo={self.algo}"]
+        candidates = f"--words={word_lists.FILE}" if self.words else f"--range={self.start}:+{SIZE}"
+        words = ["zlb", "submit", candidates]
+        words += self.drawn.options if self.is_drawn else [f"--algo={self.algo}"]
         words += [f"--{name}={value}" for name, value in self._make_options().items()]
         words += [f"--peer={peer}" for peer in peers] + [f"--tracker={tracker}" for tracker in trackers]
         if self.goal in GOALS:
@@ -176,14 +198,18 @@ class Search:
         if self.goal in GOALS:
             options["until"] = 3 if self.goal == "three" else self.goal
         algo = self.algo
-        if self.puzzle:
+        if self.is_drawn:
             algo = self.drawn.algo
             options |= self.drawn.params
-        return PROGRAM.format(where=where, engine=engine, algo=algo, numbers=self.numbers, options=options)
+        numbers = self.numbers
+        if self.words:
+            numbers = None
+            options["words"] = word_lists.FILE
+        return PROGRAM.format(where=where, engine=engine, algo=algo, numbers=numbers, options=options)
 
     def _make_options(self) -> dict:
         options = {"prefix": self.prefix, "verify": self.verify}
-        if self.puzzle:
+        if self.is_drawn:
             del options["prefix"]
         elif self.goal in GOALS:
             options["difficulty"] = 4 * len(ZEROS)
@@ -202,9 +228,14 @@ class Search:
         may_say = (ANYTHING,) if self.is_disturbed else ()
         if self.puzzle and self.drawn.mask:
             may_say += ("^omitted: ",)  # the range is only a part of the mask
+        if self.words:
+            may_say += ("a blank line is searched as the empty word",)
         return Outcome(NOT_FOUND if is_failure else 0, self._expect_stdout(), may_say=may_say)
 
     def _expect_stdout(self) -> str | Allowed:
+        if self.words:  # their hits come in order
+            lines = self.drawn.list_lines(self.goal not in GOALS, shows_text=self.client != "python")
+            return "".join(lines[: {"first": 1, "lowest": 1, "three": 3}.get(self.goal)])
         if self.puzzle:
             return self._select(list_lines(self.drawn, self.numbers, shows_text=self.client != "python"))
         if self.goal == "absent digest":

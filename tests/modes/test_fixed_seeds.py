@@ -24,6 +24,7 @@ SEEDS = {
     "last release": ("scenarios --release", 393),
     "spares": ("spares", 0, 1, 2, 5, 6, 7, 9, 10, 18),
     "searches": ("searches --without hash_on", 22),
+    "word lists": ("searches", 10, 12, 14, 15, 19, 20),
     "OpenCL searches": ("searches", 8, 68, 78),
     "volunteers": ("volunteers", 46, 68),
     "more volunteers": ("volunteers", 0, 1, 2, 3, 4, 5, 13, 24, 29, 59),
@@ -38,6 +39,7 @@ SEEDS = {
 """The seeds of a group share one grid, because starting it costs more than they do."""
 NIGHTLY = {
     "job commands",
+    "word lists",
     "OpenCL searches",
     "upgrades",
     "last release",

@@ -16,7 +16,7 @@ from tests.modes.processes import Stuck, Terminal
 from tests.modes.searches import Search
 from tests.modes.trial import Verdict
 
-DRAWN = "goal", "algo", "prefix", "start", "puzzle"
+DRAWN = "goal", "algo", "prefix", "start", "puzzle", "words"
 """The other choices of a search concern peers and trackers."""
 LOSS_RATE = 0.3
 
@@ -82,9 +82,8 @@ def try_engine_search(lab: Lab, drawn: EngineSearch) -> Verdict:
 
 def _search(lab: Lab, drawn: EngineSearch) -> Outcome:
     search = drawn.search
-    if search.puzzle:
-        for name, content in search.drawn.files.items():
-            (lab.project / name).write_bytes(content)
+    for name, content in search.files.items():
+        (lab.project / name).write_bytes(content)
     words, _ = search.make_command([], [], lab.grid.address)
     process = lab.start(words, Terminal(lab.project, lab.grid.variables))
     if drawn.loses_worker:
