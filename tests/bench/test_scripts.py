@@ -81,7 +81,7 @@ PARTS = {
     "tracker": ("--only", "zlb", "--match", "failover"),
     "unequal_peers": ("--slots", "1", "--seconds", "0.01", "--megabytes", "150"),
     "web": ("kernel", "drawing"),
-    "whole_search": ("--power", "16"),
+    "whole_search": ("--power", "16", "--words", "2000"),
 }
 """What is run of those that would take long, and how long at least where nothing is measured otherwise."""
 NAMES = sorted(path.stem for path in BENCH.glob("*.py") if "__main__" in path.read_text())
