@@ -132,6 +132,8 @@ def test_a_list_that_grows_beyond_the_limit_in_utf8_is_refused(path, monkeypatch
 
 def test_searches_that_need_the_interpreter_stay_in_processes(path, monkeypatch):
     assert not choose_fast_part_bytes(MD5, {"difficulty": 2})
+    assert not choose_fast_part_bytes(MD5, {"digest": "0???????" * 4})
+    assert choose_fast_part_bytes(MD5, {"digests": [bytes(16)]})
     monkeypatch.setenv("ZLB_SIMD", "hashlib")
     words = WordList(path, 1)
     assert list(words.load()) and not words.is_fast

@@ -12,8 +12,8 @@ PARTS = 1_000
 """The number of parts: enough for the slots of a large grid, and to show progress in tenths of a percent."""
 FAST_PART_BYTES = 1 << 20
 """Compiled loops search a part of this size in a few milliseconds, if each word takes one block."""
-TESTS_PER_HIT_MIN = 256
-"""With more frequent hits, most of the time goes to confirming them in Python."""
+TESTED_BITS_MIN = 8
+"""If compiled code tests fewer bits, most of the time goes to confirming its candidates in Python."""
 
 
 def choose_fast_part_bytes(kernel: WordKernel, params: Mapping[str, object]) -> int:
@@ -21,7 +21,8 @@ def choose_fast_part_bytes(kernel: WordKernel, params: Mapping[str, object]) -> 
     if type(kernel) is not HashKernel:
         return 0
     puzzle = kernel.word_puzzle(params)
-    if puzzle.rule.tests_per_hit() < TESTS_PER_HIT_MIN:
+    test = puzzle.rule.word_test()
+    if not test.listed and test.pattern.mask.bit_count() < TESTED_BITS_MIN:
         return 0
     blocks = puzzle.chain.hash_count + len(puzzle.suffix) // 64
     return FAST_PART_BYTES // blocks
