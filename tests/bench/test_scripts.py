@@ -75,6 +75,7 @@ PARTS = {
         "--seed",
         "1",
     ),
+    "search_matrix": ("mask", "words", "--algo", "md5", *NO_TIME),
     "security": ("--subjobs", "2", "--mode", "ping-pong", *NO_TIME),
     "store": ("small", "common", "--files=2", "--common-megabytes=1", "--peers=1", "--no-rivals"),
     "subjob_size": ("--powers", "18:19:1", "--times", "10", "--peers", "1", "--seconds", "0.1", "--full"),
