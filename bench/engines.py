@@ -1,4 +1,4 @@
-"""zlb on two Dask workers with one thread each: a project's traffic, and the rates of calls and searches.
+"""zlb on two Dask workers with one thread each: the traffic of files and `put`, and the rates of calls and searches.
 
 Each worker has a store of its own, as on separate machines. Rates are ratios within one round: to Dask's own `map`, to
 a local search, and to release 0.9.0 on a cluster of that release.
@@ -11,7 +11,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
@@ -27,8 +27,9 @@ from zlb.drivers.extras import describe_missing
 
 WORKERS = 2
 FILES = 20
+PUT_BYTES = 8_000_000
 PROGRAM = """\
-import distributed, json, socket, sys, time, psutil, zlb
+import distributed, json, os, socket, sys, time, psutil, zlb
 from pathlib import Path
 task, scheduler_file, amount = sys.argv[1], sys.argv[2], float(sys.argv[3])
 client = distributed.Client(scheduler_file=scheduler_file)
@@ -56,6 +57,11 @@ def measure_rate(run, count):
 if task == "files":
     with zlb.Grid(engine=engine, project=True) as grid:
         list(grid.map(lambda n: len(Path(f"{n % 20}.dat").read_bytes()), range(int(amount))))
+    answer = max(client.run(count_received).values())
+elif task == "put":
+    with zlb.Grid(engine=engine) as grid:
+        table = grid.put(os.urandom(int(amount)))
+        list(grid.map(lambda data, seconds: burn(seconds), [table] * 30, [0.1] * 30))
     answer = max(client.run(count_received).values())
 elif task == "dask":
     answer = measure_rate(lambda n: client.gather(client.map(burn, [0.1] * n, pure=False)), 4 + int(20 * amount))
@@ -140,6 +146,13 @@ def measure_files(items: int, megabytes: int) -> dict[str, float]:
     }
 
 
+def measure_put() -> dict[str, float]:
+    with start_cluster() as cluster:
+        return {
+            "a worker receives, of a put of 8 MB in a map of 30": cluster.run("put", PUT_BYTES) / PUT_BYTES
+        }
+
+
 def measure_project(seconds: float) -> dict[str, float]:
     with start_cluster() as cluster:
         ratio = cluster.run("project", seconds) / cluster.run("dask", seconds)
@@ -164,15 +177,16 @@ def measure_plain(seconds: float) -> dict[str, float]:
 
 
 @click.command(help=__doc__)
-@click.argument("parts", nargs=-1, type=click.Choice(["files", "project", "search", "plain"]))
+@click.argument("parts", nargs=-1, type=click.Choice(["files", "put", "project", "search", "plain"]))
 @click.option("--items", default=200, show_default=True, help="Of the part `files`.")
 @click.option("--megabytes", default=100, show_default=True, help="Of its project.")
 @common.options(rounds=3, seconds=10, of="Of each measurement of calls. A search takes twice as long.")
 def main(parts: tuple[str, ...], items: int, megabytes: int, rounds: int, seconds: float, save: bool) -> None:
     if find_spec("distributed") is None:
         raise click.ClickException(describe_missing("test-engines", "distributed"))
-    measures = {
+    measures: dict[str, Callable[[], dict[str, float]]] = {
         "files": partial(measure_files, items, megabytes),
+        "put": measure_put,
         "project": partial(measure_project, seconds),
         "search": partial(measure_search, seconds),
         "plain": partial(measure_plain, seconds),

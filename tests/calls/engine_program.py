@@ -1,6 +1,7 @@
 """Runs a Grid and the commands on a real cluster: `python engine_program.py dask|ray`. See test_real_engines.py."""
 
 import decimal
+import gc
 import os
 import runpy
 import signal
@@ -12,6 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import zlb
+from zlb.store.space import Space
 
 LOCAL_RAY = runpy.run_path(str(Path(__file__).parents[2] / "bench/local_ray.py"))
 add_node, start_ray = LOCAL_RAY["add_node"], LOCAL_RAY["start_ray"]
@@ -42,6 +44,25 @@ def meet(directory, name, count):
     (directory / name).touch()
     while len(os.listdir(directory)) < count:
         time.sleep(0.01)
+
+
+def check_objects(grid, directory):
+    """Two calls with different objects run at once, and a third object is removed while they occupy all slots."""
+    directory.mkdir()
+    store = Path(Space().directory)
+    used = grid.put(bytes(9 << 20))
+    assert list(grid.map(len, [used] * 6)) == [9 << 20] * 6
+    pieces = list(store.iterdir())
+    assert len(pieces) == 2, pieces
+    futures = [
+        grid.submit(lambda name, _: meet(directory, name, 3), name, grid.put(bytes(5 << 20))) for name in "ab"
+    ]
+    wait_until(lambda: len(os.listdir(directory)) == 2)
+    del used
+    gc.collect()  # a finished map is part of a cycle
+    wait_until(lambda: not any(map(Path.exists, pieces)))
+    (directory / "c").touch()
+    assert [future.result(120) for future in futures] == [None] * 2
 
 
 def check_dask_resizing(grid, client, directory):
@@ -105,7 +126,7 @@ def main():
             assert grid.count_slots() == 2
             assert isinstance(grid.submit(divmod, 1, 0).exception(), ZeroDivisionError)
             assert repr(grid.submit(sys.exit, 3).exception()) == "SystemExit(3)"
-            assert grid.submit(len, grid.put(bytes(1 << 20))).result() == 1 << 20
+            check_objects(grid, home / "objects")
             with decimal.localcontext(prec=50):
                 assert grid.submit(decimal.Decimal(2).sqrt).result() == decimal.Decimal(2).sqrt()
 

@@ -2,15 +2,12 @@
 
 import decimal
 import os
-import pickle
 import sys
 import time
 import venv
-from collections import Counter
-from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from itertools import cycle
-from multiprocessing import get_context
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -19,8 +16,9 @@ from click.testing import CliRunner
 
 import zlb
 from tests.modes.private_packages import find_site, install_public
+from tests.support.process_cluster import ProcessCluster, resolved, start_pools
 from zlb.calls.engines import connection, engine_runner, engine_worker, hosted_batches, stored_files
-from zlb.calls.engines.adapters import Cluster, EngineWorkerDied
+from zlb.calls.engines.adapters import EngineWorkerDied
 from zlb.calls.program.submitter import program_tracker
 from zlb.cli.main import zlb as command_line
 from zlb.core import limits
@@ -31,63 +29,10 @@ DEADLINE_S = 60
 SIZE = 300_000
 
 
-def start_worker(name, store):
-    os.environ["ZLB_STORE_DIR"] = store
-    hosted_batches.name_worker = lambda: name
-
-
-def load(pickled, buffers):
-    pickle.loads(pickled, buffers=buffers)
-
-
-def resolved(value):
-    future = Future()
-    (future.set_exception if isinstance(value, Exception) else future.set_result)(value)
-    return future
-
-
-class ProcessCluster(Cluster):
-    """Its workers take turns, unless a task prefers one. It counts the bytes that move."""
-
-    has_object_store = True
-
-    def __init__(self, pools):
-        self.pools, self.turns = pools, cycle(pools)
-        self.uploaded, self.received, self.tasks = 0, Counter(), Counter()
-        self.objects, self.messages = {}, {}
-
-    def count_slots(self):
-        return 2 * len(self.pools)
-
-    def submit(self, function, *arguments, worker=""):
-        worker = worker or next(self.turns)
-        self.messages.setdefault(worker, []).append(pickle.dumps(arguments))
-        self.received[worker] += len(self.messages[worker][-1])
-        self.tasks[worker] += 1
-        return self.pools[worker].submit(function, *arguments)
-
-    def store(self, data, worker):
-        self.uploaded += len(data)
-        self.objects[handle := object()] = data
-        return resolved(handle)
-
-    def load(self, pickled, handles, worker):
-        if not self.objects.keys() >= set(handles):
-            return resolved(LookupError("lost dependencies"))
-        return self.submit(load, pickled, [self.objects[handle] for handle in handles], worker=worker)
-
-
 @pytest.fixture(scope="module")
 def pools(tmp_path_factory):
-    with ExitStack() as stack:
-        yield {
-            name: stack.enter_context(
-                ProcessPoolExecutor(
-                    1, get_context("spawn"), start_worker, (name, str(tmp_path_factory.mktemp(name)))
-                )
-            )
-            for name in ("lab1", "lab2")
-        }
+    with start_pools(tmp_path_factory) as started:
+        yield started
 
 
 @pytest.fixture

@@ -42,7 +42,9 @@ class Cluster(ABC):
     is_adaptive = False
     """Whether it adds workers when tasks are waiting. `count_slots` updates this."""
     has_object_store = False
-    """Whether it has `store` and `load`, and lets `submit` choose a worker."""
+    """Whether it has `store`, `load` and `load_at_once`, and lets `submit` choose a worker."""
+    steals_tasks = False
+    """Whether an idle worker takes over a task that waits for its preferred one."""
 
     @abstractmethod
     def count_slots(self) -> int:
@@ -64,6 +66,10 @@ class Cluster(ABC):
 
     def load(self, pickled: bytes, handles: Sequence[object], worker: str) -> Future[Any]:
         """Have a worker load a pickle whose buffers are these objects. The engine may repeat that."""
+        raise NotImplementedError
+
+    def load_at_once(self, pickled: bytes, worker: str) -> Future[Any]:
+        """Have exactly this worker load a pickle, even if all its slots are busy. The result is the pickle's value."""
         raise NotImplementedError
 
 
@@ -89,6 +95,7 @@ class DaskEngine(Cluster):
     """Dask cannot turn reruns off per task. Each task therefore marks its start at the scheduler, and checks that."""
 
     has_object_store = True
+    steals_tasks = True
 
     def __init__(self, client: Any) -> None:
         self._client = client
@@ -142,6 +149,16 @@ class DaskEngine(Cluster):
     def load(self, pickled: bytes, handles: Sequence[object], worker: str) -> Future[Any]:
         task = self._client.submit(pickle.loads, pickled, buffers=handles, pure=False, **_prefer_dask(worker))
         return call_in_thread(task.result)
+
+    def load_at_once(self, pickled: bytes, worker: str) -> Future[Any]:
+        from asyncio import to_thread
+
+        def load() -> object:
+            if worker not in self._client.nthreads([worker]):  # the scheduler would dial it for 30 s
+                raise EngineWorkerDied("the Dask worker has left")
+            return self._client.run(to_thread, pickle.loads, pickled, workers=[worker])[worker]
+
+        return call_in_thread(load)
 
     def _on_done(self, future: Future[Any], task: Any) -> None:
         from distributed import Event, KilledWorker
@@ -200,11 +217,7 @@ class RayEngine(Cluster):
         self, function: Callable[..., object], *arguments: object, gpus: float = 0, worker: str = ""
     ) -> Future[Any]:
         self._check_connection()
-        if gpus not in self._calls:
-            remote = self._ray.remote(max_retries=0, **({"num_gpus": gpus} if gpus else {}))
-            # A lambda travels by value, so a worker can load it without zlb.
-            self._calls[gpus] = remote(lambda function, *arguments: function(*arguments))
-        call = self._calls[gpus]
+        call = self._define_call(gpus)
         if worker:
             strategy = self._ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(worker, soft=True)
             call = call.options(scheduling_strategy=strategy)
@@ -219,6 +232,23 @@ class RayEngine(Cluster):
 
     def load(self, pickled: bytes, handles: Sequence[object], worker: str) -> Future[Any]:
         return self.submit(lambda *buffers: pickle.loads(pickled, buffers=buffers), *handles, worker=worker)
+
+    def load_at_once(self, pickled: bytes, worker: str) -> Future[Any]:
+        self._check_connection()
+        strategy = self._ray.util.scheduling_strategies.NodeAffinitySchedulingStrategy(worker, soft=False)
+        reference = (
+            self._define_call(0)
+            .options(num_cpus=0, scheduling_strategy=strategy)
+            .remote(pickle.loads, pickled)
+        )
+        return call_in_thread(partial(self._ray.get, reference))
+
+    def _define_call(self, gpus: float) -> Any:
+        if gpus not in self._calls:
+            remote = self._ray.remote(max_retries=0, **({"num_gpus": gpus} if gpus else {}))
+            # A lambda travels by value, so a worker can load it without zlb.
+            self._calls[gpus] = remote(lambda function, *arguments: function(*arguments))
+        return self._calls[gpus]
 
     def _on_done(self, future: Future[Any], task: Future[Any]) -> None:
         if not task.cancelled() and isinstance(task.exception(), self._ray.exceptions.LocalRayletDiedError):

@@ -116,6 +116,7 @@ class WatchedCluster(Cluster):
         self._title = title
         self._cluster = cluster
         self.has_object_store = cluster.has_object_store
+        self.steals_tasks = cluster.steals_tasks
         self._is_empty = False
 
     def count_slots(self) -> int:
@@ -142,6 +143,9 @@ class WatchedCluster(Cluster):
 
     def load(self, pickled: bytes, handles: Sequence[object], worker: str) -> Future[Any]:
         return self._request(partial(self._cluster.load, pickled, handles, worker))
+
+    def load_at_once(self, pickled: bytes, worker: str) -> Future[Any]:
+        return self._request(partial(self._cluster.load_at_once, pickled, worker))
 
     def _request(self, start: Callable[[], Future[Any]]) -> Future[Any]:
         return start()

@@ -27,10 +27,18 @@ from zlb.calls.client.call_queue import Runner
 from zlb.calls.engines.adapters import Cluster, EngineWorkerDied, describe_engine_error
 from zlb.calls.engines.engine_size import count_workers, follow_size
 from zlb.calls.engines.engine_worker import identify_directory, identify_process
-from zlb.calls.engines.hosted_batches import WORKER_LEFT, HostedBatch, HostedEnd, HostedReply, run_hosted
+from zlb.calls.engines.hosted_batches import (
+    WORKER_LEFT,
+    FlatCalls,
+    HostedBatch,
+    HostedEnd,
+    HostedReply,
+    run_hosted,
+)
 from zlb.calls.engines.left_values import WorkerValues, select_left
 from zlb.calls.engines.loaded_modules import digest_source
 from zlb.calls.engines.stored_files import Delivered, FileCourier, Lacking
+from zlb.calls.engines.stored_objects import LackingObjects, NamedParts, ObjectCourier, read_parts
 from zlb.calls.engines.thread_calls import (
     READS_ARGV,
     OutdatedModule,
@@ -68,6 +76,7 @@ PREFETCHED_PROJECT_NS_MAX = SECOND
 LEAVING_S = 1.0
 """A batch whose worker has left is repeated after this time, in which a retired worker notices and ends it."""
 OLDER_WORKERS = "the engine has workers with a zlb before 0.10.0"
+CARRIES_OBJECTS = "the engine has workers with a zlb before 0.11.0, so calls carry the objects of put()"
 MAY_RUN_ON = (
     "calls are repeated because their worker has left the engine. If it was retired, they may still be running there: "
     "only with project=True can zlb stop them"
@@ -79,7 +88,7 @@ class EngineRunner(Runner):
 
     Unless `slots` is given, a thread follows the size of a cluster. It cannot be asked from `kick`, which also runs in
     the engine's own threads. A worker may decline a batch before it starts. It then stays in `_running`, and is sent
-    again: after the delivery of its files, for a process of zlb, or in the form of an earlier release.
+    again: after the delivery of its files or objects, for a process of zlb, or in the form of an earlier release.
     """
 
     is_engine = True
@@ -105,6 +114,9 @@ class EngineRunner(Runner):
         self._courier = (
             FileCourier(engine) if isinstance(engine, Cluster) and engine.has_object_store else None
         )
+        self._object_courier = ObjectCourier(engine) if self._courier else None
+        self._names_objects = True
+        """False once a worker has turned out not to know `NamedParts`."""
         self._running: dict[Batch, Any] = {}
         """The future of each batch, or of its delivery; None while it is being submitted."""
         self._outdated: set[int] = set()
@@ -185,27 +197,43 @@ class EngineRunner(Runner):
         if batch.gpus:
             options["gpus"] = batch.gpus / WHOLE_DEVICE
         try:
+            calls, parts = self._flatten(batch, is_legacy)
             if is_hosted or keeps_directory:
-                *task, extension = self._plan_hosted(batch, keeps_directory, is_legacy)
+                *task, extension = self._plan_hosted(batch, calls, keeps_directory, is_legacy)
             else:
-                *task, extension = self._plan_in_thread(batch)
-            future = self._engine.submit(*task, *([] if is_legacy else [extension]), **options)
+                *task, extension = self._plan_in_thread(batch, calls)
+            if not is_legacy:
+                task.append(extension)
+            if parts:
+                task.append(parts)
+            future = self._engine.submit(*task, **options)
         except Exception as error:  # noqa: BLE001 - any error of any engine
             self._end(batch, NotRun(describe_engine_error(error)))
             return False
-        self._await(
-            batch, future, partial(self._on_failed, batch, is_hosted or keeps_directory, is_legacy, sent_at)
+        on_failed = partial(
+            self._on_failed, batch, is_hosted or keeps_directory, is_legacy, bool(parts), sent_at
         )
+        self._await(batch, future, on_failed)
         return True
 
-    def _plan_hosted(self, batch: Batch, keeps_directory: bool, is_legacy: bool) -> tuple[Any, ...]:
+    def _flatten(self, batch: Batch, is_legacy: bool) -> tuple[FlatCalls, NamedParts | None]:
+        """If the batch names objects of `put`, its function and its buffers are among the parts instead."""
+        if self._object_courier and self._names_objects and not is_legacy:
+            parts = self._object_courier.name_parts(batch, self.slots)
+            if parts:
+                return (b"", batch.arguments.join(), ()), parts
+        return batch.flatten(), None
+
+    def _plan_hosted(
+        self, batch: Batch, calls: FlatCalls, keeps_directory: bool, is_legacy: bool
+    ) -> tuple[Any, ...]:
         """Return a function and its arguments, of which earlier releases lack the last."""
         if is_legacy and self.is_remote:
             raise JobFailed(f"{OLDER_WORKERS}, which cannot run a project: upgrade them")
-        packed = HostedBatch.pack(self._run, batch, None if is_legacy else self._courier)
+        packed = HostedBatch.pack(self._run, batch, calls, None if is_legacy else self._courier)
         return run_hosted, packed, keeps_directory
 
-    def _plan_in_thread(self, batch: Batch) -> tuple[Any, ...]:
+    def _plan_in_thread(self, batch: Batch, calls: FlatCalls) -> tuple[Any, ...]:
         for option, value in (("timeout", batch.timeout_ns), ("memory", batch.memory)):
             if value:
                 why = "the engine's own workers run the calls. Pass project=True to Grid"
@@ -214,7 +242,7 @@ class EngineRunner(Runner):
         if described is None or described[0] is not batch.program:
             described = self._described = batch.program, *self._describe_program(batch.program)
         _, settings, submitter = described
-        return call_all, next(self._numbers), settings, *batch.flatten(), submitter
+        return call_all, next(self._numbers), settings, *calls, submitter
 
     def _describe_program(self, program: Program) -> tuple[object, tuple[object, ...]]:
         """Return the `settings` and the `submitter` of `call_all`."""
@@ -253,6 +281,8 @@ class EngineRunner(Runner):
         self._closed.set()
         if self._courier:
             self._courier.close()
+        if self._object_courier:
+            self._object_courier.close()
 
     def _on_done(self, batch: Batch, on_failed: Callable[[BaseException], None], future: Any) -> None:
         try:
@@ -264,7 +294,9 @@ class EngineRunner(Runner):
                 on_failed(CancelledError() if future.cancelled() else error)
             return
         match answer:
-            case Lacking() | OutdatedModule() | OutdatedState() | Delivered() if batch.stopped:
+            case Lacking() | LackingObjects() | OutdatedModule() | OutdatedState() | Delivered() if (
+                batch.stopped
+            ):
                 self._finish(batch, INTERRUPTED_END)
             case Lacking():
                 assert self._courier is not None
@@ -272,6 +304,9 @@ class EngineRunner(Runner):
                 self._await(
                     batch, delivery, lambda error: self._finish(batch, NotRun(describe_engine_error(error)))
                 )
+            case LackingObjects():
+                assert self._object_courier is not None
+                self._await(batch, self._object_courier.deliver(batch, answer), on_failed)
             case Delivered(worker):
                 self._send_again(batch, worker)
             case OutdatedModule():
@@ -298,12 +333,23 @@ class EngineRunner(Runner):
         self._send_again(batch)
 
     def _on_failed(
-        self, batch: Batch, is_hosted: bool, is_legacy: bool, sent_at: int, error: BaseException
+        self,
+        batch: Batch,
+        is_hosted: bool,
+        is_legacy: bool,
+        has_parts: bool,
+        sent_at: int,
+        error: BaseException,
     ) -> None:
         """A call's own exception is among its results, so this one is the engine's or zlb's."""
         if isinstance(error, EngineWorkerDied):
             batch.ran_ns = time.monotonic_ns() - sent_at  # at most, as an engine does not say when it starts
-        if isinstance(error, TypeError) and "positional argument" in str(error) and not is_legacy:
+        lacks_parameter = isinstance(error, TypeError) and "positional argument" in str(error)
+        if lacks_parameter and has_parts:
+            warn_once(CARRIES_OBJECTS, CARRIES_OBJECTS)
+            self._names_objects = False
+            self._send_again(batch)
+        elif lacks_parameter and not is_legacy:
             warn_once(OLDER_WORKERS, f"{OLDER_WORKERS}, which may run outdated modules and mix up settings")
             self._has_older_workers = True
             self._send_again(batch)
@@ -409,8 +455,14 @@ def call_all(
     calls: bytes,
     buffers: Sequence[bytes],
     submitter: tuple[Any, ...] = (),
+    parts: NamedParts | None = None,
 ) -> object:
     """Call a function with each row of arguments, in a process of an engine. `number` is as in `search_slice`."""
+    if parts:
+        found = read_parts(parts)
+        if isinstance(found, LackingObjects):
+            return found
+        function, buffers = found
     numeric, process, changes = (settings, None, ({}, ())) if isinstance(settings, bytes) else settings
     known = Submitter(*submitter[: len(Submitter._fields)]) if submitter else Submitter(process=process)
     return run_in_thread(ThreadBatch(known, numeric, changes, function, calls, buffers))

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from zlb.calls.client.printed_output import show_output
 from zlb.calls.engines.engine_worker import is_task_abandoned, is_worker_closing, name_worker
 from zlb.calls.engines.stored_files import FileCourier, Lacking, StoredName, pin_stored
+from zlb.calls.engines.stored_objects import LackingObjects, NamedParts, read_parts
 from zlb.calls.packing.call_batch import NO_PROGRAM, Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.runners.local_runner import LocalRunner
@@ -45,6 +46,8 @@ WORKER_LEFT = Died(f"{PEER_LEFT} (a worker of the engine)")
 """The batch ran in another process, so it is no more to blame than when a peer vanishes."""
 
 Content = bytes | StoredName
+FlatCalls = tuple[bytes, bytes, tuple[bytes, ...]]
+"""See `Batch.flatten`."""
 
 
 class HostedBatch(NamedTuple):
@@ -57,13 +60,13 @@ class HostedBatch(NamedTuple):
     setup: RunSetup
     blobs: dict[int, Content]
     function_key: int
-    calls: tuple[bytes, bytes, tuple[bytes, ...]]
+    calls: FlatCalls
     files: list[Content]
     memory: int
     timeout_ns: int
 
     @classmethod
-    def pack(cls, run: str, batch: Batch, courier: FileCourier | None) -> HostedBatch:
+    def pack(cls, run: str, batch: Batch, calls: FlatCalls, courier: FileCourier | None) -> HostedBatch:
         """Without a courier, it carries all files. Raise `OSError`."""
         blobs = {
             number: courier.name_common(blob) if courier else blob.to_bytes()
@@ -71,7 +74,7 @@ class HostedBatch(NamedTuple):
         }
         files = [courier.name_own(blob) if courier else blob.to_bytes() for blob in batch.files]
         limits = batch.memory, batch.timeout_ns
-        return cls(run, batch.program.setup, blobs, batch.function.key, batch.flatten(), files, *limits)
+        return cls(run, batch.program.setup, blobs, batch.function.key, calls, files, *limits)
 
 
 class HostedEnd(NamedTuple):
@@ -102,11 +105,20 @@ _idle: dict[tuple[str, bool], list[_Host]] = {}
 _idle_lock = threading.Lock()
 
 
-def run_hosted(packed: HostedBatch, keeps_directory: bool | None = None) -> HostedReply | Lacking | HostedEnd:
+def run_hosted(
+    packed: HostedBatch, keeps_directory: bool | None = None, parts: NamedParts | None = None
+) -> HostedReply | Lacking | LackingObjects | HostedEnd:
     """Run in a task of the cluster. With `keeps_directory`, calls start where the engine's worker is.
 
-    Submitters before release 0.10.0 do not pass that, and get only the `HostedEnd`.
+    Submitters before release 0.10.0 do not pass that, and get only the `HostedEnd`. `parts` replace the function and
+    the buffers in `packed.calls`.
     """
+    if parts:
+        found = read_parts(parts)
+        if isinstance(found, LackingObjects):
+            return found
+        function, buffers = found
+        packed = packed._replace(calls=(function, packed.calls[1], buffers))
     start_guard()
     key = packed.run, bool(keeps_directory)
     with _idle_lock:

@@ -199,7 +199,8 @@ class Batch(BatchTerms, BatchRecord):
     def flatten(self) -> tuple[bytes, bytes, tuple[bytes, ...]]:
         """Return the pickled function, the pickled arguments and their buffers, for runners without blobs."""
         buffers = tuple(blob.to_bytes() for blob in self.arguments.buffers)
-        return flatten_function(self.function), self.arguments.join(), buffers
+        function = flatten_function(*map(Blob.to_bytes, self.function.blobs))
+        return function, self.arguments.join(), buffers
 
 
 NextBatch = Callable[[int], Batch | None]

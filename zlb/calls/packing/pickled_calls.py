@@ -572,9 +572,8 @@ def pack_function(
     return PackedFunction(hash((packed, *(blob.id for blob in blobs))) & ~IS_MAP, (intern(packed), *blobs))
 
 
-def flatten_function(function: PackedFunction) -> bytes:
+def flatten_function(packed: bytes, *buffers: bytes) -> bytes:
     """Return one pickle that includes the function's buffers."""
-    packed, *buffers = map(Blob.to_bytes, function.blobs)
     if not buffers:
         return packed
     return pickle.dumps(CallOnLoad(partial(pickle.loads, buffers=list(map(bytearray, buffers))), packed), 5)
