@@ -36,7 +36,7 @@ class WordRace(NamedTuple):
 
     @property
     def name(self) -> str:
-        remarks = [f"{self.words:,} words", self.algo, self.place]
+        remarks = [f"list of {self.words:,}", self.algo, self.place]
         if self.has_hit:
             remarks.append("hit in line 1")
         if not self.has_cache:

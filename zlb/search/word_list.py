@@ -19,10 +19,12 @@ from zlb.kernels.word_lists import PARTS, cut_list
 
 log = logging.getLogger(__name__)
 
-LONG_BYTES = 1 << 21
+LONG_BYTES = 1 << 20
 """hashlib searches a shorter list in about the time that compiled loops take to load."""
 FAST_PARTS_MIN = 100
 """Even a fast search has enough parts to keep a grid busy."""
+HASHLIB_SLOWDOWN = 64
+"""hashlib takes about this many times as long as a compiled loop, so its parts are that much smaller."""
 DROP_SHARE = 0.05
 """The share of the time that `WordList.drop` may take."""
 
@@ -91,7 +93,8 @@ class WordList:
 
     def _add_plainly(self, content: bytes, suspects: SuspectWords) -> Iterator[Part]:
         suspects.check(content)
-        for bounds in cut_list(content, len(content) // PARTS):
+        part_bytes = max(len(content) // PARTS, self._fast_part_bytes // HASHLIB_SLOWDOWN)
+        for bounds in cut_list(content, part_bytes):
             yield self._add(Part(content, bounds), content.count(b"\n", *bounds))
 
     def _add(self, part: Part, lines: int) -> Part:

@@ -338,7 +338,7 @@ def _settle_checkpoint(
 
 
 def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCode:
-    """A word list is searched by Python calls rather than leases, but is rendered like any other job."""
+    """A word list is searched by Python calls or threads rather than leases, but is rendered like any other job."""
     from zlb.api.grid import Grid
     from zlb.calls.packing.resources import cores_here
     from zlb.cli.output.job_report import exit_code, open_report
@@ -365,7 +365,7 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
     slots = None
     if target.is_named and not runs_elsewhere:
         slots = target.slots or cores_here()
-    threads = 0
+    threads = 0  # unless the search is sure to stay on this machine
     if slots or not (runs_elsewhere or identify_grid(target.state_dir)):
         threads = slots or cores_here()
     if name in HASHES and not runs_elsewhere:
