@@ -26,6 +26,8 @@ log = logging.getLogger(__name__)
 
 NodeKind = Literal["peer", "tracker", "gateway"]
 DIRECTORY = "running"
+NAMED_ONLY = "named"
+"""The group of peers that listen where their user has chosen. Commands use such a peer only if they name it."""
 LISTED_MAX = 1024
 START_S, START_POLL_S = 15.0, 0.05
 """How long a node that is starting is waited for, and how often its file is read meanwhile."""

@@ -43,7 +43,7 @@ from zlb.core.ids import Endpoint
 from zlb.core.labels import read_labels
 from zlb.drivers.free_ports import find_free_port
 from zlb.drivers.lending import NICE_DEFAULT, NICE_MAX, NO_LIMITS, LendingPolicy, PeerLimits
-from zlb.drivers.running_nodes import NodeEntry
+from zlb.drivers.running_nodes import NAMED_ONLY, NodeEntry
 from zlb.drivers.state_dir import is_peer_id
 from zlb.drivers.system.gpus import Gpus, find_gpus
 from zlb.drivers.system.init_process import leave_process_one
@@ -253,12 +253,12 @@ def _is_wired_by_hand(given: Mapping[str, Any]) -> bool:
     return has_listen or any(given.get(name) for name in ("peer", "tracker", "insecure"))
 
 
-def _list_peer(given: Mapping[str, Any]) -> NodeEntry | None:
-    """List the peer in its state directory until the command ends, unless its user has put it elsewhere."""
-    if given.get("insecure") or given["listen"] not in (types.DEFAULT_PEER, types.DEFAULT_OPEN_PEER):
-        return None
+def _list_peer(given: Mapping[str, Any]) -> NodeEntry:
+    """List the peer in its state directory until the command ends."""
+    is_usual = given["listen"] in (types.DEFAULT_PEER, types.DEFAULT_OPEN_PEER) and not given.get("insecure")
     may_rest = given["idle_only"] or given["quiet_hours"]  # a search would wait while its user types
-    entry = NodeEntry(given["state_dir"], "peer", takes_searches=not (may_rest or _is_wired_by_hand(given)))
+    takes_searches = not (may_rest or _is_wired_by_hand(given))
+    entry = NodeEntry(given["state_dir"], "peer", takes_searches, group="" if is_usual else NAMED_ONLY)
     return click.get_current_context().with_resource(entry)
 
 
@@ -457,11 +457,11 @@ def serve(
         os.environ[PEER_STATE_VARIABLE] = str(state_dir.absolute())
     entry = entry or _list_peer(given)
     saved = options.grid.record.limits if options.grid else NO_LIMITS
-    if entry and (saved.idle_only or saved.quiet_hours):
+    if saved.idle_only or saved.quiet_hours:
         entry.decline_searches()  # as `_list_peer` does for the options
     options = replace(options, finds_local_nodes=not _is_wired_by_hand(given))
     is_alone = not (options.grid or options.peers or options.trackers or options.insecure)
-    is_found = entry is not None and entry.takes_searches
+    is_found = entry.takes_searches
     is_silent = given["quiet"] or given["json"]
     with (
         PeerLog(given["json"], given["quiet"], given["verbose"], is_alone, is_found) as journal,
