@@ -191,6 +191,11 @@ class VolunteerRun:
             yield differ("ban", "no honest machine", sorted(honest))
         if has_cheat and "volunteer1" in seen.workers - seen.banned and not self.list_reasons():
             yield differ("pardon", "a ban of volunteer1", "none")
+        if self.tool == "named" and self.verify and self.trusted == "desk":
+            # No peer shares the tool's disk: see "Shared directories" in docs/reference/run.md.
+            if seen.lines or seen.code != 2 or "they name the path" not in seen.said:
+                yield differ("refusal", "exit code 2, no results, and the reason", (seen.code, seen.lines))
+            return
         lacks_quorum = self.verify == "quorum:2" and "needs 2 machines that agree" in seen.said
         if lacks_quorum and (is_explained or (has_cheat and self.volunteers == 1)):
             return
