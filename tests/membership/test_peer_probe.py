@@ -1,17 +1,14 @@
 """`zlb doctor --probe` against real peers."""
 
 import signal
-import socket
 import time
 
 import pytest
 
 from tests.support.processes import Peer, run_zlb
 from tests.support.waiting import wait_until
-from zlb.core import endpoints
 from zlb.drivers.running_nodes import NodeEntry, list_running
 from zlb.membership import peer_probe
-from zlb.membership.grid_membership import find_grid
 
 pytestmark = pytest.mark.slow
 
