@@ -3,8 +3,8 @@ name: check
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
+  workflow_call: # by release.yml, for a tag
   schedule:
     - cron: "17 1 * * *"
 
@@ -14,10 +14,11 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 150
     container:
       image: python:3.11-bookworm
       options: --privileged --init # tests create network namespaces
+      volumes: [/tmp] # buildah cannot keep its layers on the container's own overlay
     steps:
       - uses: actions/checkout@v5
         with:
