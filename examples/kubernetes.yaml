@@ -1,19 +1,14 @@
 # Four peers on a Kubernetes cluster. Each ends when it has had nothing to do for a minute, and so does the job.
+# docs/guides/containers.md explains how to build the image from examples/containers/Dockerfile.
 #
-#   zlb grid create                                   # once, on a machine that the pods reach; it stays a peer
-#   zlb grid invite --own                             # there too
-#   zlb grid join --state-dir cluster 'zlb1:...'      # once: all pods together are one member of the grid
-#   kubectl create secret generic zlb --from-file cluster/grid.json,cluster/curve.key,cluster/key.pem
-#   kubectl create -f kubernetes.yaml                 # as often as there is work
+#   zlb grid create                                     # once, on a machine that the pods reach; it stays a peer
+#   zlb grid invite --own                               # there too
+#   zlb grid join --state-dir ~/zlb-cluster 'zlb1:...'  # once: all pods together are one member of the grid
+#   (cd ~/zlb-cluster && kubectl create secret generic zlb --from-file grid.json,curve.key,key.pem)
+#   kubectl create -f kubernetes.yaml                   # as often as there is work
 #
 # To lend GPUs, add nvidia.com/gpu to the limits. Since Kubernetes 1.28, running out of memory can end the whole pod
 # rather than one call, so declare what large calls need with memory= or --memory.
-#
-# The image zlb has these three lines, built in a clone and pushed to where your cluster finds it:
-#
-#   FROM python:3.13-slim
-#   COPY . /zlb
-#   RUN pip install /zlb
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -49,6 +44,12 @@ spec:
               value: /scratch/state
             - name: HOME
               value: /scratch
+          livenessProbe:
+            exec:
+              command: [zlb, doctor, --probe]
+            initialDelaySeconds: 30
+            periodSeconds: 20
+            timeoutSeconds: 15
           resources:
             requests:
               cpu: "2"
@@ -58,14 +59,21 @@ spec:
               memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
           volumeMounts:
             - name: scratch
               mountPath: /scratch
+            - name: tmp
+              mountPath: /tmp
             - name: member
               mountPath: /member
               readOnly: true
       volumes:
         - name: scratch
+          emptyDir: {}
+        - name: tmp
           emptyDir: {}
         - name: member
           secret:
