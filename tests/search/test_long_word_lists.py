@@ -3,6 +3,7 @@
 import hashlib
 import json
 import threading
+from concurrent.futures import CancelledError
 from itertools import count
 from types import SimpleNamespace
 
@@ -76,14 +77,34 @@ def test_hashing_begins_during_reading_and_never_holds_it_back(path, monkeypatch
 
 
 def test_parts_that_were_held_back_are_searched_if_the_hits_do_not_suffice():
-    finder = SimpleNamespace(load=bool, search=lambda content, bounds: (1, [content]))
-    threads = WordThreads(finder, count=1, hits_wanted=1, timeout=None)
+    finder = SimpleNamespace(load=bool, search=lambda content, bounds: (1, [(0, content, b"")]))
+    threads = WordThreads(finder, count=1, slice_bytes=9, hits_wanted=1, timeout=None)
     for content in b"a", b"b", b"c":
         threads.add(Part(content, (0, 1)))
         (only,) = threads._futures
         only.result(DEADLINE_S)
-    assert [hits for _, hits in threads] == [[b"a"], [b"b"], [b"c"]]
+    assert [word for _, [(_, word, _)] in threads] == [b"a", b"b", b"c"]
     threads.close()
+
+
+def test_expensive_words_do_not_slow_the_reader_with_many_parts(path, monkeypatch):
+    monkeypatch.setattr(word_list, "PARTS", 5)
+    assert len(list(WordList(path, 1).load())) <= 7
+
+
+def test_a_part_is_searched_in_slices_until_the_threads_are_closed():
+    def search(content, bounds):
+        word = content[slice(*bounds)]
+        if word == b"close\n":
+            threads.close()
+        return 1, [(0, word, b"")]
+
+    threads = WordThreads(SimpleNamespace(load=bool, search=search), 1, 1, 0, DEADLINE_S)
+    threads.add(Part(b"a\nb\n", (0, 4)))
+    assert list(threads) == [(2, [(0, b"a\n", b""), (1, b"b\n", b"")])]
+    threads.add(Part(b"close\nb\n", (0, 8)))
+    with pytest.raises(CancelledError):
+        next(iter(threads))
 
 
 def test_an_interrupted_search_has_a_checkpoint_of_the_list_that_it_has_read(path, tmp_path, monkeypatch):

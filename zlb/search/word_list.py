@@ -14,6 +14,7 @@ from typing import NamedTuple
 from zlb.core.limits import TASK_DATA_BYTES_MAX
 from zlb.core.text_input import SNIFF_BYTES, WORD_PATTERNS, InputError, SuspectWords, decode_words
 from zlb.drivers.input_files import CHUNK_BYTES, UnreadableInput, read_chunks
+from zlb.drivers.system.this_process import return_freed_memory
 from zlb.kernels.hashes.searching.words import load_scan
 from zlb.kernels.word_lists import PARTS, cut_list
 
@@ -70,7 +71,8 @@ class WordList:
             size = len(whole)
         scan = load_scan(WORD_PATTERNS) if self._fast_part_bytes and size >= LONG_BYTES else None
         self.is_fast = scan is not None
-        part_bytes = max(SNIFF_BYTES, min(self._fast_part_bytes, size // FAST_PARTS_MIN))
+        # With more than `PARTS`, the work for each would slow the reading.
+        part_bytes = max(SNIFF_BYTES, size // PARTS, min(self._fast_part_bytes, size // FAST_PARTS_MIN))
         blocks: Iterable[bytes]
         if whole is not None:
             blocks = [whole]
@@ -145,6 +147,7 @@ class WordList:
             started = time.monotonic()
             self._digest_of_dropped.update(self.parts.pop(self._dropped).text)
             self._dropped += 1
+            return_freed_memory()
             self._next_drop_at += (time.monotonic() - started) / DROP_SHARE
 
     def compute_digest(self) -> str:

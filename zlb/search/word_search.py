@@ -34,6 +34,8 @@ from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 if TYPE_CHECKING:
     from zlb.maps.result_iterator import Results
 
+SLICE_BYTES_MIN = 4096
+"""The words of a smaller slice would leave many lanes empty."""
 PROGRESS_NS = 50 * MS
 """The least time between two reports of progress. Drawing one can take longer than searching a part."""
 
@@ -168,7 +170,8 @@ def start_word_search(
         raise KernelError(f"kernel {kernel.name} searches integers, not words")
     tester = cast(WordKernel, kernel)
     tester.find_words(params, [])  # complains of wrong parameters
-    word_list = WordList(Path(words), choose_fast_part_bytes(tester, params))
+    fast_part_bytes = choose_fast_part_bytes(tester, params)
+    word_list = WordList(Path(words), fast_part_bytes)
     with ExitStack() as on_failure:
         parts = word_list.load()
         first_parts = list(islice(parts, 1))  # `is_fast` is known from here on
@@ -176,7 +179,7 @@ def start_word_search(
         here = None
         if threads and word_list.is_fast:
             finder = get_finder(cast(HashKernel, kernel).word_puzzle(params))
-            here = WordThreads(finder, threads, hits_wanted, timeout)
+            here = WordThreads(finder, threads, max(SLICE_BYTES_MIN, fast_part_bytes), hits_wanted, timeout)
             on_failure.callback(here.close)
         for part in chain(first_parts, parts):
             if here and checkpoint_file is None:  # only the whole list tells whether a checkpoint fits it

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 
 from zlb.kernels.hashes.searching.words import PartResult, WordFinder
+from zlb.kernels.word_lists import cut_list
 from zlb.search.word_list import Part
 
 
@@ -19,8 +20,14 @@ class WordThreads:
     held back until their results are wanted, which leaves the cores to the reader.
     """
 
-    def __init__(self, finder: WordFinder, count: int, hits_wanted: int, timeout: float | None) -> None:
-        """With `hits_wanted` 0, all are wanted. The `timeout` begins with the iteration."""
+    def __init__(
+        self, finder: WordFinder, count: int, slice_bytes: int, hits_wanted: int, timeout: float | None
+    ) -> None:
+        """Each of `count` threads notices `close` within `slice_bytes`.
+
+        With `hits_wanted` 0, all are wanted. The `timeout` begins with the iteration.
+        """
+        self._slice_bytes = slice_bytes
         self._finder = finder
         self._hits_wanted = hits_wanted
         self._timeout = timeout
@@ -51,7 +58,7 @@ class WordThreads:
                     self._submit(self._held.popleft())
 
     def close(self) -> None:
-        """Cancel the parts that have not started. Any thread may call it."""
+        """Cancel what has not been searched. Any thread may call it."""
         with self._lock:
             self._is_closed = True
         self._pool.shutdown(wait=False, cancel_futures=True)
@@ -64,7 +71,15 @@ class WordThreads:
 
     def _search(self, part: Part) -> PartResult:
         self._finder.load()
-        lines, hits = self._finder.search(*part)
+        text = part.text
+        lines = 0
+        hits = []
+        for bounds in cut_list(text, self._slice_bytes):
+            if self._is_closed:
+                raise CancelledError
+            tested, found = self._finder.search(text, bounds)
+            hits += [(lines + place, word, digest) for place, word, digest in found]
+            lines += tested
         with self._lock:
             self._hits += len(hits)
         return lines, hits

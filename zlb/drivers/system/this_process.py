@@ -23,6 +23,13 @@ def keep_freed_memory() -> None:
         adjust(M_TRIM_THRESHOLD, KEPT_BYTES)
 
 
+def return_freed_memory() -> None:
+    """Give free pages back to the system. By itself, glibc keeps all that lie below a block in use."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None) if sys.platform == "linux" else None
+    if trim is not None:
+        trim(ctypes.c_size_t(0))
+
+
 def expect_large_messages() -> None:
     """Like `keep_freed_memory`, for a user's program: glibc raises its thresholds when it frees a large block."""
     bytes(LARGE_BYTES // 2)
