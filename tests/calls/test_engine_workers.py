@@ -532,7 +532,11 @@ def test_what_calls_have_loaded_lasts_for_one_run_and_later_runs_are_told(worker
 
 
 SWEEP = """\
+import functools
 RATE, CACHE = 0, None
+@functools.cache
+def unused():
+    pass
 def scale(x):
     return CACHE.setdefault(x, x * RATE)
 """

@@ -65,6 +65,12 @@ def test_a_paused_peer_passes_and_stays_hidden_from_other_commands(start, enviro
     assert not list_running(tmp_path)
 
 
+def test_a_healthy_peer_does_not_hide_a_second_one(start, tmp_path):
+    start("peer")
+    with NodeEntry(tmp_path, "peer"):
+        assert [finding.is_problem for finding in peer_probe.probe_peers(tmp_path)] == [False, True]
+
+
 def test_probes_do_not_keep_an_idle_peer_alive(start, tmp_path, monkeypatch):
     monkeypatch.setattr(peer_probe, "ANSWER_S", 0.2)
     peer = start(*OWNER, "--exit-when-idle", "1s")
