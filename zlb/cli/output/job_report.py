@@ -399,7 +399,8 @@ def _describe_outcome(request: SearchRequest, ended: JobEnded) -> str:
             which = f"{hits} " if request.job.rule is StopRule.COUNT else ""
             return f"found {which}after {_count_tries(ended.tested)} {after}"
         case "complete":
-            return f"complete: {hits} among {humanize.count(ended.done, 'integer')}, {after}"
+            unit = "integer" if request.words is None else "word"
+            return f"complete: {hits} among {humanize.count(ended.done, unit)}, {after}"
         case "exhausted":
             wanted = f"only {ended.hits} of {humanize.count(request.job.hits_wanted, 'hit')} found"
             return (

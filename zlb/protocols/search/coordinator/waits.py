@@ -18,7 +18,7 @@ BANNED_NAMED_MAX = 4
 OR_LOCALLY = ", or search with --local"
 REMEDY = f"Start another peer{OR_LOCALLY}"
 BUSY = f"the peers are busy with other work (see zlb jobs): waiting for a free slot. {REMEDY}"
-ONLY_REQUESTS = "A module of zlb peer --tasks needs options(balance=True)"
+ONLY_REQUESTS = "A module of zlb peer --tasks needs options(balance=True).submit()"
 SLOW = f"waiting for results: the peers have their parts, but may be compiling, throttled or slow. {REMEDY}"
 
 
