@@ -3,7 +3,7 @@
 #
 #   zlb grid create                                     # once, on a machine that the pods reach; it stays a peer
 #   zlb grid invite --own                               # there too
-#   zlb grid join --state-dir ~/zlb-cluster 'zlb1:...'  # once: all pods together are one member of the grid
+#   zlb grid join --name cluster --state-dir ~/zlb-cluster 'zlb1:...'   # once: all pods together are one member
 #   (cd ~/zlb-cluster && kubectl create secret generic zlb --from-file grid.json,curve.key,key.pem)
 #   kubectl create -f kubernetes.yaml                   # as often as there is work
 #

@@ -21,17 +21,19 @@ RUN pip install --no-cache-dir --only-binary :all: --constraint /dist/constraint
 
 # A new volume takes the owner of its mount point. The service `setup` of compose.yaml uses /members.
 RUN useradd --uid 1000 --create-home zlb \
-    && install --directory --owner zlb --mode 700 /state /members/peer /members/tracker /members/dashboard
+    && install --directory --owner zlb --mode 700 /home/zlb/work /state /members/peer /members/tracker /members/dashboard
 
 # Your own packages and tasks.
 COPY examples/containers/requirements.txt /app/
 RUN pip install --no-cache-dir --requirement /app/requirements.txt
 COPY examples/containers/my_tasks.py /app/
-RUN chmod -R a+rX /app
+RUN chmod -R a+rX /app \
+    && echo /app >"$(python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/app.pth"
 
-ENV HOME=/home/zlb PYTHONPATH=/app ZLB_STATE_DIR=/state
+ENV HOME=/home/zlb ZLB_STATE_DIR=/state
 USER 1000:1000
-WORKDIR /home/zlb
+# A home directory itself cannot be a project.
+WORKDIR /home/zlb/work
 # zlb writes only here, so the root file system can be read-only.
 VOLUME /state /home/zlb /tmp
 CMD ["zlb", "peer"]

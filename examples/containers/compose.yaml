@@ -41,7 +41,7 @@ services:
         fi
         exec zlb peer --slots 1
     healthcheck: *probe
-    volumes: ["owner:/state"]
+    volumes: ["owner:/state", "home:/home/zlb"]
 
   # Gives each other service a membership, and exits. An invitation is used once, and is never in a file or an argument.
   setup:
@@ -96,6 +96,7 @@ services:
 
 volumes:
   owner:
+  home:
   tracker:
   dashboard:
   peer:

@@ -78,7 +78,8 @@ def check_settings(services):
 
 def execute(project, service, *command):
     ended = project.containers[service][0].execute(*command)
-    assert ended.returncode == 0, ended.stderr
+    print(command, ended.stderr)
+    assert ended.returncode == 0
     return ended.stdout
 
 
