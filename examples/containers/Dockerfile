@@ -27,10 +27,9 @@ RUN useradd --uid 1000 --create-home zlb \
 COPY examples/containers/requirements.txt /app/
 RUN pip install --no-cache-dir --requirement /app/requirements.txt
 COPY examples/containers/my_tasks.py /app/
-RUN chmod -R a+rX /app \
-    && echo /app >"$(python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/app.pth"
+RUN chmod -R a+rX /app
 
-ENV HOME=/home/zlb ZLB_STATE_DIR=/state
+ENV HOME=/home/zlb PYTHONPATH=/app ZLB_STATE_DIR=/state
 USER 1000:1000
 # A home directory itself cannot be a project.
 WORKDIR /home/zlb/work
