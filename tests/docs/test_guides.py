@@ -35,7 +35,7 @@ from zlb.core.range_syntax import parse_range
 
 PATH = f"{os.environ['PATH']}:{bitcoind.CACHE}"
 ROOT = Path(__file__).resolve().parents[2]
-RULE_NAMES = "calls", "checkpoints", "file-server", "outputs", "run", "sent-files"
+RULE_NAMES = "calls", "checkpoints", "file-server", "inputs", "outputs", "run"
 RULES = [ROOT / f"docs/reference/{name}.md" for name in RULE_NAMES]
 README = ROOT / "README.md"
 FIRST_GUIDES = [ROOT / f"docs/guides/{name}.md" for name in ("tutorial", "search", "trackers", "mining")]

@@ -94,7 +94,7 @@ class InputsAreReadAtSubmission(Documented):
     A resumed run may repeat these items. Other items and files are as in a shell.
     """
 
-    link = "reference/sent-files.md#named-files"
+    link = "reference/inputs.md#named-files"
     may_vary = True
 
     @staticmethod
@@ -359,7 +359,7 @@ class FinalizerIsSkipped(Documented):
 class ScriptThatMissesAPathRunsAgain(Documented):
     """Each peer that lacks the path may try an item once before it runs on the laptop. The results are a shell's."""
 
-    link = "reference/outside-paths.md#what-a-command-requires"
+    link = "reference/inputs.md#what-a-command-requires"
     may_vary = True
 
     @staticmethod

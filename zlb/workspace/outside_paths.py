@@ -1,7 +1,8 @@
 """Classifies the paths that items use, and words the options that change a path's class.
 
-`PathKind` has the rows of the table in docs/reference/outside-paths.md. One row is missing, because its answer differs
-between machines: a worker asks `sharing.py` first, and needs the last three kinds only for an unshared path.
+`PathKind` has the rows of the table in docs/reference/inputs.md#paths-outside-a-project. One row is missing, because
+its answer differs between machines: a worker asks `sharing.py` first, and needs the last three kinds only for an
+unshared path.
 """
 
 from __future__ import annotations
