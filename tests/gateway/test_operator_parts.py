@@ -2,11 +2,13 @@
 
 import random
 import re
+import sys
 from contextlib import closing
 from pathlib import Path
 from typing import cast
 
 import msgspec
+import psutil
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
@@ -81,12 +83,12 @@ def test_trackers_keep_where_a_gateway_is_and_its_key(endpoint: str) -> None:
     assert gateway_directory.read_row(row) == endpoint
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="not applicable: it is compared with /proc/stat")
 def test_an_agent_tells_the_cpu_time_that_its_machine_has_used() -> None:
-    looks = measure_server("127.0.0.1:1")
-    first = next(looks).cpu_ns
-    if first is not None:
-        while next(looks).cpu_ns == first:  # each look takes CPU time
-            pass
+    before = psutil.cpu_times()
+    used_s = next(measure_server("127.0.0.1:1")).cpu_ns / 1e9
+    after = psutil.cpu_times()
+    assert before.user + before.system - 0.01 <= used_s <= sum(after) - after.idle + 0.01
 
 
 def test_a_certificate_that_is_none_is_refused(tmp_path: Path) -> None:

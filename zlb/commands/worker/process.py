@@ -23,7 +23,7 @@ from zlb.commands.worker.capture import Output, OutputCapture, OutputTooLarge, S
 from zlb.commands.worker.launch import CommandLaunch
 from zlb.commands.worker.preparation import PreparedCommand
 from zlb.commands.worker.stderr_language import to_english
-from zlb.drivers.system.process_usage import list_processes
+from zlb.drivers.system.process_usage import list_processes, read_stat_fields
 from zlb.workspace.directory.running_call import running
 
 DRAIN_S = 0.1
@@ -174,8 +174,8 @@ def _let_clean_up(process: subprocess.Popen[bytes], capture: OutputCapture) -> N
 
 def _is_running(pid: int) -> bool:
     """In a container, nobody may reap an orphan that has ended."""
-    with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
-        return not file.read().rpartition(b") ")[2].startswith(b"Z")
+    with suppress(OSError):
+        return read_stat_fields(pid)[:1] != [b"Z"]
     try:
         os.kill(pid, 0)
     except OSError:

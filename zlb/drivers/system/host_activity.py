@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zlb.core.limits import SECOND
+from zlb.drivers.system.process_usage import read_stat_fields
 
 PROC, SYS, DEV = Path("/proc"), Path("/sys"), Path("/dev")
 TICK_NS = SECOND // 100
@@ -68,7 +69,7 @@ def read_cpu_ticks(proc: Path) -> CpuTicks | None:
 def read_process_ticks(proc: Path, process: int | str) -> ProcessTicks | None:
     """Return None if there is no such process."""
     try:
-        words = (proc / str(process) / "stat").read_text(errors="replace").rpartition(")")[2].split()
+        words = read_stat_fields(process, proc)
         utime, stime, cutime, cstime = map(int, words[11:15])  # fields 14 to 17
     except (OSError, ValueError):
         return None

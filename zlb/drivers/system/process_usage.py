@@ -67,9 +67,9 @@ def measure_writable(pid: int) -> int | None:
     return total or None
 
 
-def read_stat_fields(pid: int) -> list[bytes]:
+def read_stat_fields(pid: int | str, proc: str | os.PathLike[str] = "/proc") -> list[bytes]:
     """Return Linux's fields after the process's name: state, parent, group, session, terminal and so on."""
-    with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+    with open(f"{proc}/{pid}/stat", "rb", buffering=0) as file:
         return file.read().rpartition(b")")[2].split()
 
 

@@ -6,7 +6,8 @@ import ctypes
 import os
 import sys
 from contextlib import suppress
-from pathlib import Path
+
+from zlb.drivers.system.process_usage import read_stat_fields
 
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 KEPT_BYTES = 64 << 20
@@ -40,7 +41,7 @@ def hide_argument(text: str) -> None:
     if sys.platform != "linux":
         return
     with suppress(OSError):
-        fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
+        fields = read_stat_fields("self")
         start, end = map(int, fields[45:47])  # arg_start and arg_end of proc(5)
         at = ctypes.string_at(start, end - start).find(os.fsencode(text)) if start else -1
         if at >= 0:
