@@ -5,10 +5,11 @@ from functools import partial
 
 import pytest
 
+from tests.support.hit_events import split_hits
 from tests.support.one_account import in_one_account
 from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig
 from zlb.core.effects import Send
-from zlb.core.events import HitFound, JobEnded, WorkerAccused
+from zlb.core.events import JobEnded, WorkerAccused
 from zlb.core.limits import MS, SECOND
 from zlb.core.timers import NEVER
 from zlb.core.work import SearchJob, StopRule
@@ -60,7 +61,7 @@ class Scenario:
 
     def finish(self, accused=()):
         self.world.run(70 * SECOND)
-        assert sorted(event.n for event in self.events if isinstance(event, HitFound)) == HITS.hits
+        assert sorted(event.n for event in split_hits(self.events)) == HITS.hits
         assert {event.node for event in self.events if isinstance(event, WorkerAccused)} == set(accused)
         (self.ended,) = (event for event in self.events if isinstance(event, JobEnded))
         return {worker.node: worker.credit for worker in self.ended.workers}

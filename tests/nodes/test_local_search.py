@@ -3,9 +3,10 @@
 import itertools
 import random
 
+from tests.support.hit_events import split_hits
 from zlb.core.config import CoordinatorConfig, Method, WorkerConfig
 from zlb.core.effects import Effect, Emit, Persist, Run, Stop
-from zlb.core.events import HitFound, JobEnded, Stopped
+from zlb.core.events import JobEnded, Stopped
 from zlb.core.ids import JobId, NodeId, RunId
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import Hit, Oracle, Searched, SearchJob, SearchRange, StopRule
@@ -56,7 +57,7 @@ def test_all_is_searched_and_then_it_stops() -> None:
             for following in answer(effect.run_id, effect.work, node, now)
         ] + node.on_tick(now)
     events = [effect.event for effect in seen if isinstance(effect, Emit)]
-    assert sorted(event.n for event in events if isinstance(event, HitFound)) == list(HITS)
+    assert sorted(event.n for event in split_hits(events)) == list(HITS)
     (ended,) = (event for event in events if isinstance(event, JobEnded))
     assert (ended.status, ended.done, ended.recomputed) == ("complete", SIZE, 0)
 

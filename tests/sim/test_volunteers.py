@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.hit_events import split_hits
 from zlb.core.config import CoordinatorConfig, Method, WorkerConfig
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
@@ -94,7 +95,7 @@ def test_volunteers_who_come_and_go_finish_all_the_same() -> None:
     room.watchers.append(lambda _node, event: found.append(event))
     done = room.run(5 * MINUTE)
     assert done.status == "complete" and done.departures >= 5
-    assert sorted(event.n for event in found if type(event).__name__ == "HitFound") == hits
+    assert sorted(event.n for event in split_hits(found)) == hits
     assert 0.5 < done.efficiency <= 1
 
 

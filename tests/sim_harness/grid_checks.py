@@ -10,9 +10,19 @@
 
 from __future__ import annotations
 
+from tests.support.hit_events import split_hits
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.errors import ErrorCode
-from zlb.core.events import Event, HitFound, JobEnded, NeighbourLost, Notice, WorkerAccused
+from zlb.core.events import (
+    Event,
+    HitEvent,
+    HitFound,
+    HitsFound,
+    JobEnded,
+    NeighbourLost,
+    Notice,
+    WorkerAccused,
+)
 from zlb.core.ids import JobId, LeaseId, NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import MS
@@ -42,6 +52,9 @@ class JobChecker:
     def on_event(self, event: Event) -> None:
         """Check one event of the job's coordinator."""
         match event:
+            case HitsFound():
+                for hit in split_hits([event]):
+                    self.on_event(hit)
             case HitFound(_, n, digest_, _):
                 assert self.ended is None, f"hit {n} after the end"
                 assert n not in self.found, f"hit {n} found twice"
@@ -93,7 +106,7 @@ class GridChecks(WorldObserver):
 
     def on_event(self, node: NodeId, event: Event) -> None:
         """Check one event of a node."""
-        if isinstance(event, HitFound | JobEnded):
+        if isinstance(event, HitEvent | JobEnded):
             self.jobs[event.job].on_event(event)
         if not self.honest:
             return

@@ -4,10 +4,11 @@ import random
 from collections.abc import Iterable, Sequence
 
 from tests.support.coordinators import emitted
+from tests.support.hit_events import emitted_hits
 from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.effects import Effect
-from zlb.core.events import HitFound, JobEnded, WorkerAccused
+from zlb.core.events import JobEnded, WorkerAccused
 from zlb.core.ids import JobId, NodeId, Span
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import Oracle, SearchJob, StopRule
@@ -126,7 +127,7 @@ class Bench:
         return [event.node for event in emitted(self.effects, WorkerAccused)]
 
     def hits(self) -> list[int]:
-        return [hit.n for hit in emitted(self.effects, HitFound)]
+        return [hit.n for hit in emitted_hits(self.effects)]
 
     def credit(self) -> int:
         return sum(hand.credit for hand in self.workers)

@@ -1,6 +1,7 @@
 """Simulated searches on volunteers behind NAT, which reach the coordinator only through hubs."""
 
-from zlb.core.events import HitFound, Notice
+from tests.support.hit_events import split_hits
+from zlb.core.events import Notice
 from zlb.core.limits import SECOND
 from zlb.nodes.peer import Peer
 from zlb.sim.scenarios.volunteers import SUBMITTER, Fleet, Topology, Volunteers
@@ -31,7 +32,7 @@ class HubGrid(Volunteers):
     def finish(self, look=lambda grid: None):
         """Return the accused peers, the job's status, and whether each hit was found once."""
         status = self.run(60 * SECOND, look).status
-        found = sorted(event.n for event in self.events if isinstance(event, HitFound))
+        found = sorted(event.n for event in split_hits(self.events))
         return self.accused, status, found == self.known_hits.hits
 
     def list_notices(self, text):

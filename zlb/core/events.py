@@ -77,6 +77,10 @@ class HitsFound(NamedTuple):
     worker: NodeId
 
 
+HitEvent = HitFound | HitsFound
+"""A report with one hit becomes a `HitFound`, and one with several a `HitsFound`. Listeners read `hits` of either."""
+
+
 class WorkerView(NamedTuple):
     """What users see of a worker: integers searched for this job, its present rate, its leases.
 

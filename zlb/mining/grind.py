@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, HitFound, HitsFound
+from zlb.core.events import Event, HitEvent
 from zlb.drivers.stop_token import StopToken
 from zlb.kernels.hashes.bitcoin import NONCE_AT, NONCES, header_params
 from zlb.membership.grid_target import GridTarget
@@ -17,7 +17,7 @@ def grind_header(header: bytes, target: GridTarget, stop: StopToken) -> bytes:
     nonces: list[int] = []
 
     def collect(event: Event) -> None:
-        if isinstance(event, HitFound | HitsFound):
+        if isinstance(event, HitEvent):
             nonces.extend(hit.n for hit in event.hits)
 
     try:

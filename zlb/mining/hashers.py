@@ -23,7 +23,7 @@ import msgspec
 
 from zlb.core import endpoints
 from zlb.core.config import WorkerConfig
-from zlb.core.events import Event, HitFound, JobEnded
+from zlb.core.events import Event, HitFound, HitsFound, JobEnded
 from zlb.core.ids import NodeId
 from zlb.core.work import StopRule
 from zlb.drivers.kernel_threads import Workers
@@ -136,13 +136,12 @@ class Hashers:
 
     def _forward(self, event: Event) -> None:
         match event:
-            case HitFound(job, n):
+            case HitFound(job) | HitsFound(job):
                 work, versions, extranonce = self._jobs[job]
-                version, nonce = versions.split(n)
-                self._post(
-                    work.on_solution,
-                    Solution(versions.prefix(version) + nonce.to_bytes(4, "little"), extranonce),
-                )
+                for n, _ in event.hits:
+                    version, nonce = versions.split(n)
+                    header = versions.prefix(version) + nonce.to_bytes(4, "little")
+                    self._post(work.on_solution, Solution(header, extranonce))
             case JobEnded(job):
                 del self._jobs[job]
             case _:

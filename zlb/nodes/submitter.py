@@ -54,7 +54,6 @@ class Submitter(MonitoredNode):
         trust: Mapping[NodeId, Trust] | None = None,
         resumed: ResumedState = NOTHING_DONE,
         emits_snapshots: bool = False,
-        emits_batches: bool = False,
     ) -> None:
         super().__init__()
         self.config = config
@@ -72,7 +71,6 @@ class Submitter(MonitoredNode):
             trust=trust,
             links=self._offer_link_facts(),
             emits_snapshots=emits_snapshots,
-            emits_batches=emits_batches,
         )
         self.parts = (self.coordinator,)
         self._denied: set[str] = set()

@@ -12,7 +12,7 @@ from tempfile import TemporaryFile
 from typing import TYPE_CHECKING
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import Event, HitFound, HitsFound, JobEnded
+from zlb.core.events import Event, HitEvent, JobEnded
 from zlb.core.work import Hit
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.fresh_status import fresh_stat
@@ -49,7 +49,7 @@ class CertificateWriter:
         """Return a listener that passes events on, and keeps their hits."""
 
         def keep_hits(event: Event) -> None:
-            if isinstance(event, HitFound | HitsFound):
+            if isinstance(event, HitEvent):
                 self._hits += event.hits
             on_event(event)
 

@@ -20,7 +20,15 @@ from pathlib import Path
 import msgspec
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.events import UNREACHABLE, Event, HitFound, HitsFound, JobEnded, JobSnapshot, NeighbourUp
+from zlb.core.events import (
+    UNREACHABLE,
+    Event,
+    HitEvent,
+    HitFound,
+    JobEnded,
+    JobSnapshot,
+    NeighbourUp,
+)
 from zlb.core.formats import StoredFormat
 from zlb.core.ids import NodeId, Span
 from zlb.core.interval_set import IntervalSet
@@ -153,7 +161,7 @@ class SearchCheckpoint:
         """
 
         def listen(event: Event) -> None:
-            if isinstance(event, HitFound | HitsFound):
+            if isinstance(event, HitEvent):
                 self._add_hits(event.hits)
             elif isinstance(event, JobEnded) and event.detail != UNREACHABLE:
                 self.replay(on_event)

@@ -143,7 +143,6 @@ def _prepare_for_peers(
         {standing.node: read_standing(standing) for standing in state.standings()},
         resumed,
         emits_snapshots=True,
-        emits_batches=True,
     )
     return Reactor(node, bus, watch, save=state.save)
 
@@ -174,7 +173,6 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
         links=NO_LINKS,
         is_local=True,
         emits_snapshots=True,
-        emits_batches=True,
     )
     node = LocalSearch(coordinator, worker, request.timeout_ns)
     if target.engine is None:

@@ -8,13 +8,13 @@ import msgspec
 import pytest
 
 from tests.support.held_leases import find_lessors
+from tests.support.hit_events import split_hits
 from tests.support.mining import ALICE, MAINNET
 from zlb.core import limits
 from zlb.core.config import PeerConfig
 from zlb.core.effects import Emit, Send
 from zlb.core.events import (
     SILENT,
-    HitFound,
     JobEnded,
     NeighbourLost,
     NeighbourUp,
@@ -148,7 +148,7 @@ def test_an_exhausted_range_is_followed_by_the_next_extranonce() -> None:
     grid = MiningGrid()
     grid.mine(1, 5 * SECOND, size=50_000)
     complete = [ended.job for ended in grid.select(JobEnded) if ended.status == "complete"]
-    hits = Counter(hit.job for hit in grid.select(HitFound))
+    hits = Counter(hit.job for hit in split_hits(grid.events))
     assert len(complete) >= 6 and all(hits[job] == 50 for job in complete)
     assert grid.credit("worker").total() > 0.97 * 5 * sum(RATES.values())
 

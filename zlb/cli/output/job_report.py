@@ -18,6 +18,7 @@ from zlb.core.events import (
     SILENT,
     EndpointSilent,
     Event,
+    HitEvent,
     HitFound,
     HitsFound,
     JobEnded,
@@ -106,7 +107,7 @@ class TextResults:
     def on_accepted(self, peers: int) -> None:
         """Peers have answered, and the job begins."""
 
-    def hit(self, event: HitFound | HitsFound) -> None:
+    def hit(self, event: HitEvent) -> None:
         self.screen.write_all(self._format_all(event.hits, event.worker))
 
     def _format_all(self, hits: Sequence[Hit], worker: NodeId) -> list[str]:

@@ -57,7 +57,7 @@ class _MiningPeer(Struct):
 
 
 class JobSequence(Core):
-    """Emits `HitFound`, `WorkCredited`, `WorkerAccused` and `JobEnded`. Addresses are checked against `chain`."""
+    """Emits `HitEvent`, `WorkCredited`, `WorkerAccused` and `JobEnded`. Addresses are checked against `chain`."""
 
     def __init__(
         self,

@@ -17,7 +17,7 @@ from math import sqrt
 from typing import Annotated, Any
 
 from zlb.core.config import Method
-from zlb.core.events import Event, HitFound, WorkerAccused
+from zlb.core.events import Event, HitEvent, WorkerAccused
 from zlb.core.ids import LeaseId, NodeId
 from zlb.core.limits import PATTERNS_MAX, SECOND
 from zlb.core.message import Message
@@ -180,8 +180,8 @@ def _run_job(tally: _Tally, cheat: SimulatedCheat, fleet: Fleet, minutes: float)
     def watch(_node: NodeId, event: Event) -> None:
         if isinstance(event, WorkerAccused):
             by_sample[event.node] = event.node in counter.of and counter.of[event.node].missing
-        elif isinstance(event, HitFound):
-            found.append(event.n)
+        elif isinstance(event, HitEvent):
+            found.extend(n for n, _ in event.hits)
 
     scenario.watchers.append(watch)
     scenario.run(int(20 * minutes * 60 * SECOND))

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any
 
-from zlb.core.events import Event, HitFound
+from zlb.core.events import Event, HitEvent
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.sim.engine.faults import stream
@@ -54,8 +54,8 @@ def measure(name: str, fleet: Fleet, hours: float) -> ChurnRow:
     scenario, found = Volunteers(fleet, size, hits), list[int]()
 
     def watch(_node: NodeId, event: Event) -> None:
-        if isinstance(event, HitFound):
-            found.append(event.n)
+        if isinstance(event, HitEvent):
+            found.extend(n for n, _ in event.hits)
 
     scenario.watchers.append(watch)
     run = scenario.run(int(PATIENCE * hours * 3600 * SECOND))

@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from tests.support.checked_job import SIZE, A, B, Bench, C, D, bare, digest, spot_bench, word
-from tests.support.coordinators import emitted, sent
+from tests.support.coordinators import sent
+from tests.support.hit_events import emitted_hits
 from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig, Method
-from zlb.core.events import HitFound
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.work import Oracle, SearchJob, StopRule
@@ -231,7 +231,7 @@ def test_a_hit_that_is_in_the_log_though_its_integer_is_not_done_is_counted_once
         "",
     )
     effects = core.on_task_report(now, A, TaskReport("j", 1, 2, (part,), 2))
-    assert [hit.n for hit in emitted(effects, HitFound)] == [50] and core.hits == 3 and core.ended is None
+    assert [hit.n for hit in emitted_hits(effects)] == [50] and core.hits == 3 and core.ended is None
     assert core.checkpoints is not None and [hit.n for hit in core.checkpoints.take().hits] == [50]
 
 

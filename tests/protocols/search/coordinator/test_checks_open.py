@@ -3,10 +3,10 @@
 import random
 
 from tests.support.checked_job import A, B, Bench
-from tests.support.coordinators import digest, emitted, sent
+from tests.support.coordinators import digest, sent
+from tests.support.hit_events import emitted_hits
 from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig, Method
-from zlb.core.events import HitFound
 from zlb.core.ids import JobId, NodeId
 from zlb.core.work import Oracle, SearchJob, StopRule
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
@@ -35,7 +35,7 @@ def test_a_hit_that_is_in_the_log_though_its_integer_is_to_be_searched_again_is_
     (transfer,) = sent(core.on_task_request(now, A, TaskRequest("j", 1, 1, 1, 0.0, True, 2)), TaskTransfer)
     part = LeaseReport(transfer.leases[0].lease, False, (WireInterval(1, 10),), (WireHit(7, b"\x07"),), 1, "")
     effects = core.on_task_report(now, A, TaskReport("j", 1, 2, (part,), 2))
-    assert not emitted(effects, HitFound) and core.ended is None
+    assert not emitted_hits(effects) and core.ended is None
 
 
 def test_a_piece_about_which_one_of_two_has_lied_is_searched_by_a_third() -> None:

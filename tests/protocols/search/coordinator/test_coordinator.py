@@ -16,6 +16,7 @@ from tests.support.coordinators import (
     request,
     sent,
 )
+from tests.support.hit_events import emitted_hits
 from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Emit, Publish, Send
@@ -197,7 +198,7 @@ def test_task_report_after_the_lease_expired_is_merged_and_counted_once() -> Non
     assert emitted(effects, Notice) and not core.ledger.leases and core.ledger.recomputed == 10
     (other,) = lease(core, B, now=3 * SECOND)
     effects = core.on_task_report(4 * SECOND, A, report(part(*held, ended=True)))
-    assert emitted(effects, HitFound) == [HitFound(JobId("j"), 7, b"\x07", A)]
+    assert emitted_hits(effects) == [HitFound(JobId("j"), 7, b"\x07", A)]
     assert emitted(effects, JobEnded)[0].status == "complete"
     assert sent(core.on_task_report(5 * SECOND, B, report(part(*other))), JobClosed)
     assert core.hits == 1
@@ -319,7 +320,7 @@ def test_lowest_wants_nothing_above_the_best_hit_and_cancels_it() -> None:
     assert core.ledger.wanted.stop == 15 and list(core.ledger.unleased) == []
     assert core.ended is None and core.report_progress(1).hits == 1
     effects = core.on_task_report(2, A, report(part(low[0], 1, 8, ended=True), sequence=3))
-    assert emitted(effects, HitFound) == [HitFound(JobId("j"), 7, b"\x07", A)]
+    assert emitted_hits(effects) == [HitFound(JobId("j"), 7, b"\x07", A)]
     assert emitted(effects, JobEnded)[0].status == "found"
 
 
@@ -328,7 +329,7 @@ def test_lowest_does_not_end_while_lower_integers_are_open() -> None:
     (held,) = lease(core, A)
     effects = core.on_task_report(1, A, report(part(held[0], 7, 11)))
     assert not emitted(effects, JobEnded) and list(core.ledger.leases[held[0]].remaining) == [(1, 7)]  # type: ignore[index]
-    assert emitted(core.on_task_report(2, A, report(part(held[0], 1, 7), sequence=3)), HitFound)
+    assert emitted_hits(core.on_task_report(2, A, report(part(held[0], 1, 7), sequence=3)))
 
 
 def test_lowest_takes_the_first_hit_of_a_report() -> None:
@@ -345,7 +346,7 @@ def test_count_ends_at_the_hit_that_was_wanted() -> None:
     core = coordinator(StopRule.COUNT, 2)
     held = lease(core, A, want=3)
     effects = core.on_task_report(1, A, report(*(part(*one, ended=True) for one in held)))
-    assert [hit.n for hit in emitted(effects, HitFound)] == [7, 14] and core.hits == 2
+    assert [hit.n for hit in emitted_hits(effects)] == [7, 14] and core.hits == 2
     assert emitted(effects, JobEnded)[0].status == "found"
 
 

@@ -5,6 +5,7 @@ import random
 import pytest
 
 from tests.support.coordinators import A, B, digest, emitted, sent
+from tests.support.hit_events import emitted_hits
 from tests.support.link_facts import MEMBER
 from zlb.core.config import CoordinatorConfig
 from zlb.core.effects import Effect, Publish, Send
@@ -148,7 +149,7 @@ def test_task_transfer_the_first_coordinator_of_a_job_leases_at_once() -> None:
 def test_task_report_lease_0_is_what_was_searched_before() -> None:
     core = begun()
     effects = report(core, orphans(1, 31))
-    assert [hit.n for hit in emitted(effects, HitFound)] == [7, 14, 21, 28] and not sent(effects, ErrorReply)
+    assert [hit.n for hit in emitted_hits(effects)] == [7, 14, 21, 28] and not sent(effects, ErrorReply)
     assert list(core.ledger.done) == [(1, 31)] and leased(core) == [(1, 31, 41)]
     assert sent(effects, TaskAck) == [TaskAck("j", 5, False)]
     assert core.checkpoints is not None
@@ -185,7 +186,7 @@ def test_task_report_lease_0_outside_of_the_job_is_of_no_account() -> None:
     effects = report(
         core, LeaseReport(0, False, (WireInterval(1000, 50),), (WireHit(1001, digest(1001) or b""),), 0, "")
     )
-    assert not core.ledger.done and not emitted(effects, HitFound) and core.ended is None
+    assert not core.ledger.done and not emitted_hits(effects) and core.ended is None
 
 
 @pytest.mark.parametrize(
@@ -249,7 +250,7 @@ def test_resumed_count_ends_with_the_hits_that_are_left_to_find() -> None:
     core = begun(resumed=ResumedState(((1, 20),), 2), rule=StopRule.COUNT, wanted=3)
     assert core.ended is None
     effects = report(core, orphans(20, 41))
-    assert [hit.n for hit in emitted(effects, HitFound)] == [21]
+    assert [hit.n for hit in emitted_hits(effects)] == [21]
     assert emitted(effects, JobEnded)[0].status == "found" and core.hits == 3
 
 
@@ -262,14 +263,14 @@ def test_resumed_lowest_wants_nothing_above_the_one_that_is_known() -> None:
     core = begun(resumed=ResumedState(((30, 60),), 1, Hit(35, b"#")), rule=StopRule.LOWEST, wanted=1)
     assert core.ledger.wanted.stop == 36 and core.ended is None and core.hits == 0
     effects = report(core, orphans(1, 30))
-    assert [(hit.n, hit.worker) for hit in emitted(effects, HitFound)] == [(7, A)]
+    assert [(hit.n, hit.worker) for hit in emitted_hits(effects)] == [(7, A)]
     assert emitted(effects, JobEnded)[0].status == "found"
 
 
 def test_resumed_lowest_that_is_proven_ends_with_it() -> None:
     core = coordinator(resumed=ResumedState(((1, 60),), 1, Hit(35, b"#")), rule=StopRule.LOWEST, wanted=1)
     effects = core.on_start(0)
-    assert emitted(effects, HitFound) == [HitFound(JobId("j"), 35, b"#", NodeId("me"))]
+    assert emitted_hits(effects) == [HitFound(JobId("j"), 35, b"#", NodeId("me"))]
     assert emitted(effects, JobEnded)[0].status == "found"
 
 

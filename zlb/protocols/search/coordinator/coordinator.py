@@ -80,7 +80,7 @@ SNAPSHOT_NS = SECOND
 class Coordinator(Core):
     """The core that runs one job.
 
-    It emits `HitFound` once for every hit, `JobProgress` at an interval, and `JobEnded` once.
+    It emits each hit once in a `HitEvent`, `JobProgress` at an interval, and `JobEnded` once.
 
     In an `epoch` above 0 its owner puts the `checkpoints` into the tracker's log. It calls `on_kept` when they are
     there, and `close` when the end of the job is. `sequence` numbers the adverts of all coordinators of a node. `trust`
@@ -104,7 +104,6 @@ class Coordinator(Core):
         mining: bytes = b"",
         is_local: bool = False,
         emits_snapshots: bool = False,
-        emits_batches: bool = False,
     ) -> None:
         super().__init__()
         self.me = me
@@ -142,7 +141,7 @@ class Coordinator(Core):
             links,
         )
         """Grants leases, checks reports, and bans workers."""
-        self.found = FoundHits(self, me, job, resumed, emits_batches)
+        self.found = FoundHits(self, me, job, resumed)
         """The hits so far."""
         if self.found.lowest is not None:
             self.ledger.truncate(self.found.lowest.n + 1)

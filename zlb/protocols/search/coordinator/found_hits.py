@@ -14,14 +14,10 @@ from zlb.protocols.search.coordinator.checkpoints import ResumedState
 
 
 class FoundHits(Subcore):
-    """The part of the coordinator `me` that emits `HitFound`. It is given only confirmed hits, each once."""
+    """The part of the coordinator `me` that emits each `HitEvent`. It is given only confirmed hits, each once."""
 
-    def __init__(
-        self, owner: Core, me: NodeId, job: SearchJob, resumed: ResumedState, emits_batches: bool
-    ) -> None:
+    def __init__(self, owner: Core, me: NodeId, job: SearchJob, resumed: ResumedState) -> None:
         super().__init__(owner)
-        self._emits_batches = emits_batches
-        """Whether the hits of a report become one `HitsFound` instead."""
         self._job = job
         self._is_limited = job.rule in (StopRule.FIRST, StopRule.COUNT)
         """Whether `job.hits_wanted` hits end the job."""
@@ -64,8 +60,7 @@ class FoundHits(Subcore):
     def _announce(self, finder: NodeId, hits: Sequence[Hit]) -> None:
         self.count += len(hits)
         self.last.extend(hits)
-        if self._emits_batches:
+        if len(hits) == 1:
+            self._emit(HitFound(self._job.id, *hits[0], finder))
+        elif hits:
             self._emit(HitsFound(self._job.id, hits, finder))
-            return
-        for n, digest in hits:
-            self._emit(HitFound(self._job.id, n, digest, finder))
