@@ -15,13 +15,12 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from zlb.core.errors import ZlbError
-from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import NodeId
 from zlb.core.limits import GRANT_NS
 from zlb.drivers.system.durable_files import replace_file
 from zlb.jobs.folder import JOB_ID, JobFolder
 from zlb.protocols.jobs.moving import is_dismissal_due
-from zlb.wire.job_messages import NO_SUCH_JOB, ControlRun, ListRuns
+from zlb.wire.job_messages import ControlRun, JobRefused, ListRuns, RefusalCode
 
 if TYPE_CHECKING:
     from zlb.jobs.job_peers import JobPeers
@@ -102,18 +101,18 @@ def dismiss(peers: JobPeers, node: NodeId, job: str, patience_s: float) -> None:
     """Make a keeper stop a job and delete it. Raise `ZlbError` if it has not done so within `patience_s`."""
     deadline = time.monotonic() + patience_s
     _order(peers, node, ControlRun(job, "cancel"))  # which it refuses if the job has ended
-    while (refusal := _order(peers, node, ControlRun(job, "forget"))) and str(refusal) != NO_SUCH_JOB:
+    while refusal := _order(peers, node, ControlRun(job, "forget")):
+        if refusal.code == RefusalCode.NO_SUCH_JOB:
+            return
         if time.monotonic() > deadline:
             raise refusal
         time.sleep(POLL_S)
 
 
-def _order(peers: JobPeers, node: NodeId, order: ControlRun) -> ZlbError | None:
+def _order(peers: JobPeers, node: NodeId, order: ControlRun) -> JobRefused | None:
     """Return the keeper's refusal."""
     try:
         peers.ask(node, order)
-    except Unreachable:
-        raise
-    except ZlbError as refusal:
+    except JobRefused as refusal:
         return refusal
     return None

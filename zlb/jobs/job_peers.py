@@ -13,7 +13,6 @@ from typing import Self, TypeVar
 from zlb.core import humanize
 from zlb.core.effects import Effect
 from zlb.core.endpoints import is_relayed
-from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event
 from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint, NodeId, find_machine
@@ -21,7 +20,7 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
 from zlb.nodes.job_asker import Ask, JobAnswered, JobAsker
-from zlb.wire.job_messages import JobReply
+from zlb.wire.job_messages import JobRefused, JobReply
 
 CONNECT_S = 3.0
 """If no peer has answered by then, none is there."""
@@ -89,12 +88,12 @@ class JobPeers:
         return len(neighbours.linked), keepers, neighbours.awaits_peers, neighbours.is_dialling
 
     def ask(self, node: NodeId, ask: Ask) -> JobReply:
-        """Raise `Unreachable`, or `ZlbError` with the peer's refusal."""
+        """Raise `Unreachable`, or `JobRefused`."""
         reply = self.ask_each([node], ask).get(node)
         if reply is None:
             raise Unreachable(f"{humanize.shorten(node)} does not answer")
         if reply.refusal:
-            raise ZlbError(humanize.text(reply.refusal), ExitCode.FAILED)
+            raise JobRefused(humanize.text(reply.refusal), reply.code)
         return reply
 
     def ask_each(self, nodes: Sequence[NodeId], ask: Ask) -> dict[NodeId, JobReply]:

@@ -5,11 +5,13 @@ A job's function, files and results do not travel in these. They are the argumen
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
 from zlb.core import limits
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery, RunAction
 from zlb.core.message import Count, Message, Name, Text
 from zlb.wire.function_messages import PublicKey
@@ -20,6 +22,25 @@ from zlb.wire.status_messages import ProgramStatus
 NO_SUCH_JOB = "there is no such job"
 JOB_FORGOTTEN = "the job was collected or forgotten"
 AttemptFilter = Literal["all", "failed", "succeeded"]
+
+
+class RefusalCode(IntEnum):
+    """The refusals on which an asker acts. Releases before 0.11.0 send and compare only the sentences."""
+
+    OTHER = 0
+    NO_SUCH_JOB = 1
+    FORGOTTEN = 2
+
+
+_CODES = {NO_SUCH_JOB: RefusalCode.NO_SUCH_JOB, JOB_FORGOTTEN: RefusalCode.FORGOTTEN}
+
+
+class JobRefused(ZlbError):
+    """A peer's refusal of a `JobRequest`. Without a `code`, it gets the code of its sentence."""
+
+    def __init__(self, text: str, code: int = RefusalCode.OTHER) -> None:
+        super().__init__(text, ExitCode.FAILED)
+        self.code = code or _CODES.get(text, RefusalCode.OTHER)
 
 
 class JobAsk(Struct, array_like=True, frozen=True, gc=False):
@@ -115,3 +136,5 @@ class JobReply(Message, frozen=True):
     attempts: Annotated[tuple[Attempt, ...], Meta(max_length=limits.ATTEMPTS_PER_PAGE_MAX)] = ()
     offer: KeeperOffer | None = None
     copy: CopyState | None = None
+    code: Count = 0
+    """The `RefusalCode` of the `refusal`, of this release or a later one."""

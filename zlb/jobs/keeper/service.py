@@ -53,6 +53,7 @@ from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AskToKeep,
     ControlRun,
+    JobRefused,
     JobReply,
     KeeperOffer,
     ListRuns,
@@ -249,6 +250,8 @@ class KeeperService:
                     return JobReply(number, copy=self._answer_partner(event, ask))
                 case _:
                     raise AssertionError(f"the peer's core answers {ask}")
+        except JobRefused as refusal:
+            return JobReply(number, humanize.clip(str(refusal)), code=refusal.code)
         except (OSError, ZlbError) as error:
             why = str(error) if isinstance(error, ZlbError) else f"on {read_host_name()}: {error}"
             return JobReply(number, humanize.clip(why))
@@ -256,15 +259,15 @@ class KeeperService:
     def _answer_partner(self, event: AnswerRequest, ask: SyncJob) -> CopyState:
         # Only a link with keys has proved the fingerprint in its node id.
         if not (isinstance(event.role, GridRole) and JOB_ID.fullmatch(ask.job)):
-            raise ZlbError(NO_SUCH_JOB, ExitCode.FAILED)
+            raise JobRefused(NO_SUCH_JOB)
         folder = JobFolder.locate(self._state_dir, ask.job)
         machine = find_machine(event.asker)
         if has_tombstone(folder, machine):
-            raise ZlbError(JOB_FORGOTTEN, ExitCode.FAILED)
+            raise JobRefused(JOB_FORGOTTEN)
         if folder.exists() and folder.read_control().pair:
             self._notice_pair(ask.job)
         if self._heartbeats is None:
-            raise ZlbError(NO_SUCH_JOB, ExitCode.FAILED)
+            raise JobRefused(NO_SUCH_JOB)
         return self._heartbeats.answer(machine, ask)
 
     def _notice_pair(self, job: str) -> None:
@@ -319,7 +322,7 @@ class KeeperService:
             folder = JobFolder.locate(self._state_dir, job)
             access = self._find_access(event, folder)
         if access is not Access.CONTROL:
-            raise ZlbError(NOT_YOURS if access else NO_SUCH_JOB, ExitCode.FAILED)
+            raise JobRefused(NOT_YOURS if access else NO_SUCH_JOB)
         return folder
 
     def _make_offer(self, ask: AskToKeep) -> KeeperOffer:

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.errors import ZlbError
 from zlb.core.ids import NodeId
 from zlb.core.limits import JOB_HEARTBEAT_NS, RESTING_HEARTBEAT_NS, SECOND
 from zlb.jobs.folder import JobFolder
@@ -23,7 +23,7 @@ from zlb.jobs.job_peers import JobPeers
 from zlb.jobs.standby.job_copy import JobCopy, MirrorProcess
 from zlb.membership.grid_target import find_grid_peers
 from zlb.wire.job_grant import JobGrant
-from zlb.wire.job_messages import JOB_FORGOTTEN, NO_SUCH_JOB, JobReply, SyncJob
+from zlb.wire.job_messages import NO_SUCH_JOB, JobRefused, JobReply, RefusalCode, SyncJob
 from zlb.wire.job_pair import CopyState
 
 RENEW_S = 300.0
@@ -76,7 +76,7 @@ class PartnerHeartbeats:
         """`machine` is the fingerprint that the asker's link has proved. Raise `OSError` or `ZlbError`."""
         copy = self._copies.get(ask.job)
         if copy is None or copy.partner.machine != machine:
-            raise ZlbError(NO_SUCH_JOB, ExitCode.FAILED)
+            raise JobRefused(NO_SUCH_JOB)
         copy.on_heard(ask.state)
         return copy.describe()
 
@@ -149,7 +149,7 @@ class _HeartbeatSender:
     def _send(self, copy: JobCopy) -> None:
         state = copy.describe()
         reply = self._ask(SyncJob(copy.folder.job, state))
-        if reply and reply.refusal == JOB_FORGOTTEN:
+        if reply and JobRefused(reply.refusal, reply.code).code == RefusalCode.FORGOTTEN:
             copy.on_forgotten()
             return
         if reply and reply.copy:

@@ -30,10 +30,12 @@ from zlb.wire.job_messages import (
     NO_SUCH_JOB,
     AttemptFilter,
     ControlRun,
+    JobRefused,
     JobReply,
     ListRuns,
     OrderProgram,
     ReadAttempts,
+    RefusalCode,
 )
 
 if TYPE_CHECKING:
@@ -139,8 +141,10 @@ class JobFinder:
                 return run._replace(summary=self.open_kept(run.folder).read_summary(), is_stale=False)
             except Unreachable:
                 pass
-            except ZlbError:
-                return run._replace(summary=run.summary.in_phase(Failed("its keeper no longer has it")))
+            except ZlbError as error:
+                if isinstance(error, JobRefused) and error.code == RefusalCode.NO_SUCH_JOB:
+                    return run._replace(summary=run.summary.in_phase(Failed("its keeper no longer has it")))
+                log.warning("the keeper does not show the job %s: %s", run.folder.job, error)
         return run._replace(summary=run.summary.in_phase(Waiting("keeper")))
 
     def _remember(self, record: JobRecord) -> None:
@@ -246,7 +250,9 @@ class PeerRunView:
     def read_summary(self) -> JobSummary:
         for summary in self._ask(ListRuns(self._job)).jobs:
             return summary
-        raise ZlbError(f"{self._job}: {NO_SUCH_JOB} any more on the machine that had it", ExitCode.FAILED)
+        raise JobRefused(
+            f"{self._job}: {NO_SUCH_JOB} any more on the machine that had it", RefusalCode.NO_SUCH_JOB
+        )
 
     def read_attempts(self, after: int, only: AttemptFilter, query: PageQuery = WHOLE_PAGE) -> list[Attempt]:
         return list(self._ask(ReadAttempts(self._job, after, only, query)).attempts)
@@ -336,8 +342,8 @@ class KeptRunView(PeerRunView):
             if record.keeper_state != "dismissed":
                 add_dismissal(self._folder, record.keeper)
                 self._warn_of_dismissal(record.first_summary.keeper)
-        except ZlbError as error:
-            if str(error) != NO_SUCH_JOB:
+        except JobRefused as refusal:
+            if refusal.code != RefusalCode.NO_SUCH_JOB:
                 raise
         forget_copy(self._folder)
 
