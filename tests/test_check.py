@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.changed_tests import CannotCompare, choose_tests
 from tests.support.project_trees import write_files
+from tests.support.scopes import choose_sample, read_rotation
 from tests.support.skips import needs_programs
 
 FILES = {
@@ -222,3 +223,19 @@ def test_the_night_runs_the_cases_that_a_sample_omits(root, tmp_path, monkeypatc
     lines = subprocess.check_output(command, text=True).splitlines()
     chosen = [line.partition("::test_")[2] for line in lines if "::" in line]
     assert chosen == ["a[1]", "a[2]", "b[1]", "b[2]"]
+
+
+@pytest.mark.parametrize(("count", "step", "size"), [(2, 5, 1), (4, 3, 2), (12, 4, 3)])
+def test_samples_of_one_size_rotate_through_all_cases(count, step, size):
+    samples = [choose_sample(count, step, rotation) for rotation in range(100, 100 + count)]
+    assert set(map(len, samples)) == {size}
+    assert set().union(*samples) == set(range(count))
+
+
+@needs_programs("git")
+def test_each_commit_has_its_own_rotation(tmp_path):
+    git = "git", "-C", tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.org"
+    subprocess.run([*git, "init", "--quiet"], check=True)
+    before = read_rotation(tmp_path)
+    subprocess.run([*git, "commit", "--quiet", "--allow-empty", "--message=first"], check=True)
+    assert before != read_rotation(tmp_path) == read_rotation(tmp_path)

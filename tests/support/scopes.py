@@ -1,11 +1,13 @@
 """Chooses the tests of `bin/check fast` and `bin/check changed`.
 
 `--fast` leaves out slow tests, unless they are marked `end_to_end` or lie in a file or folder that `--whole` names.
-Of a test marked `sampled(N)`, every Nth case runs for each commit, and the others are `nightly`.
+Of a test marked `sampled(N)`, every Nth case runs, and the others are `nightly`. The commit chooses which ones.
 """
 
 import re
-from collections import Counter
+import shutil
+import subprocess
+from collections import defaultdict
 
 import pytest
 
@@ -32,18 +34,36 @@ def pytest_ignore_collect(collection_path, config):
     return None  # False would overrule --ignore
 
 
-_cases_seen = Counter()
+def read_rotation(root):
+    """Return a number that all runs of one commit share; 0 outside a repository."""
+    if not ((root / ".git").exists() and shutil.which("git")):
+        return 0
+    found = subprocess.run(
+        ["git", "-C", root, "rev-parse", "--verify", "HEAD"], capture_output=True, check=False
+    )
+    return int(found.stdout or b"0", 16)
 
 
-def pytest_itemcollected(item):
-    if sampled := item.get_closest_marker("sampled"):
-        test = item.path, item.originalname
-        if _cases_seen[test] % sampled.args[0]:
-            item.add_marker(pytest.mark.nightly)
-        _cases_seen[test] += 1
+def choose_sample(count, step, rotation):
+    """Return the indices of the cases that run. Each rotation takes equally many, and at least one."""
+    return {(index + rotation) % count for index in range(0, count, step)}
+
+
+def _leave_to_the_night(items, rotation):
+    tests = defaultdict(list)
+    for item in items:
+        sampled = item.get_closest_marker("sampled")
+        if sampled and not item.get_closest_marker("nightly"):
+            tests[item.path, item.originalname, sampled.args[0]].append(item)
+    for (_, _, step), cases in tests.items():
+        chosen = choose_sample(len(cases), step, rotation)
+        for index, case in enumerate(cases):
+            if index not in chosen:
+                case.add_marker(pytest.mark.nightly)
 
 
 def pytest_collection_modifyitems(config, items):
+    _leave_to_the_night(items, read_rotation(config.rootpath))  # pytest's own hook for -m runs later
     kept, omitted = [], []
     for item in items:
         if (
