@@ -208,7 +208,7 @@ def run_to_end(reactor: Reactor, coordinator: Coordinator) -> int:
         if isinstance(event, JobEnded):
             ended_ns = time.monotonic_ns()
 
-    reactor.on_event = watch
+    reactor.observe(watch)
     reactor.run()
     ended = coordinator.ended
     if ended is None or ended.status != "complete" or ended.done != coordinator.job.size:

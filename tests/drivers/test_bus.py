@@ -241,7 +241,6 @@ def test_a_slow_machine_is_deaf_for_a_short_time_only_after_many_messages(
     with closing(make(L, ANY)) as listener, closing(make(A)) as busy, closing(make(B)) as other:
         connect(busy, listener)
         connect(other, listener)
-        listener.yields = True
         clock = itertools.count(time.monotonic_ns(), SECOND)  # each look at it is a second later
         by = time.monotonic() + WITHIN_S
         for module in ("bus", "floods"):
@@ -252,7 +251,7 @@ def test_a_slow_machine_is_deaf_for_a_short_time_only_after_many_messages(
             for _ in range(FLOOD_BURST):
                 busy.send(L, WORK)
             for readable, _ in listener.poller.poll(20):
-                list(listener.receive(readable))
+                list(listener.receive(readable, yields=True))
         assert 0 < listener.deadline() - (next(clock) - SECOND) <= FLOOD_REST_NS_MAX
 
 
@@ -264,7 +263,6 @@ def test_pieces_of_data_are_no_flood_however_long_they_take(
         connect(other, listener)
         listener.send(connection, Welcome(L, 1, listener.listen, "", "", (), software=CURRENT))
         wait_for(busy, Welcome)  # which announces the bulk lane
-        listener.yields = True
         monkeypatch.setattr("zlb.core.limits.FLOOD_NS", 0)
         monkeypatch.setattr("zlb.core.limits.DRAIN_BYTES_MAX", 400)  # each fragment is judged by itself
         busy.send(L, DataPiece(bytes(32), 7, bytes(BULK_BYTES_MIN + 500)))  # within the first window
@@ -272,7 +270,11 @@ def test_pieces_of_data_are_no_flood_however_long_they_take(
         while not pieces and time.monotonic() < by:
             for bus in (listener, busy):
                 bus.resume(time.monotonic_ns())
-                arrivals = [arrival for socket, _ in bus.poller.poll(5) for arrival in bus.receive(socket)]
+                arrivals = [
+                    arrival
+                    for socket, _ in bus.poller.poll(5)
+                    for arrival in bus.receive(socket, yields=bus is listener)
+                ]
                 pieces += [message.piece for _, message in arrivals if isinstance(message, DataPiece)]
         assert pieces == [7]
         assert not any(name.startswith("flood") for name in listener.counts)

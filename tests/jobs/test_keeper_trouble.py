@@ -37,7 +37,7 @@ from zlb.membership.grid_target import GridTarget
 from zlb.protocols.jobs.keeper import ScanJobs, StartRunner
 from zlb.protocols.jobs.life import PairControl
 from zlb.wire.call_messages import RunOrder
-from zlb.wire.job_messages import NO_SUCH_JOB, JobReply, KeeperOffer, ListRuns
+from zlb.wire.job_messages import NO_SUCH_JOB, JobRefused, JobReply, KeeperOffer, ListRuns
 from zlb.wire.job_pair import CopyGrants
 
 MACHINE = "a" * 16
@@ -163,7 +163,11 @@ def test_job_that_fails_at_its_start_says_why(folder, caplog):
 
 @pytest.mark.parametrize(
     ("answer", "phase"),
-    [(JobReply(1), Failed("its keeper no longer has it")), (Unreachable("silence"), Waiting("keeper"))],
+    [
+        (JobReply(1), Failed("its keeper no longer has it")),
+        (Unreachable("silence"), Waiting("keeper")),
+        (JobRefused("on lab: I/O error"), Waiting("keeper")),
+    ],
 )
 def test_unlisted_job_has_failed_only_if_its_keeper_denies_it(copy, peers, answer, phase):
     peers.ask.side_effect = [answer]
@@ -322,7 +326,7 @@ def test_keeper_reports_each_damaged_file_once_and_goes_on(folder, caplog):
     reactor = Mock()
     with KeeperService(Mock(), reactor, folder.state_dir, Mock(), stays_on=True):
         for event in (StartRunner(folder.job), ScanJobs(), ScanJobs()):
-            reactor.on_event(event)
+            reactor.divert.call_args.args[1](event)
     first, second = caplog.messages
     assert "environment is damaged" in first and "control.json is damaged" in second
 
@@ -352,7 +356,7 @@ def test_keeper_skips_a_job_that_is_forgotten_during_a_scan(folder, monkeypatch,
     monkeypatch.setattr(JobFolder, "read_summary", Mock(side_effect=FileNotFoundError))
     peer, reactor = Mock(), Mock(call=lambda step: step(0))
     with KeeperService(peer, reactor, folder.state_dir, Mock(), stays_on=True):
-        reactor.on_event(ScanJobs())
+        reactor.divert.call_args.args[1](ScanJobs())
     peer.on_jobs_scanned.assert_called_once_with(0, [])
     assert not caplog.messages
 

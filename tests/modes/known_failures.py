@@ -17,7 +17,9 @@ def name_known_failure(scenario: Scenario, outcomes: list[Outcome], differences:
     if not (differences and scenario.work.has_project):
         return ""
     if _overwrites_shared_file(scenario, outcomes, differences):
-        return "cp cannot overwrite a file that slots share (docs/reference/file-limitations.md#large-projects)"
+        return (
+            "cp cannot overwrite a file that slots share (docs/reference/file-limitations.md#large-projects)"
+        )
     return ""
 
 

@@ -117,10 +117,13 @@ def test_without_a_majority(cluster: Any, spawn: Callable, zlb: Callable) -> Non
     assert jobs.code == 5 and jobs.err.startswith(f"zlb jobs: {why}")
     assert [line.split()[:3] for line in jobs.out.splitlines()[1:]] == [[job, "no", "answer"]]
     delays: list[str] = []
-    with Trackers(tuple(cluster.at[1::2])) as trackers:
-        trackers.on_delay, trackers.unwanted = delays.append, lambda: bool(delays)
-        with pytest.raises(ZlbError):
-            trackers.list_jobs()
+    with (
+        Trackers(tuple(cluster.at[1::2])) as trackers,
+        trackers.reporting_delays(delays.append),
+        trackers.giving_up_when(lambda: bool(delays)),
+        pytest.raises(ZlbError),
+    ):
+        trackers.list_jobs()
     assert len(delays) == 1 and delays[0].startswith("waiting for the trackers: ")
     cluster.start("b")
     assert cluster("wait", job).integers == [828028]

@@ -6,7 +6,8 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, cast
+from types import UnionType
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from zlb.core.effects import Effect, Emit, HangUp, Link, Multicast, Persist, Publish, Run, Send, Stop
 from zlb.core.events import Event, Stopped
@@ -30,7 +31,6 @@ class NoBus:
     """Stands in for the bus of a node without links: a search on one machine opens no sockets."""
 
     listen = publish_endpoint = None
-    yields = False
 
     def __init__(self) -> None:
         self.poller = Poller()
@@ -55,7 +55,7 @@ class Reactor:
     effects, also of later steps, waits until then.
 
     The constructor connects the three: a `GuardedNode` gets the roles that the bus has verified, `workers` wake the
-    loop when a run ends, and the bus `yields` the CPU to them while it polls.
+    loop when a run ends, and unless `yields` is false, a flood of messages cannot take their CPU time.
     """
 
     def __init__(
@@ -66,9 +66,14 @@ class Reactor:
         workers: RunExecutor | None = None,
         save: Callable[[Sequence[Record]], None] | None = None,
         shutdown_ns: int = SHUTDOWN_NS_MAX,
+        yields: bool = True,
     ) -> None:
         self._shutdown_ns = shutdown_ns
-        self.node, self.on_event, self.workers, self.save = node, on_event, workers, save
+        self.node: Final = node
+        self.workers: Final = workers
+        self.save: Final = save
+        self._on_event = on_event
+        self._yields = yields and workers is not None
         self.bus = cast("Bus", NoBus()) if bus is None else bus
         if bus is not None and isinstance(node, GuardedNode):
             node.attach(bus.guard, bus.expected)
@@ -87,7 +92,26 @@ class Reactor:
         self._poll_ms_max = POLL_MS_MAX
         if workers is not None:
             workers.subscribe(self._wakeup.ring)
-            self.bus.yields = True
+
+    @property
+    def on_event(self) -> Callable[[Event], None]:
+        """Passes an event to its listeners."""
+        return self._on_event
+
+    def divert(self, kind: type | UnionType, handle: Callable[[Any], None]) -> None:
+        """Give the events of this kind to `handle` alone. Call this before `run`."""
+        pass_on = self._on_event
+        self._on_event = lambda event: handle(event) if isinstance(event, kind) else pass_on(event)
+
+    def observe(self, listener: Callable[[Event], None]) -> None:
+        """Show events to `listener` before the present listeners get them. Call this before `run`."""
+        pass_on = self._on_event
+
+        def on_event(event: Event) -> None:
+            listener(event)
+            pass_on(event)
+
+        self._on_event = on_event
 
     def call(self, step: Step) -> None:
         """Have the node take a step, `step(now) -> effects`, soon. May be called from any thread or signal handler."""
@@ -134,7 +158,7 @@ class Reactor:
                     elif socket in self._readers:
                         self._perform(self._readers[socket](time.monotonic_ns()))
                     else:
-                        for src, message in self.bus.receive(socket):
+                        for src, message in self.bus.receive(socket, self._yields):
                             self._perform(self.node.on_message(time.monotonic_ns(), src, message))
                 self._take_steps()
                 now = time.monotonic_ns()
@@ -206,7 +230,7 @@ class Reactor:
             return
         if type(effect) is Emit:
             self._stopped = self._stopped or type(effect.event) is Stopped
-            self.on_event(effect.event)
+            self._on_event(effect.event)
             return
         match effect:
             case Run(run_id, work):

@@ -99,10 +99,8 @@ def _serve(
         NodeId("files"), state_dir, dialled, listen, context=context, queue_max=FILE_REPLIES_QUEUED_MAX
     )
     assert bus.listen is not None
-    reactor = Reactor(node, bus, on_event, None if storage is None else FileStore(storage))
-    # This must follow `Reactor()`, which sets `yields` if it has workers, so that a flood of messages cannot take their
-    # CPU time. A file server's workers only answer those messages.
-    bus.yields = False
+    # A file server's workers only answer its messages, so they need no protection from a flood.
+    reactor = Reactor(node, bus, on_event, None if storage is None else FileStore(storage), yields=False)
     on_event(SharingStarted(bus.listen))
     run_reactor(reactor, stop)
     context.term()

@@ -69,8 +69,7 @@ class GatewayDirectory:
         """Remove ourselves from the log, and end the thread."""
         self._is_closing.set()
         self._thread.join()
-        self._trackers.unwanted = None
-        with suppress(ZlbError):
+        with self._trackers.giving_up_when(None), suppress(ZlbError):
             if self._listen is not None:
                 self._put(make_row(self._listen, is_there=False))
         self._trackers.close()

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 import zmq
@@ -48,6 +49,8 @@ def open_bus(
     dials_peers: bool = False,
     offers: Operation | None = None,
     on_problem: Callable[[str], object] = log_once,
+    checks_accounts: bool = False,
+    refresh_keys: Callable[[Keys], None] | None = None,
 ) -> Bus:
     """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
 
@@ -57,6 +60,7 @@ def open_bus(
     If it `dials_peers`, a host name that leads to a volunteer of another name gets a warning instead of a refusal.
     A service names the operation that it `offers` at `listen`, and gets a warning if other members would refuse it.
     `on_problem` is told why an endpoint cannot be reached, also later and in other threads.
+    A node that unpickles what peers return `checks_accounts`. The bus calls `refresh_keys` in place of `Keys.refresh`.
     Raise `ZlbError` as `Bus` does, and (USAGE) if an endpoint needs a key that this machine lacks.
     """
     try:
@@ -76,12 +80,24 @@ def open_bus(
             elif _list_keyed(dialled):
                 catch_up_client(grid, dialled)
             keys = _follow_grid(grid, dialled, on_problem, dials_peers)
+            if refresh_keys is not None:
+                keys = keys._replace(refresh=partial(refresh_keys, keys))
             require_keys(dialled, keys)
             if listen is None:
                 expected = _await_hosts(grid, dialled)
             if not is_tracker:
                 me = grid.name_node(me)
-        bus = Bus(me, context or zmq.Context.instance(), listen, publish, keys, queue_max, insecure, expected)
+        bus = Bus(
+            me,
+            context or zmq.Context.instance(),
+            listen,
+            publish,
+            keys,
+            queue_max,
+            insecure,
+            expected,
+            checks_accounts,
+        )
         if listen is None and keys is not None:
             _connect_first(bus, keys, dialled)
         return bus

@@ -146,7 +146,7 @@ class FollowerPart(FeedPart):
             self._end_search()
         needed = self.member.settle(now)
         if isinstance(self.member, PushPart):  # servers take a node that listens for a server
-            self.links.greetings.hidden_from.update(needed)
+            self.links.greetings.hide_from(needed)
         self._report_state(now)
         self._out += self.member.flush()
         return needed + self._known.grid_peers
@@ -190,7 +190,7 @@ class FollowerPart(FeedPart):
             and not self._known.is_pushed
         ):
             self.member.add_sources(now, self._known.local)  # we may not reach the address that it advertises
-        self.links.greetings.contacts.update(self._known.grid_peers)
+        self.links.greetings.add_contacts(self._known.grid_peers)
         for peer in self._answers:
             self._send(peer, FeedFind(self.feed))
 

@@ -484,9 +484,8 @@ class Peer(MonitoredNode):
 
     def _measure_load(self, now: int) -> Load:
         """Return the load by jobs, single tasks and calls together."""
-        self.tasks.calls_ns = self.calls.estimate_left_ns()
         jobs = self.worker.load(self.config.measure_kernel)
-        tasks_ns = self.tasks.estimate_wait_ns(now)
+        tasks_ns = self.tasks.measure_wait_ns(now, self.calls.estimate_left_ns())
         left_ns = min(jobs.left_ns + tasks_ns, LOAD_NS_MAX)
         slots = 0 if self.worker.resting else jobs.slots
         queue = jobs.queue + self.tasks.unfinished + self.calls.unfinished
@@ -584,10 +583,7 @@ class Peer(MonitoredNode):
         self.trackers.dial(now)
         held = self.worker.jobs  # whose results we may have: their coordinators come first
         first = sorted(roster.jobs, key=lambda job: (job.job not in held, -job.priority))
-        self.neighbours.sought = frozenset(job.node for job in first[:COORDINATORS_DIALLED_MAX]) - {
-            "",
-            self.me,
-        }
+        self.neighbours.seek(job.node for job in first[:COORDINATORS_DIALLED_MAX])
         coordinators = [Endpoint(job.listen) for job in first if job.node != self.me]
         self._absorb(now, self.neighbours.keep(now, Reason.COORDINATOR, coordinators))
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
+from typing import Final
 
 from zlb.core.config import GossipConfig, NeighboursConfig, RaftConfig
 from zlb.core.effects import Effect, Emit, Send
@@ -84,6 +85,7 @@ class Tracker(LinkedNode):
         config: RaftConfig,
         rng: random.Random,
         founders: Founders | None = None,
+        grid_peers: tuple[Endpoint, ...] = (),
     ) -> None:
         super().__init__()
         self.me = me
@@ -125,9 +127,8 @@ class Tracker(LinkedNode):
             self.replica, self.registry, self._on_admin_request, self._admin.why_no_leader
         )
         """The requests of clients that wait for the log or for a read."""
-        self.grid_peers: tuple[Endpoint, ...] = ()
-        """Peers that a leader dials while none has registered. That is how a grid learns of a new cluster.
-        `run_tracker` sets them from the grid's record."""
+        self.grid_peers: Final = grid_peers
+        """Peers that a leader dials while none has registered. That is how a grid learns of a new cluster."""
         self._described = ClusterKnown("", ())
         """The last such event."""
         self._notices: dict[str, None] = {}
@@ -172,8 +173,7 @@ class Tracker(LinkedNode):
 
     def on_moved(self, now: int, listen: str) -> list[Effect]:
         """Tell others to dial `listen` from now on. As leader, `_look` puts it into the registry."""
-        self.neighbours.listen = listen
-        self._emit(Notice(f"this machine's address has changed: {self.me} is now at {shown(listen)}"))
+        self._absorb(now, self.neighbours.on_moved(listen))
         return self.flush()
 
     def _on_timer(self, now: int, name: str) -> None:

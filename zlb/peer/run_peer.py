@@ -177,7 +177,7 @@ def make_peer_reactor(
     reactor = Reactor(node, bus, on_event, workers, state.save, shutdown_ns)
     on_space = cache(partial(note_space, state.path))
     calls = HostedSessions(node, workers.get_pool, reactor, resources, on_space, gpus)
-    reactor.on_event = lambda event: calls.handle(event) if isinstance(event, HostEvent) else on_event(event)
+    reactor.divert(HostEvent, calls.handle)
     if task_modules:
         from zlb.tasks.requests.workers import RequestWorkers
 
@@ -300,14 +300,12 @@ def _record_trackers(reactor: Reactor, options: PeerOptions) -> None:
     assert isinstance(reactor.node, Peer)
     registration = reactor.node.registration
     clusters = ClusterRecorder(options.grid.state_dir, options.grid.id)
-    pass_on = reactor.on_event
 
     def on_event(event: Event) -> None:
         if isinstance(event, RosterKnown) and registration.roster is not None:
             clusters.record(registration.roster.history, registration.roster.trackers)
-        pass_on(event)
 
-    reactor.on_event = on_event
+    reactor.observe(on_event)
 
 
 def _note_peer(options: PeerOptions, listen: Endpoint) -> Endpoint:

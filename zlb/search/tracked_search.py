@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from contextlib import ExitStack
 from queue import Empty, SimpleQueue
 
 from msgspec.structs import asdict, replace
@@ -115,7 +116,9 @@ class TrackedSearch(OpenSearch):
         self._coordinators_reason = ""
         self._leave_at = NEVER if request.timeout_ns is None else time.monotonic_ns() + request.timeout_ns
         self._woken: SimpleQueue[None] = SimpleQueue()
-        self.trackers.unwanted = self._has_left
+        self._following = self.enter_context(ExitStack())
+        """Until it is closed, requests give up as soon as we have left."""
+        self._following.enter_context(self.trackers.giving_up_when(self._has_left))
 
     def submit(self) -> None:
         """Raise `TrackersUnreachable` if no tracker ever answered, in which case the job does not exist."""
@@ -162,7 +165,7 @@ class TrackedSearch(OpenSearch):
 
     def cancel(self, on_event: Listener) -> JobEnded:
         """Cancel the job. If it has ended meanwhile, return that result instead."""
-        self.trackers.unwanted = None
+        self._following.close()
         try:
             self.trackers.cancel(self._job)
         except TrackersRefuse as refusal:
@@ -247,7 +250,7 @@ class TrackedSearch(OpenSearch):
     def write_certificate(self, ended: JobEnded) -> None:
         if self.request.certificate is None:
             return
-        self.trackers.unwanted = None  # the timeout applied only while the job was open
+        self._following.close()  # the timeout applied only while the job was open
         rows = list[Row]()
         while True:
             page = self.trackers.ask(ReadEvidence(ended.job, len(rows)))

@@ -116,6 +116,10 @@ def run_tracker(
         election_ns_min=options.election_ns,
         heartbeat_ns=min(RaftConfig().heartbeat_ns, options.election_ns // 5),
     )
+    grid_peers: tuple[Endpoint, ...] = ()
+    grid = find_grid(options.state_dir)
+    if grid is not None and endpoints.needs_key(options.listen):
+        grid_peers = tuple(list_remote_endpoints(grid.record))
     node = Tracker(
         options.me,
         next_incarnation(options.data),
@@ -126,10 +130,8 @@ def run_tracker(
         raft,
         random.Random(),
         list_founders(saved, options.me, options.endpoints),
+        grid_peers,
     )
-    grid = find_grid(options.state_dir)
-    if grid is not None and endpoints.needs_key(options.listen):
-        node.grid_peers = tuple(list_remote_endpoints(grid.record))
     on_event(TrackerStarted(options.me, bus.listen, options.cluster, len(options.founders.voters) * is_new))
     if line:
         on_event(Notice(line))

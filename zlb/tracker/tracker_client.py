@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from types import TracebackType
-from typing import TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from zlb.core import humanize
 from zlb.core.effects import Effect
@@ -30,6 +31,9 @@ from zlb.protocols.tracker.client import SILENCE
 from zlb.protocols.tracker.commands import CANCELLING, Denied, Status, Steer
 from zlb.tracker.known_clusters import ClusterRecorder
 from zlb.wire.tracker_messages import AskKind, AskOutcome
+
+if TYPE_CHECKING:
+    from concurrent.futures import Executor
 
 T = TypeVar("T")
 
@@ -77,14 +81,12 @@ class Trackers:
         unwanted: Callable[[], bool] | None = None,
         on_delay: Callable[[str], None] | None = None,
     ) -> None:
-        self.endpoints, self.patience_ns = endpoints, patience_ns
-        self.state_dir = state_dir or default_state_dir()
-        self.unwanted = unwanted
-        """Asked while a method waits: once it returns true, the method gives up, as if no tracker answered.
-
-        An owner may replace it between two requests, for instance by None for a last one that must get through.
-        """
-        self.on_delay = on_delay
+        self.endpoints: Final = endpoints
+        self.patience_ns: Final = patience_ns
+        self.state_dir: Final = state_dir or default_state_dir()
+        self._unwanted = unwanted
+        """Asked while a method waits: once it returns true, the method gives up, as if no tracker answered."""
+        self._on_delay = on_delay
         """Called once per outage, when a request has been waiting for `DELAY_NS`."""
         self._delayed = False
         self._answers: SimpleQueue[Answered] = SimpleQueue()
@@ -116,6 +118,31 @@ class Trackers:
     def close(self) -> None:
         """Leave."""
         self._thread.join()
+
+    def close_later(self, thread: Executor) -> None:
+        """Make the requests that wait in `thread` give up, and leave after them."""
+        self._unwanted = lambda: True
+        thread.submit(self.close)
+
+    @contextmanager
+    def giving_up_when(self, unwanted: Callable[[], bool] | None) -> Iterator[None]:
+        """Use this condition for the requests of the block. With None, they wait for the whole patience."""
+        former = self._unwanted
+        self._unwanted = unwanted
+        try:
+            yield
+        finally:
+            self._unwanted = former
+
+    @contextmanager
+    def reporting_delays(self, on_delay: Callable[[str], None] | None) -> Iterator[None]:
+        """Report the delays of the block's requests to this function."""
+        former = self._on_delay
+        self._on_delay = on_delay
+        try:
+            yield
+        finally:
+            self._on_delay = former
 
     @property
     def is_denied(self) -> bool:
@@ -214,8 +241,8 @@ class Trackers:
             delayed_at = max(delayed_at, progress_at + DELAY_NS)
             if now >= delayed_at and self.linked and not self._delayed:
                 self._delayed = True
-                if self.on_delay is not None:
-                    self.on_delay(f"waiting for the trackers: {self._failure()}")
+                if self._on_delay is not None:
+                    self._on_delay(f"waiting for the trackers: {self._failure()}")
             try:
                 answered = self._answers.get(timeout=min(by - now, LOOK_NS) / SECOND)
             except Empty:
@@ -235,7 +262,7 @@ class Trackers:
 
     def _pointless(self, now: int) -> bool:
         """Return whether no answer will come, or the caller wants none any more."""
-        is_unwanted = self.unwanted is not None and self.unwanted()
+        is_unwanted = self._unwanted is not None and self._unwanted()
         if is_unwanted or self._thread.failure is not None or self.is_denied:
             return True
         if self.linked:

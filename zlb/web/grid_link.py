@@ -213,9 +213,8 @@ class GridLink:
         return self.target.trackers or (self._found_trackers if self.tracked.peers else ())
 
     def _replace_trackers(self, endpoints: tuple[Endpoint, ...]) -> None:
-        if (old := self._trackers) is not None:
-            old.unwanted = lambda: True
-            self._tracker_thread.submit(old.close)  # after the requests that are waiting for it
+        if self._trackers is not None:
+            self._trackers.close_later(self._tracker_thread)
         self._trackers = (
             Trackers(endpoints, PATIENCE_NS, state_dir=self.target.state_dir) if endpoints else None
         )

@@ -114,7 +114,7 @@ def test_hello_is_repeated_when_it_has_news_or_may_be_forgotten():
 
 def test_a_peer_that_seeks_a_coordinator_keeps_asking_all_relays():
     peer = IdleDialler(NeighboursConfig())
-    peer.links.sought = frozenset({"home"})
+    peer.links.seek({"home"})
     peer.run(13)
     assert min(peer.count(Hello)) == 3
 

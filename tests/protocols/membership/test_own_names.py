@@ -17,6 +17,6 @@ def test_a_tracker_may_use_only_its_machines_name_or_the_default():
 
 def test_a_node_hides_from_its_contacts_and_from_further_endpoints():
     greetings = Greetings(Mock(), "", False, random.Random(1))
-    greetings.contacts.add("a")
-    greetings.hidden_from.add("b")
+    greetings.add_contacts(["a"])
+    greetings.hide_from(["b"])
     assert list(map(greetings.is_hidden_from, "abc")) == [True, True, False]

@@ -15,7 +15,7 @@ HUB, DIRECT, RELAYED = "tcp://hub:1", "tcp://home:1", f"relay://{'A' * 43}@hub/h
 
 def hear_of_home(config: NeighboursConfig = WIDE_LINKS, sought: tuple[str, ...] = ()) -> Links:
     links = in_one_account(Links("me", 1, "", "", [HUB], config, random.Random(1), explore=True))
-    links.sought = frozenset(sought)
+    links.seek(sought)
     links.on_start(0)
     links.on_welcome(0, Welcome("hub", 1, HUB, "", "", (DIRECT,), relayed=("relay://malformed", RELAYED)))
     return links

@@ -242,9 +242,11 @@ class TrackedHandle(JobHandle):
         """The same, but wait for trackers that are down. Raise `ZlbError` (TIMEOUT) at the deadline."""
         trackers = self.connect()
         said = ""
+        is_too_late = None
         while True:
             try:
-                return self.fetch_request()
+                with trackers.giving_up_when(is_too_late):
+                    return self.fetch_request()
             except ZlbError as error:
                 if not (self.is_expected and is_outage(trackers, error)):
                     raise
@@ -257,7 +259,7 @@ class TrackedHandle(JobHandle):
                         way_out = f" If it is gone for good: zlb forget {self.job}"
                     say(f"{error}. Waiting for it.{way_out}")
             # Not for the first request: a short timeout must not make healthy trackers look silent.
-            trackers.unwanted = lambda: _has_passed(deadline)
+            is_too_late = partial(_has_passed, deadline)
             time.sleep(POLL_S)
 
     def control(self, action: JobAction) -> None:

@@ -73,10 +73,8 @@ class TrackerSource:
         if not endpoints:
             raise ZlbError("this machine knows no tracker: name one with --tracker", ExitCode.UNREACHABLE)
         if endpoints not in self._clients:
-            trackers = self._stack.enter_context(Trackers(endpoints, state_dir=self._state_dir))
-            if self._on_delay is not None:
-                trackers.on_delay = self._on_delay
-            self._clients[endpoints] = trackers
+            trackers = Trackers(endpoints, state_dir=self._state_dir, on_delay=self._on_delay)
+            self._clients[endpoints] = self._stack.enter_context(trackers)
         return self._clients[endpoints]
 
     def find(self, job: str, note: SearchNote | None) -> TrackedHandle:

@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -166,11 +166,15 @@ class PeerConnection(SchedulerDriver):
         self._thread = threading.Thread(target=self._run, name="zlb-grid", daemon=True)
 
     def _open_bus(self, name: NodeId) -> Bus:
-        bus = open_bus(name, self._state_dir, self._endpoints, context=self._context, dials_peers=True)
-        bus.guard.checks_accounts = True  # because we unpickle what peers return
-        if bus.keys is not None:
-            bus.keys = bus.keys._replace(refresh=partial(self._refresh_keys, bus.keys))
-        return bus
+        return open_bus(
+            name,
+            self._state_dir,
+            self._endpoints,
+            context=self._context,
+            dials_peers=True,
+            checks_accounts=True,
+            refresh_keys=self._refresh_keys,
+        )
 
     def _make_config(self, signer: RunSigner, banned: frozenset[str]) -> SchedulerConfig:
         """Complete this machine's own identity and bans with the options."""

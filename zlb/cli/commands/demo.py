@@ -161,8 +161,9 @@ class DemoGrid:
         for name in PEERS:
             lent = "--slots", "1", "--nice", "0"  # the size of the range assumes this process's priority
             self._start(name, "peer", "--state-dir", f"{name}.state", "--listen", at[name], *lent)
-        self._trackers = Trackers(self.tracker_endpoints, state_dir=default_state_dir())
-        self._trackers.unwanted = lambda: not self._left.empty()
+        self._trackers = Trackers(
+            self.tracker_endpoints, state_dir=default_state_dir(), unwanted=lambda: not self._left.empty()
+        )
 
     @property
     def tracker_endpoints(self) -> tuple[Endpoint, ...]:

@@ -93,11 +93,10 @@ def _find_peers(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...]) -> tu
 
 def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...], once: bool) -> Jobs:
     from zlb.protocols.tracker.commands import OPEN
-    from zlb.tracker.tracker_client import Trackers
+    from zlb.tracker import tracker_client
 
-    trackers = stack.enter_context(Trackers(tracker, state_dir=shared.chosen_state_dir()))
-    if not once:
-        trackers.patience_ns = PATIENCE_NS
+    patience_ns = tracker_client.PATIENCE_NS if once else PATIENCE_NS
+    trackers = stack.enter_context(tracker_client.Trackers(tracker, patience_ns, shared.chosen_state_dir()))
 
     def ask() -> list[JobLine] | ZlbError:
         try:

@@ -95,7 +95,7 @@ def show_result(search: TrackedSearch, output: OutputOptions) -> ExitCode:
 
 @contextmanager
 def _leave_on_signals(search: TrackedSearch, report: Report) -> Iterator[None]:
-    report_delays(search.trackers, report.screen.say)
+    search.enter_context(report_delays(search.trackers, report.screen.say))
     with log_lines(report.screen.note, warnings_only=True), stop_on_signals() as stop:
         stop.on_request(search.leave)
         yield

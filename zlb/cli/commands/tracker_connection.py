@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING
 
 import click
@@ -40,7 +40,6 @@ def open_trackers() -> Iterator[Trackers]:
         yield catalog.trackers.connect(catalog.trackers.usual)
 
 
-def report_delays(trackers: Trackers, say: Callable[[str], None]) -> None:
+def report_delays(trackers: Trackers, say: Callable[[str], None]) -> AbstractContextManager[None]:
     """Pass delays to `say` on a terminal. Scripts get only the final error."""
-    if sys.stderr.isatty():
-        trackers.on_delay = say
+    return trackers.reporting_delays(say if sys.stderr.isatty() else None)

@@ -12,6 +12,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
+from typing import Final
 
 import msgspec
 import zmq
@@ -104,17 +105,15 @@ class Bus:
         queue_max: int = limits.SEND_QUEUE_MAX,
         insecure: bool = False,
         expected: frozenset[str] = frozenset(),
+        checks_accounts: bool = False,
     ) -> None:
-        self.me = me
-        self.keys = keys
-        self.expected = expected
+        self.me: Final = me
+        self.keys: Final = keys
+        self.expected: Final = expected
         self._insecure = insecure and keys is None
         self.sent = self.received = 0
         self.counts: Counter[str] = Counter()
         """Counts errors: messages `lost` (they could not be sent), refused ones by their `ErrorCode`, and others."""
-        self.yields = False
-        """Whether this process computes too, so that a flood must not take its time. `Reactor()` sets it if it is given
-        workers."""
         self._was_quiet = True
         """Whether the last message came alone, so that the next one probably does too."""
         self._notices: list[Arrival] = []
@@ -124,7 +123,9 @@ class Bus:
         sockets = PolledSockets(context, self.poller, queue_max)
         resolver = Resolver()
         self._routes: Routes[Route] = Routes()
-        self.guard = Guard(me, keys, context, self.poller, self._routes.nodes, self._on_replaced)
+        self.guard = Guard(
+            me, keys, context, self.poller, self._routes.nodes, self._on_replaced, checks_accounts
+        )
         if self._insecure and listen is not None:
             self.guard.admit_insecure()
         self._roles = RoleReview(keys, self.guard, self.send)
@@ -329,11 +330,11 @@ class Bus:
 
     # -- receiving
 
-    def receive(self, socket: Socket | int) -> Iterable[Arrival]:
+    def receive(self, socket: Socket | int, yields: bool = False) -> Iterable[Arrival]:
         """Return the messages of a readable socket, up to a bound. Invalid ones are counted and left out.
 
         The source is the node that was linked with that connection, else the connection. That of a HELLO or WELCOME is
-        always the connection: it says anew who is there.
+        always the connection: it says anew who is there. A process that also computes `yields`, to limit floods.
         """
         if isinstance(socket, int):
             self._circuits.tunnels.on_ready(time.monotonic_ns(), socket)
@@ -341,9 +342,9 @@ class Bus:
         if socket in self.guard.sockets:
             self.guard.on_ready()
             return ()
-        return self._read(socket)
+        return self._read(socket, yields)
 
-    def _read(self, socket: Socket) -> Iterator[Arrival]:
+    def _read(self, socket: Socket, yields: bool) -> Iterator[Arrival]:
         """Read frames until the socket is empty or has had its turn. `_admit` decodes, and `_floods` keeps account.
 
         This loop runs for each message, so it calls as few functions as it can.
@@ -395,7 +396,7 @@ class Bus:
             yield arrival
         if 2 * paced > size:  # a transfer, not a flood
             self._floods.on_calm(socket)
-        elif self.yields:
+        elif yields:
             self._floods.on_full(socket, began_ns, samples)
 
     def _admit(self, route: Route, part: zmq.Frame, frame: codec.Frame, content: codec.Frame) -> Arrival:

@@ -26,7 +26,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from types import MappingProxyType
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import msgspec
 import zmq
@@ -214,6 +214,7 @@ class Guard:
         poller: SocketPoller,
         linked_routes: Container[Route],
         on_replaced: Callable[[Route], None],
+        checks_accounts: bool = False,
     ) -> None:
         self.keys, self._me, self._context, self._poller = keys, me, context, poller
         self._linked_routes, self._on_replaced = linked_routes, on_replaced
@@ -221,9 +222,8 @@ class Guard:
         """DEALERs whose connections get an earlier one's account check. The bus replaces them at the next HELLO."""
         self._plain_role = LocalRole.OTHER_ACCOUNT
         """The role of local connections without keys that have proved nothing."""
-        self.checks_accounts = False
-        """Whether DEALERs without keys find out the account at their other end. `PeerConnection` sets it when it opens
-        its bus, because it unpickles what peers return."""
+        self.checks_accounts: Final = checks_accounts
+        """Whether DEALERs without keys find out the account at their other end."""
         self.linked: dict[NodeId, Visitor] = {}
         """To be read only."""
         self.counts: Counter[str] = Counter()

@@ -106,10 +106,7 @@ class KeeperService:
 
     def __enter__(self) -> None:
         self._thread.start()
-        on_other = self._reactor.on_event
-        self._reactor.on_event = lambda event: (
-            self._events.put(event) if isinstance(event, KeeperEvent) else on_other(event)
-        )
+        self._reactor.divert(KeeperEvent, self._events.put)
         self._reactor.call(self._peer.on_jobs_changed)
 
     def __exit__(self, *error: object) -> None:

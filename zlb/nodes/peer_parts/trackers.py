@@ -58,7 +58,7 @@ class PeerTrackers(Subcore):
                 place = "on this machine" if is_local(endpoint) else "of the grid"
                 self._emit(Notice(f"found a tracker {place} at {endpoint}"))
         self._found = trackers
-        self.client.named = len(trackers)
+        self.client.on_found(trackers)
         self.dial(now)
         self._reconsider(now)
 
@@ -71,7 +71,7 @@ class PeerTrackers(Subcore):
         """Use a linked tracker if it belongs to our cluster, or to one that has taken its place."""
         cluster = self._links.identity_of(node)
         if self.client.leave_minority(node, cluster):
-            self.registration.roster = None
+            self.registration.on_cluster_left()
         self._absorb(now, self.client.on_tracker(now, node, cluster))
 
     def _reconsider(self, now: int) -> None:

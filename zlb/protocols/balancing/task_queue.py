@@ -85,9 +85,8 @@ class TaskQueue(Core):
         self.me, self.slots, self.policy, self.config = me, slots, policy, config
         self.refused = 0
         """Tasks that others refused."""
-        self.calls_ns = 0
-        """How long Python calls will occupy the slots. Searches do not count, because they yield after each slice.
-        `Peer` updates it whenever it measures its load."""
+        self._calls_ns = 0
+        """How long Python calls will occupy the slots. Searches do not count, because they yield after each slice."""
         self._rng = rng
         self._checks = None if checker is None else ResultChecks(checker)
         self._missing = None if checker is None else MissingKernels(checker)
@@ -127,10 +126,15 @@ class TaskQueue(Core):
         """Return how many tasks each node has from us."""
         return Counter(held.to for held in self._tasks.given.values())
 
+    def measure_wait_ns(self, now: int, calls_ns: int) -> int:
+        """Like `estimate_wait_ns`, with a new estimate for the Python calls, which later estimates use too."""
+        self._calls_ns = calls_ns
+        return self.estimate_wait_ns(now)
+
     def estimate_wait_ns(self, now: int) -> int:
         """Estimate how long a new task would wait here for others."""
         left_ns = self._tasks.waiting_ns + self._runs.count_left_ns(now)
-        return min(int(self._runs.pace * left_ns / max(1, self.slots)) + self.calls_ns, limits.LOAD_NS_MAX)
+        return min(int(self._runs.pace * left_ns / max(1, self.slots)) + self._calls_ns, limits.LOAD_NS_MAX)
 
     def deadline(self) -> int:
         """Return the time in ns at which something has to be repeated, or waiting tasks may move."""

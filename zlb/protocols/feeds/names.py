@@ -73,7 +73,6 @@ class Announcer(Core):
         """Rounds of offers since a peer last answered."""
         self._rivals: set[str] = set()
         """Other publishers of our name, of which the user has been warned."""
-        links.greetings.is_service = True
 
     def deadline(self) -> int:
         return self._offer_at
@@ -83,7 +82,7 @@ class Announcer(Core):
             return []
         self._offer_at = now + OFFER_NS
         peers = self._list_peers()
-        self._links.greetings.contacts.update(peers)
+        self._links.greetings.add_contacts(peers, as_service=True)
         self._out += self._links.keep(now, Reason.FEED, peers)
         for endpoint in peers:
             self._out += self.on_welcome(endpoint)
@@ -94,7 +93,7 @@ class Announcer(Core):
 
     def on_welcome(self, endpoint: Endpoint) -> list[Effect]:
         node = self._links.node_at(endpoint)
-        if node is None or endpoint not in self._links.greetings.contacts:
+        if node is None or not self._links.greetings.is_contact(endpoint):
             return []
         if not self._links.supports(node, Capability.FEED_NAMES):
             return []

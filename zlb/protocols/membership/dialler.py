@@ -7,9 +7,10 @@ to 60 s heals partitions.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import Enum, auto
 from operator import countOf
+from typing import Final
 
 from msgspec import Struct
 
@@ -105,13 +106,15 @@ class Dialler(Subcore):
         endpoints: Iterable[Endpoint],
         hints: Iterable[Endpoint],
         explore: bool,
-        config: NeighboursConfig,
+        get_config: Callable[[], NeighboursConfig],
         rng: random.Random,
         send_hello: Callable[[int, Endpoint, bool], None],
         find_listener: Callable[[Endpoint], NodeId | None],
     ) -> None:
         super().__init__(owner)
-        self.explore, self.config, self._rng = explore, config, rng
+        self.explore: Final = explore
+        self._get_config = get_config
+        self._rng = rng
         self._send_hello, self._find_listener = send_hello, find_listener
         self.calls: dict[Endpoint, DialState] = {}
         """The endpoints that are being dialled. `Links` also adds one directly, for a node that has forgotten us."""
@@ -121,11 +124,11 @@ class Dialler(Subcore):
         for endpoint in endpoints:
             self.calls[endpoint] = DialState({Reason.NAMED}, NEVER, HELLO_NS_MIN)
         self._has_reported_limit = False
-        self.cleanup_at = NEVER
-        """When links that nobody uses are looked for. `Links` does that, and then sets the next time."""
+        self._cleanup_at = NEVER
+        """When links that nobody uses are looked for."""
 
     def deadline(self) -> int:
-        at = self.cleanup_at
+        at = self._cleanup_at
         for call in self.calls.values():
             if call.hello_at < at:
                 at = call.hello_at
@@ -140,6 +143,7 @@ class Dialler(Subcore):
     def stop(self) -> None:
         self.calls.clear()
         self._relayed.clear()
+        self._cleanup_at = NEVER
 
     def keep(self, now: int, reason: Reason, endpoints: Iterable[Endpoint]) -> None:
         wanted = dict.fromkeys(filter(is_endpoint, endpoints))
@@ -156,7 +160,21 @@ class Dialler(Subcore):
 
     def schedule_cleanup(self, now: int, call: DialState) -> None:
         if not self.is_needed(call):
-            self.cleanup_at = min(self.cleanup_at, now + self.config.unused_ns)
+            self._cleanup_at = min(self._cleanup_at, now + self._get_config().unused_ns)
+
+    def take_unused(self, now: int, used_at: Callable[[NodeId], int]) -> Iterator[tuple[Endpoint, NodeId]]:
+        """If a cleanup is due, yield the links that are neither needed nor used, and schedule the next cleanup."""
+        if now < self._cleanup_at:
+            return
+        self._cleanup_at = NEVER
+        for endpoint, call in list(self.calls.items()):
+            if call.node is None or self.is_needed(call):
+                continue
+            unused_at = used_at(call.node) + self._get_config().unused_ns
+            if now < unused_at:
+                self._cleanup_at = min(self._cleanup_at, unused_at)
+            else:
+                yield endpoint, call.node
 
     def retry(self, now: int, endpoint: Endpoint, call: DialState) -> None:
         if call.node is None and call.tries >= EXPLORE_TRIES and call.reasons <= {Reason.TOLD}:
@@ -182,7 +200,10 @@ class Dialler(Subcore):
         """Dial the endpoints that were put off, with jitter: many members may have lost the same link."""
         for call in self.calls.values():
             if call.is_put_off:
-                call.is_put_off, call.hello_at = False, now + self._rng.randrange(self.config.hello_ns_max)
+                call.is_put_off, call.hello_at = (
+                    False,
+                    now + self._rng.randrange(self._get_config().hello_ns_max),
+                )
 
     def try_dialling(self, now: int, endpoint: Endpoint) -> None:
         is_known = endpoint in self.calls and Reason.TOLD in self.calls[endpoint].reasons
@@ -190,7 +211,7 @@ class Dialler(Subcore):
             return
         told = (dialled for dialled, call in self.calls.items() if Reason.TOLD in call.reasons)
         explored = [dialled for dialled in told if dialled not in self._relayed]
-        if len(explored) < self.config.explored_max:
+        if len(explored) < self._get_config().explored_max:
             self._dial(now, endpoint, Reason.TOLD)
         elif endpoint not in self.calls:
             self._report_limit(explored, "that accept connections")
@@ -208,7 +229,7 @@ class Dialler(Subcore):
 
     def _report_limit(self, dialled: Collection[Endpoint], kind: str) -> None:
         """Tell a node that wants all peers, once. Endpoints that have not answered yet may still make room."""
-        is_due = self.config.uses_relays and not self._has_reported_limit
+        is_due = self._get_config().uses_relays and not self._has_reported_limit
         if is_due and all(self.calls[endpoint].node for endpoint in dialled):
             self._has_reported_limit = True
             self._emit(
@@ -238,7 +259,7 @@ class Dialler(Subcore):
                 self._say_hello(now, endpoint, call)
 
     def _say_hello(self, now: int, endpoint: Endpoint, call: DialState) -> None:
-        longest_ns, call.is_put_off = self.config.hello_ns_max, False
+        longest_ns, call.is_put_off = self._get_config().hello_ns_max, False
         if call.node is None and call.tries and call.wait_ns >= longest_ns and now >= call.redial_at:
             self._out.append(HangUp(endpoint))  # dial anew: addresses change, and HELLOs are not to pile up
             call.redial_at = now + HANDSHAKE_NS

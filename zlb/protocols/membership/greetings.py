@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
 
 from zlb.core.ids import Endpoint
 from zlb.core.limits import NEIGHBOURS_TOLD_MAX
@@ -16,37 +17,44 @@ if TYPE_CHECKING:
 
 
 class Greetings:
-    """The part of `links` that writes its handshakes.
-
-    Feeds fill `contacts`, `hidden_from` and `is_service` from outside: see `nodes/feed_follower.py` and
-    `protocols/feeds/names.py`.
-    """
+    """The part of `links` that writes its handshakes."""
 
     def __init__(self, links: LinkView, publish: str, accepts_circuits: bool, rng: random.Random) -> None:
         self._links = links
         self._rng = rng
         self._publish = publish
         """Where we can be subscribed to; empty if nowhere."""
-        self.accepts_circuits = accepts_circuits
+        self.accepts_circuits: Final = accepts_circuits
         """Whether others may reach us through our neighbours."""
-        self.contacts: set[Endpoint] = set()
+        self._contacts: set[Endpoint] = set()
         """Peers that a node of another kind dials. Neither end learns where the other listens, or whom it knows:
         each would take the other for one of its own kind."""
-        self.hidden_from: set[Endpoint] = set()
+        self._hidden_from: set[Endpoint] = set()
         """Further nodes that are not told where we listen."""
-        self.is_service = False
-        """Whether those who know our id may reach us through `contacts`."""
+        self._is_service = False
+        """Whether those who know our id may reach us through the contacts."""
         self._dialable: list[str] | None = None
         """Where others can dial our neighbours; None if that has to be computed again."""
 
+    def add_contacts(self, peers: Iterable[Endpoint], as_service: bool = False) -> None:
+        """Greet these peers as a node of another kind. With `as_service`, others may reach us through them."""
+        self._contacts.update(peers)
+        self._is_service |= as_service
+
+    def hide_from(self, endpoints: Iterable[Endpoint]) -> None:
+        self._hidden_from.update(endpoints)
+
+    def is_contact(self, endpoint: Endpoint) -> bool:
+        return endpoint in self._contacts
+
     def is_hidden_from(self, endpoint: Endpoint) -> bool:
-        return endpoint in self.contacts or endpoint in self.hidden_from
+        return endpoint in self._contacts or endpoint in self._hidden_from
 
     def make_bare_hello(self, endpoint: Endpoint) -> Hello:
         """Return the HELLO for an endpoint that we are hidden from."""
         links = self._links
         return Hello(
-            links.me, links.incarnation, endpoint, "", "", software=CURRENT, is_service=self.is_service
+            links.me, links.incarnation, endpoint, "", "", software=CURRENT, is_service=self._is_service
         )
 
     def make_hello(self, endpoint: Endpoint, wants_relays: bool, is_surplus: bool) -> Hello:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Effect, HangUp, Link
-from zlb.core.endpoints import is_relayed, split_relayed
+from zlb.core.endpoints import is_relayed, shown, split_relayed
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     RESTARTED,
@@ -27,6 +27,7 @@ from zlb.core.events import (
     NameTaken,
     NeighbourLost,
     NeighbourUp,
+    Notice,
 )
 from zlb.core.ids import Address, Endpoint, NodeId, find_machine, is_endpoint
 from zlb.core.message import Advert, Message
@@ -113,9 +114,8 @@ class Links(Core):
         """Whether a neighbour is a peer that is not resting; None if our node follows no loads."""
         self._roles: Roles | None = None
         """None until `attach`. Until then the links cannot start, and nobody has a role."""
-        self.sought: frozenset[str] = frozenset()
-        """Nodes to reach through a relay if need be, even without `config.uses_relays`. `Peer` replaces them with the
-        coordinators of each new roster."""
+        self._sought: frozenset[str] = frozenset()
+        """Nodes to reach through a relay if need be, even without `config.uses_relays`."""
         self.expected: set[str] = set()
         """Machines that the driver knows to be up, until their first link."""
         self._linked: dict[NodeId, _Neighbour] = {}
@@ -123,7 +123,7 @@ class Links(Core):
         self.greetings = Greetings(self, publish, accepts_circuits, rng)
         """What we tell others about ourselves and our neighbours."""
         self._dialler = Dialler(
-            self, endpoints, hints, explore, config, rng, self._send_hello, self._find_listener
+            self, endpoints, hints, explore, lambda: self.config, rng, self._send_hello, self._find_listener
         )
         """The endpoints that we dial, each with its reasons and the time of its next HELLO."""
         self._dial_at: int | None = None
@@ -262,9 +262,19 @@ class Links(Core):
         self._dialler.try_dialling(now, endpoint)
         return self.flush()
 
+    def on_moved(self, listen: str) -> list[Effect]:
+        """Tell others to dial `listen` from now on."""
+        self.listen = listen
+        self._emit(Notice(f"this machine's address has changed: {self.me} is now at {shown(listen)}"))
+        return self.flush()
+
+    def seek(self, nodes: Iterable[str]) -> None:
+        """Reach these nodes through a relay if need be, in place of the earlier ones."""
+        self._sought = frozenset(nodes) - {"", self.me}
+
     def use_relays(self, now: int) -> list[Effect]:
         """From now on, also link with the peers that only a neighbour can reach. The next WELCOME names them."""
-        self.config = self._dialler.config = replace(self.config, uses_relays=True)
+        self.config = replace(self.config, uses_relays=True)
         for endpoint, call in self._dialler.calls.items():
             if call.node is not None and self.route_of(call.node) == endpoint:
                 call.hello_at, call.said = now, None
@@ -303,8 +313,7 @@ class Links(Core):
                 self._dialler.put_off(now, endpoint, link_quota.SURPLUS_RETRY_NS)
             elif not self._keep_alive(now, endpoint, call, turn):
                 self._dialler.retry(now, endpoint, call)
-        if now >= self._dialler.cleanup_at:
-            self._close_unused(now)
+        self._close_unused(now)
         return self.flush()
 
     def on_heard(self, now: int, node: NodeId, message: Message) -> None:
@@ -371,7 +380,7 @@ class Links(Core):
             self._refuse_older_process(now, node, known)
         else:
             self._choose_route(node, endpoint, message)
-            is_contact = endpoint in self.greetings.contacts
+            is_contact = self.greetings.is_contact(endpoint)
             self._remember(now, node, endpoint, message, "" if is_contact else message.listen or endpoint)
             call.node, call.wait_ns, call.tries, call.refusal = node, HELLO_NS_MIN, 0, ""
             call.was_full = False
@@ -393,7 +402,7 @@ class Links(Core):
     def _try_relays(self, now: int, neighbour: NodeId, relayed: Iterable[str]) -> None:
         for endpoint in filter(is_relayed, relayed):
             _, relay, target = split_relayed(endpoint)
-            is_wanted = self.config.uses_relays or target in self.sought
+            is_wanted = self.config.uses_relays or target in self._sought
             if is_wanted and relay == neighbour and target not in self._linked:
                 self._dialler.try_relay(now, Endpoint(endpoint))
 
@@ -453,7 +462,6 @@ class Links(Core):
             self._detector.forget(node)
         self._linked.clear()
         self._dialler.stop()
-        self._dialler.cleanup_at = NEVER
         return self.flush()
 
     # -- dialling
@@ -482,7 +490,7 @@ class Links(Core):
 
     @property
     def _is_seeking(self) -> bool:
-        return not self.sought <= self._linked.keys()
+        return not self._sought <= self._linked.keys()
 
     def _make_hello(self, endpoint: Endpoint) -> Hello:
         if self.greetings.is_hidden_from(endpoint):
@@ -518,16 +526,10 @@ class Links(Core):
 
     def _close_unused(self, now: int) -> None:
         """End links with nodes that we had a reason to dial and have no longer, unless they still use the link."""
-        self._dialler.cleanup_at = NEVER
-        for endpoint, call in list(self._dialler.calls.items()):
-            if call.node is None or self._dialler.is_needed(call):
-                continue
-            unused_at = self._linked[call.node].used_at + self.config.unused_ns
-            if now < unused_at:
-                self._dialler.cleanup_at = min(self._dialler.cleanup_at, unused_at)
-            elif self._linked[call.node].route == endpoint:
-                self._send(call.node, Goodbye("not needed any more"))
-                self._lose(now, call.node, "not needed any more")
+        for endpoint, node in self._dialler.take_unused(now, lambda node: self._linked[node].used_at):
+            if self._linked[node].route == endpoint:
+                self._send(node, Goodbye("not needed any more"))
+                self._lose(now, node, "not needed any more")
 
     # -- links
 

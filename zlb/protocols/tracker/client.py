@@ -13,6 +13,7 @@ that would do harm are given `once`, and are then sent one after the other (Onga
 from __future__ import annotations
 
 from collections import Counter, deque
+from collections.abc import Sized
 from dataclasses import dataclass
 
 from zlb.core.effects import Effect
@@ -64,7 +65,7 @@ class TrackerClient(Core):
         """Where the members of that cluster listen, by its last reply. The user may have named fewer."""
         self.progress_at = 0
         """When a large request or reply last moved."""
-        self.named = named
+        self._named = named
         self._clusters: dict[NodeId, ClusterIdentity] = {}
         """The clusters of all linked trackers."""
         self._choose_at = NEVER
@@ -99,7 +100,7 @@ class TrackerClient(Core):
         if self._trackers or not self.cluster.history:
             return False
         others = [cluster for cluster in self._clusters.values() if explain_conflict(self.cluster, cluster)]
-        return 2 * len(others) > max(self.named, len(self.members))
+        return 2 * len(others) > max(self._named, len(self.members))
 
     def deadline(self) -> int:
         """Return the time in ns at which something is to be sent."""
@@ -139,11 +140,15 @@ class TrackerClient(Core):
         self._clusters = self._clusters | {node: cluster}  # a copy, as another thread may ask `is_replaced`
         if self.cluster.name:
             self._use(now, node, cluster)
-        elif len(self._clusters) >= self.named or 2 * self._size_of_largest_cluster() > self.named:
+        elif len(self._clusters) >= self._named or 2 * self._size_of_largest_cluster() > self._named:
             self._choose_cluster(now)
         else:
             self._choose_at = min(self._choose_at, now + RETRY_NS_MIN)
         return self.flush()
+
+    def on_found(self, trackers: Sized) -> None:
+        """Count majorities among these trackers from now on."""
+        self._named = len(trackers)
 
     def leave_minority(self, node: NodeId, cluster: ClusterIdentity) -> bool:
         """Forget our cluster if, with `node`, most of the named trackers belong to another. Return whether they do.
@@ -153,7 +158,7 @@ class TrackerClient(Core):
         if not explain_conflict(self.cluster, cluster) or cluster.is_continued_by(self.cluster):
             return False
         size = Counter((self._clusters | {node: cluster}).values())[cluster]
-        is_majority = self.named > 0 and 2 * size > self.named
+        is_majority = self._named > 0 and 2 * size > self._named
         if not is_majority or size <= len(self._trackers):
             return False
         self.cluster = NO_CLUSTER

@@ -30,8 +30,8 @@ def make_first_snapshot(founders: Configuration, history: str = "") -> Snapshot:
     A founder alone draws the cluster's `history` beforehand, as if it came from the first entry, so that a node
     that joins gets the snapshot. Of several, the first leader draws it, through the log.
     """
-    registry, last = Registry(), 1 if history else 0
-    registry.history = history
+    registry = Registry(history)
+    last = 1 if history else 0
     return Snapshot(last, 0, 0, founders, Sessions(registry).snapshot(), last, bool(history))
 
 

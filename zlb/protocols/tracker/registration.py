@@ -32,7 +32,7 @@ class Registration(Core):
         super().__init__()
         self.me, self.incarnation, self.listen, self.slots = me, incarnation, listen, slots
         self.roster: Roster | None = None
-        """None until a tracker has sent one. `PeerTrackers` resets it when the peer leaves a minority's cluster."""
+        """None until a tracker has sent one."""
         self._roster_source: NodeId | None = None
         self._rng = rng
         self._trackers: list[NodeId] = []
@@ -115,6 +115,10 @@ class Registration(Core):
         if changes.since == version:
             return True
         return changes.since < version and src == self._roster_source
+
+    def on_cluster_left(self) -> None:
+        """Forget the roster, because the versions of another cluster cannot be compared with it."""
+        self.roster = None
 
     def _keep_contacts(self) -> bool:
         """Save whom to dial after a restart. Return whether that has changed."""

@@ -152,12 +152,12 @@ class _StateWithEviction(Struct):
 class Registry:
     """Implements `StateMachine`; results are what `commands.unpack_result` reads."""
 
-    def __init__(self) -> None:
+    def __init__(self, history: str = "") -> None:
         self.version = 0
         """Grows with each change of what a roster tells: trackers, open jobs and their coordinators."""
         self.time_ns = 0
         """Log time of the last command."""
-        self.history = ""
+        self.history = history
         """The cluster's id, see `cluster_identity`. Empty until its first leader has put one into the log."""
         self.trackers: dict[NodeId, Endpoint] = {}
         """Where the members of the cluster can be dialled."""

@@ -165,10 +165,10 @@ def told_of(spans: list[Span], evidence: CoverageRows, count: int = 0) -> None:
 
 def test_rows_go_with_the_integers_they_are_about_and_are_forgotten() -> None:
     news = CheckpointBuffer()
-    news.coverage = evidence = CoverageRows()
+    evidence = CoverageRows()
     told_of([(0, 5), (7, 9), (20, 30)], evidence, 2)
     news.add([(0, 5), (7, 9)], [Hit(3, b"d")], A)
-    delta = news.take()
+    delta = news.take(evidence)
     assert delta.done == ((0, 5), (7, 9)) and delta.hits == (Hit(3, b"d"),)
     assert delta.rows == (Row(0, 5, A, ONE, (0, 1), 5), Row(7, 9, A, ONE, (7, 8), 5))
     assert [row.start for row in evidence.rows()] == [20]
@@ -176,14 +176,14 @@ def test_rows_go_with_the_integers_they_are_about_and_are_forgotten() -> None:
 
 def test_rows_that_do_not_fit_wait_with_their_integers_and_so_do_the_reports() -> None:
     news = CheckpointBuffer()
-    news.coverage = evidence = CoverageRows()
+    evidence = CoverageRows()
     many = 2 * ROWS_BYTES_MAX // (ROW_BYTES + 100 * SHARE_BYTES)
     told_of([(200 * n, 200 * n + 100) for n in range(many)], evidence, 100)
     news.add([(0, 200 * many)], [], A)  # what has no rows goes along
     news.wait(ReportId(A, 1, 1))
     deltas = []
     while news:
-        deltas.append(news.take())
+        deltas.append(news.take(evidence))
         assert sum(ROW_BYTES + SHARE_BYTES * len(row.shares) for row in deltas[-1].rows) <= ROWS_BYTES_MAX
     assert [delta.cut for delta in deltas] == [True, True, False]
     assert [delta.reports for delta in deltas] == [()] * (len(deltas) - 1) + [(ReportId(A, 1, 1),)]
@@ -197,10 +197,10 @@ def test_rows_that_do_not_fit_wait_with_their_integers_and_so_do_the_reports() -
 
 def test_many_hits_go_before_rows() -> None:
     news = CheckpointBuffer()
-    news.coverage = evidence = CoverageRows()
+    evidence = CoverageRows()
     told_of([(0, 10**6)], evidence)
     news.add([(0, 10**6)], hits(HITS_PER_CHECKPOINT_MAX - 50), A)
-    first, second = news.take(), news.take()
+    first, second = news.take(evidence), news.take(evidence)
     assert (
         first == CheckpointDelta((), first.hits, (), cut=True, finders=((A, len(first.hits)),))
         and len(first.hits) == HITS_PER_CHECKPOINT_MAX - 50

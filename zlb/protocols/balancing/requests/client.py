@@ -243,7 +243,7 @@ class RequestClient(Core):
                 if not known.is_doubted:
                     # If this program has paused, all sessions are over. Finding that out must not cost a retry each.
                     for other in self._replicas.values():
-                        other.is_doubted = True
+                        other.doubt()
                 self._end_session(now, node, Ending.LOST, "its peer has lost the link to this program")
         if offer.state is ServiceState.CLOSED:
             self._end_session(now, node, Ending.HANDED_BACK, "")
@@ -252,9 +252,7 @@ class RequestClient(Core):
         has_changed = replica is None or _describe_service(replica.offer) != _describe_service(offer)
         if replica is None:
             replica = self._replicas[node] = Replica(now, offer)
-        replica.offer = offer
-        replica.is_doubted = False
-        replica.note_load(now, offer.load_ns)
+        replica.on_offer(now, offer)
         if has_changed:
             self._remember(node, offer)
             for lane in self._lanes.values():

@@ -56,6 +56,15 @@ class Replica:
         """Whether the session may be over, since another peer has dropped this client. Its next offer settles that."""
         self._heard_at = now
 
+    def on_offer(self, now: int, offer: RequestsOffer) -> None:
+        self.offer = offer
+        self.is_doubted = False
+        self.note_load(now, offer.load_ns)
+
+    def doubt(self) -> None:
+        """Count as silent until the next offer."""
+        self.is_doubted = True
+
     def note_load(self, now: int, load_ns: int) -> None:
         self.load_ns = load_ns
         self._heard_at = now

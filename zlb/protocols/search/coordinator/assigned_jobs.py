@@ -270,7 +270,7 @@ class AssignedJobs(Core):
         assert delta is not None and coordinator is not None
         assigned.delta = None
         if not keeps_rows:
-            coordinator.drop_coverage()
+            coordinator.supervisor.drop_coverage()
         self._absorb(now, job, assigned, coordinator.on_kept(delta.reports))
         if delta.cut and coordinator.checkpoints:
             assigned.checkpoint_at = now
@@ -338,7 +338,7 @@ class AssignedJobs(Core):
             if not credit:
                 self._send_finish(now, assigned, assigned.finish)
                 return
-        delta = assigned.delta = coordinator.checkpoints.take()
+        delta = assigned.delta = coordinator.checkpoints.take(coordinator.supervisor.coverage)
         if delta.cut:  # credit is for what the log says is done, and some of that has yet to follow
             credit = []
         if not (delta.done or delta.hits or delta.undone or credit):  # all of it is in the log already

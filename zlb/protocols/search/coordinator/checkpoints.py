@@ -58,8 +58,6 @@ class CheckpointBuffer:
     """
 
     def __init__(self) -> None:
-        self.coverage: CoverageRows | None = None
-        """Rows for a certificate, which travel with their integers."""
         self._done = IntervalSet()
         self._undone = IntervalSet()
         self._hits: list[tuple[NodeId, Hit]] = []
@@ -86,17 +84,17 @@ class CheckpointBuffer:
         """Let a report wait until everything added so far is in the log."""
         self._reports[report] = None
 
-    def take(self) -> CheckpointDelta:
-        """Take out what fits the next checkpoint."""
+    def take(self, coverage: CoverageRows | None = None) -> CheckpointDelta:
+        """Take out what fits the next checkpoint. Rows of `coverage` travel with their integers."""
         hits, finders, left = self._take_hits()
         room = min(ROWS_BYTES_MAX, HIT_BYTES * left)
-        lacks_room_for_row = self.coverage is not None and room < ROW_BYTES_MAX
+        lacks_room_for_row = coverage is not None and room < ROW_BYTES_MAX
         if self._hits or lacks_room_for_row:
             return CheckpointDelta((), hits, (), cut=True, finders=finders)
         done = list(self._done)[:SPANS_PER_CHECKPOINT_MAX]
         rows: tuple[Row, ...] = ()
-        if self.coverage is not None:
-            done, rows = self.coverage.take(done, room)
+        if coverage is not None:
+            done, rows = coverage.take(done, room)
         for start, stop in done:
             self._done.remove(start, stop)
         reports: tuple[ReportId, ...] = ()

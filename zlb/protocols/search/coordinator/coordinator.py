@@ -125,8 +125,7 @@ class Coordinator(Core):
         """What is not in the tracker's log yet; None without trackers."""
         self.ledger = new_ledger(config, job.spans, resumed.done, oracle.by_vote)
         """Which integers are unleased, leased and done."""
-        self.ledger.tested = resumed.tested
-        self.ledger.recomputed = resumed.recomputed
+        self.ledger.add_earlier_counts(resumed.tested, resumed.recomputed)
         self.supervisor = WorkerSupervisor(
             job,
             oracle,
@@ -312,12 +311,6 @@ class Coordinator(Core):
             self._has_volunteers = True
             self._emit(VolunteersUsed(self.job.id))
 
-    def drop_coverage(self) -> None:
-        """Collect no more rows for a certificate: the tracker has no room for them."""
-        self.supervisor.coverage = None
-        if self.checkpoints is not None:
-            self.checkpoints.coverage = None
-
     def on_kept(self, reports: Iterable[ReportId]) -> list[Effect]:
         """Tell workers that these reports are in the tracker's log: they need not keep them any longer."""
         for node, incarnation, sequence in reports:
@@ -330,9 +323,7 @@ class Coordinator(Core):
         """Pause or resume the job, or change its priority, as users have asked the tracker."""
         if (paused, priority) != (self.paused, self.priority):
             self._gate.is_paused = paused
-            self._adverts.priority = priority
-            if self.ended is None:
-                self._adverts.hasten(now)
+            self._adverts.on_steered(now, priority)
         return self.flush()
 
     def close(self, status: str) -> list[Effect]:

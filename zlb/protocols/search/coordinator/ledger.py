@@ -138,6 +138,11 @@ class Ledger:
         """The hits in `unverified`."""
         self._next_id = 0
 
+    def add_earlier_counts(self, tested: int, recomputed: int) -> None:
+        """Include the work that was done under earlier coordinators."""
+        self.tested += tested
+        self.recomputed += recomputed
+
     # -- views
 
     @property

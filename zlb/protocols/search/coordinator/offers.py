@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec import Struct
+
 from zlb.core.ids import NodeId
 from zlb.core.limits import COUNT_MAX, DRAIN_NS_MAX, PRIORITY_DEFAULT
 from zlb.core.node import Core, Subcore
@@ -15,18 +17,17 @@ CROWD_ADVERT_PERIODS = 3
 """A crowd of workers gets an advert only after this many periods, as from a hub that subleases."""
 
 
-class LeaseGate:
+class LeaseGate(Struct):
     """Says whether a job may be leased: not during a takeover or a pause, and never again once it drains or ends."""
 
-    def __init__(self) -> None:
-        self.opens_at = 0
-        """A coordinator that takes over leases nothing until then, so that workers first report what they have."""
-        self.is_paused = False
-        self.has_ended = False
-        self.drain_until = NEVER
-        """When a draining job is cancelled, even if leases are still unreported."""
-        self.drain_reason = ""
-        """Why it is cancelled."""
+    opens_at: int = 0
+    """A coordinator that takes over leases nothing until then, so that workers first report what they have."""
+    is_paused: bool = False
+    has_ended: bool = False
+    drain_until: int = NEVER
+    """When a draining job is cancelled, even if leases are still unreported."""
+    drain_reason: str = ""
+    """Why it is cancelled."""
 
     @property
     def is_draining(self) -> bool:
@@ -76,6 +77,12 @@ class JobAdverts(Subcore):
     def hasten(self, now: int) -> None:
         """Make the next advert due."""
         self.due_at = now
+
+    def on_steered(self, now: int, priority: int) -> None:
+        """Advertise a pause, its end or a new priority at once."""
+        self.priority = priority
+        if not self._gate.has_ended:
+            self.hasten(now)
 
     def send(self, now: int, node: NodeId) -> None:
         self._send(node, self._make_advert(now))

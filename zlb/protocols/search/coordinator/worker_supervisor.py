@@ -115,7 +115,7 @@ class WorkerSupervisor(LeaseServer):
         self.row_names = RowNames(epoch, links.may_name_subworkers)
         if config.rows and checkpoints is not None:
             thin = make_thinner(lambda: ledger.done.measure, share, oracle.word)
-            self.coverage = checkpoints.coverage = CoverageRows(thin=thin)
+            self.coverage = CoverageRows(thin=thin)
         self.neighbours: dict[NodeId, None] = {}
         """Nodes that may work for the job."""
         self.job_failure = ""
@@ -477,6 +477,10 @@ class WorkerSupervisor(LeaseServer):
             shares = part.samples[0] if share is not None and part.samples else ()
             name = self.row_names.choose(record.node, author.node, update.first)
             self.coverage.add(name, share, update.first, shares, elapsed_ns)
+
+    def drop_coverage(self) -> None:
+        """Collect no more rows for a certificate: the tracker has no room for them."""
+        self.coverage = None
 
     # -- workers that fail
 

@@ -12,6 +12,7 @@ then grants it few, large leases. The price is that a lease's samples are spread
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from typing import Final
 
 from zlb.core.config import WorkerConfig
 from zlb.core.ids import JobId, NodeId
@@ -52,7 +53,8 @@ class LeaseRequester(Core):
     ) -> None:
         super().__init__()
         self.incarnation = incarnation
-        self.config = config
+        self.config: Final = config
+        """For its times. The queue has the present number of slots."""
         self.find_rate = find_rate
         self._sequence = sequence
         self._count_slots_below = count_slots_below

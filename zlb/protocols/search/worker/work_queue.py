@@ -20,6 +20,8 @@ from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from zlb.core.capacity import Capacity, Needs
 from zlb.core.config import WorkerConfig
 from zlb.core.events import Notice
@@ -85,6 +87,11 @@ class WorkQueue(Core):
         """What each run on a CPU slot has acquired from `capacity`."""
         self._awaited_levels: set[int] = set()
         """The nesting depths of the jobs that wait for a slot."""
+
+    def resize(self, slots: int) -> None:
+        """Keep this many slots busy from now on."""
+        self.config = replace(self.config, slots=slots)
+        self._capacity.slots = slots
 
     @property
     def unfinished(self) -> int:

@@ -25,8 +25,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from zlb.core import limits
 from zlb.core.capacity import Capacity
 from zlb.core.config import WorkerConfig
@@ -281,8 +279,8 @@ class Worker(Core):
     def on_resize(self, now: int, slots: int) -> list[Effect]:
         """Keep this many slots busy from now on. Runs beyond them finish their slices."""
         if slots != self.config.slots:
-            self.config = self._queue.config = self._requester.config = replace(self.config, slots=slots)
-            self._capacity.slots = slots
+            self._queue.resize(slots)
+            self.config = self._queue.config
             self._ask_at = now
             self._start_runs(now)
         return self.flush()
