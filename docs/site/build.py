@@ -1,7 +1,7 @@
 """Builds the manual as a site with Sphinx. `bin/docs` runs it.
 
 The pages are plain Markdown, so that they read well in the repository. This program copies them to
-`build/site-source`, and adds what only the site has: the navigation, the two generated references, and a page for each
+`build/site-source`, and adds what only the site has: the navigation, the docstrings of the API, and a page for each
 source file that the manual links to. Warnings name those copies.
 """
 
@@ -12,12 +12,12 @@ import sys
 from pathlib import Path
 
 from docs.site.api_reference import expand_entries
-from docs.site.command_reference import describe_commands, list_commands
 
 ROOT = Path(__file__).resolve().parents[2]
 LINK_TARGET = re.compile(r"(?<=\]\()(?!\w+:)[^)#\s]+")
 PAGE_LINK = re.compile(r"\[([^\]]+)\]\(/([^)#]+\.md)\)")
 CODE = re.compile(r"(^```.*?^```|`[^`]+`)", re.MULTILINE | re.DOTALL)
+COMMAND_PAGES = "reference/commands/"
 IMAGE_SUFFIXES = {".png", ".svg", ".jpg", ".gif"}
 LANGUAGES = {".py": "python", ".sh": "sh", ".yaml": "yaml", ".toml": "toml", ".service": "ini"}
 
@@ -40,7 +40,7 @@ class SiteSource:
 
     def add_navigation(self) -> None:
         """Make a group in the sidebar of each section of the index. Pages that the index omits come last."""
-        unlisted = set(self.pages) - {"index.md"}
+        unlisted = {page for page in self.pages if not page.startswith(COMMAND_PAGES)} - {"index.md"}
         for section in self.pages["index.md"].split("\n## ")[1:]:
             entries = []
             for label, page in PAGE_LINK.findall(section):
@@ -52,11 +52,9 @@ class SiteSource:
         self.pages["index.md"] += make_toctree("More", sorted(unlisted))
 
     def add_commands(self) -> None:
-        entries = []
-        for name, text in describe_commands():
-            self.pages[f"commands/{name}.md"] = text
-            entries.append(f"/commands/{name}")
-        self.pages["reference/commands.md"] += make_toctree("Commands", entries) + list_commands()
+        """Put the page of each command below the list of commands."""
+        entries = [f"/{page}" for page in self.pages if page.startswith(COMMAND_PAGES)]
+        self.pages["reference/commands.md"] += make_toctree("Commands", entries)
 
     def write(self, directory: Path) -> None:
         files = {name: text.encode() for name, text in (self.pages | self.listings).items()}

@@ -1,12 +1,24 @@
-"""Generates a page for each command from its `--help`, with the same groups of options."""
+"""Generates a page for each command from its `--help`, with the same groups of options.
+
+The pages are committed. After changing an option, run `python -m docs.site.command_reference`.
+"""
 
 import re
 import textwrap
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 
 import click
 
 from zlb.cli import main
+
+REFERENCE = Path(__file__).resolve().parents[1] / "reference"
+INTRODUCTION = """\
+# Commands
+
+These pages are generated from the text of `zlb help COMMAND`. [Command line](cli.md) explains endpoints, environment
+variables and exit codes.
+"""
 
 
 class MarkdownHelp(click.HelpFormatter):
@@ -31,7 +43,8 @@ class MarkdownHelp(click.HelpFormatter):
 
     def write_dl(self, rows: Iterable[tuple[str, str]], col_max: int = 30, col_spacing: int = 2) -> None:
         for term, description in rows:
-            self.write(f"`{term}`\n: {escape(description)}\n\n")
+            self.write(f"* `{term}`: {escape(description)}\n")
+        self.write("\n")
 
     def _write_code(self, code: str) -> None:
         self.write(f"```text\n{code}\n```\n\n")
@@ -48,7 +61,7 @@ def list_commands() -> str:
     for heading, commands in main.SECTIONS.items():
         lines += ["", f"## {heading}", ""]
         for name, (_, summary) in commands.items():
-            lines.append(f"* [`zlb {name}`](/commands/{name}.md): {escape(summary)}")
+            lines.append(f"* [`zlb {name}`](commands/{name}.md): {escape(summary)}")
     return "\n".join(lines)
 
 
@@ -56,6 +69,12 @@ def describe_commands() -> Iterator[tuple[str, str]]:
     """Yield the name and the page of each command."""
     for context in _subcommands(click.Context(main.zlb, info_name="zlb")):
         yield str(context.info_name), _describe(context, level=1)
+
+
+def make_pages() -> dict[Path, str]:
+    pages = {f"commands/{name}.md": text for name, text in describe_commands()}
+    pages["commands.md"] = INTRODUCTION + list_commands()
+    return {REFERENCE / name: re.sub(r"\n{3,}", "\n\n", text).rstrip() + "\n" for name, text in pages.items()}
 
 
 def _describe(context: click.Context, level: int) -> str:
@@ -73,3 +92,8 @@ def _subcommands(parent: click.Context) -> Iterator[click.Context]:
         command = parent.command.get_command(parent, name)
         if command is not None and not command.hidden:
             yield click.Context(command, parent, name, **command.context_settings)
+
+
+if __name__ == "__main__":
+    for path, page in make_pages().items():
+        path.write_text(page, encoding="utf-8")

@@ -9,7 +9,6 @@ project = "zlb"
 release = zlb.__version__
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 
-myst_enable_extensions = ["deflist"]
 myst_heading_anchors = 4
 smartquotes = False  # they would turn the -- of an option into a dash
 

@@ -25,6 +25,8 @@ def describe_command(path: str, command: click.Command) -> Iterator[str]:
     arguments = [param for param in command.params if isinstance(param, click.Argument)]
     yield from (f"{path} argument {position}" for position in range(len(arguments)))
     for option in (param for param in command.params if isinstance(param, click.Option)):
+        if isinstance(option.default, int | float | str) and option.default is not False:
+            yield from (f"{path} default {flag}={option.default!r}" for flag in option.opts)
         for flag in option.opts + option.secondary_opts:
             values = [""] if option.is_flag else getattr(option.type, "choices", ["VALUE"])
             yield from (f"{path} {flag} {value}".strip() for value in values)

@@ -1,12 +1,14 @@
 """The pages that `bin/docs` hands to Sphinx. `bin/check` builds the site itself."""
 
+import sys
 from pathlib import Path
 
+import pytest
 from markdown_it import MarkdownIt
 
 from docs.site.api_reference import expand_entries, link_docstring
 from docs.site.build import SiteSource
-from docs.site.command_reference import describe_commands, escape
+from docs.site.command_reference import REFERENCE, describe_commands, escape, make_pages
 from zlb.cli.main import SECTIONS
 
 
@@ -47,8 +49,15 @@ def test_every_command_has_a_page_with_its_subcommands() -> None:
     pages = dict(describe_commands())
     assert list(pages) == [name for section in SECTIONS.values() for name in section]
     assert "\n## zlb grid join\n" in pages["grid"]
-    assert "`-h, --help`\n: " in pages["run"]
+    assert "* `-h, --help`: " in pages["run"]
     assert "\b" not in "".join(pages.values())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="not applicable: the pages show the defaults of Linux")
+def test_the_committed_command_pages_are_current() -> None:
+    paths = [REFERENCE / "commands.md", *REFERENCE.glob("commands/*.md")]
+    committed = {path: path.read_text(encoding="utf-8") for path in paths}
+    assert committed == make_pages(), "run: python -m docs.site.command_reference"
 
 
 def test_help_text_is_not_markup() -> None:

@@ -18,8 +18,9 @@ def simd_option(heading: str) -> Callable[[Function], Function]:
         metavar="NAME",
         callback=_choose,
         allow_from_autoenv=False,
-        show_default="ZLB_SIMD, else llvmlite; peers move SHA-256 to numba",
-        help="Hashing back end: llvmlite, numba, hashlib, or an instruction set such as avx2.",
+        show_default="ZLB_SIMD, else llvmlite",
+        help="Hashing back end: llvmlite, numba, hashlib, or an instruction set such as avx2. "
+        "By default, peers switch to numba after 3 CPU seconds of SHA-256.",
     )
 
 
