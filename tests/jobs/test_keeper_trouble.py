@@ -183,7 +183,7 @@ def test_list_names_a_damaged_job_and_skips_one_that_is_being_stored(folder, cap
     assert folder.job in message and "control.json is damaged" in message
 
 
-@pytest.mark.parametrize("error", [Unreachable("silence"), ZlbError(NO_SUCH_JOB, ExitCode.FAILED)])
+@pytest.mark.parametrize("error", [Unreachable("silence"), JobRefused(NO_SUCH_JOB)])
 def test_job_of_a_lost_keeper_can_be_forgotten(copy, peers, error):
     peers.ask.side_effect = error
     JobFinder(copy.state_dir).find(copy.job).control("forget")

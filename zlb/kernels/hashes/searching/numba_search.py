@@ -12,8 +12,8 @@ with three changes that make it fast:
 Read `search` and `any_matches` first. The rest connects them to zlb: `hash_batch` calls the vector code that `codegen/`
 generates, and `NumbaFinder` prepares the arguments.
 
-SHA-256's 64 rounds are in `../functions/fips180.py`. They are written once, for any kind of word: `codegen/` runs them
-on LLVM vectors to obtain that code.
+SHA-256's rounds are `sha256_round` in `zlb/kernels/hashes/functions/fips180.py`. They are written once, for any kind of
+word: `codegen/` runs them on LLVM vectors to obtain that code.
 
 Importing this module compiles the kernel, or loads it from numba's cache. That is slow, so a peer does it in the
 background, and a local search only with `--simd numba`.
