@@ -20,8 +20,8 @@ RUN pip install --no-cache-dir --only-binary :all: --constraint /dist/constraint
     "$(echo /dist/zlb-*.whl)[files,gateway,web]"
 
 # A new volume takes the owner of its mount point. The service `setup` of compose.yaml uses /members.
-RUN useradd --uid 1000 --create-home zlb \
-    && install --directory --owner zlb --mode 700 /home/zlb/work /state /members/peer /members/tracker /members/dashboard
+RUN useradd --uid 1000 --home-dir /data --create-home zlb \
+    && install --directory --owner zlb --mode 700 /data/work /state /members/peer /members/tracker /members/dashboard
 
 # Your own packages and tasks.
 COPY examples/containers/requirements.txt /app/
@@ -29,10 +29,10 @@ RUN pip install --no-cache-dir --requirement /app/requirements.txt
 COPY examples/containers/my_tasks.py /app/
 RUN chmod -R a+rX /app
 
-ENV HOME=/home/zlb PYTHONPATH=/app ZLB_STATE_DIR=/state
+ENV HOME=/data PYTHONPATH=/app ZLB_STATE_DIR=/state
 USER 1000:1000
 # A home directory itself cannot be a project.
-WORKDIR /home/zlb/work
+WORKDIR /data/work
 # zlb writes only here, so the root file system can be read-only.
-VOLUME /state /home/zlb /tmp
+VOLUME /state /data /tmp
 CMD ["zlb", "peer"]

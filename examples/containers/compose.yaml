@@ -41,7 +41,7 @@ services:
         fi
         exec zlb peer --slots 1
     healthcheck: *probe
-    volumes: ["owner:/state", "home:/home/zlb"]
+    volumes: ["owner:/state", "home:/data"]
 
   # Gives each other service a membership, and exits. An invitation is used once, and is never in a file or an argument.
   setup:
