@@ -32,7 +32,8 @@ ENCODINGS = {
 SOURCES = (*ENCODINGS, "words")
 FIRST = 10**10
 WORD_BYTES = 10
-WORDS_MAX = 1 << 20
+WORDS_MAX = 100_000
+"""In one part, as in a real search. A part of several megabytes would go to hashlib."""
 CLIFF = 10
 NO_HITS = {"difficulty": 60}
 
