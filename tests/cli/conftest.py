@@ -158,10 +158,11 @@ class FakeTrackers(Trackers):
     is_denied: bool = False
     cluster_id: str = "first"
     is_replaced: bool = False
+    _unwanted = _on_delay = None
     now: int = SECOND
 
     def __call__(
-        self, endpoints: tuple[Endpoint, ...], patience_ns: int = 0, state_dir=None
+        self, endpoints: tuple[Endpoint, ...], patience_ns: int = 0, state_dir=None, on_delay=None
     ) -> "FakeTrackers":
         self.endpoints, self.patience_ns, self.state_dir = endpoints, patience_ns, state_dir
         return self

@@ -1,5 +1,6 @@
 """What `zlb submit` says of a job at trackers that gets no results."""
 
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, cast
 
@@ -21,6 +22,9 @@ LINE = JobLine("j-1", "", "sha256", Status.RUNNING, "", 5, "p-1", 1, 100, 10, 0,
 class Ask:
     def __init__(self, *jobs: JobLine) -> None:
         self.jobs = list(jobs)
+
+    def giving_up_when(self, unwanted):
+        return nullcontext()
 
     def list_jobs(self) -> list[JobLine]:
         return self.jobs

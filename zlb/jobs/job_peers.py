@@ -93,7 +93,7 @@ class JobPeers:
         if reply is None:
             raise Unreachable(f"{humanize.shorten(node)} does not answer")
         if reply.refusal:
-            raise JobRefused(humanize.text(reply.refusal), reply.code)
+            raise JobRefused(humanize.text(reply.refusal))
         return reply
 
     def ask_each(self, nodes: Sequence[NodeId], ask: Ask) -> dict[NodeId, JobReply]:

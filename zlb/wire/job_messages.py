@@ -5,7 +5,7 @@ A job's function, files and results do not travel in these. They are the argumen
 
 from __future__ import annotations
 
-from enum import IntEnum
+from enum import Enum
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
@@ -24,8 +24,8 @@ JOB_FORGOTTEN = "the job was collected or forgotten"
 AttemptFilter = Literal["all", "failed", "succeeded"]
 
 
-class RefusalCode(IntEnum):
-    """The refusals on which an asker acts. Releases before 0.11.0 send and compare only the sentences."""
+class RefusalCode(Enum):
+    """The refusals on which an asker acts. Each travels as a fixed sentence, because older nodes compare those."""
 
     OTHER = 0
     NO_SUCH_JOB = 1
@@ -38,7 +38,7 @@ _CODES = {NO_SUCH_JOB: RefusalCode.NO_SUCH_JOB, JOB_FORGOTTEN: RefusalCode.FORGO
 class JobRefused(ZlbError):
     """A peer's refusal of a `JobRequest`. Without a `code`, it gets the code of its sentence."""
 
-    def __init__(self, text: str, code: int = RefusalCode.OTHER) -> None:
+    def __init__(self, text: str, code: RefusalCode | None = None) -> None:
         super().__init__(text, ExitCode.FAILED)
         self.code = code or _CODES.get(text, RefusalCode.OTHER)
 
@@ -136,5 +136,3 @@ class JobReply(Message, frozen=True):
     attempts: Annotated[tuple[Attempt, ...], Meta(max_length=limits.ATTEMPTS_PER_PAGE_MAX)] = ()
     offer: KeeperOffer | None = None
     copy: CopyState | None = None
-    code: Count = 0
-    """The `RefusalCode` of the `refusal`, of this release or a later one."""

@@ -247,8 +247,6 @@ class KeeperService:
                     return JobReply(number, copy=self._answer_partner(event, ask))
                 case _:
                     raise AssertionError(f"the peer's core answers {ask}")
-        except JobRefused as refusal:
-            return JobReply(number, humanize.clip(str(refusal)), code=refusal.code)
         except (OSError, ZlbError) as error:
             why = str(error) if isinstance(error, ZlbError) else f"on {read_host_name()}: {error}"
             return JobReply(number, humanize.clip(why))

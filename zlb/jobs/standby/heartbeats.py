@@ -149,7 +149,7 @@ class _HeartbeatSender:
     def _send(self, copy: JobCopy) -> None:
         state = copy.describe()
         reply = self._ask(SyncJob(copy.folder.job, state))
-        if reply and JobRefused(reply.refusal, reply.code).code == RefusalCode.FORGOTTEN:
+        if reply and JobRefused(reply.refusal).code == RefusalCode.FORGOTTEN:
             copy.on_forgotten()
             return
         if reply and reply.copy:
