@@ -104,7 +104,7 @@ class BrowserWorkers(Core):
             knows_kernel=self.rates.__contains__,
             review_mining=review,
         )
-        worker.rates.update(self.rates)
+        worker.learn_rates(self.rates)
         browser = self.present[name] = BrowserWorker(worker, payee)
 
     def remove(self, now: int, name: NodeId) -> None:

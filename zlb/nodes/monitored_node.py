@@ -151,7 +151,7 @@ class MonitoredNode(LinkedNode):
                 coordinator = next((c for c in self._list_coordinators() if c.job.id == message.job), None)
                 if coordinator is None:  # never a sublease
                     return
-                coordinator.supervisor.neighbours[browser] = None
+                coordinator.supervisor.add_neighbour(browser)
                 coordinator.supervisor.bans.dashboards.add(find_machine(dashboard))
             self._on_linked(now, browser, message)
 
@@ -203,7 +203,7 @@ class MonitoredNode(LinkedNode):
     def _remove_worker(self, now: int, node: NodeId) -> None:
         self._browsers.pop(node, None)
         for coordinator in self._list_coordinators():
-            coordinator.supervisor.neighbours.pop(node, None)
+            coordinator.supervisor.remove_neighbour(node)
             coordinator.supervisor.lose_worker(now, node, is_silent=True)
 
     def _expire_silent(self, now: int) -> None:

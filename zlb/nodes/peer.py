@@ -238,7 +238,7 @@ class Peer(MonitoredNode):
             review_mining=self._setup.review_mining,
             device_probes=self._setup.device_probes,
         )
-        worker.rates.update(rates)
+        worker.learn_rates(rates)
         kernel = self.config.measure_kernel
         if kernel and kernel not in rates:
             worker.await_rate()

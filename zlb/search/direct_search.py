@@ -161,7 +161,7 @@ def _prepare_alone(request: SearchRequest, resumed: ResumedState, state: State, 
     if target.engine is not None:
         config = replace(config, slice_ns=ENGINE_SLICE_NS, run_ns=ENGINE_SLICE_NS, interrupts_runs=False)
     worker = make_local_worker(me, incarnation, config, target)
-    worker.rates.update(state.rates())
+    worker.learn_rates(state.rates())
     coordinator = Coordinator(
         draw_node_id("c"),
         incarnation,

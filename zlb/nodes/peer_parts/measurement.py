@@ -61,7 +61,7 @@ class StartMeasurement(Subcore):
         kernel = self._kernel
         match outcome:
             case Measured(per_s):
-                self._worker.rates[kernel] = per_s
+                self._worker.learn_rates({kernel: per_s})
                 self._persist(Rate(kernel, per_s))
                 self._emit(Notice(f"{kernel}: {per_s / 1e6:.1f} million integers a second on each slot"))
             case WorkFailed(detail) if not is_cancelled:

@@ -117,7 +117,7 @@ class Dialler(Subcore):
         self._rng = rng
         self._send_hello, self._find_listener = send_hello, find_listener
         self.calls: dict[Endpoint, DialState] = {}
-        """The endpoints that are being dialled. `Links` also adds one directly, for a node that has forgotten us."""
+        """The endpoints that are being dialled."""
         self._relayed: dict[Endpoint, NodeId] = {}
         """The targets of the relayed endpoints among `calls`."""
         self._hints = tuple(hints)
@@ -175,6 +175,12 @@ class Dialler(Subcore):
                 self._cleanup_at = min(self._cleanup_at, unused_at)
             else:
                 yield endpoint, call.node
+
+    def call_back(self, endpoint: Endpoint, at: int) -> DialState:
+        """Dial a node that had dialled us, and has forgotten us since."""
+        call = self.calls.setdefault(endpoint, DialState({Reason.TOLD}, at, HELLO_NS_MIN))
+        call.node = None  # else the next call would only close our second connection with it
+        return call
 
     def retry(self, now: int, endpoint: Endpoint, call: DialState) -> None:
         if call.node is None and call.tries >= EXPLORE_TRIES and call.reasons <= {Reason.TOLD}:

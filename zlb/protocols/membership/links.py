@@ -518,9 +518,7 @@ class Links(Core):
         soon = now + HELLO_NS_MIN
         neighbour, call = self._linked.get(NodeId(where)), self._find_call(where)
         if call is None and neighbour is not None and is_endpoint(neighbour.listen):
-            new = DialState({Reason.TOLD}, soon, HELLO_NS_MIN)
-            call = self._dialler.calls.setdefault(Endpoint(neighbour.listen), new)
-            call.node = None  # else the next call would only close our second connection with it
+            call = self._dialler.call_back(Endpoint(neighbour.listen), soon)
         if call is not None:
             call.hello_at, call.said, self._dial_at = min(call.hello_at, soon), None, None
 

@@ -66,6 +66,10 @@ class AdmissionEvidence:
         else:
             self.empty_voters[src] = ask.term - 1 if ask.pre else ask.term
 
+    def on_leader_known(self) -> None:
+        """Forget the empty logs, which the leader will fill."""
+        self.empty_voters.clear()
+
     def follow(self, term: Term, sent_up_to: Index) -> CatchUp:
         """Note a message of the leader of `term`, which has sent us, or our lost disk, entries up to that index."""
         if self.catch_up is None or self.catch_up.term != term:

@@ -306,7 +306,7 @@ class Replica(Core):
         self.leader = Leader(self.me, self.term, self.log, self.config, self._send, self.log.last)
         self.leader.committed = self.committed
         self.known_leader = self.me
-        self.admission.empty_voters.clear()
+        self.admission.on_leader_known()
         self._become(Role.LEADER)
         self.leader.begin(now)
         self._timers.cancel("election")
@@ -423,7 +423,7 @@ class Replica(Core):
         follows_it = self.role is Role.FOLLOWER and self.known_leader == leader
         if term > self.term or not follows_it:
             self._become_follower(now, term, leader)
-        self.admission.empty_voters.clear()
+        self.admission.on_leader_known()
         self._heard_at = now
         self._reset_election_timer(now)
 

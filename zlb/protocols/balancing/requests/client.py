@@ -336,9 +336,7 @@ class RequestClient(Core):
         sent = SentRequest(
             number, request.wanted.task, params, request.timeout_ns, entry.hops, is_placed, tuple(others)
         )
-        replica = self._replicas[node]
-        replica.unconfirmed.add(now, sent)
-        replica.attempts[number] = request.id
+        self._replicas[node].begin_attempt(now, sent, request.id)
         self._changed_replicas[node] = None
         entry.attempt = node, number
         lane.sent += 1
@@ -348,8 +346,7 @@ class RequestClient(Core):
     def _on_reply(self, now: int, node: NodeId, replica: Replica, reply: RequestReply) -> None:
         if reply.number not in replica.attempts:
             return
-        replica.unconfirmed.confirm(str(reply.number))
-        entry = self._open[replica.attempts.pop(reply.number)]
+        entry = self._open[replica.end_attempt(reply.number)]
         entry.attempt = None
         lane = entry.lane
         lane.sent -= 1

@@ -65,6 +65,15 @@ class Replica:
         """Count as silent until the next offer."""
         self.is_doubted = True
 
+    def begin_attempt(self, now: int, sent: SentRequest, request: int) -> None:
+        self.unconfirmed.add(now, sent)
+        self.attempts[sent.number] = request
+
+    def end_attempt(self, number: int) -> int:
+        """Return the id of the request that a reply answers."""
+        self.unconfirmed.confirm(str(number))
+        return self.attempts.pop(number)
+
     def note_load(self, now: int, load_ns: int) -> None:
         self.load_ns = load_ns
         self._heard_at = now

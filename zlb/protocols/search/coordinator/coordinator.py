@@ -242,14 +242,14 @@ class Coordinator(Core):
         """Send the advert to a new neighbour, which may not have subscribed yet."""
         if not self.supervisor.find_eligible():
             self._waits.on_advance(now)
-        self.supervisor.neighbours[node] = None
+        self.supervisor.add_neighbour(node)
         if self.ended is None:
             self._adverts.send(now, node)
         return self.flush()
 
     def on_lost(self, now: int, node: NodeId, is_silent: bool = False) -> list[Effect]:
         """End the leases of a worker that is gone. If it only `is_silent`, they last until their own timeout."""
-        self.supervisor.neighbours.pop(node, None)
+        self.supervisor.remove_neighbour(node)
         if self.ended is None:
             self.supervisor.lose_worker(now, node, is_silent)
             self._finish_step(now)

@@ -149,6 +149,13 @@ class WorkerSupervisor(LeaseServer):
 
     # -- who works for the job
 
+    def add_neighbour(self, node: NodeId) -> None:
+        self.neighbours[node] = None
+
+    def remove_neighbour(self, node: NodeId) -> None:
+        """Its leases last until `lose_worker`."""
+        self.neighbours.pop(node, None)
+
     def lose_worker(self, now: int, node: NodeId, is_silent: bool = False) -> None:
         """End the leases of a worker that is gone. If it only `is_silent`, they last until their own timeout."""
         if node in self.workers:

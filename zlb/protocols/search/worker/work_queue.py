@@ -88,6 +88,10 @@ class WorkQueue(Core):
         self._awaited_levels: set[int] = set()
         """The nesting depths of the jobs that wait for a slot."""
 
+    def append(self, job: HeldJob, lease: HeldLease) -> None:
+        """Let a new lease wait behind the others."""
+        self.queue.append((job, lease))
+
     def resize(self, slots: int) -> None:
         """Keep this many slots busy from now on."""
         self.config = replace(self.config, slots=slots)

@@ -22,7 +22,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from zlb.core import limits
@@ -275,6 +275,10 @@ class Worker(Core):
         """Start the runs whose turn has come."""
         self._start_runs(now)
         return self.flush()
+
+    def learn_rates(self, rates: Mapping[str, float]) -> None:
+        """Take over rates that were measured apart from leases, or in an earlier process."""
+        self.rates.update(rates)
 
     def on_resize(self, now: int, slots: int) -> list[Effect]:
         """Keep this many slots busy from now on. Runs beyond them finish their slices."""
@@ -562,7 +566,7 @@ class Worker(Core):
                 lease.error = "more samples are asked for than a report holds"
                 self._reporter.schedule(now, job)
             else:
-                self._queue.queue.append((job, lease))
+                self._queue.append(job, lease)
         rivals = (other for other in self._jobs.values() if other.priority >= job.priority)
         self._requester.look_ahead(rivals)
         if job.report_at == NEVER:
