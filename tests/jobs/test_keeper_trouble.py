@@ -15,6 +15,7 @@ from tests.support.waiting import wait_until
 from zlb.commands.shared_directory import DirectoryNotShared
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Refused, Unreachable
+from zlb.core.ids import find_machine
 from zlb.core.job_phase import Failed, Waiting
 from zlb.core.limits import RUNNER_CRASHES_MAX
 from zlb.jobs import control, job_peers, keeper_disk
@@ -29,6 +30,7 @@ from zlb.jobs.submitter.checkpoint_jobs import collect_for_reading
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.keeper_choice import choose_keeper
 from zlb.jobs.submitter.start_report import JobStart, follow_start
+from zlb.jobs.views import job_pair
 from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.jobs.views.lookup import JobFinder, KeptRunView, ProgramRunView
 from zlb.maps.checkpoint.journal_tables import is_being_written, open_journal_file
@@ -37,7 +39,7 @@ from zlb.membership.grid_target import GridTarget
 from zlb.protocols.jobs.keeper import ScanJobs, StartRunner
 from zlb.protocols.jobs.life import PairControl
 from zlb.wire.call_messages import RunOrder
-from zlb.wire.job_messages import NO_SUCH_JOB, JobRefused, JobReply, KeeperOffer, ListRuns
+from zlb.wire.job_messages import NO_SUCH_JOB, JobRefused, JobReply, KeeperOffer, ListRuns, RefusalCode
 from zlb.wire.job_pair import CopyGrants
 
 MACHINE = "a" * 16
@@ -159,6 +161,16 @@ def test_job_that_fails_at_its_start_says_why(folder, caplog):
 
 
 # -- listing and controlling
+
+
+def test_a_job_that_both_machines_of_a_pair_have_lost_is_refused_as_unknown(monkeypatch):
+    monkeypatch.setattr(job_pair, "advise_move", lambda folder: "move it")
+    nodes = "one.aaaaaaaaaaaaaaaa.1", "two.bbbbbbbbbbbbbbbb.1"
+    record = Mock(keeper_state="keeping", holders=[Mock(machine=find_machine(node)) for node in nodes])
+    peers = Mock(discover=lambda: nodes, ask_each=lambda asked, _: dict.fromkeys(asked, JobReply(1)))
+    with pytest.raises(JobFailed, match="neither") as raised:
+        job_pair.JobPair(Mock(read_record=lambda: record), peers).ask_both()
+    assert raised.value.code == RefusalCode.NO_SUCH_JOB
 
 
 @pytest.mark.parametrize(

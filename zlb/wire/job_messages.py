@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from zlb.core import limits
-from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.grid_errors import JobFailed
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobAction, JobSummary, PageQuery, RunAction
 from zlb.core.message import Count, Message, Name, Text
 from zlb.wire.function_messages import PublicKey
@@ -35,11 +35,11 @@ class RefusalCode(Enum):
 _CODES = {NO_SUCH_JOB: RefusalCode.NO_SUCH_JOB, JOB_FORGOTTEN: RefusalCode.FORGOTTEN}
 
 
-class JobRefused(ZlbError):
+class JobRefused(JobFailed):
     """A peer's refusal of a `JobRequest`. Without a `code`, it gets the code of its sentence."""
 
     def __init__(self, text: str, code: RefusalCode | None = None) -> None:
-        super().__init__(text, ExitCode.FAILED)
+        super().__init__(text)
         self.code = code or _CODES.get(text, RefusalCode.OTHER)
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 
 from zlb.core import humanize
-from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import NodeId, find_machine
 from zlb.core.job_summary import JobAction, JobSummary
@@ -18,7 +18,7 @@ from zlb.jobs.control import advise_move, describe_lost_keeper, sign_pair
 from zlb.jobs.dismissals import DISMISS_S, add_dismissal, dismiss, drain, remove_dismissal
 from zlb.jobs.folder import JobFolder, Partner
 from zlb.protocols.jobs.standby import await_successor, rank_answer
-from zlb.wire.job_messages import ControlRun, ListRuns
+from zlb.wire.job_messages import ControlRun, JobRefused, ListRuns, RefusalCode
 from zlb.wire.job_pair import PairOrder
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class JobPair:
             replied += late_replied
         if not answers and replied == len(self._holders):
             why = f"neither its keeper nor its standby has {self._job} any more"
-            raise ZlbError(f"{why}: {advise_move(self._folder)}", ExitCode.FAILED)
+            raise JobRefused(f"{why}: {advise_move(self._folder)}", RefusalCode.NO_SUCH_JOB)
         if not answers:
             raise Unreachable(describe_lost_keeper(self._folder))
         answers.sort(key=lambda answer: rank_answer(answer.summary), reverse=True)
