@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from zlb.core.events import HitsFound, JobProgress
+from zlb.core.events import HitEvent, JobProgress
 from zlb.core.ids import Endpoint, JobId
 from zlb.core.work import Rate, SearchJob, StopRule
 from zlb.drivers.state_dir import State
@@ -49,7 +49,7 @@ def run(state: State) -> Callable[..., Any]:
         on_event = more.pop("on_event", lambda event: None)
 
         def listen(event: Any) -> None:
-            if isinstance(event, HitsFound):
+            if isinstance(event, HitEvent):
                 hits.extend(hit.n for hit in event.hits)
             on_event(event)
 

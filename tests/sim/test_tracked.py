@@ -111,10 +111,10 @@ def an_acknowledgement_overtakes_hits(patch: pytest.MonkeyPatch) -> None:
     """Reports are said to be kept with the first piece of a checkpoint, though others must follow."""
     take = CheckpointBuffer.take
 
-    def early(self: CheckpointBuffer):  # type: ignore[no-untyped-def]
+    def early(self: CheckpointBuffer, coverage):  # type: ignore[no-untyped-def]
         reports = tuple(self._reports)
         self._reports.clear()
-        return take(self)._replace(reports=reports)
+        return take(self, coverage)._replace(reports=reports)
 
     patch.setattr(CheckpointBuffer, "take", early)
     patch.setattr("zlb.protocols.search.coordinator.checkpoints.SPANS_PER_CHECKPOINT_MAX", 2)

@@ -18,9 +18,8 @@ def simd_option(heading: str) -> Callable[[Function], Function]:
         metavar="NAME",
         callback=_choose,
         allow_from_autoenv=False,
-        show_default="ZLB_SIMD, else llvmlite",
-        help="Hashing back end: llvmlite, numba, hashlib, or an instruction set such as avx2. "
-        "By default, peers switch to numba after 3 CPU seconds of SHA-256.",
+        show_default="ZLB_SIMD, else llvmlite; busy peers switch to numba",
+        help="Hashing back end: llvmlite, numba, hashlib, or an instruction set such as avx2.",
     )
 
 
