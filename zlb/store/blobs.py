@@ -256,8 +256,10 @@ def intern(data: bytes | memoryview, result: object = None) -> Blob:
     while isinstance(whole, memoryview):  # a PickleBuffer adds a level
         whole = whole.obj
     blob = _by_memory.get(id(whole))
-    if blob is not None and blob.size == len(view) and blob.view().obj is whole:
-        return blob
+    if blob is not None and blob.size == len(view):
+        own = blob.view()  # another thread may have moved it to a file since it was lent
+        if own.obj is whole or is_equal(own, view):
+            return blob
     sample = take_sample(view)
     blob = _by_sample.get(sample)
     if blob is None or not is_equal(blob.view(), view):
