@@ -3,10 +3,12 @@
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
+from zlb.core.errors import ZlbError
 from zlb.core.limits import SECOND
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.tracker.commands import Status
@@ -61,3 +63,14 @@ def test_says_what_a_job_that_stands_still_waits_for(
     assert bool(why) == bool(culprit)
     assert culprit in why
     assert follower.explain_wait(replace(job, done=11)) == ""
+
+
+def test_a_condition_for_giving_up_lasts_only_for_its_block(tmp_path):
+    usual, special = Mock(return_value=True), Mock(return_value=True)
+    with Trackers(("inproc://nobody",), state_dir=tmp_path, unwanted=usual) as trackers:
+        with trackers.giving_up_when(special), pytest.raises(ZlbError):
+            trackers.list_jobs()
+        assert special.called and not usual.called
+        with pytest.raises(ZlbError):
+            trackers.list_jobs()
+    assert usual.called

@@ -20,3 +20,11 @@ def test_a_node_hides_from_its_contacts_and_from_further_endpoints():
     greetings.add_contacts(["a"])
     greetings.hide_from(["b"])
     assert list(map(greetings.is_hidden_from, "abc")) == [True, True, False]
+
+
+def test_a_service_says_so_to_its_contacts():
+    greetings = Greetings(Mock(), "", False, random.Random(1))
+    greetings.add_contacts(["a"])
+    assert not greetings.make_bare_hello("a").is_service
+    greetings.add_contacts(["b"], as_service=True)
+    assert greetings.make_bare_hello("b").is_service
