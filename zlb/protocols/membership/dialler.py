@@ -206,10 +206,8 @@ class Dialler(Subcore):
         """Dial the endpoints that were put off, with jitter: many members may have lost the same link."""
         for call in self.calls.values():
             if call.is_put_off:
-                call.is_put_off, call.hello_at = (
-                    False,
-                    now + self._rng.randrange(self._get_config().hello_ns_max),
-                )
+                call.is_put_off = False
+                call.hello_at = now + self._rng.randrange(self._get_config().hello_ns_max)
 
     def try_dialling(self, now: int, endpoint: Endpoint) -> None:
         is_known = endpoint in self.calls and Reason.TOLD in self.calls[endpoint].reasons
