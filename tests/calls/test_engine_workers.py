@@ -518,8 +518,8 @@ def test_what_calls_have_loaded_lasts_for_one_run_and_later_runs_are_told(worker
     prices.put(2)
     prices.FEE = 5
     with zlb.Grid(engine=worker) as grid:
-        assert grid.submit(prices.read).result(DEADLINE_S) == {"chf": 2, "usd": 7}
         assert grid.submit(report.read).result(DEADLINE_S) == ({"chf": 2, "usd": 7}, 0, 5)
+        assert grid.submit(prices.read).result(DEADLINE_S) == {"chf": 2, "usd": 7}
     assert call(worker, abs, -1) == 1
     assert caplog.messages == [hidden_changes.PRIVATE.format("lab_prices.RATES")]
     for _ in range(2):
@@ -535,9 +535,10 @@ SWEEP = """\
 import functools
 RATE, CACHE = 0, None
 @functools.cache
-def unused():
+def prepare():
     pass
 def scale(x):
+    prepare()
     return CACHE.setdefault(x, x * RATE)
 """
 
@@ -557,22 +558,14 @@ def test_a_cache_that_the_program_empties_is_empty_after_a_further_module(is_in_
             assert grid.submit(report.total, scaled).result(DEADLINE_S) == 10 * sweep.RATE
 
 
-GUARDED_LOADS = [
-    "def load():\n    global done\n    done = done or fill()\ndone = False",
-    "def load():\n    load.done = hasattr(load, 'done') or fill()",
-    "def load():\n    DONE or DONE.add(fill())\nDONE = set()",
-    "class Table:\n    load = staticmethod(functools.cache(fill))\ndef load():\n    Table.load()",
-]
-
-
-@pytest.mark.parametrize("guarded", GUARDED_LOADS, ids=["flag", "attribute", "set", "method"])
-def test_a_table_is_not_reset_while_its_guard_stays(guarded, worker):
-    prices = load("lab_prices", f"{PRICES}def fill():\n    return RATES.setdefault('usd', 7)\n{guarded}")
-    report = load("lab_report", REPORT)
+def test_a_further_module_resets_a_loaded_table_and_names_it(worker, caplog):
+    prices, report = load("lab_prices", PRICES), load("lab_report", REPORT)
     prices.put(2)
+    prices.FEE = 5
     with zlb.Grid(engine=worker) as grid:
         grid.submit(prices.read).result(DEADLINE_S)
-        assert grid.submit(report.read).result(DEADLINE_S)[0] == {"chf": 2, "usd": 7}
+        assert grid.submit(report.read).result(DEADLINE_S) == ({"chf": 2}, 0, 5)
+    assert hidden_changes.RESET.format("lab_prices.RATES") in caplog.messages
 
 
 @pytest.mark.parametrize("assigner", ["call", "task", "import"])

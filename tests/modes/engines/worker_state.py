@@ -117,7 +117,7 @@ class StatefulProgram:
     def is_valid(self) -> bool:
         """A second run would rightly find what the first one's `Client.run` has added. Queues outlast a run too."""
         if self.step == "program resets":  # other resets to an equal value are a documented limit
-            return self.sets_table and self.guard == "none"
+            return self.sets_table and (self.guard == "none" or not self.second_run)
         return not self.second_run or self.step in ("nothing", "program adds", "Client.run reads")
 
     def list_simplifications(self) -> Iterator[Callable[["StatefulProgram"], "StatefulProgram"]]:
@@ -141,7 +141,7 @@ class StatefulProgram:
         is_edited = is_second_run and self.second_run == "after an edit"
         if self.step == "program adds" or (uses_other_tasks and is_edited):
             return "model.TABLE"
-        if self.sets_table and (uses_other_tasks or is_second_run):
+        if self.sets_table and (uses_other_tasks or is_second_run or self.second_module == "report"):
             return "model.TABLE"
         return ""
 

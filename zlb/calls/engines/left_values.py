@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from types import ModuleType
-from typing import Any
 
 from zlb.calls.program.common.import_records import TOO_LARGE, import_records
 from zlb.calls.program.common.module_digests import Summary, list_variables
 from zlb.calls.program.common.module_variables import Variable
 from zlb.calls.program.common.outlines import outline_variable
-from zlb.calls.program.common.snapshots import CachedFunction
 
 WorkerValues = dict[Variable, bytes | None]
 """The digest of each variable as it was recorded, or None if it has changed since."""
@@ -35,19 +33,6 @@ def describe_values(modules: Iterable[str]) -> WorkerValues:
             elif not record[variable].line:  # else it is a function, which an edit is meant to change
                 values[variable] = _digest(record[variable])
     return values
-
-
-def list_stateful(module: str) -> list[Variable]:
-    """In a worker: return the variables that have changed since the import, and the functions with a filled cache."""
-    changed = [variable for variable, digest in describe_values([module]).items() if digest is None]
-    return changed + [variable for variable, value in list_variables(module) if _has_filled_cache(value)]
-
-
-def _has_filled_cache(function: Any) -> bool:
-    if type(function) is staticmethod or type(function) is classmethod:
-        function = function.__func__
-    is_cached = type(function) is CachedFunction
-    return is_cached and function.cache_info().currsize > 0
 
 
 def select_left(values: WorkerValues) -> list[Variable]:

@@ -21,9 +21,8 @@ from typing import NamedTuple
 
 from zlb.calls.engines.engine_worker import is_task_abandoned, lend_thread
 from zlb.calls.engines.hidden_changes import HiddenChanges, Outlines, Warnings, outline_all
-from zlb.calls.engines.left_values import list_stateful
 from zlb.calls.engines.wait_notices import announce_wait
-from zlb.calls.program.common.module_variables import ModuleChanges, Variable, name_variables, read_variable
+from zlb.calls.program.common.module_variables import ModuleChanges, Variable, name_variables
 from zlb.calls.program.common.numeric_settings import apply_settings, select_process_wide
 from zlb.calls.program.common.offers import select_needed
 from zlb.calls.worker.module_changes import ModuleVariables
@@ -70,55 +69,34 @@ class _Variables:
         self._notices = Notices()
         self._values = ModuleVariables(self._notices)
         self.users = 0
-        self._digests: dict[str, str] = {}
-        """Of all modules that its batches have reached."""
-        self._latest_digests: tuple[tuple[str, str], ...] = ()
+        self._digests: tuple[tuple[str, str], ...] = ()
+        """Of the modules that its batches reach; empty before the first batch."""
         self._given: Outlines = {}
         """The variables when they were last switched on."""
-        self._own_values: dict[Variable, object] = {}
-        """While they are off: what the variables held just after that."""
-        self._was_rebound = False
-        """Whether a call, another task or a reload has assigned one. The program may have set it again since."""
 
     def can_serve(self, settings: BatchSettings) -> bool:
-        """When a run reaches a further module, it gets the program's values afresh, unless that reset would be partial.
+        """When a run reaches a further module, it gets the program's values afresh.
 
-        A complete reset is like a new worker, and a program that has emptied a cache relies on it. A partial one
-        would empty a table but leave the flag that says it is loaded. `HiddenChanges` names the variable either way.
+        A program that has emptied a cache relies on that, whereas a table that calls load only once loses its entries.
+        The two look the same from here, so `HiddenChanges` names the variable.
         """
-        if self.users or settings.run != self._run:
-            return False
-        if settings.digests == self._latest_digests:
-            return True
-        is_edited = any(self._digests.get(name, digest) != digest for name, digest in settings.digests)
-        if is_edited or self._is_rebound():
-            return False
-        imported = self._digests.keys() & sys.modules.keys()
-        return any(variable not in self._given for module in imported for variable in list_stateful(module))
-
-    def _is_rebound(self) -> bool:
-        return self._was_rebound or _is_any_assigned(self._own_values)
+        return not self.users and (settings.run, settings.digests) == (self._run, self._digests)
 
     def switch_on(self, settings: BatchSettings) -> Warnings:
-        self._was_rebound = self._is_rebound()
-        self._own_values = {}
-        used_modules = set(self._digests)
-        self._digests.update(settings.digests)
-        self._latest_digests = settings.digests
+        used_modules = set(dict(self._digests))
+        self._digests = settings.digests
         own = self._hidden.outline_own(settings.changes)
         self._given = {}
         self._values.switch_on()
         self._values.apply(settings.changes[1], used_modules)
         self._given = outline_all(self._values.list_values())
         missed = self._hidden.explain_missed(own, self._given)
-        reset = self._hidden.explain_reset(self._digests.keys() - used_modules)
+        reset = self._hidden.explain_reset(set(dict(self._digests)) - used_modules)
         return [*self._notices.take(), *missed, *reset]
 
     def switch_off(self) -> Warnings:
         left = outline_all(self._given)
-        self._was_rebound |= _is_any_assigned(self._values.list_values())
         self._values.switch_off()
-        self._own_values = {variable: read_variable(variable) for variable in self._given}
         return self._hidden.note_switched_off(self._given, left)
 
 
@@ -294,8 +272,3 @@ def _import_affected(changes: ModuleChanges) -> None:
         if is_affected and name not in sys.modules:
             with suppress(Exception):  # a call that needs the module will raise the same
                 import_module(name)
-
-
-def _is_any_assigned(values: dict[Variable, object]) -> bool:
-    imported = (variable for variable in values if variable[0] in sys.modules)
-    return any(read_variable(variable) is not values[variable] for variable in imported)

@@ -1,8 +1,8 @@
 """Notices changes to a module's variable quickly enough for every batch, so that a warning can name it.
 
 A summary (`module_digests.py`) reads a whole value. An *outline* reads only the start of its containers and arrays,
-and knows other objects by their ids. So it can miss a change, and must never decide whether a value is sent. It is
-valid only in this process, and keeps no object alive.
+and knows other objects by their ids. So it can miss a change, and must never decide what a call gets. It is valid only
+in this process, and keeps no object alive.
 """
 
 from __future__ import annotations
