@@ -558,6 +558,15 @@ def test_a_cache_that_the_program_empties_is_empty_after_a_further_module(is_in_
             assert grid.submit(report.total, scaled).result(DEADLINE_S) == 10 * sweep.RATE
 
 
+def test_a_table_that_the_program_replaces_before_a_further_module_is_named(worker, caplog):
+    prices, report = load("lab_prices", PRICES), load("lab_report", REPORT)
+    with zlb.Grid(engine=worker) as grid:
+        grid.submit(prices.read).result(DEADLINE_S)
+        prices.put(2)
+        grid.submit(report.read).result(DEADLINE_S)
+    assert "your program has changed lab_prices.RATES" in caplog.text
+
+
 def test_a_further_module_resets_a_loaded_table_and_names_it(worker, caplog):
     prices, report = load("lab_prices", PRICES), load("lab_report", REPORT)
     prices.put(2)

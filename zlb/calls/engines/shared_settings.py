@@ -71,6 +71,8 @@ class _Variables:
         self.users = 0
         self._digests: tuple[tuple[str, str], ...] = ()
         """Of the modules that its batches reach; empty before the first batch."""
+        self._used_modules: set[str] = set()
+        """The modules that the run has reached so far, also before a reset."""
         self._given: Outlines = {}
         """The variables when they were last switched on."""
 
@@ -82,16 +84,23 @@ class _Variables:
         """
         return not self.users and (settings.run, settings.digests) == (self._run, self._digests)
 
+    def make_successor(self, run: str) -> _Variables:
+        successor = _Variables(run, self._hidden)
+        if run == self._run:
+            successor._used_modules.update(self._used_modules)
+        return successor
+
     def switch_on(self, settings: BatchSettings) -> Warnings:
-        used_modules = set(dict(self._digests))
+        fresh_modules = {} if self._digests else dict(settings.digests)
         self._digests = settings.digests
         own = self._hidden.outline_own(settings.changes)
         self._given = {}
         self._values.switch_on()
-        self._values.apply(settings.changes[1], used_modules)
+        self._values.apply(settings.changes[1], self._used_modules)
+        self._used_modules.update(fresh_modules)
         self._given = outline_all(self._values.list_values())
         missed = self._hidden.explain_missed(own, self._given)
-        reset = self._hidden.explain_reset(set(dict(self._digests)) - used_modules)
+        reset = self._hidden.explain_reset(fresh_modules)
         return [*self._notices.take(), *missed, *reset]
 
     def switch_off(self) -> Warnings:
@@ -245,7 +254,7 @@ class SharedSettings:
     def _open_variables(self, settings: BatchSettings) -> _Variables:
         _import_affected(settings.changes)  # first, because an import may assign variables
         if not self._latest.can_serve(settings):
-            self._latest = _Variables(settings.run, self._hidden)
+            self._latest = self._latest.make_successor(settings.run)
         return self._latest
 
     def _leave(self, turn: _Turn) -> Warnings:
