@@ -91,7 +91,7 @@ def test_an_object_is_removed_with_its_handle_or_its_grid_and_an_equal_one_stays
     cluster.turns = cycle(["lab1"])
     with zlb.Grid(engine=cluster) as grid:
         first, second = grid.put(make_data()), grid.put(make_data())
-        echo(grid, second)
+        echo(grid, second, cluster.count_slots() + 1)
         assert grid.submit(max, first, second).result(DEADLINE_S) == make_data()
         assert len(list_pieces(cluster)) == 2 * PIECES
         gc.disable()
@@ -128,6 +128,29 @@ def test_a_small_object_is_carried_until_a_delivery_pays(cluster, monkeypatch):
         assert not list_pieces(cluster)
         echo(grid, handle, 8)
     assert count_copies(cluster) == {"lab1": 5, "lab2": 5}
+
+
+@pytest.mark.parametrize("calls", [1, 4])
+def test_objects_are_carried_while_each_has_at_most_one_call_for_each_slot(cluster, calls):
+    with zlb.Grid(engine=cluster) as grid:
+        first = grid.put(make_data())  # its removal would count as a task
+        echo(grid, first, calls)
+        cluster.tasks.clear()
+        for _ in range(2):
+            echo(grid, grid.put(make_data()), calls)
+        assert cluster.tasks.total() == 2 * calls  # no worker has asked for a delivery
+        for carried in cluster.count_slots(), 0:
+            cluster.messages.clear()
+            echo(grid, grid.put(make_data()), 12)
+            assert sum(count_copies(cluster).values()) == carried + len(cluster.pools)
+
+
+def test_two_objects_of_the_same_calls_each_reach_a_worker_once(cluster):
+    with zlb.Grid(engine=cluster) as grid:
+        handles = grid.put(make_data()), grid.put(make_data())
+        for _ in range(4):
+            assert grid.submit(max, *handles).result(DEADLINE_S) == make_data()
+    assert count_copies(cluster) == {"lab1": 2, "lab2": 2}
 
 
 @pytest.mark.parametrize("steals_tasks", [False, True])

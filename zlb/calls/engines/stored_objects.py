@@ -9,12 +9,14 @@ This differs from `stored_files.py`, because a program may make a new object for
 * A delivery needs no slot, or it would wait behind a long call while other workers are idle. So it cannot use the
   engine's object store, which only tasks can read.
 * The pieces are removed with their handle or their run. If the submitter is killed, the store evicts them in time.
+* A delivery is wasted if no slot uses the object twice. After such an object, the first batches of the next carry it.
 * If a delivery fails, the batch carries the object itself.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import os
 import pickle
 import threading
@@ -64,16 +66,24 @@ class LackingObjects(NamedTuple):
 class _Object:
     """What the submitter knows about one object. It must not refer to the blob, whose end removes the pieces."""
 
-    def __init__(self, blob: Blob) -> None:
+    def __init__(self) -> None:
         self.salt = os.urandom(SALT_BYTES)
         """Begins each piece, so that removing it takes nothing from an equal object."""
-        self.names = [
-            (hash_pieces((self.salt, piece), BLAKE3), SALT_BYTES + len(piece)) for piece in _cut(blob)
-        ]
-        self.carried_bytes = 0
+        self.names: list[StoredName] = []
+        """Empty until a batch names it."""
+        self.batches = 0
+        """How many batches have used it."""
+        self.carrying_batches = 0
+        """How many of the first ones carry it."""
         self.failures = 0
         self.delivered_at: dict[str, int] = {}
         """By worker; 0 while it has only some pieces."""
+
+    def name_pieces(self, blob: Blob) -> list[StoredName]:
+        self.names = self.names or [
+            (hash_pieces((self.salt, piece), BLAKE3), SALT_BYTES + len(piece)) for piece in _cut(blob)
+        ]
+        return self.names
 
 
 class _Attempts:
@@ -96,8 +106,10 @@ class ObjectCourier:
         self._cluster = cluster
         self._objects: weakref.WeakKeyDictionary[Blob, _Object] = weakref.WeakKeyDictionary()
         self._attempts: weakref.WeakKeyDictionary[Batch, _Attempts] = weakref.WeakKeyDictionary()
+        self._latest: _Object | None = None
+        """The last large object that has got its first batch."""
         self._lock = threading.Lock()
-        """Guards `_objects` and `_remover`."""
+        """Guards `_objects`, their counts of batches, `_latest` and `_remover`."""
         self._worker_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
         self._dropped: SimpleQueue[_Object | None] = SimpleQueue()
         self._remover: threading.Thread | None = None
@@ -107,16 +119,16 @@ class ObjectCourier:
         objects = self._list_objects(batch)
         if not objects:
             return None
+        if batch not in self._attempts:
+            self._count_batch(objects, slots)
         attempts = self._attempts.setdefault(batch, _Attempts())
         if attempts.has_failed:
             return None
         attempts.sent_at = time.perf_counter_ns()
         names: dict[Blob, Part] = {}
         for blob, known in objects.items():
-            if blob.size < CARRIED_BYTES and known.carried_bytes < CARRIED_BYTES * slots:
-                known.carried_bytes += blob.size
-            elif known.failures < FAILURES_MAX:
-                names[blob] = known.names
+            if known.batches > known.carrying_batches and known.failures < FAILURES_MAX:
+                names[blob] = known.name_pieces(blob)
         if not names:
             return None
         function = [names.get(blob) or blob.to_bytes() for blob in batch.function.blobs]
@@ -138,6 +150,17 @@ class ObjectCourier:
         if self._remover:
             self._remover.join(CLOSE_S)
 
+    def _count_batch(self, objects: dict[Blob, _Object], slots: int) -> None:
+        with self._lock:
+            expects_reuse = self._latest is None or self._latest.batches > slots
+            for blob, known in objects.items():
+                if blob.size < CARRIED_BYTES:
+                    known.carrying_batches = math.ceil(CARRIED_BYTES * slots / blob.size)
+                elif not known.batches:
+                    known.carrying_batches = 0 if expects_reuse else slots
+                    self._latest = known
+                known.batches += 1
+
     def _list_objects(self, batch: Batch) -> dict[Blob, _Object]:
         blobs = (*batch.function.blobs, *batch.arguments.buffers)
         return {blob: self._track(blob) for blob in blobs if blob.is_lent}
@@ -150,7 +173,7 @@ class ObjectCourier:
                 )
                 self._remover.start()
             if blob not in self._objects:
-                self._objects[blob] = _Object(blob)
+                self._objects[blob] = _Object()
                 # Calls may still need it while the program exits.
                 weakref.finalize(blob, self._dropped.put, self._objects[blob]).atexit = False
             return self._objects[blob]
