@@ -307,7 +307,8 @@ def _may_have_spare(rows: list[PlainRow]) -> bool:
     try:
         return may_name_spare(marshal.dumps(rows, 2))
     except ValueError:  # there is a `Shared`, whose data a pickle would copy
-        return True
+        tuples = list(filter(tuple.__instancecheck__, chain.from_iterable(rows)))
+        return _has_marked_text(rows) or _may_have_spare(tuples)
 
 
 def _is_collection(iterable: object) -> bool:

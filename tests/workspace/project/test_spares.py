@@ -16,6 +16,7 @@ from tests.support.deliveries import deliver, pack, refuse, shell
 from tests.support.project_trees import write_files
 from tests.support.skips import require_command
 from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.shared import Shared
 from zlb.drivers.system import owners
 from zlb.jobs.submitter.spare_release import SpareRelease
 from zlb.maps.input_reader import MapInput
@@ -272,6 +273,17 @@ def test_a_spare_among_a_maps_items_is_named_with_a_remedy_that_works(wrap, top,
     shell(caplog.messages[0].partition("run: ")[2])
     run_item(top, places=HiddenPlaces([], "", 0))
     assert locate_spare(top) == ".zlb-spares"
+
+
+@pytest.mark.parametrize("name", [".zlb-kept-run-1", "data"])
+@pytest.mark.parametrize("depth", [0, 1, 2])
+def test_rows_with_a_handle_are_inspected_only_if_one_names_a_spare(name, depth, monkeypatch):
+    monkeypatch.setattr("zlb.maps.input_reader.warn_of_spares", inspect := Mock())
+    item = f"/inbox/{name}/1"
+    for _ in range(depth):
+        item = Shared(1), item
+    MapInput(([Shared(1)], [item]), "work", None).read(1)
+    assert inspect.called == (name != "data")
 
 
 def test_patterns_and_the_files_of_failed_items_cause_no_warning(top, caplog):
