@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import multiprocessing
 import os
 import signal
 import threading
@@ -164,3 +165,24 @@ def test_reads_go_on_while_the_server_of_names_is_dead(tmp_path: Path, spawn: Ca
         start_names()
         with client.open("f", "rb") as file:
             assert file.read() == data
+
+
+@pytest.mark.filterwarnings("ignore:.*fork")
+@pytest.mark.parametrize("start", [threading.Thread, multiprocessing.get_context("fork").Process])
+def test_a_file_on_separate_servers_is_read_by_another_thread_or_a_fork(start, tmp_path, spawn):
+    """pyarrow opens a Parquet file in one thread, and reads it in others."""
+    numbers, names = free_endpoints(2)
+    (tmp_path / "blocks").mkdir()
+    for command in (
+        ("serve-blocks", str(tmp_path / "blocks"), "--listen", numbers),
+        ("serve-names", numbers.replace("tcp", "zlb"), "--listen", names),
+    ):
+        spawn(Process, "zlb.cli.main", "files", *command).wait_for("zlb://")
+    with FileClient(names.replace("tcp", "zlb")) as client:
+        with client.open("f", "wb") as file:
+            file.write(b"data")
+        with client.open("f", "rb") as file:
+            reader = start(target=lambda: (tmp_path / "copy").write_bytes(file.read()))
+            reader.start()
+            reader.join()
+    assert (tmp_path / "copy").read_bytes() == b"data"

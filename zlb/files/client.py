@@ -58,7 +58,7 @@ class FileClient:
         self.state_dir = pathlib.Path(state_dir or default_state_dir())
         self.endpoint, _ = parse_address(address)
         self._patience_ns = patience_ns
-        self._connections = ThreadConnections(self.endpoint, self.state_dir, patience_ns)
+        self._connections = ThreadConnections(self.endpoint, self.state_dir, patience_ns, {})
         self._open_files: dict[int, ref[RemoteFile]] = {}
         """By `id`. A restarted server has forgotten all renames, so their handles must have the present paths."""
 
@@ -66,7 +66,8 @@ class FileClient:
     def connection(self) -> FileConnection:
         """The connection of this thread."""
         if self._connections.process != os.getpid():
-            self._connections = ThreadConnections(self.endpoint, self.state_dir, self._patience_ns)
+            servers = self._connections.servers
+            self._connections = ThreadConnections(self.endpoint, self.state_dir, self._patience_ns, servers)
         return self._connections.get()
 
     def close(self) -> None:

@@ -71,6 +71,7 @@ class FileConnection:
         state_dir: Path,
         patience_ns: int = PATIENCE_NS,
         answered: set[Endpoint] | None = None,
+        servers: dict[int, Endpoint] | None = None,
     ) -> None:
         self.server, self.patience_ns = server, patience_ns
         self._answered = set() if answered is None else answered
@@ -91,8 +92,8 @@ class FileConnection:
         self._close_bus = weakref.finalize(self, _close_unless_forked, self._bus, os.getpid())
         self._close_bus.atexit = False
         self._calls: dict[Endpoint, FileCalls] = {}
-        self._servers: dict[int, Endpoint] = {}
-        """Which endpoint serves the handles of a server."""
+        self._servers = {} if servers is None else servers
+        """Which endpoint serves the handles of a server. A client's connections share it, as they share handles."""
         self._answers: dict[tuple[Endpoint, int], FileAnswered] = {}
         self._unwanted: deque[tuple[Endpoint, int]] = deque()
         """Requests that were given up, by whatever thread."""
@@ -287,8 +288,11 @@ class ThreadConnections:
     would dial the server again.
     """
 
-    def __init__(self, server: Endpoint, state_dir: Path, patience_ns: int) -> None:
+    def __init__(
+        self, server: Endpoint, state_dir: Path, patience_ns: int, servers: dict[int, Endpoint]
+    ) -> None:
         self.process = os.getpid()
+        self.servers = servers
         self._settings = server, state_dir, patience_ns
         self._answered: set[Endpoint] = set()
         self._idle: deque[FileConnection] = deque(maxlen=FILE_CONNECTIONS_IDLE_MAX)
@@ -301,7 +305,7 @@ class ThreadConnections:
             try:
                 connection = self._idle.pop()
             except IndexError:
-                connection = FileConnection(*self._settings, self._answered)
+                connection = FileConnection(*self._settings, self._answered, self.servers)
             loan = self._local.loan = _Loan(connection, self._idle)
         return loan.connection
 
