@@ -73,6 +73,38 @@ def test_large_integers_mean_what_they_do_in_python(function, start):
     assert [hit.n for hit in found.hits] == [n for n in range(start, start + 9) if function(n)]
 
 
+@zlb.kernel
+def score(n: int, scale: float):
+    return n % 4 * scale
+
+
+@pytest.mark.parametrize("scale", [0.0, 1e-300, 0.4, 1.0, 2.5])
+def test_any_positive_fraction_is_a_hit(scale):
+    found = score.prepare({"scale": scale}).search(0, 9, np.zeros(1, np.uint8), 9)
+    assert [hit.n for hit in found.hits] == [n for n in range(9) if score(n, scale)]
+    assert all(score.checker({"scale": scale})(n) == digest for n, digest in found.hits)
+
+
+def test_a_negative_fraction_is_refused():
+    with pytest.raises(KernelError, match=r"returned -0\.1;"):
+        score.prepare({"scale": -0.1}).search(0, 9, np.zeros(1, np.uint8), 9)
+
+
+SIEVE = np.arange(10)
+
+
+@zlb.kernel
+def sieved(n: int):
+    return SIEVE[n - 10] == 3
+
+
+def test_an_index_beyond_an_array_raises_as_in_python():
+    search, flag = sieved.prepare({}), np.zeros(1, np.uint8)
+    assert [hit.n for hit in search.search(0, 20, flag, 9).hits] == [3, 13]
+    with pytest.raises(IndexError):
+        search.search(0, 21, flag, 9)
+
+
 def test_a_value_of_another_module_may_change(monkeypatch, tmp_path):
     monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path))
     for divisor in (4, 2):

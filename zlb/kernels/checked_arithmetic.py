@@ -14,6 +14,7 @@ import sys
 import tempfile
 import textwrap
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -31,9 +32,12 @@ def find(start, count, stop_flag, place, {names}):
         if peek(stop_flag):
             return passed, 0
         place[0] = passed
-        value = int64(function(start + passed, {names}))
+        result = function(start + passed, {names})
+        value = int64(result)
         if value != 0:
             return passed, value
+        if result != 0:
+            raise OverflowError("no integer")  # so that Python computes it
     return count, 0
 """
 
@@ -277,7 +281,8 @@ def compile_loop(function: Callable[..., int]) -> Callable[..., tuple[int, int]]
     outside = {**variables.builtins, **variables.globals, **variables.nonlocals}
     source = _rewrite(function, outside)
     names = "".join(f"{name}, " for name in list(inspect.signature(function).parameters)[1:])
-    text = f"@compile\n{source}\n\nfunction = {function.__name__}\n\n@compile\n{LOOP.format(names=names).strip()}\n"
+    loop = LOOP.format(names=names).strip()
+    text = f"@compile(boundscheck=True)\n{source}\n\nfunction = {function.__name__}\n\n@compile\n{loop}\n"
     is_cached = all(map(_is_constant, outside.values()))
     path = _write_source(text, repr(sorted(outside.items())) + SOURCE_DIGEST) if is_cached else None
     name = f"zlb_kernel_{hashlib.sha256(text.encode()).hexdigest()[:16]}"
@@ -285,7 +290,7 @@ def compile_loop(function: Callable[..., int]) -> Callable[..., tuple[int, int]]
     module.__dict__.update(
         outside,
         **{f"_zlb_{helper.__name__}": helper for helper in HELPERS.values()},
-        compile=njit(nogil=True, cache=path is not None),
+        compile=partial(njit, nogil=True, cache=path is not None),
         peek=peek,
         int64=numba.int64,
     )

@@ -113,13 +113,13 @@ class FunctionKernel:
             values.append(value)
         return tuple(values)
 
-    def pack(self, value: object) -> bytes | None:
+    def pack(self, value: Any) -> bytes | None:
         """Convert a result of the function to a digest of eight bytes; return None if it means "no hit"."""
         if not value:
             return None
-        number = int(value)  # type: ignore[call-overload]
-        if not 0 < number < INTEGERS_MAX:
-            raise KernelError(f"{self.name} returned {str(number)[:40]}; results must be from 0 to 2**63 - 1")
+        number = int(value)
+        if not 0 < (number or float(value)) < INTEGERS_MAX:
+            raise KernelError(f"{self.name} returned {str(value)[:40]}; results must be from 0 to 2**63 - 1")
         return number.to_bytes(8, "big")
 
     def _kind(self, parameter: inspect.Parameter) -> type | None:
