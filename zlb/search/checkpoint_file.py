@@ -39,6 +39,7 @@ from zlb.drivers.system.fresh_status import fresh_exists
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
+from zlb.search.kernel_code import digest_kernel, explain_doubt
 from zlb.search.key_space import DEFAULT_SPAN, choose_default_span
 from zlb.wire import values
 
@@ -60,20 +61,30 @@ class CheckpointError(ZlbError, ValueError):
         super().__init__(f"checkpoint {path}: {reason}", ExitCode.USAGE)
 
 
-class _CheckpointContent(msgspec.Struct):
+class _CheckpointContent(msgspec.Struct, omit_defaults=True):
     kind: str
     search: dict[str, str]
     done: list[tuple[str, str]]
     hits: list[tuple[str, str]]
+    code: dict[str, str] = {}
+    """From `digest_kernel`. Releases before 0.11.0 neither write nor read it."""
 
 
 class SearchCheckpoint:
     """Tracks what is done of `job` from its events, and saves that to `path` if there is one."""
 
     def __init__(
-        self, job: SearchJob, path: Path | None = None, identify: Callable[[], dict[str, str]] | None = None
+        self,
+        job: SearchJob,
+        path: Path | None = None,
+        identify: Callable[[], dict[str, str]] | None = None,
+        kernel: object = None,
     ) -> None:
-        """`identify` replaces the kernel, parameters and range of `job` in telling this search from others."""
+        """`identify` replaces the kernel, parameters and range of `job` in telling this search from others.
+
+        Pass the `kernel` if it may not be registered under its name.
+        """
+        self._kernel = kernel
         self.job, self._identify = job, identify
         self.path = None if path is None else Path(os.path.realpath(path))
         self.done: tuple[Span, ...] = ()
@@ -117,6 +128,7 @@ class SearchCheckpoint:
                 if content.search.get(aspect) != value and not self._widens(aspect, content):
                     reason = f"it belongs to another search (different {aspect}); choose another file"
                     raise CheckpointError(self.path, reason)
+            self._compare_code(content)
             self._restore(content, oracle)
         except CheckpointError:
             raise
@@ -131,7 +143,7 @@ class SearchCheckpoint:
             return
         done = [(str(start), str(stop)) for start, stop in self.done]  # before `hits`, see there
         hits = [(str(n), digest.hex()) for n, digest in self.hits.copy()]
-        content = _CheckpointContent(KIND, self._identity, done, hits)
+        content = _CheckpointContent(KIND, self._identity, done, hits, self._code)
         try:
             replace_file(self.path, FORMAT.encode_json(content) + b"\n", 0o600)
         except OSError as error:
@@ -188,6 +200,18 @@ class SearchCheckpoint:
     def _identity(self) -> dict[str, str]:
         search = self._identify() if self._identify else _identify_ranges(self.job)
         return search | {"stop rule": f"{self.job.rule} {self.job.hits_wanted}"}
+
+    @cached_property
+    def _code(self) -> dict[str, str]:
+        """The digests of the kernel that made the first progress, so that each later run repeats a warning."""
+        return digest_kernel(load_kernel(self.job.kernel) if self._kernel is None else self._kernel)
+
+    def _compare_code(self, content: _CheckpointContent) -> None:
+        if not content.done:
+            return
+        if doubt := explain_doubt(content.code, self._code):
+            logging.getLogger("zlb").warning("checkpoint %s: %s", self.path, doubt)
+        self._code = content.code or self._code
 
     def _widens(self, aspect: str, content: _CheckpointContent) -> bool:
         """Return whether the job covers the whole key space of a search that the checkpoint has cut at 2^32.

@@ -212,7 +212,7 @@ def _open_checkpoint(
     job = SearchJob(
         draw_job_id(), kernel.name, b"", spans, StopRule.COUNT if hits_wanted else StopRule.ALL, hits_wanted
     )
-    checkpoint = SearchCheckpoint(job, None if file is None else Path(file), identify)
+    checkpoint = SearchCheckpoint(job, None if file is None else Path(file), identify, kernel)
     checkpoint.load(Oracle(check))
     checkpoint.save()
     return checkpoint
