@@ -548,7 +548,8 @@ class Grid(Executor):
             raise ValueError("a search of a range cannot take gpus or labels")
         if words is not None:
             if numbers is not None or verify is not None or name:
-                raise ValueError("words cannot be combined with numbers, verify or name")
+                advice = "" if verify is None else ": use grid.options(verify=...).search(...)"
+                raise ValueError(f"words cannot be combined with numbers, verify or name{advice}")
             from zlb.kernels import load_kernel
             from zlb.search.puzzle_params import count_listed, normalize_params
             from zlb.search.word_search import WordJob, start_word_search

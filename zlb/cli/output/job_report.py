@@ -419,6 +419,8 @@ def _describe_range(request: SearchRequest) -> str:
     if len(ranges) > 1:
         return "every range"
     start, stop = ranges[0]
+    if request.words is not None and start == stop:
+        return "an empty list"
     # The pattern may be a default of --like, and excludes other lengths and characters.
     pattern = f" as {request.encoding}" if ":" in (request.encoding or "") else ""
     return f"all of {start:,} to {stop - 1:,}{pattern}"
