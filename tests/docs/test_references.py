@@ -91,3 +91,9 @@ def test_documented_limits_equal_the_constants() -> None:
         number, _, unit = value.replace(",", "").partition(" ")
         base, _, exponent = number.partition("^")
         assert int(base) ** int(exponent or 1) * UNITS[unit] == getattr(limits, constant), constant
+
+
+def test_the_table_of_generators_lists_every_guide(root):
+    page = (root / "docs/internals/testing.md").read_text()
+    listed = re.findall(r"^\| \[.*\]\(\.\./guides/(.*?)\) \|", page, re.MULTILINE)
+    assert sorted(listed) == sorted(path.name for path in (root / "docs/guides").glob("*.md"))
