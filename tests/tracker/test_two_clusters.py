@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import zmq
 
-from tests.support.processes import ENOUGH_S, Answer, Cluster, Tracker
+from tests.support.processes import ENOUGH_S, Answer, Cluster, Tracker, free_endpoints
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import LOG_NUMBER_MAX, SECOND
 from zlb.core.replica import Configuration
@@ -120,6 +120,20 @@ def test_emptied_trackers_wait_for_a_restore_and_can_then_be_added(
     started(spawn, "c", cluster.directory / "new", where, *survivor).wait_for("^c leads")
     assert zlb("tracker", "add", f"a={cluster.endpoints['a']}", "--tracker", where).code == 0
     assert zlb("status", job, "--tracker", cluster.endpoints["a"]).code == 0
+
+
+def test_only_the_first_start_after_a_restore_needs_the_backup(tmp_path, spawn, zlb):
+    backup, data = tmp_path / "backup", tmp_path / "new"
+    restore = "--new-cluster-from", str(backup)
+    refused = zlb("tracker", "--data", str(data), *restore)
+    assert refused.code == 2 and f"no log in {backup}" in refused.err
+    (where,) = free_endpoints(1)
+    for folder, options in (backup, ["--bootstrap"]), (data, restore):
+        tracker = started(spawn, "a", folder, where, *options)
+        tracker.wait_for("^a leads")
+        tracker.end(signal.SIGTERM)
+    shutil.rmtree(backup)
+    started(spawn, "a", data, where, *restore).wait_for("^a leads")
 
 
 def test_a_new_cluster_goes_on_from_one_surviving_directory(

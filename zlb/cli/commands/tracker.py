@@ -66,7 +66,7 @@ Ctrl-C or SIGTERM stops it, and leaves it a member: start it again with the same
 @option("--bootstrap", is_flag=True, help="Start a single-member cluster; members can be added later.")
 @option(
     "--new-cluster-from",
-    type=types.EXISTING_DIRECTORY,
+    type=types.DIRECTORY,  # later starts no longer need the backup
     metavar="DIR",
     help="Disaster recovery: start a cluster of one, in a new --data, from a backup or a survivor's directory.",
 )
