@@ -534,6 +534,7 @@ class Grid(Executor):
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
         Raise `ValueError` for invalid arguments.
         """
+        from zlb.api.kernel_digests import digest_kernel
         from zlb.calls.packing.pickled_calls import name_of
         from zlb.search.grid_search import choose_rule, make_request, start_job
         from zlb.search.job import Job
@@ -558,11 +559,16 @@ class Grid(Executor):
             params = normalize_params(kernel, params)
             hits = choose_rule(until, count_listed(kernel, params))[1]
             on_engine = self._machines.find_target().engine is not None
+            code = None if checkpoint is None else digest_kernel(kernel)
             return WordJob(
-                start_word_search(self, kernel, words, hits, rules.timeout, params, checkpoint, on_engine)
+                start_word_search(
+                    self, kernel, words, hits, rules.timeout, params, checkpoint, on_engine, code=code
+                )
             )
         request = make_request(self._machines.find_target(), kernel, numbers, until, rules, params)
-        request = request._replace(name=name, checkpoint=None if checkpoint is None else Path(checkpoint))
+        request = request._replace(name=name)
+        if checkpoint is not None:
+            request = request._replace(checkpoint=Path(checkpoint), code=digest_kernel(request.kernel))
         return start_job(request, Job)
 
     def job(self, id: str | os.PathLike[str]) -> Job:  # noqa: A002 - as it is called everywhere

@@ -39,7 +39,7 @@ from zlb.drivers.system.fresh_status import fresh_exists
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
-from zlb.search.kernel_code import digest_kernel, explain_doubt
+from zlb.search.kernel_code import explain_doubt
 from zlb.search.key_space import DEFAULT_SPAN, choose_default_span
 from zlb.wire import values
 
@@ -78,13 +78,14 @@ class SearchCheckpoint:
         job: SearchJob,
         path: Path | None = None,
         identify: Callable[[], dict[str, str]] | None = None,
-        kernel: object = None,
+        code: dict[str, str] | None = None,
     ) -> None:
         """`identify` replaces the kernel, parameters and range of `job` in telling this search from others.
 
-        Pass the `kernel` if it may not be registered under its name.
+        `code` is the result of `digest_kernel`.
         """
-        self._kernel = kernel
+        self._code = code or {}
+        """After `load`: that of the run which made the first progress, so that each later run repeats a warning."""
         self.job, self._identify = job, identify
         self.path = None if path is None else Path(os.path.realpath(path))
         self.done: tuple[Span, ...] = ()
@@ -200,11 +201,6 @@ class SearchCheckpoint:
     def _identity(self) -> dict[str, str]:
         search = self._identify() if self._identify else _identify_ranges(self.job)
         return search | {"stop rule": f"{self.job.rule} {self.job.hits_wanted}"}
-
-    @cached_property
-    def _code(self) -> dict[str, str]:
-        """The digests of the kernel that made the first progress, so that each later run repeats a warning."""
-        return digest_kernel(load_kernel(self.job.kernel) if self._kernel is None else self._kernel)
 
     def _compare_code(self, content: _CheckpointContent) -> None:
         if not content.done:

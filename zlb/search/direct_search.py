@@ -40,7 +40,7 @@ class DirectSearch(OpenSearch):
     def __init__(self, request: SearchRequest) -> None:
         self.state = State(request.target.state_dir)
         super().__init__(request)
-        self.checkpoint = SearchCheckpoint(request.job, request.checkpoint)
+        self.checkpoint = SearchCheckpoint(request.job, request.checkpoint, code=request.code)
         self.checkpoint.load(request.make_oracle())
         self.checkpoint.save()
         self._reactor: Reactor | None = None

@@ -11,26 +11,8 @@ from collections.abc import Mapping
 from zlb.core.humanize import list_some
 
 NAMED_MAX = 5
-KERNEL = "the kernel"
 UNKNOWN = ""
 """Stands for the digest of a part that cannot be compared."""
-
-
-def digest_kernel(kernel: object) -> dict[str, str]:
-    """Return a digest of each part of the user's code that it can reach, by name; nothing for a built-in kernel."""
-    code = getattr(kernel, "function", kernel)
-    if type(code).__module__.startswith("zlb."):
-        return {}
-    from zlb.calls.program.submitter.digests import ValueWalk
-
-    walk = ValueWalk()
-    try:
-        walk.add(KERNEL, code)
-    except Exception:  # noqa: BLE001 - a user's object may raise anything, and `explain_doubt` reports it
-        return {KERNEL: UNKNOWN}
-    return {
-        name: UNKNOWN if name in walk.opaque_parts else digest.hex() for name, digest in walk.parts.items()
-    }
 
 
 def explain_doubt(saved: Mapping[str, str], current: Mapping[str, str]) -> str:

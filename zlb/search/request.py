@@ -48,6 +48,8 @@ class SearchRequest(NamedTuple):
     """Set if the integers are line numbers of a word list: the words that were found so far."""
     is_detached: bool = False
     """Whether nobody reads the hits as they arrive, so that trackers or the dashboard must keep them all."""
+    code: dict[str, str] | None = None
+    """For `SearchCheckpoint`."""
 
     @classmethod
     def create(

@@ -161,10 +161,12 @@ def start_word_search(
     checkpoint_file: str | Path | None = None,
     on_engine: bool = False,
     threads: int = 0,
+    code: dict[str, str] | None = None,
 ) -> WordSearch:
     """Begin to search the lines of the file `words` for `hits_wanted` hits (0: all), for `timeout` seconds at most.
 
     With `threads`, so many search in place of the grid if that is faster. Raise `ValueError` for invalid arguments.
+    `code` is for `SearchCheckpoint`.
     """
     if not hasattr(kernel, "find_words"):
         raise KernelError(f"kernel {kernel.name} searches integers, not words")
@@ -184,7 +186,7 @@ def start_word_search(
         for part in chain(first_parts, parts):
             if here and checkpoint_file is None:  # only the whole list tells whether a checkpoint fits it
                 here.add(part)
-        checkpoint = _open_checkpoint(tester, params, word_list, hits_wanted, checkpoint_file)
+        checkpoint = _open_checkpoint(tester, params, word_list, hits_wanted, checkpoint_file, code)
         first = word_list.find_part(dict(checkpoint.done).get(1, 1))
         remaining = range(first, len(word_list.parts))
         if here and checkpoint_file is not None:
@@ -201,6 +203,7 @@ def _open_checkpoint(
     word_list: WordList,
     hits_wanted: int,
     file: str | Path | None,
+    code: dict[str, str] | None,
 ) -> SearchCheckpoint:
     def identify() -> dict[str, str]:
         return identify_kernel(kernel.name, kernel, params) | {"word list": word_list.compute_digest()}
@@ -212,7 +215,7 @@ def _open_checkpoint(
     job = SearchJob(
         draw_job_id(), kernel.name, b"", spans, StopRule.COUNT if hits_wanted else StopRule.ALL, hits_wanted
     )
-    checkpoint = SearchCheckpoint(job, None if file is None else Path(file), identify, kernel)
+    checkpoint = SearchCheckpoint(job, None if file is None else Path(file), identify, code)
     checkpoint.load(Oracle(check))
     checkpoint.save()
     return checkpoint

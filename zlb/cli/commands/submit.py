@@ -340,6 +340,7 @@ def _settle_checkpoint(
 def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCode:
     """A word list is searched by Python calls or threads rather than leases, but is rendered like any other job."""
     from zlb.api.grid import Grid
+    from zlb.api.kernel_digests import digest_kernel
     from zlb.calls.packing.resources import cores_here
     from zlb.cli.output.job_report import exit_code, open_report
     from zlb.drivers.process_setup import prepare_process
@@ -382,9 +383,10 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
     ):
         if on_engine:  # before there are calls, so that a lost cluster ends the job and its report
             working = grid.count_slots()
+        code = digest_kernel(kernel) if flags.checkpoint else None
         try:
             search = start_word_search(
-                grid, kernel, words, hits_wanted, timeout, params, flags.checkpoint, on_engine, threads
+                grid, kernel, words, hits_wanted, timeout, params, flags.checkpoint, on_engine, threads, code
             )
         except ValueError as error:
             raise click.UsageError(str(error)) from None

@@ -137,6 +137,10 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
         checkpoint=flags.checkpoint,
         header=header,
     )
+    if flags.checkpoint:
+        from zlb.api.kernel_digests import digest_kernel
+
+        request = request._replace(code=digest_kernel(kernel))
     warnings = ["ranges overlap: integers in both are searched once"] if overlapped else []
     if flags.target is not None and isinstance(kernel, HashKernel):
         doubts = _doubt_target(kernel, params, flags.target)
