@@ -73,6 +73,13 @@ def test_a_checkpoint_of_an_earlier_release_resumes_with_a_warning(search):
     assert "cannot compare" in search("int")
 
 
+def test_a_hit_of_the_earlier_kernel_is_blamed_on_the_change(search):
+    search("int")
+    edit_checkpoint(hits=[["1", "01"]])
+    with pytest.raises(ValueError, match="the kernel has changed"):
+        search("int", "WANTED")
+
+
 def test_a_checkpoint_without_progress_takes_the_new_values(search):
     search("int")
     edit_checkpoint(done=[])

@@ -90,6 +90,12 @@ def test_a_negative_fraction_is_refused():
         score.prepare({"scale": -0.1}).search(0, 9, np.zeros(1, np.uint8), 9)
 
 
+@pytest.mark.parametrize(("result", "error"), [(b"word", ValueError), (["word"], TypeError)])
+def test_a_result_that_is_no_number_is_explained(result, error):
+    with pytest.raises(error, match="return True, False or a number"):
+        score.pack(result)
+
+
 SIEVE = np.arange(10)
 
 

@@ -117,7 +117,10 @@ class FunctionKernel:
         """Convert a result of the function to a digest of eight bytes; return None if it means "no hit"."""
         if not value:
             return None
-        number = int(value)
+        try:
+            number = int(value)
+        except (TypeError, ValueError) as error:
+            raise type(error)(f"{self.name} returned {value!r:.40}; return True, False or a number") from None
         if not 0 < (number or float(value)) < INTEGERS_MAX:
             raise KernelError(f"{self.name} returned {str(value)[:40]}; results must be from 0 to 2**63 - 1")
         return number.to_bytes(8, "big")

@@ -220,6 +220,7 @@ class SearchCheckpoint:
         return self.job.spans == (whole,) and whole[1] > DEFAULT_SPAN[1]
 
     def _restore(self, content: _CheckpointContent, oracle: Oracle) -> None:
+        assert self.path is not None
         wanted = IntervalSet(self.job.spans)
         done = [(int(start), int(stop)) for start, stop in content.done]
         if not all(start < stop and wanted.covers(start, stop) for start, stop in done):
@@ -227,6 +228,9 @@ class SearchCheckpoint:
         hits = sorted({Hit(int(n), bytes.fromhex(digest)) for n, digest in content.hits})
         for n, digest in hits:
             if n not in wanted or not (oracle.by_vote or oracle.check(n) == digest):
+                if self._code:
+                    reason = f"{n} is not a hit: the kernel has changed, or the file is damaged"
+                    raise CheckpointError(self.path, f"{reason}; choose another file")
                 raise ValueError(f"{n} is not a hit")
         self.done, self.hits = tuple(IntervalSet(done)), hits
         if self.job.rule is not StopRule.LOWEST:  # the coordinator emits that one when it is proven
