@@ -76,3 +76,8 @@ def report_differences(settings: CommandSettings, used: Mapping[str, str]) -> No
                 notices.add_on_failure(f"{text}: {remedy}", f"variable {name}")
             else:
                 notices.add(f"{text}: pass --env {shown} to use yours", f"variable {name}")
+
+
+def name_function(name: str) -> str:
+    """Return the variable in which bash exports a function."""
+    return f"BASH_FUNC_{name}%%"

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.shell_syntax import list_tokens
 from zlb.commands.line.template import CommandTemplate
-from zlb.commands.variables import resolve_search_path
+from zlb.commands.variables import name_function, resolve_search_path
 from zlb.workspace.scripts import SCRIPT_BYTES_READ, SCRIPT_NAME
 
 MACHINE_VARIABLE = re.compile(
@@ -349,11 +349,6 @@ def list_script_variables(path: str) -> dict[str, str]:
     names = {name.decode() for name in _READ_VARIABLE.findall(read_script(path))} - {"_"}
     exported = sorted(name for name in names if name in os.environ)
     return {name: os.environ[name] for name in exported if not MACHINE_VARIABLE.fullmatch(name)}
-
-
-def name_function(name: str) -> str:
-    """Return the variable in which bash exports a function."""
-    return f"BASH_FUNC_{name}%%"
 
 
 def list_variables(text: str) -> dict[str, str | None]:

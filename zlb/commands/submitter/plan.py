@@ -35,13 +35,12 @@ from zlb.commands.line.references import (
     list_script_variables,
     list_scripts,
     list_variables,
-    name_function,
 )
 from zlb.commands.line.template import BASH_WORDS, CommandTemplate
 from zlb.commands.released_forms import encode_old_key
 from zlb.commands.settings import IMPLIED_VARIABLES, CommandSettings
 from zlb.commands.submitter.transfers import Transfers, is_moved, place_values
-from zlb.commands.variables import resolve_search_path
+from zlb.commands.variables import name_function, resolve_search_path
 from zlb.commands.worker.process import OPTIONLESS_BUILT_INS
 from zlb.drivers.system.private_files import read_umask
 from zlb.store.digests import SHA256, hash_file

@@ -15,6 +15,7 @@ from zlb.commands.settings import CommandSettings
 from zlb.commands.variables import (
     adopt_environment,
     choose_additions,
+    name_function,
     report_differences,
     resolve_search_path,
 )
@@ -111,7 +112,7 @@ class Launcher:
 
     def _find_programs(self, path: str) -> tuple[str, str]:
         """Return `CommandLaunch.shell` and `CommandLaunch.executable`. Raise `CommandNotFound`."""
-        if self._program:
+        if self._program and name_function(self._program) not in os.environ:
             find_program(self._program, path)
         words = self._words
         shell = self._settings.shell or BASH
