@@ -55,13 +55,17 @@ class Case(NamedTuple):
     says: str = ""
     client: str = "desk"
     is_owner_off: bool = False
+    searched_by: str = ""
+    """A name that no known member has may be a volunteer's host name. Only a search then uses that volunteer."""
 
 
 CASES = {
     "unchanged": Case("store", "store", "store"),
     "passed to a volunteer": Case("store", "vol", "", "key of the member store"),
     "passed to a member": Case("store", "lab-2", "", "key of the member store"),
-    "passed to a volunteer, owner off": Case("store", "vol", "", "volunteer vol", is_owner_off=True),
+    "passed to a volunteer, owner off": Case(
+        "store", "vol", "", "volunteer vol", is_owner_off=True, searched_by="vol"
+    ),
     "passed to a member, owner off": Case("store", "lab-2", "lab-2", "member lab-2", is_owner_off=True),
     "owner off": Case("store", "store", "store", is_owner_off=True),
     "loopback of a namesake": Case("store", "loopback", "store", client="lab-2"),
@@ -69,7 +73,7 @@ CASES = {
     "own name": Case("store", "loopback", "store", client="store"),
     "second account": Case("store", "store", "store", client="colleague"),
     "reinstalled": Case("lab", "lab-2", "lab-2", "member lab-2"),
-    "revoked": Case("old", "vol", "", "volunteer vol"),
+    "revoked": Case("old", "vol", "", "volunteer vol", searched_by="vol"),
     "alias": Case("data.example", "store", "store", "member store"),
     "full name": Case("store.example", "store", "store"),
 }
@@ -186,7 +190,8 @@ def lab(tmp_path_factory):
 def judge(case, kind, said):
     """Return what is wrong with the output of one client; empty if nothing."""
     reached = {one or other for one, other in REACHED.findall(said)}
-    if reached != {case.reached} - {""}:
+    expected = case.searched_by if kind == "search" and case.searched_by else case.reached
+    if reached != {expected} - {""}:
         return f"reached {reached or 'nobody'}: {said}"
     says = "no tracker answers" if (case.at, kind) == ("vol", "trackers") else case.says  # it can run none
     if says not in said:
