@@ -1,4 +1,4 @@
-#!/bin/sh
+#!/bin/bash
 # Runs a peer on each node of a Slurm job. Each ends when it has had nothing to do for a minute, and so does the job.
 #
 #   zlb grid create                                      # once, on a machine that the nodes reach; it stays a peer
@@ -22,8 +22,9 @@ fi
 
 # Each node works on a private copy of the keys. Its name is in the path, because TMPDIR may be shared too.
 # The options keep a site's WaitTime and KillOnBadExit from ending the busy peers when the first one exits.
+# Unlike dash, bash passes exported functions such as `module` on to the commands.
 export STATE_PREFIX="${TMPDIR:-/tmp}/zlb-$SLURM_JOB_ID"
-srun --wait=0 --kill-on-bad-exit=0 sh -c '
+srun --wait=0 --kill-on-bad-exit=0 bash -c '
     export ZLB_STATE_DIR="$STATE_PREFIX-$SLURMD_NODENAME"
     mkdir -m 700 "$ZLB_STATE_DIR" || exit
     trap "rm -r \"\$ZLB_STATE_DIR\"" EXIT

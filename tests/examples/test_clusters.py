@@ -66,7 +66,7 @@ def test_a_pod_and_a_node_share_one_membership_and_run_commands(
     (tmp_path / "secret").mkdir()
     for name in ("grid.json", "curve.key", "key.pem"):
         shutil.copyfile(tmp_path / "zlb-cluster" / name, tmp_path / "secret" / name)
-    (tmp_path / "srun").write_text('#!/bin/sh\nwhile [ "$1" != sh ]; do shift; done\nexec "$@"\n')
+    (tmp_path / "srun").write_text('#!/bin/sh\nwhile [ "${1#-}" != "$1" ]; do shift; done\nexec "$@"\n')
     (tmp_path / "srun").chmod(0o755)
     (container,) = read_manifest(root)["spec"]["template"]["spec"]["containers"]
     in_pod = {
@@ -79,7 +79,7 @@ def test_a_pod_and_a_node_share_one_membership_and_run_commands(
     on_node["PATH"] = f"{tmp_path}:{environment['PATH']}"
     pod = subprocess.Popen([*AS_PROCESS_ONE, *container["command"]], env=environment | in_pod)
     node = subprocess.Popen(
-        ["sh", root / "examples/slurm.sh", "--slots", "1"], env=environment | on_node, process_group=0
+        [root / "examples/slurm.sh", "--slots", "1"], env=environment | on_node, process_group=0
     )
     try:
         places = set()
@@ -111,26 +111,27 @@ def test_a_pod_and_a_node_share_one_membership_and_run_commands(
 def test_slurm_nodes_that_share_a_temporary_directory_each_start_a_peer(root: Path, tmp_path: Path) -> None:
     programs = {
         "srun": 'echo $1 $2; shift 2; for node in a b; do SLURMD_NODENAME=$node "$@"; done',
-        "zlb-peer": 'basename "$ZLB_STATE_DIR"',
+        "zlb-peer": 'module "$ZLB_STATE_DIR"',
     }
     for name, text in programs.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).write_text(f"#!/bin/bash\n{text}\n")
         (tmp_path / name).chmod(0o755)
     for name in ("grid.json", "curve.key", "key.pem"):
         (tmp_path / name).touch()
     variables = {
         "ZLB_MEMBER": tmp_path,
+        "BASH_FUNC_module%%": '() { basename "$1"; }',  # a site's functions must reach the peers
         "TMPDIR": tmp_path,
         "SLURM_JOB_ID": "7",
         "PATH": f"{tmp_path}:{os.defpath}",
     }
-    output = subprocess.check_output(["sh", root / "examples/slurm.sh"], env=variables, text=True)
+    output = subprocess.check_output([root / "examples/slurm.sh"], env=variables, text=True)
     assert output.split() == ["--wait=0", "--kill-on-bad-exit=0", "zlb-7-a", "zlb-7-b"]
 
 
 def test_the_slurm_template_says_how_to_join(root: Path, tmp_path: Path) -> None:
     done = subprocess.run(
-        ["sh", root / "examples/slurm.sh"],
+        [root / "examples/slurm.sh"],
         env={"HOME": str(tmp_path)},
         capture_output=True,
         text=True,
