@@ -57,6 +57,8 @@ HELLO_NS = SECOND
 """How often sinks say that they are still there."""
 BROKER = "mosquitto", "/usr/sbin/mosquitto"
 MQTT_PORT = 18_883
+LONG_FRAME = 2
+"""The ZMTP flag of a frame whose size takes eight bytes."""
 GREETING = b"\xff" + bytes(8) + b"\x7f\3\0NULL" + bytes(16 + 1 + 31)
 READY = b"\4\x1c\5READY\x0bSocket-Type\0\0\0\6DEALER"
 CONNECT, SUBSCRIBE, PUBLISH = 0x10, 0x82, 0x30
@@ -151,9 +153,10 @@ class ZlbSinks:
             for descriptor, _ in self._poll.poll(0.1):
                 number = self._numbers[descriptor]
                 data = self._sinks[number].recv(1 << 16)
-                while data:  # all messages here are short, and come whole
-                    end = 2 + data[1]
-                    yield number, data[2:end]
+                while data:  # all messages here come whole
+                    start = 9 if data[0] & LONG_FRAME else 2
+                    end = start + int.from_bytes(data[1:start])
+                    yield number, data[start:end]
                     data = data[end:]
 
     def ask_again(self, number: int) -> None:
