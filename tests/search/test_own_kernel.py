@@ -96,6 +96,21 @@ def test_a_result_that_is_no_number_is_explained(result, error):
         score.pack(result)
 
 
+@zlb.kernel
+def total(n: int, value: int = 1, result: int = 2, passed: int = 4):
+    return n == value + result + passed
+
+
+@zlb.kernel
+def end(n: int, start: int = 3, count: int = 4):
+    return n == start + count
+
+
+@pytest.mark.parametrize("kernel", [total, end])
+def test_parameters_may_have_the_names_of_the_loops_variables(kernel):
+    assert [hit.n for hit in kernel.prepare({}).search(0, 9, np.zeros(1, np.uint8), 9).hits] == [7]
+
+
 SIEVE = np.arange(10)
 
 

@@ -280,7 +280,8 @@ def compile_loop(function: Callable[..., int]) -> Callable[..., tuple[int, int]]
     variables = inspect.getclosurevars(function)
     outside = {**variables.builtins, **variables.globals, **variables.nonlocals}
     source = _rewrite(function, outside)
-    names = "".join(f"{name}, " for name in list(inspect.signature(function).parameters)[1:])
+    count = len(inspect.signature(function).parameters)
+    names = "".join(f"p{at}, " for at in range(1, count))  # the user's names may be variables of the loop
     loop = LOOP.format(names=names).strip()
     text = f"@compile(boundscheck=True)\n{source}\n\nfunction = {function.__name__}\n\n@compile\n{loop}\n"
     is_cached = all(map(_is_constant, outside.values()))
