@@ -10,6 +10,7 @@ from typing import Any
 
 import msgpack
 
+from zlb.core.conversions import advise_conversion
 from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.limits import PARAMS_BYTES_MAX
 
@@ -71,7 +72,7 @@ def _check(value: object, depth: int) -> None:
         for inner in value:
             _check(inner, depth - 1)
     elif type(value) not in PLAIN:
-        raise ValueError(f"{type(value).__name__} is not a plain value")
+        raise ValueError(f"{type(value).__name__} is not a plain value{advise_conversion(type(value))}")
 
 
 def _pack_big(value: object) -> msgpack.ExtType:

@@ -17,6 +17,7 @@ from enum import IntEnum
 from itertools import chain
 from typing import Any
 
+from zlb.core.conversions import advise_conversion
 from zlb.core.limits import DATA_DEPTH_MAX, DATA_RESULT_BYTES_MAX, DATA_TEXT_MAX, DATA_VALUES_MAX
 from zlb.store.buffers import BUFFER_BYTES_MIN
 
@@ -121,7 +122,7 @@ class DataWriter:
         numpy, kind = sys.modules.get("numpy"), type(value)
         if numpy is None or not _is_of_numpy(value, numpy):
             module = "" if kind.__module__ in ("builtins", "__main__") else f"{kind.__module__}."
-            raise TypeError(f"{module}{kind.__qualname__}")
+            raise TypeError(f"{module}{kind.__qualname__}{advise_conversion(kind)}")
         array = numpy.asarray(value)
         if array.dtype.hasobject or not array.itemsize or array.dtype.isbuiltin == 2:  # 2: another library's
             raise TypeError(f"numpy.ndarray with dtype {array.dtype}")
