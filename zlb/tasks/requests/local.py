@@ -6,7 +6,13 @@ import sys
 from typing import Any
 
 from zlb.calls.named_tasks import NamedTask, defined_tasks, is_installed, load_task
+from zlb.calls.packing.resources import call_depth
 from zlb.tasks.requests.payloads import answer, read_answer
+
+NESTED_ADVICE = (
+    'in a task or call, name a peer, as in Grid("tcp://127.0.0.1:7001"). A task keeps its slot while it waits, '
+    "so serve it from other peers than the tasks that it calls"
+)
 
 
 class LocalRequest:
@@ -46,4 +52,6 @@ def _find_defined(name: str) -> str | NamedTask:
     if is_installed(name):
         return name
     advice = 'name a peer, as in Grid("tcp://127.0.0.1:7001"), or import the module of the task first'
+    if call_depth():
+        advice = NESTED_ADVICE
     raise ValueError(f"this Grid uses no peers, and this program has no task named {name!r:.70}: {advice}")
