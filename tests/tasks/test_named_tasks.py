@@ -34,8 +34,10 @@ def test_a_task_runs_on_this_machine_as_in_a_package(words, state_dir):
         assert grid.submit("count_words", "a bb ccc", least=2).result(DEADLINE_S) == 2
         assert grid.map("shift", range(0)).result() == []
         assert words.count_words("one two") == 2
-        with pytest.raises(zlb.JobFailed, match=r"call 1 of j-\w+ raised ValueError: unlucky"):
+        with pytest.raises(zlb.JobFailed, match=r"call 1 of j-\w+ raised ValueError: unlucky") as raised:
             grid.map("shift", [12, 13]).result(DEADLINE_S)
+        for failure in raised.value, grid.submit("shift", 13).exception(DEADLINE_S):
+            assert (failure.error_type, failure.error_message) == ("ValueError", "unlucky")
         with pytest.raises(zlb.JobFailed, match="task:die ended its process by SIGABRT"):
             grid.submit(words.die, 1).result(DEADLINE_S)
 

@@ -44,6 +44,8 @@ class JobFailed(ZlbError):
     """A job failed or does not exist, or a named task raised an exception. The text has the last reason.
 
     `reason` is the text without the name of a call that could not be run, and otherwise the whole text.
+    If a task has raised an exception, `error_type` is the name of its class, such as "ValueError", and `error_message`
+    is its text. Otherwise both are empty.
     """
 
     __module__ = "zlb"
@@ -51,6 +53,8 @@ class JobFailed(ZlbError):
     def __init__(self, text: str, reason: str = "") -> None:
         super().__init__(text, ExitCode.FAILED)
         self.reason = reason or text
+        self.error_type = ""
+        self.error_message = ""
 
 
 class RemoteTraceback(Exception):

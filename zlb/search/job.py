@@ -322,10 +322,11 @@ class TaskJob(Job):
 
     def _read(self, number: int, packed: bytes) -> Any:
         from zlb.calls.named_tasks import read_result
+        from zlb.calls.task_functions import make_failure
 
         value, error = read_result(packed)
         if error:
-            raise JobFailed(f"call {number} of {self.id} raised {error}")
+            raise make_failure(f"call {number} of {self.id}", error)
         return value
 
 

@@ -24,7 +24,7 @@ from zlb.calls.client.options import Options
 from zlb.calls.client.program_exit import was_interrupted
 from zlb.calls.future import Future
 from zlb.calls.named_tasks import pack_iterables, read_result
-from zlb.core.grid_errors import JobFailed
+from zlb.calls.task_functions import make_failure
 from zlb.core.limits import PARAMS_BYTES_MAX
 from zlb.drivers.system.cores import count_cores
 from zlb.drivers.system.file_descriptors import read_limit
@@ -247,7 +247,7 @@ class NamedCallQueue:
             call.future.add_done_callback(on_done)
         for number, packed in Job.__iter__(job):
             value, error = read_result(packed)
-            failure = JobFailed(f"call {number} of {job.id} raised {error}") if error else None
+            failure = make_failure(f"call {number} of {job.id}", error) if error else None
             calls[number].future.finish(value, failure)
 
 
