@@ -41,6 +41,7 @@ class RequestSubmitter(LinkedNode):
 
     def on_tick(self, now: int) -> list[Effect]:
         self._absorb(now, self._routes.dial_if_alone(now))
+        self.requests.left_out = self.neighbours.left_out
         return super().on_tick(now)
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:

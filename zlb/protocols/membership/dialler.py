@@ -123,7 +123,8 @@ class Dialler(Subcore):
         self._hints = tuple(hints)
         for endpoint in endpoints:
             self.calls[endpoint] = DialState({Reason.NAMED}, NEVER, HELLO_NS_MIN)
-        self._has_reported_limit = False
+        self.left_out = ""
+        """Which limit has kept a node that wants all peers from dialling one; empty if none has."""
         self._cleanup_at = NEVER
         """When links that nobody uses are looked for."""
 
@@ -233,12 +234,10 @@ class Dialler(Subcore):
 
     def _report_limit(self, dialled: Collection[Endpoint], kind: str) -> None:
         """Tell a node that wants all peers, once. Endpoints that have not answered yet may still make room."""
-        is_due = self._get_config().uses_relays and not self._has_reported_limit
+        is_due = self._get_config().uses_relays and not self.left_out
         if is_due and all(self.calls[endpoint].node for endpoint in dialled):
-            self._has_reported_limit = True
-            self._emit(
-                Notice(f"some peers are left out: one process links with at most {len(dialled)} {kind}")
-            )
+            self.left_out = f"some peers are left out: one process links with at most {len(dialled)} {kind}"
+            self._emit(Notice(self.left_out))
 
     def list_relayed(self) -> list[NodeId]:
         return list(self._relayed.values())

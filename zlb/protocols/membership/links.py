@@ -200,6 +200,11 @@ class Links(Core):
         """Whether any endpoint has yet to answer, including those that neighbours have mentioned."""
         return any(call.node is None for call in self._dialler.calls.values())
 
+    @property
+    def left_out(self) -> str:
+        """See `Dialler.left_out`."""
+        return self._dialler.left_out
+
     def is_working(self, node: NodeId) -> bool:
         """Return whether a neighbour is a peer that is not resting. Before 0.8.0, only those pass jobs on."""
         return self._is_working is not None and self._is_working(node)

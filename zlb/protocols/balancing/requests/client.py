@@ -102,12 +102,14 @@ class _Lane:
     wanted: Wanted
     backlog: OrderedDict[int, _Open] = field(default_factory=OrderedDict)
     health: ReplicaHealth = field(default_factory=ReplicaHealth)
-    replicas: list[NodeId] = field(default_factory=list)
-    """The peers that are ready for them."""
+    replicas: dict[NodeId, int] = field(default_factory=dict)
+    """The peers that are ready for them, each with its workers."""
     workers: int = 0
     """The sum over `replicas`."""
+    changes_seen: int = -1
+    """While it has no requests: `RequestClient._changes` when it last had."""
     served_until: int = 0
-    """When it lost its last replica."""
+    """When it last lost a replica."""
     sent: int = 0
     sent_bytes: int = 0
     """These two count the requests that have an attempt."""
@@ -138,6 +140,13 @@ class RequestClient(Core):
         self._former: dict[NodeId, RequestsOffer] = {}
         self._open: dict[int, _Open] = {}
         self._lanes: dict[Wanted, _Lane] = {}
+        """The lanes that have had requests since the last poll."""
+        self._idle_lanes: OrderedDict[Wanted, _Lane] = OrderedDict()
+        """The others, longest idle first. They learn of changed peers only with their next request."""
+        self._changes = 0
+        """How often a peer has begun, changed or ended its service."""
+        self.left_out = ""
+        """Which limit keeps the program from linking with all peers; empty if none does."""
         self._last_number = 0
         self._changed_lanes: dict[_Lane, None] = {}
         self._changed_replicas: dict[NodeId, None] = {}
@@ -168,7 +177,7 @@ class RequestClient(Core):
 
     def submit(self, now: int, requests: list[Request]) -> list[Effect]:
         for request in requests:
-            lane = self._lanes.get(request.wanted) or self._add_lane(now, request.wanted)
+            lane = self._lanes.get(request.wanted) or self._open_lane(now, request.wanted)
             entry = self._open[request.id] = _Open(request, lane, request.retries, now)
             lane.backlog[request.id] = entry
             self._changed_lanes[lane] = None
@@ -255,8 +264,9 @@ class RequestClient(Core):
         replica.on_offer(now, offer)
         if has_changed:
             self._remember(node, offer)
+            self._changes += 1
             for lane in self._lanes.values():
-                self._find_replicas(now, lane)
+                self._update_replica(now, lane, node)
         if offer.migrates and not offer.load_ns and not replica.attempts:
             self._recall_for(now, node)
 
@@ -273,16 +283,17 @@ class RequestClient(Core):
         self._changed_replicas.pop(node, None)
         for number in reversed(list(replica.attempts)):  # each goes to the front of its backlog
             self._on_reply(now, node, replica, RequestReply(number, ending, why.encode()))
+        self._changes += 1
         for lane in self._lanes.values():
             lane.health.forget(node)
-            self._find_replicas(now, lane)
+            self._update_replica(now, lane, node)
 
     def _poll(self, now: int) -> None:
         """Ask for offers, and repeat the attempts and recalls that may have been lost."""
         backlogs: dict[NodeId, Counter[str]] = {node: Counter() for node in self._peers}
         for lane in self._lanes.values():
             if lane.backlog and lane.replicas:
-                backlogs[lane.replicas[0]][lane.wanted.task] += len(lane.backlog)
+                backlogs[next(iter(lane.replicas))][lane.wanted.task] += len(lane.backlog)
         for node, backlog in backlogs.items():
             if node not in self._replicas or self._replicas[node].offer.state is not ServiceState.NONE:
                 self._send(node, RequestsAsk(tuple(backlog.items())))
@@ -314,7 +325,7 @@ class RequestClient(Core):
 
     def _list_usable(self, now: int, lane: _Lane) -> list[NodeId]:
         answering = [node for node in lane.replicas if not self._replicas[node].is_silent(now)]
-        return lane.health.select(now, answering or lane.replicas)
+        return lane.health.select(now, answering or list(lane.replicas))
 
     def _send_backlog(self, now: int, lane: _Lane) -> None:
         while lane.backlog and lane.has_room:
@@ -406,30 +417,33 @@ class RequestClient(Core):
 
     # -- lanes
 
-    def _add_lane(self, now: int, wanted: Wanted) -> _Lane:
-        lane = self._lanes[wanted] = _Lane(wanted)
-        self._find_replicas(now, lane)
+    def _open_lane(self, now: int, wanted: Wanted) -> _Lane:
+        lane = self._lanes[wanted] = self._idle_lanes.pop(wanted, _Lane(wanted))
+        if lane.changes_seen != self._changes:
+            lane.health.keep_sessions({node: replica.began_at for node, replica in self._replicas.items()})
+            for node in [*lane.replicas, *self._replicas]:
+                self._update_replica(now, lane, node)
         return lane
 
-    def _find_replicas(self, now: int, lane: _Lane) -> None:
-        if lane.replicas:
+    def _update_replica(self, now: int, lane: _Lane, node: NodeId) -> None:
+        """Add a peer to a lane or remove it, as its present offer says."""
+        if node in lane.replicas:
+            lane.workers -= lane.replicas.pop(node)
             lane.served_until = now
-        lane.replicas = [
-            node
-            for node, replica in self._replicas.items()
-            if replica.offer.state is ServiceState.READY and lane.wanted.suits(replica.offer)
-        ]
-        lane.workers = sum(self._replicas[node].offer.workers for node in lane.replicas)
-        self._changed_lanes[lane] = None
+        replica = self._replicas.get(node)
+        if replica and replica.offer.state is ServiceState.READY and lane.wanted.suits(replica.offer):
+            lane.replicas[node] = replica.offer.workers
+            lane.workers += replica.offer.workers
+            self._changed_lanes[lane] = None
 
     def _review_lanes(self, now: int) -> None:
-        """Explain long waits, end hopeless ones, and forget old lanes."""
-        idle = []
-        for lane in self._lanes.values():
+        """Explain long waits, end hopeless ones, and put idle lanes aside."""
+        for lane in list(self._lanes.values()):
             if not lane.backlog:
                 lane.is_reported = False
                 if not lane.sent:
-                    idle.append(lane.wanted)
+                    lane.changes_seen = self._changes
+                    self._idle_lanes[lane.wanted] = self._lanes.pop(lane.wanted)
             elif lane.replicas:
                 why = (
                     f"all {lane.workers} workers are busy, and {len(lane.backlog):,} requests are queued here"
@@ -437,11 +451,13 @@ class RequestClient(Core):
                 self._report_wait(now, lane, why, SLOW_NS)
             else:
                 absence = explain_absence(lane.wanted, self._replicas, self._former)
+                if self.left_out:
+                    absence = absence._replace(why=f"{absence.why}; but {self.left_out}")
                 self._give_up_late(now, lane, absence)
                 if lane.backlog and (absence.may_end or self._wait_ns):
                     self._report_wait(now, lane, absence.why, UNKNOWN_NS)
-        for wanted in idle[:-IDLE_LANES_MAX]:
-            del self._lanes[wanted]
+        while len(self._idle_lanes) > IDLE_LANES_MAX:
+            self._idle_lanes.popitem(last=False)
 
     def _report_wait(self, now: int, lane: _Lane, why: str, after_ns: int) -> None:
         first = next(iter(lane.backlog.values()))

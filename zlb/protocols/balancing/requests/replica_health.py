@@ -10,6 +10,7 @@ everywhere, so they never let that gap grow far, and while all replicas are susp
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from zlb.core.ids import NodeId
@@ -88,3 +89,9 @@ class ReplicaHealth:
 
     def forget(self, node: NodeId) -> None:
         self._streaks.pop(node, None)
+
+    def keep_sessions(self, began_at: Mapping[NodeId, int]) -> None:
+        """Forget the failures of sessions that have ended. `began_at` has the start of each present one."""
+        for node, streak in list(self._streaks.items()):
+            if node not in began_at or streak.failed_at <= began_at[node]:
+                self.forget(node)

@@ -48,6 +48,7 @@ class Replica:
 
     def __init__(self, now: int, offer: RequestsOffer) -> None:
         self.offer = offer
+        self.began_at = now
         self.unconfirmed: Unconfirmed[SentRequest] = Unconfirmed()
         self.attempts: dict[int, int] = {}
         """The id of the request of each attempt that has no reply, oldest first."""

@@ -1,0 +1,124 @@
+"""A client of requests by itself, with many peers and many combinations of labels."""
+
+import itertools
+import random
+
+import pytest
+
+from tests.support.one_account import in_one_account
+from zlb.core.effects import Emit, Send
+from zlb.core.limits import PEERS_KNOWN_MAX, SECOND
+from zlb.core.work import Ending
+from zlb.nodes.request_submitter import RequestSubmitter
+from zlb.protocols.balancing.requests.client import Request, RequestClient, RequestEnded
+from zlb.protocols.balancing.requests.replicas import Wanted
+from zlb.wire.capabilities import CURRENT
+from zlb.wire.messages import Welcome
+from zlb.wire.request_messages import RequestReply, RequestsDone, RequestsOffer, RequestsSent, ServiceState
+
+PEERS = 20
+PAIRS = [f"e{one}|e{other}" for one, other in itertools.combinations(range(PEERS), 2)]
+
+
+def make_offer(label, session=7):
+    return RequestsOffer(1, session, session, ServiceState.READY, ("predict",), (label,), 1, 0, True, "")
+
+
+class Client:
+    """A `RequestClient` whose peer `pN` has the label `eN`."""
+
+    def __init__(self):
+        self.core, self.now, self.numbers = RequestClient(random.Random(1)), 0, itertools.count()
+        self.core.on_start(0)
+        for number in range(PEERS):
+            self.join(f"p{number}", f"e{number}")
+
+    def join(self, node, label, session=7):
+        self.core.on_peer(node)
+        self.core.on_message(self.now, node, make_offer(label, session))
+
+    def submit(self, label):
+        """Return the peer and the number of the attempt."""
+        request = Request(next(self.numbers), Wanted("predict", (label,)), b"x")
+        (send,) = (one for one in self.core.submit(self.now, [request]) if isinstance(one, Send))
+        assert isinstance(send.message, RequestsSent)
+        return send.to, send.message.requests[-1].number
+
+    def call(self, label, broken=""):
+        """Return the peer that has answered."""
+        node, number = self.submit(label)
+        self.now += 1
+        reply = RequestReply(number, Ending.RAISED if node == broken else Ending.RETURNED)
+        self.core.on_message(self.now, node, RequestsDone((reply,), 0))
+        return node
+
+    def rest(self):
+        self.now += SECOND // 2
+        self.core.on_tick(self.now)
+
+
+@pytest.fixture
+def matches(monkeypatch):
+    """Each comparison of what requests want with what a peer offers."""
+    made, suits = [], Wanted.suits
+    monkeypatch.setattr(Wanted, "suits", lambda *pair: made.append(pair) or suits(*pair))
+    return made
+
+
+def test_a_change_of_a_peer_costs_nothing_for_labels_without_requests(matches):
+    client = Client()
+    for pair in PAIRS:
+        client.call(pair)
+    client.rest()
+    matches.clear()
+    client.core.on_lost(client.now, "p0", "silent")
+    client.join("new", "e0")
+    assert not matches
+    assert {client.call("e0|e1") for _ in range(20)} == {"new", "p1"}
+    client.rest()
+    matches.clear()
+    client.call("e0|e1")
+    assert not matches
+
+
+def test_a_change_of_a_peer_is_not_compared_with_the_other_peers(matches):
+    client = Client()
+    for pair in PAIRS:
+        client.submit(pair)
+    matches.clear()
+    client.core.on_lost(client.now, "p0", "silent")
+    assert not matches
+    client.join("new", "e0")
+    assert len(matches) == len(PAIRS)
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_failures_outlast_a_time_without_requests_but_not_their_session(has_restarted):
+    client = Client()
+    for _ in range(200):
+        client.call("e0|e1", broken="p0")
+    client.rest()
+    client.join("other", "e2")
+    if has_restarted:
+        client.core.on_lost(client.now, "p0", "restarted")
+        client.join("p0", "e0", session=8)
+    used = [client.submit("e0|e1")[0] for _ in range(10)]
+    assert (used.count("p0") > 1) == has_restarted
+
+
+@pytest.mark.parametrize("peers", [PEERS_KNOWN_MAX + 1, PEERS_KNOWN_MAX + 2])
+def test_a_refusal_names_the_limit_of_links_if_peers_are_left_out(peers):
+    endpoints = [f"tcp://10.0.0.1:{7000 + number}" for number in range(peers)]
+    node = in_one_account(RequestSubmitter("c0", 1, endpoints[:1], random.Random(1)))
+    node.on_start(0)
+    for number, endpoint in enumerate(endpoints):
+        mentioned = tuple(endpoints[number + 1 : number + 2])
+        node.on_message(
+            0, endpoint, Welcome(f"p{number}", 1, endpoint, endpoint, "", mentioned, software=CURRENT)
+        )
+        node.on_message(0, f"p{number}", make_offer("cpu"))
+    node.requests.submit(0, [Request(1, Wanted("predict", ("gpu",)), b"x")])
+    events = [effect.event for effect in node.on_tick(3 * SECOND) if isinstance(effect, Emit)]
+    (why,) = (event.value.decode() for event in events if isinstance(event, RequestEnded))
+    assert "lack these labels" in why
+    assert (f"at most {PEERS_KNOWN_MAX}" in why) == (peers > PEERS_KNOWN_MAX + 1)
