@@ -7,7 +7,7 @@ import sys
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 import pytest
 
@@ -31,6 +31,7 @@ class SandboxedPeer(NamedTuple):
     endpoint: str
     pid: int
     home: Path
+    output: IO[str]
 
 
 @contextmanager
@@ -79,7 +80,7 @@ def start_sandboxed_peer(home, *options, variables=()):
             line = process.stdout.readline()
             found = re.search(r"listening on ([^\s,]+),", line)
             assert found, line
-            yield SandboxedPeer(found[1], pid, home)
+            yield SandboxedPeer(found[1], pid, home, process.stdout)
         finally:
             if process.poll() is None:
                 os.kill(pid, 9)

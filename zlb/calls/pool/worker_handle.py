@@ -210,6 +210,8 @@ class WorkerHandle(WorkerProcess):
         """Stands for a batch that was withdrawn during the set-up, and takes its empty reply."""
         self.is_retired = False
         """It gets no more batches, and is killed once it has none."""
+        self.is_exiting = False
+        """Whether it was asked to exit. It is killed at `kill_at`."""
         self._is_frozen = False
         """Whether its processes are stopped, because its run or its peer is paused or limited."""
         self._runs_commands = False
@@ -291,6 +293,12 @@ class WorkerHandle(WorkerProcess):
         if not self.batches:
             self.since, batch.started = time.monotonic_ns(), True
         self.batches.append(batch)
+
+    def ask_to_exit(self, kill_at: int) -> None:
+        """Let an idle worker end as a Python program does, after the next `flush`."""
+        self._queue(())
+        self.is_exiting = True
+        self.kill_at = kill_at
 
     def set_frozen(self, is_frozen: bool) -> None:
         if is_frozen != self._is_frozen:

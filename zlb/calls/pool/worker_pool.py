@@ -62,6 +62,8 @@ from zlb.wire.call_batches import Died, NotRun, Recalled, RunSetup
 
 KILL_NS = SECOND
 """A call that goes on for this long after an interrupt is killed with its process."""
+EXIT_NS = 3 * SECOND
+"""For a worker's exit handlers. With `REQUEST_STOP_NS`, it stays below the 30 s after which Kubernetes kills a peer."""
 GATHER_NS = 400_000
 """While all workers have many tiny batches queued, replies gather for this long: a wake-up costs more than one call."""
 OUTDATED_IDLE_NS = 2 * SECOND
@@ -212,7 +214,7 @@ class WorkerPool:
         with self._lock:
             group.is_closed = True
             for worker in group.workers:
-                if not worker.is_cleaning_up:
+                if not (worker.is_cleaning_up or worker.is_exiting):
                     self._retire(worker)
             self._check_at = 0
         self.wake()
@@ -234,9 +236,12 @@ class WorkerPool:
             return self._freezer.list_pids(self._workers)
 
     def close(self) -> None:
-        """Close all groups and wait for that."""
+        """Close all groups and wait for that. Idle workers of requests get `EXIT_NS` to exit by themselves."""
         with self._lock:
             self._closing = True
+            for worker in self._workers:
+                if worker.serves_requests and not (worker.batches or worker.is_retired):
+                    worker.ask_to_exit(time.monotonic_ns() + EXIT_NS)
             for group in self._groups:
                 self.close_group(group)
         self.wake()
@@ -638,6 +643,8 @@ class WorkerPool:
         group.setup_ns = max(group.setup_ns, worker.setup_ns)
         if len(worker.batches) > 1 and (now >= worker.overdue_at or worker.batches[0].stopped):
             group.queue.extendleft(worker.take_back())
+        if worker.is_exiting and now < worker.kill_at:
+            return worker.kill_at
         if not worker.batches:
             self._check_idle(now, worker, group)
             return NEVER

@@ -100,7 +100,12 @@ class WorkerLoop:
     def run(self) -> None:
         claimed = 0
         while True:
-            ticket, setup, measures_memory, *batch = self._receive()
+            request = self._receive()
+            if not request:  # see `WorkerHandle.ask_to_exit`
+                from zlb.calls.worker.clean_exit import exit_cleanly
+
+                exit_cleanly()
+            ticket, setup, measures_memory, *batch = request
             if setup:  # it applies to later batches too, even if this one is taken back
                 self._setup = setup
             if claimed < ticket:

@@ -39,6 +39,7 @@ from zlb.core.work import Ending, Serve, Served
 from zlb.drivers.reactor import Reactor, Step
 from zlb.drivers.system.gpus import Gpus
 from zlb.nodes.peer import Peer
+from zlb.nodes.peer_parts.life import PeerPhase
 from zlb.protocols.balancing.requests.desk import Service
 from zlb.tasks.requests.served_tasks import ImportReport, import_tasks, serve_request
 from zlb.wire.call_batches import Died, NotRun
@@ -139,7 +140,12 @@ class RequestWorkers:
     def _on_output(self, batch: Batch | None, stream: int, data: bytes) -> None:
         """What tasks print goes to the peer's log."""
         lines = data.decode(errors="replace").splitlines()
-        self._call(lambda now: [Emit(Notice(f"task: {escape_controls(line)}")) for line in lines if line])
+        notices = [Notice(f"task: {escape_controls(line)}") for line in lines if line]
+        if self._peer.life.phase is PeerPhase.STOPPED:  # exit handlers run after the reactor's last step
+            for notice in notices:
+                self._reactor.on_event(notice)
+        else:
+            self._call(lambda now: list(map(Emit, notices)))
 
     # -- imports
 
