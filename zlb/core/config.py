@@ -264,6 +264,8 @@ class PeerConfig(Struct, frozen=True):
     """A peer that has had nothing to do for this long stops, as on a machine that is paid by the hour; None: never."""
     searches_only: bool = False
     """Whether to refuse Python calls, named tasks and their data, because neighbours are not authenticated."""
+    requests_only: bool = False
+    """Whether its slots are for requests alone. It then reports none, so nodes of any release plan without it."""
     memory: int = UNLIMITED_BYTES
     """The bytes that Python calls can reserve."""
     gpus: tuple[str, ...] = ()

@@ -367,6 +367,12 @@ class FeedTaken(NamedTuple):
     listen: str
 
 
+class ServingChanged(NamedTuple):
+    """A peer has begun or ceased to take requests."""
+
+    is_serving: bool
+
+
 class Notice(NamedTuple):
     """One line for a person who watches; nothing depends on it."""
 
@@ -441,6 +447,7 @@ Event = (
     | FeedTableChanged
     | GatewayMet
     | GatewayHeard
+    | ServingChanged
     | Notice
     | FileAnswered
     | Stopped

@@ -15,7 +15,7 @@ import zmq
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
 from zlb.drivers.random_names import draw_node_id
-from zlb.drivers.running_nodes import NAMED_ONLY, list_running
+from zlb.drivers.running_nodes import NAMED_ONLY, RunningNode, list_running
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.keyed_call import REFUSED, call_peers
 from zlb.membership.machine_checks import Finding
@@ -28,10 +28,14 @@ ANSWER_S = 5
 """A peer answers from its event loop, which runs no user code, so this is ample even on a busy machine."""
 
 
+def list_own_peers(state_dir: Path) -> list[RunningNode]:
+    nodes = list_running(state_dir) + list_running(state_dir, NAMED_ONLY)
+    return [node for node in nodes if node.kind == "peer"]
+
+
 def probe_peers(state_dir: Path) -> Iterator[Finding]:
     """Yield a finding for each peer of the state directory on this machine, or a problem if there is no peer."""
-    nodes = list_running(state_dir) + list_running(state_dir, NAMED_ONLY)
-    peers = [node for node in nodes if node.kind == "peer"]
+    peers = list_own_peers(state_dir)
     if not peers:
         yield Finding("peer", "none runs on this machine", "start one with zlb-peer", is_problem=True)
     for peer in peers:

@@ -42,6 +42,7 @@ from zlb.core.events import (
     NeighbourUp,
     Notice,
     RosterKnown,
+    ServingChanged,
     Stopped,
 )
 from zlb.core.ids import Address, Endpoint, JobId, NodeId, RunId, is_endpoint
@@ -122,10 +123,12 @@ from zlb.wire.messages import (
     TaskTransfer,
     Welcome,
 )
-from zlb.wire.request_messages import RequestsAsk, RequestsSent, RequestsWaiting
+from zlb.wire.request_messages import RequestsAsk, RequestsSent, RequestsWaiting, ServiceState
 from zlb.wire.status_messages import NodeStatus
 from zlb.wire.tracker_messages import HeartbeatAck, Roster, TrackerReply
 from zlb.wire.transport_messages import TransferProgress
+
+REQUESTS_ONLY = "it serves only requests"
 
 
 class Peer(MonitoredNode):
@@ -167,6 +170,9 @@ class Peer(MonitoredNode):
         """Messages between our own coordinators and our worker."""
         self._others_due_at: int | None = None
         """The deadline before a series of the shortcuts in `on_message`, which cannot make most parts due sooner."""
+        self._has_ready_workers = False
+        self._is_serving = False
+        """What the latest `ServingChanged` has said."""
 
         self.gossip = Gossip(me, incarnation, config.gossip)
         self.neighbours = Links(
@@ -235,7 +241,7 @@ class Peer(MonitoredNode):
             rng,
             self.capacity,
             links=self._offer_link_facts(),
-            knows_kernel=self._setup.knows_kernel,
+            knows_kernel=self._knows_kernel,
             review_mining=self._setup.review_mining,
             device_probes=self._setup.device_probes,
             loaded_version=self._setup.loaded_version,
@@ -428,6 +434,7 @@ class Peer(MonitoredNode):
 
     def on_service(self, now: int, service: Service) -> list[Effect]:
         """Handle a change of the workers that serve requests."""
+        self._has_ready_workers = service.state is ServiceState.READY
         self._absorb(now, self.tasks.on_service(now, service))
         self._settle(now)
         return self.flush()
@@ -455,12 +462,18 @@ class Peer(MonitoredNode):
         return filter(None, map(self.coordinators.coordinator, self.coordinators.jobs))
 
     def _has_kernel(self, name: str) -> bool:
-        return self._setup.has_kernel(name)
+        return not self.config.requests_only and self._setup.has_kernel(name)
+
+    def _knows_kernel(self, name: str) -> bool:
+        return not self.config.requests_only and self._setup.knows_kernel(name)
+
+    def _explain_idleness(self) -> str:
+        if self.worker.resting:
+            return self.life.rest_reason or "draining"
+        return REQUESTS_ONLY if self.config.requests_only else self.worker.explain_idleness()
 
     def _describe(self, now: int) -> NodeStatus:
-        reason = (
-            (self.life.rest_reason or "draining") if self.worker.resting else self.worker.explain_idleness()
-        )
+        reason = self._explain_idleness()
         submitters = tuple(filter(self._may_be_submitter, self.worker.coordinators))
         return NodeStatus(
             self.worker.tested,
@@ -492,7 +505,7 @@ class Peer(MonitoredNode):
         jobs = self.worker.load(self.config.measure_kernel)
         tasks_ns = self.tasks.measure_wait_ns(now, self.calls.estimate_left_ns())
         left_ns = min(jobs.left_ns + tasks_ns, LOAD_NS_MAX)
-        slots = 0 if self.worker.resting else jobs.slots
+        slots = 0 if self.worker.resting or self.config.requests_only else jobs.slots
         queue = jobs.queue + self.tasks.unfinished + self.calls.unfinished
         return Load(left_ns, jobs.rate, queue, slots, tasks_ns, self.capacity.busy_slots)
 
@@ -515,6 +528,8 @@ class Peer(MonitoredNode):
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case TasksMoved() | TasksWanted() | TasksDone() | TasksDoneAck() | TasksCancel():
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
+            case RequestsWaiting() if self.config.requests_only and self.gossip.is_working(src):
+                pass  # that peer gives nothing to one without slots; the client recalls such requests
             case RequestsAsk() | RequestsSent() | RequestsWaiting():
                 self._absorb(now, self.tasks.on_message(now, src, message) or [])
             case FunctionsAsk():
@@ -541,7 +556,8 @@ class Peer(MonitoredNode):
 
     def _on_load_update(self, now: int, src: NodeId, message: LoadUpdate) -> None:
         hearsay = self.gossip.on_load_update(now, message)
-        if message.slots:
+        # Others with this option report no slots either. A resting one gets no request, as no client names it.
+        if message.slots or self.config.requests_only:
             self._absorb(now, self.tasks.on_load(now, src, message.tasks_ns))
             self.tasks.on_hearsay(src, hearsay)
         else:
@@ -611,6 +627,10 @@ class Peer(MonitoredNode):
             for part in (self.calls, self.tasks, self.worker):
                 self._absorb(now, part.on_capacity(now))
             self._deliver_own(now)
+        is_serving = self._has_ready_workers and not self.worker.resting
+        if is_serving != self._is_serving:
+            self._is_serving = is_serving
+            self._emit(ServingChanged(is_serving))
         if self.life.phase is PeerPhase.STOPPING:
             self._continue_stop(now)
 

@@ -67,6 +67,8 @@ class PeerOptions:
     """The limits that the user has given, which win over saved ones. See `with_limits`."""
     tasks: tuple[str, ...] = ()
     """The modules whose `@zlb.task` functions it serves as requests."""
+    requests_only: bool = False
+    """Whether it takes no other work."""
 
     def with_limits(self, limits: PeerLimits) -> PeerOptions:
         """Return the options with `slots` and `lending` set to the limits that are given."""

@@ -39,7 +39,7 @@ from zlb.log_once import log_once
 from zlb.membership.connections import expand_trackers, open_bus
 from zlb.membership.peer_settings import describe_functions
 from zlb.membership.signing_key import own_key
-from zlb.nodes.peer import Peer
+from zlb.nodes.peer import REQUESTS_ONLY, Peer
 from zlb.nodes.peer_parts.setup import PLAIN_SETUP, PeerSetup
 from zlb.peer.idle_policy import IdleDetector, IdleMonitor, describe_idle_detection
 from zlb.peer.local_nodes import NodeWatch
@@ -101,6 +101,8 @@ def run_peer(
     stop = stop or StopToken()
     options = apply_settings(options)
     if options.tasks and options.grid and not permits(options.grid.role, Operation.SUBMIT_TASKS):
+        if options.requests_only:
+            raise ZlbError(VOLUNTEER_SERVES_NOTHING, ExitCode.USAGE)
         log_once(VOLUNTEER_SERVES_NOTHING)
         options = replace(options, tasks=())
     state.share = options.lending.share
@@ -415,6 +417,7 @@ def _configure(options: PeerOptions, slots: int, gpus: Gpus) -> PeerConfig:
         trackers=len(options.trackers),
         idle_ns_max=options.idle_ns_max,
         searches_only=options.insecure,
+        requests_only=options.requests_only,
         memory=memory_here(),
         gpus=gpus.names[:DEVICES_MAX],
         labels=read_labels(options.labels),
@@ -427,7 +430,8 @@ def _make_setup(options: PeerOptions, state: State, me: NodeId) -> PeerSetup:
     auditor = PayoutAuditor(me, _make_payee(options, state))
     setup = PeerSetup(keeps_jobs=True, policy=options.policy, review_mining=auditor.review)
     if options.grid or options.functions_from or options.sandbox:  # else only our own account can use it
-        return setup._replace(host=read_host_name(), functions=describe_functions(options.settings))
+        functions = "only requests" if options.requests_only else describe_functions(options.settings)
+        return setup._replace(host=read_host_name(), functions=functions)
     return setup
 
 
@@ -467,6 +471,8 @@ def _name_owners(options: PeerOptions, state: State, sandbox: Sandbox | None, bu
     if options.insecure:
         return FunctionOwners(refusal="it was started with --insecure, which allows searches only")
     confinement = None if sandbox is None else Confinement(sandbox)
+    if options.requests_only:
+        return FunctionOwners(refusal=f"{REQUESTS_ONLY} (--requests-only)", confinement=confinement)
     member = None if options.grid is None else options.grid.read_membership()
     return FunctionOwners(
         (state.path, default_state_dir()),

@@ -17,17 +17,21 @@ from zlb.core.errors import ExitCode
 @shared.command("doctor")
 @shared.state_dir_option("Machine", "Where keys and membership are kept.")
 @option("--probe", is_flag=True, help="Only check that this machine's peer answers; for health checks.")
+@option("--ready", is_flag=True, help="Like --probe, and check that the peer serves its --tasks.")
 @option("--json", "as_json", heading="Output", is_flag=True, help="One JSON object per line.")
 @click.pass_context
-def doctor(ctx: click.Context, state_dir: Path, probe: bool, as_json: bool) -> None:
+def doctor(ctx: click.Context, state_dir: Path, probe: bool, ready: bool, as_json: bool) -> None:
     """Diagnose keys, clock, versions, membership and connectivity, and suggest fixes.
 
     The exit code is 0 if nothing is wrong, otherwise 6.
     """
     from zlb.membership.machine_checks import check_machine
     from zlb.membership.peer_probe import probe_peers
+    from zlb.membership.peer_readiness import check_readiness
 
     check = probe_peers if probe else check_machine
+    if ready:
+        check = check_readiness
     problems = 0
     for finding in check(state_dir):
         problems += finding.is_problem

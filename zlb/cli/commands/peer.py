@@ -36,6 +36,7 @@ from zlb.core.events import (
     NeighbourLost,
     NeighbourUp,
     Notice,
+    ServingChanged,
     WorkBegan,
     WorkerAccused,
 )
@@ -150,6 +151,7 @@ Running requests finish in both cases, after SIGTERM for up to 25 s.
     multiple=True,
     help="Keep this module imported in each slot, and serve its @zlb.task functions as requests; repeatable.",
 )
+@option("--requests-only", is_flag=True, help="With --tasks: take no calls, commands, searches or jobs.")
 @option("--max-cpu", type=types.PercentType(), default=100, help="CPU limit per slot, in percent.")
 @option(
     "--nice",
@@ -257,7 +259,7 @@ def _list_peer(given: Mapping[str, Any]) -> NodeEntry:
     """List the peer in its state directory until the command ends."""
     is_usual = given["listen"] in (types.DEFAULT_PEER, types.DEFAULT_OPEN_PEER) and not given.get("insecure")
     may_rest = given["idle_only"] or given["quiet_hours"]  # a search would wait while its user types
-    takes_searches = not (may_rest or _is_wired_by_hand(given))
+    takes_searches = not (may_rest or given["requests_only"] or _is_wired_by_hand(given))
     entry = NodeEntry(given["state_dir"], "peer", takes_searches, group="" if is_usual else NAMED_ONLY)
     return click.get_current_context().with_resource(entry)
 
@@ -389,6 +391,8 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         raise click.UsageError(str(error)) from None
     if (given["allow_read"] or given["allow_network"]) and not given["sandbox"]:
         raise click.UsageError("--allow-read and --allow-network need --sandbox")
+    if given["requests_only"] and not tasks:
+        raise click.UsageError("--requests-only needs --tasks")
     options = PeerOptions(
         policy=policy,
         listen=given["listen"],
@@ -408,6 +412,7 @@ def read_options(given: Mapping[str, Any]) -> PeerOptions:
         trust_owner=given["trust_owner"],
         gpus=gpus,
         tasks=tasks,
+        requests_only=given["requests_only"],
         labels=tuple(given["label"]),
         hash_on=find_devices(given["hash_on"]),
     )
@@ -447,11 +452,14 @@ def serve(
     from zlb.drivers.state_dir import State
     from zlb.drivers.system.directories import PEER_STATE_VARIABLE
     from zlb.drivers.system.priorities import lower_session_priority
+    from zlb.membership.peer_readiness import ServingEntry
     from zlb.peer.run_peer import PeerEvent, PeerStarted, run_peer
 
     def on_event(event: PeerEvent) -> None:
         if isinstance(event, PeerStarted) and entry is not None:
             entry.publish(Endpoint(endpoints.with_host(event.endpoint, "127.0.0.1")), options.grid_id)
+        if isinstance(event, ServingChanged):
+            serving.update(event.is_serving)
         journal.on_event(event)
         if isinstance(event, PeerStarted) and is_lasting and not is_silent:
             journal.say(f"this peer keeps running if its terminal is closed; to stop it: kill {os.getpid()}")
@@ -470,6 +478,7 @@ def serve(
         PeerLog(given["json"], given["quiet"], given["verbose"], is_alone, is_found) as journal,
         shared.log_lines(journal.say, is_silent),
         State(state_dir, options.trackers) as state,
+        ServingEntry(state_dir) as serving,
         outlive_terminal() if _is_own_machine(options.grid) else nullcontext(False) as is_lasting,
         stop_on_signals() as stop,
         drain_on_signal() as drain,

@@ -33,7 +33,8 @@ class PeerTrackers(Subcore):
         self._absorb = absorb
         self._links = links
         self.client = TrackerClient(config.trackers)
-        self.registration = Registration(links.me, links.incarnation, links.listen, config.worker.slots, rng)
+        slots = 0 if config.requests_only else config.worker.slots
+        self.registration = Registration(links.me, links.incarnation, links.listen, slots, rng)
         self._found: tuple[Endpoint, ...] = ()
         """The trackers that the driver has found, as opposed to those that the user has named."""
         self._leave_ask: int | None = None

@@ -1,0 +1,108 @@
+"""A peer as a replica in a deployment: `--requests-only`, `zlb doctor --ready`, and the exit of its workers."""
+
+import os
+import signal
+
+import pytest
+
+from tests.support.processes import ENOUGH_S, Peer, free_endpoints, run_zlb
+from tests.support.sandboxed_peer import make_home, needs_sandbox, start_sandboxed_peer
+from tests.support.waiting import wait_until
+from zlb import Grid, Refused
+from zlb.membership.peer_readiness import check_readiness
+
+pytestmark = pytest.mark.slow
+MODEL = """
+import atexit, gc, os, threading, time, zlb
+
+while os.path.exists(os.environ.get("LOADING", "")):
+    time.sleep(0.01)
+rows = open(os.environ.get("ROWS", os.devnull), "w")
+atexit.register(print, "handler has run")
+
+@zlb.task
+def evaluate(text):
+    eval(text)
+"""
+
+
+@pytest.fixture
+def start(spawn, tmp_path):
+    def start(*options):
+        (tmp_path / "model.py").write_text(MODEL)
+        (endpoint,) = free_endpoints(1)
+        options = "--listen", endpoint, "--slots=1", "--nice=0", "--simd=hashlib", "--tasks=model", *options
+        variables = {"PYTHONPATH": tmp_path, "ROWS": tmp_path / "rows", "LOADING": tmp_path / "loading"}
+        more = {name: str(path) for name, path in variables.items()}
+        state = f"--state-dir={tmp_path / 'state'}"
+        peer = spawn(Peer, "zlb.cli.commands.peer", *options, state, more=more, prefix=("env",))
+        peer.endpoint = endpoint
+        peer.wait_for("listening on")
+        return peer
+
+    return start
+
+
+def evaluate(peer, *texts):
+    with Grid(peer.endpoint, wait=ENOUGH_S) as grid:
+        for text in texts:
+            grid.options(balance=True).submit("evaluate", text).result(ENOUGH_S)
+
+
+def test_a_dedicated_peer_is_ready_once_it_serves_and_refuses_calls(start, environment, tmp_path):
+    state = tmp_path / "state"
+    doctor = "doctor", f"--state-dir={state}"
+    (tmp_path / "loading").touch()
+    peer = start("--requests-only")
+    assert run_zlb((*doctor, "--ready"), environment).code == 6
+    assert run_zlb((*doctor, "--probe"), environment).code == 0
+    (tmp_path / "loading").unlink()
+    peer.wait_for("serving the tasks")
+    assert run_zlb((*doctor, "--ready"), environment).code == 0
+
+    with Grid(peer.endpoint, state_dir=state, wait=0) as grid:
+        with pytest.raises(Refused, match="serves only requests"):
+            grid.submit(abs, -1).result(ENOUGH_S)
+        (tmp_path / "loading").touch()
+        assert grid.options(balance=True, retries=0).submit("evaluate", "os._exit(1)").exception(ENOUGH_S)
+    wait_until(lambda: any(finding.is_problem for finding in check_readiness(state)))
+
+
+def test_no_peer_is_not_ready(tmp_path):
+    assert any(finding.is_problem for finding in check_readiness(tmp_path))
+
+
+def test_requests_only_needs_tasks(zlb):
+    ended = zlb("peer", "--requests-only")
+    assert (ended.code, "needs --tasks" in ended.err) == (2, True)
+
+
+@pytest.mark.parametrize(
+    "leftover",
+    ["atexit.register(time.sleep, 1.2)", "threading.Thread(target=lambda: time.sleep(600)).start()"],
+    ids=["slow handler", "thread"],
+)
+def test_an_idle_worker_exits_as_python_does(start, tmp_path, leftover):
+    peer = start()
+    evaluate(peer, "rows.write('row')", "gc.collect()", leftover)
+    peer.popen.send_signal(signal.SIGTERM)
+    peer.wait_for("task: handler has run")
+    assert peer.popen.wait(ENOUGH_S) == 0
+    assert (tmp_path / "rows").read_text() == "row"
+
+
+def test_a_handler_that_hangs_does_not_keep_the_peer(start):
+    peer = start()
+    evaluate(peer, "atexit.register(time.sleep, 600)")
+    assert peer.end(signal.SIGTERM) == 0
+
+
+@needs_sandbox
+def test_a_sandboxed_worker_runs_its_handlers():
+    with make_home() as home:
+        (home / "model.py").write_text(MODEL)
+        options = "--slots=1", "--nice=0", "--simd=hashlib", "--tasks=model", "--allow-read=model.py"
+        with start_sandboxed_peer(home, *options, "--requests-only") as peer:
+            evaluate(peer, "1")
+            os.kill(peer.pid, signal.SIGTERM)
+            assert "task: handler has run" in peer.output.read()
