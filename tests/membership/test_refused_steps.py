@@ -177,6 +177,7 @@ def ask_over(link, monkeypatch, is_readable, is_set_up=True):
     library.Context().socket.return_value = link
     library.Poller().poll.return_value = ready
     monkeypatch.setattr(keyed_call, "zmq", library)
+    monkeypatch.setattr(keyed_call, "make_poller", library.Poller)
     monkeypatch.setattr(keyed_call, "await_setups", lambda watches: is_set_up)
     question = ErrorReply(keyed_call.REFUSED.code, "any message")
     return list(

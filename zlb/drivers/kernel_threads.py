@@ -6,12 +6,12 @@ in processes, which SIGSTOP can stop safely.
 
 from __future__ import annotations
 
+import queue
 import threading
 import time
 from collections import OrderedDict
 from collections.abc import Sequence
 from functools import partial
-from queue import SimpleQueue
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
@@ -35,6 +35,7 @@ from zlb.drivers.benchmark import RateMeasurement
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.numba_loader import NumbaLoader
 from zlb.drivers.run_executor import RunExecutor
+from zlb.drivers.system.green_threads import has_gevent_threads
 from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import load_kernel
 from zlb.kernels.failures import describe_error, describe_failure, read_warnings
@@ -88,7 +89,7 @@ class Workers(RunExecutor):
         self._cheat = fault_injection.read_environment()
         self._uses_numba = uses_numba
         self._numba = NumbaLoader()
-        self._queue: SimpleQueue[tuple[RunId, SearchRange] | None] = SimpleQueue()
+        self._queue: queue.SimpleQueue[tuple[RunId, SearchRange] | None] = queue.SimpleQueue()
         self._closing = threading.Event()
         """Threads that have to pause wait for this."""
         self._lock = threading.Lock()
@@ -208,7 +209,8 @@ class Workers(RunExecutor):
         self._end(run_id, outcome)
 
     def _work(self) -> None:
-        lower_thread_priority(self._nice)
+        if not has_gevent_threads():  # else this is the program's own thread
+            lower_thread_priority(self._nice)
         flag = bytearray(1)
         owed_ns = 0.0
         while (item := self._queue.get()) is not None:

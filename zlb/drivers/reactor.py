@@ -16,6 +16,7 @@ from zlb.core.node import GuardedNode, Node
 from zlb.core.timers import NEVER
 from zlb.core.work import Record
 from zlb.drivers.run_executor import RunExecutor
+from zlb.drivers.system.green_threads import refuse_eventlet
 from zlb.drivers.system.signals import limit_poll
 from zlb.drivers.system.sockets import POLLIN, Poller
 from zlb.drivers.system.wakeup import Wakeup
@@ -68,6 +69,7 @@ class Reactor:
         shutdown_ns: int = SHUTDOWN_NS_MAX,
         yields: bool = True,
     ) -> None:
+        refuse_eventlet()
         self._shutdown_ns = shutdown_ns
         self.node: Final = node
         self.workers: Final = workers

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import logging
+import queue
 import threading
 from collections.abc import Callable
-from queue import SimpleQueue
 
 
 class StepThread:
@@ -13,7 +13,7 @@ class StepThread:
 
     def __init__(self, name: str, failure: str) -> None:
         self._failure = failure
-        self._steps: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._steps: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 

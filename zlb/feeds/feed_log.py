@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import queue
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from queue import Empty, SimpleQueue
 
 import msgspec
 
@@ -40,7 +40,7 @@ class FeedLog:
         on_event: Callable[[Event], None],
     ) -> None:
         self._feed, self._on_rows, self._on_event = feed, on_rows, on_event
-        self._queue: SimpleQueue[tuple[Rows, bool]] = SimpleQueue()
+        self._queue: queue.SimpleQueue[tuple[Rows, bool]] = queue.SimpleQueue()
         self._is_closing = False
         self._trackers = Trackers(trackers, state_dir=state_dir, unwanted=lambda: self._is_closing)
         try:
@@ -73,7 +73,7 @@ class FeedLog:
                 wants_all = wants_all or wanted
                 if not self._queue.empty():  # they share an entry
                     continue
-            except Empty:
+            except queue.Empty:
                 pass
             try:
                 self._write(unwritten)

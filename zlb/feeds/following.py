@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import queue
 import random
 import threading
 from collections import deque
@@ -12,7 +13,6 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from typing import Self
 
 from msgspec.structs import replace
@@ -107,7 +107,7 @@ class FeedFollower:
 
     def run(self, stop: StopToken | None = None) -> None:
         """Follow the feed until `stop` is requested, or raise why that is not possible."""
-        ended: SimpleQueue[None] = SimpleQueue()  # unlike an event, it may be used by a signal handler
+        ended = queue.SimpleQueue[None]()  # unlike an event, it may be used by a signal handler
 
         def end_if_failed() -> None:
             if self.failure is not None:
@@ -118,7 +118,7 @@ class FeedFollower:
             stop.on_request(lambda: ended.put(None))
         with self:
             while True:
-                with suppress(Empty):
+                with suppress(queue.Empty):
                     ended.get(timeout=limit_wait())
                     break
         if self.failure is not None:

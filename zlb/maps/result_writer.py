@@ -6,11 +6,11 @@ stored as the call returned them, whatever the program does to them afterwards. 
 
 from __future__ import annotations
 
+import queue
 import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
-from queue import Empty, SimpleQueue
 from typing import NamedTuple
 
 from zlb.calls.client.map_delivery import MapDelivery
@@ -41,7 +41,7 @@ class ResultWriter(ABC):
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self._arrivals: SimpleQueue[FinishedCalls | None] = SimpleQueue()
+        self._arrivals: queue.SimpleQueue[FinishedCalls | None] = queue.SimpleQueue()
         self._lock = threading.RLock()
         self._is_finishing = False
 
@@ -112,7 +112,7 @@ class ResultWriter(ABC):
             while is_open and (left_s := commit_at - time.monotonic()) > 0:
                 try:
                     arrival = self._arrivals.get(timeout=left_s)
-                except Empty:
+                except queue.Empty:
                     break
                 is_open = arrival is not None
                 if arrival:

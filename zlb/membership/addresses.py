@@ -7,7 +7,7 @@ still answers, or one beacon, then leads back to all others, because peers name 
 
 from __future__ import annotations
 
-from queue import Empty, SimpleQueue
+import queue
 
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
@@ -139,13 +139,13 @@ def _locate_members(grid: GridMembership) -> tuple[Endpoint, ...]:
     if not list_remote_endpoints(grid.record) or not permits(grid.role, Operation.SUBMIT):
         return usual
     usual = usual or tuple(list_remote_endpoints(grid.record))  # an owner that has only added hosts
-    found: SimpleQueue[Endpoint] = SimpleQueue()
+    found: queue.SimpleQueue[Endpoint] = queue.SimpleQueue()
 
     def search(candidates: list[Endpoint], patience_s: float) -> Endpoint | None:
         knock(candidates, SEARCH_S, found.put)
         try:
             return found.get(timeout=patience_s)
-        except Empty:
+        except queue.Empty:
             return None
 
     peer = search(list(usual), USUAL_S)

@@ -14,6 +14,7 @@ from zlb.core.errors import ErrorCode, RemoteProtocolError
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MESSAGE_BYTES_MAX
 from zlb.core.message import Message
+from zlb.drivers.bus.green_poller import make_poller
 from zlb.drivers.bus.link_setup import WATCHES_MAX, Setup, SetupWatch, await_setups
 from zlb.drivers.bus.sockets import add_source
 from zlb.drivers.curve import CurveKey
@@ -99,7 +100,7 @@ def call_peers(
     handshake. Messages that are no answers go to `on_other`. Those who have answered are sent `last` at the end.
     """
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-    poller, sockets = zmq.Poller(), dict[zmq.Socket[bytes], Endpoint]()
+    poller, sockets = make_poller(), dict[zmq.Socket[bytes], Endpoint]()
     watches: list[SetupWatch] = []
     for peer in peers:
         where = find_detour(peer) or resolve_now(Endpoint(endpoints.shown(peer)))

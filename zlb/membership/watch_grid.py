@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import queue
 import random
 import threading
 import time
@@ -10,7 +11,6 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from queue import SimpleQueue
 from typing import TYPE_CHECKING, TypeVar
 
 from zlb.core import endpoints
@@ -100,7 +100,7 @@ class GridWatch:
 
     def _ask(self, question: Callable[[int], T]) -> T:
         """Return the answer of the observer, in whose thread it is asked."""
-        answer: SimpleQueue[T] = SimpleQueue()
+        answer: queue.SimpleQueue[T] = queue.SimpleQueue()
 
         def look(now: int) -> list[Effect]:
             answer.put(question(now))

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import queue
 import time
 from contextlib import ExitStack
-from queue import Empty, SimpleQueue
 
 from msgspec.structs import asdict, replace
 
@@ -118,7 +118,7 @@ class TrackedSearch(OpenSearch):
         self._ask_after_ns = ASK_NS
         self._coordinators_reason = ""
         self._leave_at = NEVER if request.timeout_ns is None else time.monotonic_ns() + request.timeout_ns
-        self._woken: SimpleQueue[None] = SimpleQueue()
+        self._woken: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._following = self.enter_context(ExitStack())
         """Until it is closed, requests give up as soon as we have left."""
         self._following.enter_context(self.trackers.giving_up_when(self._has_left))
@@ -345,7 +345,7 @@ class TrackedSearch(OpenSearch):
 
     def _sleep(self, period_ns: int) -> None:
         wait_ns = max(0, min(period_ns, self._leave_at - time.monotonic_ns()))
-        with contextlib.suppress(Empty):
+        with contextlib.suppress(queue.Empty):
             self._woken.get(timeout=wait_ns / SECOND)
 
 

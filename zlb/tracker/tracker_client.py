@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import queue
 import random
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -89,7 +89,7 @@ class Trackers:
         self._on_delay = on_delay
         """Called once per outage, when a request has been waiting for `DELAY_NS`."""
         self._delayed = False
-        self._answers: SimpleQueue[Answered] = SimpleQueue()
+        self._answers: queue.SimpleQueue[Answered] = queue.SimpleQueue()
         self._why = ""
         """Why no tracker does what is asked; empty: none answers."""
         self._strangers: dict[str, None] = {}
@@ -222,7 +222,7 @@ class Trackers:
     def _ask(self, kind: AskKind, payload: bytes, once: bool = False) -> bytes:
         by = time.monotonic_ns() + self.patience_ns
         delayed_at = time.monotonic_ns() + DELAY_NS
-        numbers: SimpleQueue[int] = SimpleQueue()
+        numbers: queue.SimpleQueue[int] = queue.SimpleQueue()
         self._was_denied = False
 
         def step(now: int) -> list[Effect]:
@@ -233,7 +233,7 @@ class Trackers:
         self._reactor.call(step)
         try:
             number = numbers.get(timeout=self.patience_ns / SECOND)
-        except Empty:
+        except queue.Empty:
             raise self._failure() from None
         while (now := time.monotonic_ns()) < by and not self._pointless(now):
             progress_at = self._client.tracker_client.progress_at
@@ -245,7 +245,7 @@ class Trackers:
                     self._on_delay(f"waiting for the trackers: {self._failure()}")
             try:
                 answered = self._answers.get(timeout=min(by - now, LOOK_NS) / SECOND)
-            except Empty:
+            except queue.Empty:
                 continue
             if answered.number == number:
                 self._delayed = False

@@ -19,6 +19,7 @@ import logging
 import math
 import os
 import pickle
+import queue
 import threading
 import time
 import weakref
@@ -26,7 +27,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
-from queue import SimpleQueue
 from typing import Any, NamedTuple
 
 from zlb.calls.engines.adapters import Cluster, describe_engine_error
@@ -111,7 +111,7 @@ class ObjectCourier:
         self._lock = threading.Lock()
         """Guards `_objects`, their counts of batches, `_latest` and `_remover`."""
         self._worker_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
-        self._dropped: SimpleQueue[_Object | None] = SimpleQueue()
+        self._dropped: queue.SimpleQueue[_Object | None] = queue.SimpleQueue()
         self._remover: threading.Thread | None = None
 
     def name_parts(self, batch: Batch, slots: int) -> NamedParts | None:

@@ -14,6 +14,8 @@ from enum import Enum, auto
 
 import zmq
 
+from zlb.drivers.bus.green_poller import make_poller
+
 CONNECT_S = 1.0
 """The longest round trip that is waited for. A machine that is switched off costs this much."""
 ROUND_TRIPS = 8
@@ -80,7 +82,10 @@ def await_setups(watches: Collection[SetupWatch], busy_s: float = NEARBY_S) -> b
             if not pending:
                 return False
             timeout_s = min(watch.until for watch in pending.values()) - now
-            for monitor in zmq.select(list(pending), [], [], timeout_s)[0]:
+            poller = make_poller()
+            for monitor in pending:
+                poller.register(monitor, zmq.POLLIN)
+            for monitor, _ in poller.poll(int(1_000 * timeout_s)):
                 pending[monitor].read_event(busy_s)
         return True
     finally:

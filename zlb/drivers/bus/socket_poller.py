@@ -15,6 +15,8 @@ import selectors
 import zmq
 
 from zlb.drivers.bus.frames import POLLIN, is_readable
+from zlb.drivers.bus.green_poller import make_poller, to_selector_mask
+from zlb.drivers.system.green_threads import has_gevent_threads
 
 POLLED_MAX = 4
 """Sockets and descriptors of links that `zmq.Poller` gets, which is faster for a few."""
@@ -29,7 +31,9 @@ class SocketPoller:
     """Like `zmq.Poller`, with `register_link` for the sockets and descriptors of which a node may have many."""
 
     def __init__(self) -> None:
-        self._poller = zmq.Poller()
+        self._poller = make_poller()
+        self._can_nest = CAN_NEST and not has_gevent_threads()
+        """gevent's selector has no descriptor either."""
         self._polled_links: set[Pollable] = set()
         self._selector: selectors.BaseSelector | None = None
         self._selector_descriptor = -1
@@ -44,7 +48,7 @@ class SocketPoller:
 
     def register_link(self, source: Pollable, events: int = POLLIN) -> None:
         """The same for one of many. A ZeroMQ socket can only wait for input."""
-        has_room = len(self._polled_links) < POLLED_MAX or not CAN_NEST
+        has_room = len(self._polled_links) < POLLED_MAX or not self._can_nest
         if not events:
             self.unregister(source)
         elif source in self._polled_links or (has_room and source not in self._selected):
@@ -91,9 +95,7 @@ class SocketPoller:
             self._selector = selectors.DefaultSelector()
             self._selector_descriptor = self._selector.fileno()  # type: ignore[attr-defined,unused-ignore]
             self._poller.register(self._selector_descriptor, POLLIN)
-        mask = (selectors.EVENT_READ if events & POLLIN else 0) | (
-            selectors.EVENT_WRITE if events & POLLOUT else 0
-        )
+        mask = to_selector_mask(events)
         if source in self._selected:
             self._selector.modify(self._selected[source], mask, source)
             return

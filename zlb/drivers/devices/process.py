@@ -12,13 +12,13 @@ When a device has such a process is decided in `protocols.search.worker.device_l
 from __future__ import annotations
 
 import logging
+import queue
 import signal
 import subprocess
 import tempfile
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from queue import SimpleQueue
 
 import msgspec
 
@@ -58,7 +58,7 @@ class DeviceProcess:
         self.device = device
         self._on_done = on_done
         self._on_lost = on_lost
-        self._orders: SimpleQueue[messages.Order | None] = SimpleQueue()
+        self._orders: queue.SimpleQueue[messages.Order | None] = queue.SimpleQueue()
         self._ended = threading.Event()
         self._is_closing = False
         self._lock = threading.Lock()

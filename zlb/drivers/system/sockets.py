@@ -48,7 +48,9 @@ if sys.platform == "win32":
             ready, _, _ = select.select(list(self._sockets), (), (), wait_ms and wait_ms / 1000)
             return [(descriptor, POLLIN) for descriptor in ready]
 else:
-    Poller = select.poll
+
+    def Poller() -> select.poll:  # noqa: N802 - a class on Windows
+        return select.poll()  # see `green_threads.py`
 
 
 def limit_selectable(connections: int) -> int:

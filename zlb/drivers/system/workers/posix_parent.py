@@ -9,10 +9,10 @@ import signal
 import socket
 import subprocess
 import sys
-import threading
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from zlb.drivers.system.green_threads import find_unpatched, start_real_thread
 from zlb.drivers.system.orphan_guard import guard_variables
 from zlb.drivers.system.wakeup import Wakeup
 from zlb.drivers.system.workers import EXITED, READ_BYTES, REPLIES, TICKET_BYTES
@@ -221,11 +221,14 @@ def _watch_death(pid: int) -> int:
     def wait() -> None:
         with contextlib.suppress(ChildProcessError, ProcessLookupError):
             if sys.platform == "darwin":  # which has no waitid before Python 3.13
-                with contextlib.closing(select.kqueue()) as queue:
-                    queue.control([select.kevent(pid, select.KQ_FILTER_PROC, fflags=select.KQ_NOTE_EXIT)], 1)
+                event = find_unpatched(select, "kevent")(
+                    pid, select.KQ_FILTER_PROC, fflags=select.KQ_NOTE_EXIT
+                )
+                with contextlib.closing(find_unpatched(select, "kqueue")()) as queue:
+                    queue.control([event], 1)
             else:
                 os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
         os.close(writer)
 
-    threading.Thread(target=wait, name="zlb-death", daemon=True).start()
+    start_real_thread(wait, "zlb-death")
     return reader
