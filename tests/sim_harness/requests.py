@@ -5,6 +5,8 @@ modelled workers run:
 
 * A request starts at most `retries + 1` times, and once if nothing fails. One that is refused has never started.
 * It runs only on a peer that has its task loaded and its labels. No message about requests reaches a volunteer.
+* No request starts after its queue timeout, unless its worker has died. The clients' clocks differ from the peers'.
+* A batch has no more requests than its task allows, all with one timeout and the same keywords.
 * Each request ends exactly once, with its own result. When the faults end, new requests succeed, and no queue is left.
 * A restart fails no request.
 """
@@ -15,26 +17,33 @@ import random
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+import msgspec
+
 from tests.sim_harness.fault_mixes import draw_faults
 from tests.sim_harness.scenario import ScenarioOutcome, report_failure
 from zlb.core.config import BALANCING_POLICY, PeerConfig, WorkerConfig
 from zlb.core.events import Notice, Stopped
-from zlb.core.limits import MS, SECOND
+from zlb.core.limits import MS, OLD_REQUEST_BYTES_MAX, SECOND
 from zlb.core.work import Ending, Served
 from zlb.nodes.peer import Peer
 from zlb.nodes.peer_parts.setup import PeerSetup
 from zlb.nodes.request_submitter import RequestSubmitter
 from zlb.protocols.balancing.policy_names import POLICIES, find_policy
-from zlb.protocols.balancing.requests.client import ASK_FIRST_BYTES, Request, RequestEnded
-from zlb.protocols.balancing.requests.desk import Service
+from zlb.protocols.balancing.requests.client import ASK_FIRST_BYTES, Request, RequestEnded, Unserved
 from zlb.protocols.balancing.requests.replicas import Wanted
+from zlb.protocols.balancing.requests.worker_roster import (
+    CloseWorker,
+    Exited,
+    Imported,
+    StartWorker,
+)
 from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.engine.faults import stream
 from zlb.sim.engine.world import World, WorldObserver
 from zlb.wire import request_messages
-from zlb.wire.request_messages import ServiceState
 
 VOLUNTEER = "volunteer"
+REFUSALS = Unserved.NO_REPLICA, Unserved.TOO_LATE, Ending.OVERLOADED
 
 
 @dataclass
@@ -49,7 +58,12 @@ class Call:
     size: int = 0
     client: str = "c0"
     cancel_after_ns: int | None = None
+    timeout_ns: int = 0
+    queue_timeout_ns: int = 0
+    keywords: tuple[str, ...] = ()
     starts: list[str] = field(default_factory=list)
+    started_at: int = 0
+    has_lost_worker: bool = False
     submitted_at: int = 0
     ended_at: int = 0
     ended: RequestEnded | None = None
@@ -65,6 +79,9 @@ class Site:
     policy: str = BALANCING_POLICY
     import_ns: int = 100 * MS
     is_broken: bool = False
+    batch: int = 1
+    failing_imports: int = 0
+    """How many of the next imports fail."""
 
 
 class Roles:
@@ -75,49 +92,110 @@ class Roles:
         return GridRole.SUBMITTER
 
 
+def pack_arguments(number: int, call: Call) -> bytes:
+    """They have exactly `call.size` bytes, if that is large."""
+    keywords = dict.fromkeys(call.keywords)
+    packed = msgspec.msgpack.encode([[number, bytes(call.size)], keywords])
+    return msgspec.msgpack.encode([[number, bytes(max(0, 2 * call.size - len(packed)))], keywords])
+
+
+class ShiftedClock:
+    """Gives a client's core a clock that is `lead_ns` ahead of the world's."""
+
+    def __init__(self, core, lead_ns: int) -> None:
+        vars(self).update(_core=core, lead_ns=lead_ns, on_peer=core.on_peer)
+
+    def __setattr__(self, name, value) -> None:
+        setattr(self._core, name, value)
+
+    def deadline(self) -> int:
+        return self._core.deadline() - self.lead_ns
+
+    def __getattr__(self, name):
+        return lambda now, *arguments: getattr(self._core, name)(now + self.lead_ns, *arguments)
+
+
 class Workers:
-    """Stands for `RequestWorkers`: a worker imports before it serves, and is replaced after a crash or a timeout."""
+    """Stands for `RequestWorkers` and its processes."""
 
     def __init__(self, grid: RequestGrid, name: str) -> None:
         self.grid, self.name, self.site = grid, name, grid.sites[name]
-        self.ready = self.busy = 0
-        for _ in range(self.site.slots):
-            self._later(self.site.import_ns, partial(self._change, 1))
+        self.states: dict[int, str] = {}
 
     def next_at(self) -> None:
-        """Runs end through `World.call`, because one step may report a worker's loss and the end of its run."""
+        """Runs end through `World.call`, like imports."""
 
     def stop(self, now, run_id) -> None:
         raise AssertionError(f"{self.name} has stopped a request")
 
+    def start(self, worker: int) -> None:
+        self.states[worker] = "importing"
+        assert len(self.states) <= self.site.slots, f"{self.name} has too many workers"
+        self.grid.imports.append(self.grid.world.now)
+        self._later(self.site.import_ns, partial(self._end_import, worker))
+
+    def close(self, worker: int) -> None:
+        assert self.states.pop(worker) == "dead", f"{self.name} has closed a healthy worker"
+
+    def kill_idle(self, peer, now):
+        for worker, state in self.states.items():
+            if state == "idle":
+                self.states[worker] = "dead"
+                return peer.on_request_worker(now, Exited(worker))
+        return []
+
+    def _end_import(self, worker, peer, now):
+        if self.site.failing_imports:
+            self.site.failing_imports -= 1
+            self.states[worker] = "dead"
+            return peer.on_request_worker(now, Imported(worker, {}, "no weights"))
+        self.states[worker] = "idle"
+        return peer.on_request_worker(now, Imported(worker, dict.fromkeys(self.site.tasks, self.site.batch)))
+
     def run(self, now, run_id, work) -> None:
-        call = self.grid.calls[int(work.params)]
-        call.starts.append(self.name)
-        self.busy += 1
-        assert len(call.starts) <= call.retries + 1, f"too many starts: {call}"
-        assert call.ended is None or call.ended.ending is Ending.LOST or call.retries, f"a late start: {call}"
-        assert self.busy <= self.ready, f"{self.name} has no free worker"
-        assert work.task == call.task and call.task in self.site.tasks, (
-            f"{self.name} lacks the task of {call}"
-        )
-        assert not call.label or set(call.label.split("|")) & set(self.site.labels), f"wrong labels: {call}"
-        served = Served(call.fate, work.params, call.duration_ns)
+        assert self.states[work.worker] == "idle", f"{self.name} has no free worker"
+        self.states[work.worker] = "serving"
+        numbers = [msgspec.msgpack.decode(params)[0][0] for params, _ in work.requests]
+        calls = [self.grid.calls[number] for number in numbers]
+        self.grid.batches.append(calls)
+        assert len(calls) <= self.site.batch, f"too large a batch: {calls}"
+        assert len({frozenset(call.keywords) for call in calls}) == 1, f"different keywords: {calls}"
+        for call in calls:
+            self._check_start(now, call, work)
+        endings = [call.fate for call in calls]
+        busy_ns = max(call.duration_ns for call in calls)
         if self.site.is_broken:
-            served = Served(Ending.RAISED, work.params, MS // 10)
-        self._later(served.busy_ns, partial(self._end, run_id, served))
+            endings, busy_ns = [Ending.RAISED] * len(calls), MS // 10
+        for fate in Ending.TIMED_OUT, Ending.LOST:
+            if fate in endings:
+                endings = [fate] * len(calls)
+        answers = []
+        for number, call, ending in zip(numbers, calls, endings, strict=True):
+            call.has_lost_worker |= ending is Ending.LOST
+            answers.append((ending, str(number).encode().ljust(call.size)))
+        self._later(busy_ns, partial(self._end, run_id, work.worker, Served(tuple(answers), busy_ns)))
 
-    def _end(self, run_id, served, peer, now):
-        self.busy -= 1
-        effects = []
-        if served.ending in (Ending.LOST, Ending.TIMED_OUT):
-            effects = self._change(-1, peer, now)
-            self._later(self.site.import_ns, partial(self._change, 1))
-        return effects + peer.on_done(now, run_id, served)
+    def _check_start(self, now, call, work) -> None:
+        call.starts.append(self.name)
+        call.started_at = now
+        assert len(call.starts) <= call.retries + 1, f"too many starts: {call}"
+        if call.ended is not None:
+            was_doubtful = call.ended.ending is Ending.LOST
+            assert was_doubtful or (call.retries and call.ended.ending not in REFUSALS), (
+                f"a late start: {call}"
+            )
+        if call.queue_timeout_ns and not call.has_lost_worker:
+            assert now <= call.submitted_at + call.queue_timeout_ns, (
+                f"a start after the queue timeout: {call}"
+            )
+        assert (work.task, work.timeout_ns) == (call.task, call.timeout_ns), f"a wrong run for {call}"
+        assert call.task in self.site.tasks, f"{self.name} lacks the task of {call}"
+        assert not call.label or set(call.label.split("|")) & set(self.site.labels), f"wrong labels: {call}"
 
-    def _change(self, workers, peer, now):
-        self.ready += workers
-        state = ServiceState.READY if self.ready else ServiceState.IMPORTING
-        return peer.on_service(now, Service(state, self.site.tasks, self.ready))
+    def _end(self, run_id, worker, served, peer, now):
+        has_died = served.answers[0][0] in (Ending.LOST, Ending.TIMED_OUT)
+        self.states[worker] = "dead" if has_died else "idle"
+        return peer.on_done(now, run_id, served)
 
     def _later(self, delay_ns, step) -> None:
         world = self.grid.world
@@ -142,6 +220,10 @@ class RequestGrid(WorldObserver):
         self.sites: dict[str, Site] = {}
         self.calls: list[Call] = []
         self.notices: list[str] = []
+        self.peer_notices: list[str] = []
+        self.batches: list[list[Call]] = []
+        self.imports: list[int] = []
+        """When each has begun."""
         self.restart_ns = 300 * MS
         self.argument_bytes = 0
         self.endpoints = [f"tcp://p{number}:1" for number in range(len(sites))]
@@ -159,13 +241,14 @@ class RequestGrid(WorldObserver):
         number = len(self.calls)
         self.calls.append(call)
         at = call.submitted_at = self.world.now + delay_ns
-        wanted = Wanted(call.task, (call.label,) if call.label else ())
-        request = Request(number, wanted, str(number).encode().ljust(call.size), 0, call.retries)
+        params = pack_arguments(number, call)
+        wanted = Wanted(call.task, (call.label,) if call.label else (), len(params) > OLD_REQUEST_BYTES_MAX)
+        request = Request(number, wanted, params, call.timeout_ns, call.retries, call.queue_timeout_ns)
 
         def submit(node, now):
             if call.cancel_after_ns is not None:
                 self.world.call(now + call.cancel_after_ns, call.client, cancel)
-            return node.requests.submit(now, [request])
+            return node.requests.submit(now, [request._replace(submitted_at=at + node.requests.lead_ns)])
 
         def cancel(node, now):
             return node.requests.cancel(now, number)
@@ -208,14 +291,20 @@ class RequestGrid(WorldObserver):
 
     def _boot_client(self, name, wait_ns, incarnation, _records, rng) -> RequestSubmitter:
         node = RequestSubmitter(name, incarnation, self.endpoints[:1], rng, wait_ns)
+        node.requests = ShiftedClock(node.requests, rng.randrange(3600 * SECOND))
+        node.parts = (node.requests,)
         node.attach(Roles())
         return node
 
     def _on_event(self, name, event) -> None:
         if isinstance(event, RequestEnded):
             self._on_ended(self.calls[event.request], event)
-        elif isinstance(event, Notice) and name not in self.sites:
-            self.notices.append(event.text)
+        elif isinstance(event, Notice):
+            (self.peer_notices if name in self.sites else self.notices).append(event.text)
+        elif isinstance(event, StartWorker):
+            self.world.machines[name].cpu.start(event.worker)
+        elif isinstance(event, CloseWorker):
+            self.world.machines[name].cpu.close(event.worker)
         elif isinstance(event, Stopped) and name in self.sites:
             self.world.call(self.world.now + self.restart_ns, "c0", partial(self._restart, name))
 
@@ -227,9 +316,14 @@ class RequestGrid(WorldObserver):
     def _on_ended(self, call: Call, ended: RequestEnded) -> None:
         assert call.ended is None, f"a second end of {call}"
         call.ended, call.ended_at = ended, self.world.now
+        assert ended.ending is not Ending.HANDED_BACK
+        if ended.ending is Unserved.TOO_LATE:
+            assert call.ended_at >= call.submitted_at + call.queue_timeout_ns, f"refused early: {call}"
         if ended.ending in (Ending.RETURNED, Ending.RAISED, Ending.TIMED_OUT):
             assert int(ended.value) == ended.request and ended.node in call.starts, f"a wrong result: {call}"
-        elif ended.ending is not Ending.LOST and call.cancel_after_ns is None:
+        elif ended.ending is Unserved.CANCELLED:
+            assert call.cancel_after_ns is not None
+        elif ended.ending is not Ending.LOST:
             assert not call.starts, f"refused after its start: {call}"
 
 
@@ -241,6 +335,9 @@ def draw_sites(rng: random.Random) -> list[Site]:
         tasks = rng.choice([("predict",), ("predict", "embed")])
         labels = rng.choice([(), ("a",), ("b",)])
         sites.append(Site(rng.choice([1, 2]), tasks, labels, policy, rng.choice([10, 100, 2000]) * MS))
+    for site in sites:
+        site.batch = rng.choice([1, 1, 3, 32])
+        site.failing_imports = rng.choice([0, 0, 0, 1])
     return sites
 
 
@@ -253,6 +350,8 @@ def draw_call(rng: random.Random, clients: int) -> Call:
         fate=rng.choice([Ending.RETURNED] * 8 + [Ending.RAISED]),
         size=rng.choice([0] * 30 + [ASK_FIRST_BYTES + 1]),
         client=f"c{rng.randrange(clients)}",
+        timeout_ns=rng.choice([0, 0, 0, 9 * SECOND]),
+        keywords=rng.choice([(), (), ("a", "b"), ("b", "a"), ("a",)]),
     )
 
 
@@ -264,7 +363,8 @@ def run(seed: int) -> ScenarioOutcome:
 
 def run_with_restarts(seed: int) -> None:
     rng = stream(seed, "restarts")
-    grid = RequestGrid(seed, draw_sites(rng), clients=2)
+    sites = [replace(site, failing_imports=0) for site in draw_sites(rng)]
+    grid = RequestGrid(seed, sites, clients=2)
     latency_ns = rng.choice([MS // 10, 50 * MS])
     grid.world.network.get_latency_ns = lambda _src, _to: latency_ns
     with report_failure(grid.world, grid.sites):
@@ -281,6 +381,10 @@ def run_with_restarts(seed: int) -> None:
             assert call.ended.ending is call.fate and len(call.starts) == 1, f"a restart has failed {call}"
 
 
+def _kill_idle_worker(grid: RequestGrid, name: str, peer: Peer, now: int):
+    return grid.world.machines[name].cpu.kill_idle(peer, now)
+
+
 def run_under_faults(seed: int) -> ScenarioOutcome:
     rng = stream(seed, "requests")
     late = rng.choice([0, 0.05])
@@ -295,6 +399,7 @@ def run_under_faults(seed: int) -> ScenarioOutcome:
         call = draw_call(rng, clients)
         call.fate = rng.choice([call.fate] * 15 + [Ending.LOST, Ending.TIMED_OUT])
         call.cancel_after_ns = rng.choice([None] * 10 + [0, 100 * MS])
+        call.queue_timeout_ns = rng.choice([0, 0, 0, 5, 100, 3000]) * MS
         grid.submit(call, rng.choice(bursts) + rng.randrange(10 * MS))
     for name in grid.sites:
         at = rng.randrange(faults.end_ns // 2)
@@ -302,6 +407,8 @@ def run_under_faults(seed: int) -> ScenarioOutcome:
             world.call(at, name, rng.choice([Peer.on_stop, Peer.on_drain]))
         elif rng.random() < 0.2:
             world.call(at, name, lambda peer, now: peer.on_rest(now, "its owner is back"))
+        if rng.random() < 0.3:
+            world.call(rng.randrange(faults.end_ns), name, partial(_kill_idle_worker, grid, name))
     one_way = rng.sample(list(world.machines), 2)
     cut_at = rng.choice([faults.end_ns, rng.randrange(faults.end_ns // 2)])
     world.network.is_cut = lambda src, to: [src, to] == one_way and cut_at < world.now < faults.end_ns

@@ -3,10 +3,14 @@
 import asyncio
 import json
 import os
+import re
 import signal
 import sys
-from contextlib import closing
+import tempfile
+import time
+from contextlib import closing, contextmanager
 from importlib import import_module
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -16,7 +20,7 @@ from tests.support.processes import ENOUGH_S, Peer, free_endpoints, spawning
 from tests.support.sandboxed_peer import make_home, needs_sandbox, start_sandboxed_peer
 from tests.support.waiting import is_alive, wait_until
 from tests.support.web import WebServer
-from zlb import Grid, JobFailed, Refused, Unreachable, WorkerLost
+from zlb import Grid, JobFailed, Refused, Unreachable, WorkerLost, task
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.protocols.balancing.requests import client
@@ -44,6 +48,14 @@ def hold(path, crashes=False):
     while not os.path.exists(f"{path}.go"):
         os._exit(7) if crashes else time.sleep(0.01)
     return os.getpid()
+
+@zlb.task(batch=4)
+def evaluate_all(texts, tags=()):
+    return eval(texts[0]) if texts[0].startswith("texts") else [(eval(text), len(texts), tags) for text in texts]
+
+@zlb.task(batch=4)
+async def check_all(numbers):
+    return [ValueError(number) if number < 0 else range(3) if number == 0 else number for number in numbers]
 
 @zlb.task
 async def find_loop():
@@ -104,16 +116,16 @@ def test_a_task_sees_no_arguments_of_its_worker(serving):
 
 
 def test_data_and_exceptions_follow_the_same_rules_everywhere(anywhere):
-    array = np.arange(1 << 19, dtype=np.float64).reshape(4, -1).T
+    array = np.arange(1 << 22, dtype=np.float64).reshape(4, -1).T
     (returned, pair), keywords = anywhere.submit("mirror", array, (1, {2}), fn=b"x", self=1).result(ENOUGH_S)
     np.testing.assert_array_equal(returned, array, strict=True)
     assert (pair, keywords) == ((1, {2}), {"fn": b"x", "self": 1})
-    with pytest.raises(ValueError, match="at most 4 MiB"):
-        anywhere.submit("mirror", bytes(5 << 20))
+    with pytest.raises(ValueError, match="at most 32 MiB"):
+        anywhere.submit("mirror", bytes(33 << 20))
     with pytest.raises(TypeError, match="contains a range"):
         anywhere.submit("mirror", range(3))
     for text, message in {
-        "bytes(5 << 20)": "the result of evaluate is too large",
+        "bytes(33 << 20)": "the result of evaluate is too large",
         "range(3)": "the result of evaluate contains a range",
         "exit('\\x1b\\ud800')": r"SystemExit: \\x1b\\ud800",
         "1 / 0": "raised ZeroDivisionError",
@@ -126,6 +138,86 @@ def test_data_and_exceptions_follow_the_same_rules_everywhere(anywhere):
         return {await anywhere.submit("find_loop"), await anywhere.submit("find_loop")}
 
     assert len(asyncio.run(ask_twice())) == 1
+
+
+@contextmanager
+def occupy(serving, tmp_path):
+    """Keep the only worker busy, so that the requests of the block wait together."""
+    path = Path(tempfile.mkdtemp(dir=tmp_path), "a")
+    serving.submit("hold", str(path))
+    wait_until(path.exists)
+    yield
+    with pytest.raises(Refused):  # its way to the peer and back shows that all earlier ones have arrived
+        serving.options(queue_timeout=0.2).submit("mirror").result(ENOUGH_S)
+    path.with_suffix(".go").touch()
+
+
+def test_waiting_requests_with_the_same_keywords_share_a_call(serving, replica, tmp_path):
+    with Grid(replica.endpoint, wait=ENOUGH_S) as grid:
+        other = grid.options(balance=True)
+        evaluate(other, "1")
+        with occupy(serving, tmp_path):
+            plain = [(serving, other)[number % 2].submit("evaluate_all", f"{number}") for number in range(4)]
+            tagged = [serving.submit("evaluate_all", "9", tags=tag) for tag in "abcde"]
+            limited = serving.options(timeout=ENOUGH_S).submit("evaluate_all", "8")
+            assert other.options(queue_timeout=0.2).submit("mirror").exception(ENOUGH_S)
+        assert [future.result(ENOUGH_S) for future in plain] == [(number, 4, ()) for number in range(4)]
+    assert [future.result(ENOUGH_S) for future in tagged] == [(9, 4, list("abcd"))] * 4 + [(9, 1, ["e"])]
+    assert limited.result(ENOUGH_S) == (8, 1, ())
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("1 / 0", "ZeroDivisionError"),
+        ("texts[1:]", "returned 1 results for a batch of 2"),
+        ("texts[0], texts[1]", "must return a list, not tuple"),
+    ],
+)
+def test_an_exception_or_a_wrong_list_fails_the_whole_batch(serving, tmp_path, text, message):
+    with occupy(serving, tmp_path):
+        futures = [serving.submit("evaluate_all", one) for one in (text, "2")]
+    for future in futures:
+        with pytest.raises(JobFailed, match=message):
+            future.result(ENOUGH_S)
+
+
+def test_a_returned_exception_fails_only_its_request(serving, tmp_path):
+    with occupy(serving, tmp_path):
+        good, bad, unsendable = (serving.submit("check_all", number) for number in (1, -1, 0))
+    assert good.result(ENOUGH_S) == 1
+    assert "raised ValueError: -1" in str(bad.exception(ENOUGH_S))
+    assert "contains a range" in str(unsendable.exception(ENOUGH_S))
+
+
+def test_a_lone_request_is_a_batch_of_one_everywhere(anywhere):
+    assert anywhere.submit("evaluate_all", "6 * 7", tags="a").result(ENOUGH_S) == (42, 1, ["a"])
+    assert anywhere.submit("evaluate_all", "texts and __import__('numpy').ones((1, 3))").result().shape == (
+        3,
+    )
+    with pytest.raises(JobFailed, match="raised ValueError: -1"):
+        anywhere.submit("check_all", -1).result(ENOUGH_S)
+
+
+def test_a_request_that_misses_its_queue_timeout_never_runs(anywhere, tmp_path):
+    first, late = tmp_path / "first", tmp_path / "late"
+    running = anywhere.options(queue_timeout=ENOUGH_S).submit("hold", str(first))
+    wait_until(first.exists)
+    refused = anywhere.options(queue_timeout=0.01).submit("hold", str(late))
+    time.sleep(0.02)
+    first.with_suffix(".go").touch()
+    with pytest.raises(Refused, match=r"hold was not started within .*queue_timeout.*: no worker was free"):
+        refused.result(ENOUGH_S)
+    assert running.result(ENOUGH_S) == evaluate(anywhere, "os.getpid()")
+    assert not late.exists()
+
+
+def test_a_request_that_has_crashed_is_never_called_refused(anywhere, tmp_path):
+    evaluate(anywhere, "1")
+    with pytest.raises(WorkerLost):
+        anywhere.options(queue_timeout=1, retries=1).submit(
+            "evaluate", "time.sleep(1.1) or os._exit(3)"
+        ).result(ENOUGH_S)
 
 
 def test_a_cancelled_request_and_a_departed_client_unload_nothing(serving, replica, tmp_path):
@@ -183,7 +275,7 @@ def test_top_shows_each_task(serving, replica, zlb):
     serving.submit("mirror").result(ENOUGH_S)
     top = "top", "--once", "--peer", replica.endpoint
     wait_until(lambda: "task mirror: 1 replica with 1 worker; 0 running, 0 queued" in zlb(*top).out)
-    wait_until(lambda: len(json.loads(zlb(*top, "--json").out.splitlines()[0])["served"]) == 4)
+    wait_until(lambda: len(json.loads(zlb(*top, "--json").out.splitlines()[0])["served"]) == 6)
 
 
 def test_the_metrics_have_each_task(serving, replica, spawn):
@@ -193,6 +285,9 @@ def test_the_metrics_have_each_task(serving, replica, spawn):
     text = server.request("/metrics").text
     assert 'zlb_task_queued_requests{task="mirror"} 0.0' in text
     assert 'outcome="failed",task="mirror"} 0.0' in text
+    wait_until(
+        lambda: re.search('zlb_peer_batch_size_count{.*"mirror"} [1-9]', server.request("/metrics").text)
+    )
 
 
 def test_a_grid_outlasts_an_absent_peer_a_failed_import_and_a_stop(spawn, site, tmp_path, monkeypatch):
@@ -242,6 +337,14 @@ def test_what_requests_cannot_do_is_refused():
             serving.map("mirror", [1])
         with pytest.raises(ValueError, match="only to submit"):
             serving.search("sha256", range(9), difficulty=1)
+        with pytest.raises(ValueError, match="pass balance=True"):
+            grid.options(queue_timeout=1)
+        for wrong in 0, -1, "1", float("nan"):
+            with pytest.raises(ValueError, match="queue_timeout must be"):
+                serving.options(queue_timeout=wrong)
+        for wrong in 0, 1025, 2.0, True:
+            with pytest.raises(ValueError, match="batch must be"):
+                task(batch=wrong)
         with pytest.raises(TypeError, match=r"submit a @zlb\.task"):
             serving.submit(abs, 1)
         with pytest.raises(ValueError, match="no task named 'unknown'"):
@@ -249,7 +352,7 @@ def test_what_requests_cannot_do_is_refused():
 
 
 @needs_sandbox
-def test_a_sandboxed_worker_returns_4_mib_and_sees_only_what_is_allowed():
+def test_a_sandboxed_worker_returns_32_mib_and_sees_only_what_is_allowed():
     with make_home() as home:
         (home / "served_model.py").write_text(MODEL)
         (home / "secret").touch()
@@ -262,5 +365,5 @@ def test_a_sandboxed_worker_returns_4_mib_and_sees_only_what_is_allowed():
         )
         with start_sandboxed_peer(home, *options) as peer, Grid(peer.endpoint, wait=ENOUGH_S) as grid:
             serving = grid.options(balance=True)
-            assert evaluate(serving, "bytes(4 << 20)") == bytes(4 << 20)
+            assert evaluate(serving, "bytes(32 << 20)") == bytes(32 << 20)
             assert not evaluate(serving, f"os.path.exists('{home}/secret')")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import logging
 import os
+import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Executor
 from contextlib import AbstractContextManager
@@ -206,13 +207,25 @@ class Grid(Executor):
             if self._machines.limit:
                 warn_once("request with max_workers", "max_workers does not limit requests on peers")
             return self._queues.open_requests().submit(task, args, kwargs, self._options)
+        return self._submit_local_request(fn, task, args, kwargs)
+
+    def _submit_local_request(
+        self, fn: Any, task: str, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Future[Any]:
         from zlb.tasks.requests.local import LocalRequest
         from zlb.tasks.requests.payloads import pack_arguments
 
         function = LocalRequest(fn)
+        options = self._options
+        start_by = 0.0
+        if options.queue_timeout and self._machines.count_local_slots():
+            start_by = time.monotonic() + options.queue_timeout
+            options = options._replace(retries=0)  # or a late retry would be refused as never started
+        elif options.queue_timeout:
+            warn_once("queue_timeout on an engine", "queue_timeout has no effect on an engine")
         params = pack_arguments(task, args, kwargs)
         self._queues.open_for(function)
-        return self._queues.add_call(self._options, function, (params,), {}).future
+        return self._queues.add_call(options, function, (params, start_by), {}).future
 
     def _refuse_balance(self, method: str) -> None:
         if self._is_balanced:
@@ -433,6 +446,7 @@ class Grid(Executor):
         gpus: float | None = None,
         labels: Iterable[str] | str | None = None,
         balance: bool | None = None,
+        queue_timeout: float | None = None,
     ) -> Grid:
         """Return a view of this grid with other options for calls: `grid.options(timeout=60).submit(fit, x)`.
 
@@ -451,7 +465,9 @@ class Grid(Executor):
             labels: Run only on machines that have all of these labels. With `"a|b"`, the first free peer that has
                 either takes the call.
             balance: Let `submit` send requests to the peers that serve a task with `zlb peer --tasks`. Requests take
-                only `timeout`, `retries` and `labels` (docs/guides/tasks.md).
+                only `timeout`, `queue_timeout`, `retries` and `labels` (docs/guides/tasks.md).
+            queue_timeout: A request that has not started within so many seconds fails with `zlb.Refused`, and never
+                runs.
         """
         if balance is not None and type(balance) is not bool:
             raise TypeError(f"balance must be True or False, not {balance!r}")
@@ -470,11 +486,16 @@ class Grid(Executor):
             outputs=outputs,
             gpus=gpus,
             labels=labels,
+            queue_timeout=queue_timeout,
         )
         if balance is not None:
             grid._is_balanced = balance
         if grid._is_balanced:
             check_request_options(grid._options)
+        elif queue_timeout is not None:
+            raise ValueError("queue_timeout applies only to requests: pass balance=True with it")
+        else:
+            grid._options = grid._options._replace(queue_timeout=None)
         if gpus:
             refuse_gpu_variables(self._calls.program.env.names)
         return grid

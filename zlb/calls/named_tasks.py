@@ -8,16 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import islice, repeat
 from types import FunctionType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 import msgspec
 
+from zlb.calls.task_batches import call_alone
 from zlb.calls.task_functions import call_task
 from zlb.core.errors import RemoteProtocolError
-from zlb.core.limits import HITS_PER_JOB_MAX, PARAMS_BYTES_MAX, TASK_RESULT_BYTES_MAX, TASK_RESULTS_BYTES
+from zlb.core.limits import (
+    HITS_PER_JOB_MAX,
+    PARAMS_BYTES_MAX,
+    REQUEST_BATCH_MAX,
+    TASK_RESULT_BYTES_MAX,
+    TASK_RESULTS_BYTES,
+)
 from zlb.core.work import TASK_FAMILY
 from zlb.kernels.interface import Found, Hit, KernelError
 from zlb.wire import values
@@ -32,14 +39,20 @@ TEXT_MAX = 2_000
 PREPARED_MAX = 32
 """Jobs whose arguments a process keeps unpacked, each up to `PARAMS_BYTES_MAX` packed."""
 
+_NO_FUNCTION = object()
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class NamedTask:
     """A function that peers can call by its name if its package is installed there. Calling it here works as usual."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    batch: int | None = None
+    """If set, the function takes and returns lists of up to so many. Tasks that 0.11.0 has pickled lack it."""
+
+    def __init__(self, function: Callable[..., Any], batch: int | None = None) -> None:
         self.function = function
+        if batch is not None:
+            self.batch = batch
         self.__name__, self.__module__ = function.__name__, function.__module__
         self.__qualname__, self.__doc__ = function.__qualname__, function.__doc__
 
@@ -52,16 +65,34 @@ defined_tasks: dict[tuple[str, str], NamedTask] = {}
 """The latest task that this process has defined under each module and name, for requests on a local grid."""
 
 
-def task(function: Callable[..., Any]) -> NamedTask:
+@overload
+def task(function: Callable[..., Any], *, batch: int | None = None) -> NamedTask: ...
+@overload
+def task(*, batch: int | None = None) -> Callable[[Callable[..., Any]], NamedTask]: ...
+def task(function: Any = _NO_FUNCTION, *, batch: int | None = None) -> Any:
     """Have `zlb.Grid` call a function by its name, as a decorator: arguments and results are plain data.
 
     For requests, start peers with `--tasks MODULE`. Other calls need an entry point in the function's package:
     `zlb.tasks: NAME = MODULE:NAME` (docs/guides/tasks.md).
+
+    With `@zlb.task(batch=32)`, up to 32 waiting requests share one call. Each parameter is then a list with a value
+    for each request, and the function returns a list of their results.
     """
+    if batch is not None and not (type(batch) is int and 1 <= batch <= REQUEST_BATCH_MAX):
+        raise ValueError(f"batch must be a whole number from 1 to {REQUEST_BATCH_MAX:,}, not {batch!r}")
+    if function is _NO_FUNCTION:
+        return partial(task, batch=batch)
     if not isinstance(function, FunctionType) or function.__name__ == "<lambda>":
         raise TypeError(f"a task must be a named function, not {function!r}")
-    named = defined_tasks[function.__module__, function.__name__] = NamedTask(function)
+    named = defined_tasks[function.__module__, function.__name__] = NamedTask(function, batch)
     return named
+
+
+def adapt_to_single_calls(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function that takes the arguments of one caller, also if this is a task with `batch`."""
+    if type(function) is NamedTask and function.batch:
+        return partial(call_alone, function.function)
+    return function
 
 
 @lru_cache
@@ -192,7 +223,7 @@ class TaskKernel:
 
     def prepare(self, params: Mapping[str, object]) -> TaskSearch:
         """See `Kernel.prepare`."""
-        return TaskSearch(load_task(self.task), Arguments(params))
+        return TaskSearch(adapt_to_single_calls(load_task(self.task)), Arguments(params))
 
 
 class TaskSearch:

@@ -181,11 +181,17 @@ TASKS_WINDOW = 4_096
 TASKS_WINDOW_PER_SLOT = 64
 """Unfinished tasks that a submitter hands out, plus this many for each known slot. Peers scan their queues and
 submitters resend tasks periodically, so without a window the cost would be quadratic."""
-REQUEST_BYTES_MAX = (4 << 20) + 4_096
-"""The packed arguments of a request, and its result: an array of 4 MiB with some small values. Peers and clients keep
+REQUEST_BYTES_MAX = (32 << 20) + 4_096
+"""The packed arguments of a request, and its result: an array of 32 MiB with some small values. Peers and clients keep
 them in memory, and a broken transfer starts again."""
+OLD_REQUEST_BYTES_MAX = (4 << 20) + 4_096
+"""The same for clients and peers of release 0.11.0."""
 REQUEST_MESSAGE_BYTES_MAX = REQUEST_BYTES_MAX + 16_384
 """Replaces `MESSAGE_BYTES_MAX` for the two messages that carry these."""
+REQUEST_BATCH_MAX = 1_024
+"""Requests in one call of a task. Clients keep two batches for each worker at the peers, which scan their queues."""
+REQUEST_BATCH_BYTES_MAX = 256 << 20
+"""The results of one such call together, which a peer reads into memory at once."""
 REQUEST_REPLICAS_MAX = 32
 """Other replicas that a request names: twice the number of a peer's usual neighbours."""
 REQUEST_STOP_NS = 25 * SECOND

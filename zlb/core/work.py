@@ -52,10 +52,12 @@ class ReleaseDevice(NamedTuple):
 
 
 class Serve(NamedTuple):
-    """An order to call a loaded task with packed arguments. `timeout_ns` is 0 for no limit. It is never stopped."""
+    """An order that a worker call a loaded task once. `timeout_ns` is 0 for no limit. It is never stopped."""
 
+    worker: int
     task: str
-    params: bytes
+    requests: tuple[tuple[bytes, int], ...]
+    """The packed arguments of each request of the batch, and the greatest size of a result that its client takes."""
     timeout_ns: int
 
 
@@ -123,10 +125,9 @@ class Ending(IntEnum):
 
 
 class Served(NamedTuple):
-    """The outcome of `Serve`."""
+    """The outcome of `Serve`: an ending and its value for each request. Only the first two endings can be mixed."""
 
-    ending: Ending
-    value: bytes = b""
+    answers: tuple[tuple[Ending, bytes], ...]
     busy_ns: int = 0
 
 

@@ -42,7 +42,6 @@ from zlb.core.events import (
     NeighbourUp,
     Notice,
     RosterKnown,
-    ServingChanged,
     Stopped,
 )
 from zlb.core.ids import Address, Endpoint, JobId, NodeId, RunId, is_endpoint
@@ -72,9 +71,9 @@ from zlb.nodes.peer_parts.program_requests import ProgramRequests
 from zlb.nodes.peer_parts.setup import PLAIN_SETUP, PeerSetup
 from zlb.nodes.peer_parts.trackers import PeerTrackers
 from zlb.protocols.balancing.policy_names import find_policy
-from zlb.protocols.balancing.requests.desk import Service
 from zlb.protocols.balancing.requests.replicas import takes_requests
 from zlb.protocols.balancing.requests.request_queue import RequestQueue
+from zlb.protocols.balancing.requests.worker_roster import Exited, Imported
 from zlb.protocols.calls.host.call_host import CallHost
 from zlb.protocols.calls.host.driver import HostDriver, Report
 from zlb.protocols.feeds.names import NeighbourFeeds
@@ -123,7 +122,7 @@ from zlb.wire.messages import (
     TaskTransfer,
     Welcome,
 )
-from zlb.wire.request_messages import RequestsAsk, RequestsSent, RequestsWaiting, ServiceState
+from zlb.wire.request_messages import RequestsAsk, RequestsSent, RequestsWaiting
 from zlb.wire.status_messages import NodeStatus
 from zlb.wire.tracker_messages import HeartbeatAck, Roster, TrackerReply
 from zlb.wire.transport_messages import TransferProgress
@@ -170,9 +169,6 @@ class Peer(MonitoredNode):
         """Messages between our own coordinators and our worker."""
         self._others_due_at: int | None = None
         """The deadline before a series of the shortcuts in `on_message`, which cannot make most parts due sooner."""
-        self._has_ready_workers = False
-        self._is_serving = False
-        """What the latest `ServingChanged` has said."""
 
         self.gossip = Gossip(me, incarnation, config.gossip)
         self.neighbours = Links(
@@ -432,10 +428,9 @@ class Peer(MonitoredNode):
             self._absorb(now, self.tasks.on_rest(now))
             self._absorb(now, self.worker.on_rest(now))
 
-    def on_service(self, now: int, service: Service) -> list[Effect]:
-        """Handle a change of the workers that serve requests."""
-        self._has_ready_workers = service.state is ServiceState.READY
-        self._absorb(now, self.tasks.on_service(now, service))
+    def on_request_worker(self, now: int, news: Imported | Exited) -> list[Effect]:
+        """Handle news of a worker that serves requests."""
+        self._absorb(now, self.tasks.on_worker(now, news))
         self._settle(now)
         return self.flush()
 
@@ -627,10 +622,6 @@ class Peer(MonitoredNode):
             for part in (self.calls, self.tasks, self.worker):
                 self._absorb(now, part.on_capacity(now))
             self._deliver_own(now)
-        is_serving = self._has_ready_workers and not self.worker.resting
-        if is_serving != self._is_serving:
-            self._is_serving = is_serving
-            self._emit(ServingChanged(is_serving))
         if self.life.phase is PeerPhase.STOPPING:
             self._continue_stop(now)
 

@@ -190,7 +190,6 @@ def make_peer_reactor(
         calls.watch_pool(pool)
         request_workers = RequestWorkers(task_modules, node, pool, reactor, owners.confinement, gpus)
         workers.serve = request_workers.run
-        reactor.call(request_workers.start_missing)
     return reactor
 
 

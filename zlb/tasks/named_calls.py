@@ -81,7 +81,9 @@ def check_request_options(options: Options) -> None:
     """Raise `ValueError` for an option that requests do not take."""
     for name in ("verify", "priority", "memory", "cores", "gpus", "outputs"):
         if getattr(options, name) != getattr(DEFAULT_OPTIONS, name):
-            raise ValueError(f"balance=True takes only timeout, retries and labels, not {name}")
+            raise ValueError(
+                f"balance=True takes only timeout, queue_timeout, retries and labels, not {name}"
+            )
 
 
 def check_call(target: GridTarget, name: str, params: dict[str, object], options: Options) -> bytes:

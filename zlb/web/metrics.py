@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric, SummaryMetricFamily
 from prometheus_client.registry import Collector
 
 from zlb.protocols.tracker.commands import OPEN, Status
@@ -75,6 +75,7 @@ class SnapshotCollector(Collector):
         yield from _gauges(CALLS, snapshot.calls, "node", "submitter")
         yield from _gauges(TASK, snapshot.tasks, "task")
         yield _count_requests(snapshot)
+        yield _summarize_batches(snapshot)
         trackers = [
             row | {"leader": row["role"] == "leader", "up": row["role"] not in ("unknown", "unreachable")}
             for row in snapshot.trackers
@@ -108,6 +109,19 @@ def _count_requests(snapshot: GridSnapshot) -> Metric:
         for task in peer.get("served") or ():
             for outcome in ("done", "failed"):
                 family.add_metric([peer["node"], task["name"], outcome], task[outcome])
+    return family
+
+
+def _summarize_batches(snapshot: GridSnapshot) -> Metric:
+    """The quotient of its sum and its count is the mean size. Peers of release 0.11.0 count no batches."""
+    family = SummaryMetricFamily(
+        "zlb_peer_batch_size", "Requests that have shared one call of a task.", labels=["node", "task"]
+    )
+    for peer in snapshot.peers:
+        for task in peer.get("served") or ():
+            if task["batches"]:
+                requests = task["done"] + task["failed"]
+                family.add_metric([peer["node"], task["name"]], task["batches"], requests)
     return family
 
 

@@ -16,6 +16,7 @@ from zlb.core.work import Ending
 from zlb.wire.status_messages import Labels
 
 Payload = Annotated[bytes, Meta(max_length=limits.REQUEST_BYTES_MAX)]
+BatchSize = Annotated[int, Meta(ge=1, le=limits.REQUEST_BATCH_MAX)]
 
 
 class ServiceState(IntEnum):
@@ -55,6 +56,12 @@ class RequestsOffer(Message, frozen=True):
     migrates: bool
     """Whether its policy moves waiting requests."""
     failure: Text
+    clock_ns: Count = 0
+    """The peer's monotonic clock when it sent this; 0 from release 0.11.0."""
+    batches: Annotated[tuple[BatchSize, ...], Meta(max_length=limits.SERVED_TASKS_MAX)] = ()
+    """For each of `tasks`, how many requests can share a run. Empty means 1 for all."""
+    bytes_max: Count = limits.OLD_REQUEST_BYTES_MAX
+    """The largest `params` that the peer takes."""
 
 
 class SentRequest(Struct, array_like=True, frozen=True, gc=False):
@@ -70,6 +77,10 @@ class SentRequest(Struct, array_like=True, frozen=True, gc=False):
     """Whether it is to wait at the receiver, instead of being routed."""
     others: Annotated[tuple[Key, ...], Meta(max_length=limits.REQUEST_REPLICAS_MAX)]
     """The other peers that the client would send it to."""
+    start_by: Count = 0
+    """The time on the peer's clock after which it must not start; 0 if there is none."""
+    bytes_max: Annotated[int, Meta(ge=limits.OLD_REQUEST_BYTES_MAX)] = limits.OLD_REQUEST_BYTES_MAX
+    """The largest result that the client takes."""
 
 
 class RequestsSent(Message, frozen=True):

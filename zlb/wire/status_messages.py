@@ -105,6 +105,8 @@ class TaskStatus(Struct, array_like=True, frozen=True, gc=False):
     """Those that wait there, and those that clients hold back and report to this peer."""
     done: Count
     failed: Count
+    batches: Count = 0
+    """The calls of the function in which those `done` and `failed` have run; 0 from release 0.11.0."""
 
 
 class NodeStatus(Message, frozen=True):

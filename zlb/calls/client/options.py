@@ -57,6 +57,8 @@ class Options(NamedTuple):
     """For a job: what records the changes to the user's files. Other calls share the program's record."""
     release_spare: ReleaseSpare | None = None
     """Set if calls run in a project: see `ReleaseSpare`."""
+    queue_timeout: float | None = None
+    """For requests: the seconds from `submit` within which each must start."""
 
     @property
     def project(self) -> ProjectParts | None:
@@ -94,6 +96,7 @@ class Options(NamedTuple):
 DEFAULT_OPTIONS = Options()
 RULES: dict[str, tuple[type, float, float, str]] = {
     "timeout": (float, 1 / SECOND, threading.TIMEOUT_MAX, "a number of seconds above 0"),
+    "queue_timeout": (float, 1 / SECOND, threading.TIMEOUT_MAX, "a number of seconds above 0"),
     "retries": (int, 0, sys.maxsize, "a number of at least 0"),
     "wait": (float, 0, math.inf, "a number of seconds, at least 0"),
     "priority": (int, 0, PRIORITY_MAX, f"a number from 0 to {PRIORITY_MAX}"),

@@ -258,9 +258,9 @@ class ConfinedWorker(WorkerHandle):
         if not self.batches and kind != ReplyKind.READY:
             raise _BrokenProtocol("a reply without a request")
         if not flags & messages.IN_FILE:
-            most = (
-                limits.REQUEST_MESSAGE_BYTES_MAX if self.serves_requests else limits.SANDBOX_REPLY_BYTES_MAX
-            )
+            most = limits.SANDBOX_REPLY_BYTES_MAX
+            if self.serves_requests:  # with room for the errors of results that did not fit
+                most = limits.REQUEST_BATCH_BYTES_MAX + limits.REQUEST_BYTES_MAX
             if size > most:
                 raise _BrokenProtocol(f"a reply of {size:,} bytes")
         elif not (self._takes_files and 0 < size <= self._confinement.sandbox.limits.memory):

@@ -33,11 +33,12 @@ from zlb.core.node import Core
 from zlb.core.timers import NEVER
 from zlb.core.work import Checker, Hit, Outcome, SearchRange, Task
 from zlb.protocols.balancing.failing_peers import FailingPeers, Failure, MissingKernels
+from zlb.protocols.balancing.held_work import HeldTask, HeldWork
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
 from zlb.protocols.balancing.policy import Move, Policy, Position, Queue
 from zlb.protocols.balancing.result_checks import ResultChecks, Unverifiable
-from zlb.protocols.balancing.task_table import ERROR_LENGTH_MAX, HeldTask, TaskRuns, TaskTable
+from zlb.protocols.balancing.task_table import ERROR_LENGTH_MAX, TaskRuns, TaskTable
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.wire.balancing_messages import (
     SentTask,
@@ -110,7 +111,7 @@ class TaskQueue(Core):
     @property
     def is_empty(self) -> bool:
         """Whether no task has to be seen to any more."""
-        return not self._tasks.held
+        return not self._tasks
 
     @property
     def unfinished(self) -> int:
@@ -133,8 +134,9 @@ class TaskQueue(Core):
 
     def estimate_wait_ns(self, now: int) -> int:
         """Estimate how long a new task would wait here for others."""
-        left_ns = self._tasks.waiting_ns + self._runs.count_left_ns(now)
-        return min(int(self._runs.pace * left_ns / max(1, self.slots)) + self._calls_ns, limits.LOAD_NS_MAX)
+        waiting_ns = self._runs.pace * self._tasks.waiting_ns + self._tasks.waiting_batches.cost_ns
+        left_ns = waiting_ns + self._runs.count_left_ns(now)
+        return min(int(left_ns / max(1, self.slots)) + self._calls_ns, limits.LOAD_NS_MAX)
 
     def deadline(self) -> int:
         """Return the time in ns at which something has to be repeated, or waiting tasks may move."""
@@ -199,7 +201,7 @@ class TaskQueue(Core):
     def _give_back(self, now: int) -> None:
         given_back: dict[NodeId, list[str]] = {}
         for held in list(self._tasks.held.values()):
-            if held.source is not None and held.to is None and held.request is None:
+            if held.source is not None and held.to is None:
                 given_back.setdefault(held.source, []).append(held.task.id)
                 self._tasks.forget(held)
         for source, tasks in given_back.items():
@@ -363,10 +365,12 @@ class TaskQueue(Core):
         """Return whether `node` is a candidate that the policy lets have tasks."""
         return node in self._view and not (self.policy.avoids_distrusted and self._view.is_distrusted(node))
 
-    def _admits(self, now: int, node: NodeId, held: HeldTask) -> bool:
+    def _admits(self, now: int, node: NodeId, held: HeldWork) -> bool:
+        assert isinstance(held, HeldTask)
         return self._failing.admits(now, node, held.task.search.kernel, held.failures)
 
-    def _give(self, now: int, held: HeldTask, to: NodeId, offer: int = 0, final: str = "") -> None:
+    def _give(self, now: int, held: HeldWork, to: NodeId, offer: int = 0, final: str = "") -> None:
+        assert isinstance(held, HeldTask)
         self._failing.on_given(now, to, held.task.search.kernel)
         self._tasks.give(now, held, to, offer, final)
 
@@ -420,6 +424,7 @@ class TaskQueue(Core):
 
     def _route_waiting(self, now: int) -> None:
         for held in list(self._tasks.waiting.values()):
+            assert isinstance(held, HeldTask)  # a node without slots takes no requests
             self._tasks.stop_waiting(held)
             self._route(now, held)
 
@@ -453,7 +458,7 @@ class TaskQueue(Core):
             for held in self._tasks.waiting.values()
             if held.hops < limits.TASK_HOPS_MAX and self._admits(now, to, held)
         ]
-        wait_ns, costs = self.estimate_wait_ns(now), [held.task.cost_ns for held in waiting]
+        wait_ns, costs = self.estimate_wait_ns(now), [held.cost_ns for held in waiting]
         queue = Queue(wait_ns, costs, self._view.bound_average(wait_ns))
         for index in move.gives(queue, theirs_ns):
             self._tasks.stop_waiting(waiting[index])
@@ -461,7 +466,7 @@ class TaskQueue(Core):
 
     def _describe(self, now: int) -> Queue:
         wait_ns = self.estimate_wait_ns(now)
-        costs = [held.task.cost_ns for held in self._tasks.waiting.values()]
+        costs = [held.cost_ns for held in self._tasks.waiting.values()]
         return Queue(wait_ns, costs, self._view.average(wait_ns))
 
     # -- results and cancellation
@@ -566,19 +571,27 @@ class TaskQueue(Core):
         return self.flush()
 
     def _start_waiting(self, now: int) -> None:
-        while self._tasks.waiting and not self._rests:
-            held = next(iter(self._tasks.waiting.values()))
+        while not self._rests and (held := self._find_first(now)):
             if not self._may_start(held):
                 break
             if not self._runs.acquire(held, len(self._tasks.waiting)):
                 return
-            self._tasks.stop_waiting(held)
-            self._runs.start(now, held)
-            if not self._tasks.waiting and self._move_at != NEVER and held.request is None:
-                self._move_at = now  # the last one: do not wait until nothing is left
+            self._start(now, held)
         self._runs.stop_waiting()
 
-    def _may_start(self, held: HeldTask) -> bool:
+    def _find_first(self, now: int) -> HeldWork | None:
+        """Return the waiting task whose turn it is."""
+        return next(iter(self._tasks.waiting.values()), None)
+
+    def _start(self, now: int, held: HeldWork) -> None:
+        """Start the first waiting task on the slot that it has got."""
+        assert isinstance(held, HeldTask)
+        self._tasks.stop_waiting(held)
+        self._runs.start(now, held)
+        if not self._tasks.waiting and self._move_at != NEVER:
+            self._move_at = now  # the last one: do not wait until nothing is left
+
+    def _may_start(self, held: HeldWork) -> bool:
         """Return whether a task needs nothing more than a slot."""
         return True
 
@@ -592,7 +605,7 @@ class TaskQueue(Core):
 
     def _schedule_timers(self, now: int) -> None:
         """Watch neighbours while there are tasks, and schedule the next `_move_waiting` if some may have to move."""
-        has_tasks = bool(self._tasks.held) or self._view.has_busy_others
+        has_tasks = bool(self._tasks) or self._view.has_busy_others
         if has_tasks and not self._is_watching:
             self._detector.excuse(now)
         self._is_watching = has_tasks

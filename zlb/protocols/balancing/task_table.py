@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from zlb.core.capacity import ONE_SLOT, Capacity
 from zlb.core.ids import NodeId, RunId
-from zlb.core.limits import SECOND, TASK_HOPS_MAX, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
+from zlb.core.limits import REQUEST_BYTES_MAX, SECOND, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
 from zlb.core.node import Core, Subcore
 from zlb.core.work import Hit, Outcome, Searched, Serve, Task, WorkFailed
-from zlb.protocols.balancing.failing_peers import Failure
+from zlb.protocols.balancing.held_work import HeldRequest, HeldTask, HeldWork
 from zlb.protocols.balancing.load_view import LoadView
 from zlb.protocols.balancing.outbox import Outbox
+from zlb.protocols.balancing.requests.batches import WaitingBatches
 from zlb.wire.balancing_messages import SentTask, TaskResult
 from zlb.wire.request_messages import SentRequest
 
@@ -27,40 +28,12 @@ REMINDER_NS = 5 * SECOND
 """A task that was given away and has no result is given again after this time, in case it was forgotten."""
 
 
-@dataclass(slots=True)
-class HeldTask:
-    """A task that we are responsible for. `source` gave it to us; None: it was submitted here."""
+class RunningBatch(NamedTuple):
+    """Requests that have shared one call of their task since `since`."""
 
-    task: Task
-    source: NodeId | None
-    hops: int
-    to: NodeId | None = None
-    """The node that has it, if it was given away."""
-    given_to: tuple[NodeId, ...] = ()
-    """All nodes that have had it from us."""
-    run_id: RunId | None = None
-    since: int = 0
-    """When it began to run, or was last given away."""
-    returns: bool = False
-    """Whether its run was stopped so that it can move: it waits again then, unless it was done already."""
-    false_from: tuple[NodeId, ...] = ()
-    """The neighbours that returned a false result for it, in order."""
-    failures: tuple[Failure, ...] = ()
-    """The errors that neighbours have returned for it, in order."""
-    request: SentRequest | None = None
-    """Set if it is an attempt at a request, which is never given away or stopped: see `requests/`."""
-
-    def pack(self, is_move: bool, offer: int = 0, final: str = "") -> SentTask:
-        """Return the task as it is sent. `final` is the node that gets it in the end.
-
-        The step from a node without slots to its first peer is no move.
-        """
-        task = self.task
-        hops = TASK_HOPS_MAX if task.stays else self.hops + is_move
-        kernel, params, start, stop, hits_max, *_ = task.search
-        return SentTask(
-            task.id, hops, task.cost_ns, kernel, params, start, stop - start, hits_max, offer, final
-        )
+    worker: int
+    requests: list[HeldRequest]
+    since: int
 
 
 class TaskRuns(Core):
@@ -82,39 +55,41 @@ class TaskRuns(Core):
         self._running: dict[RunId, HeldTask] = {}
         self._ready: dict[RunId, HeldTask] = {}
         """Runs that begin when one of the others has ended."""
-        self.requests: dict[RunId, SentRequest] = {}
-        """Those of the runs that serve requests. To be read only."""
+        self.batches: dict[RunId, RunningBatch] = {}
+        """The runs that serve requests. To be read only."""
 
     def __len__(self) -> int:
-        return len(self._running) + len(self._ready)
+        requests = sum(len(batch.requests) for batch in self.batches.values())
+        return len(self._running) + len(self._ready) + requests
 
     @property
     def is_locked_out(self) -> bool:
         """Whether all slots have work of other kinds, which may take hours."""
-        return not self._running and not self._capacity.has_slot_soon()
+        return not (self._running or self.batches or self._capacity.has_slot_soon())
 
-    def count_left_ns(self, now: int) -> int:
-        """Return how long one slot would need for all of them, by their estimated costs."""
-        left_ns = sum(held.task.cost_ns for held in self._ready.values())
+    def count_left_ns(self, now: int) -> float:
+        """Return how long one slot of this machine would need for all of them."""
+        tasks_ns = sum(held.cost_ns for held in self._ready.values())
         for held in self._running.values():
-            if held.request is None:
-                left_ns += max(0, held.task.cost_ns - (now - held.since))
-            else:  # run times vary widely, so a request that has run for long is not about to end
-                left_ns += max(held.task.cost_ns, int((now - held.since) / self.pace))
+            tasks_ns += max(0, held.cost_ns - (now - held.since))
+        left_ns = self.pace * tasks_ns
+        for batch in self.batches.values():
+            # Run times vary widely, so a request that has run for long is not about to end.
+            left_ns += max(batch.requests[0].run_ns, now - batch.since)
         return left_ns
 
-    def acquire(self, held: HeldTask, waiting: int) -> bool:
+    def acquire(self, held: HeldWork, waiting: int) -> bool:
         """Return whether `held`, the first of `waiting` tasks, has got a slot. It must be started then.
 
         A task of another kind than those that run may have an executor of its own. It would begin at once, so it is
         not made ready.
         """
-        kernel = held.task.search.kernel
         may_queue = (
-            held.request is None
+            isinstance(held, HeldTask)
+            and not self.batches
             and len(self._ready) < self._slots
             and waiting >= WAITING_MIN * self._slots
-            and all(other.task.search.kernel == kernel for other in self._running.values())
+            and all(other.task.search.kernel == held.task.search.kernel for other in self._running.values())
         )
         return self._capacity.acquire(self, ONE_SLOT, may_queue)
 
@@ -126,11 +101,22 @@ class TaskRuns(Core):
         held.run_id = RunId(next(self._run_ids))
         held.since = now
         (self._running if len(self._running) < self._slots else self._ready)[held.run_id] = held
-        if held.request is None:
-            self._run(held.run_id, held.task.search)
-        else:
-            self.requests[held.run_id] = held.request
-            self._run(held.run_id, Serve(held.request.task, held.request.params, held.request.timeout_ns))
+        self._run(held.run_id, held.task.search)
+
+    def start_batch(self, now: int, worker: int, requests: list[HeldRequest]) -> None:
+        """Give requests of one kind to a worker."""
+        run_id = RunId(next(self._run_ids))
+        self.batches[run_id] = RunningBatch(worker, requests, now)
+        first = requests[0].sent
+        arguments = tuple(
+            (held.sent.params, min(held.sent.bytes_max, REQUEST_BYTES_MAX)) for held in requests
+        )
+        self._run(run_id, Serve(worker, first.task, arguments, first.timeout_ns))
+
+    def end_batch(self, now: int, run_id: RunId) -> RunningBatch:
+        batch = self.batches.pop(run_id)
+        self._capacity.release(self, ONE_SLOT, now - batch.since)
+        return batch
 
     def take_back(self) -> None:
         """Stop tasks that have not begun and may move. They come back without a result."""
@@ -142,7 +128,6 @@ class TaskRuns(Core):
     def end(self, now: int, run_id: RunId) -> HeldTask | None:
         """Remove a run that has ended, and start the next. Return its task; None if it was not of a task."""
         held = self._ready.pop(run_id, None) or self._running.pop(run_id, None)
-        self.requests.pop(run_id, None)
         if self._ready and len(self._running) < self._slots:
             first = next(iter(self._ready))
             self._running[first] = self._ready.pop(first)
@@ -183,13 +168,20 @@ class TaskTable(Subcore):
         self._has_slots = has_slots
         self.moved = 0
         self.held: dict[str, HeldTask] = {}
+        self.requests: dict[str, HeldRequest] = {}
         self._held_bytes = 0
-        self.waiting: dict[str, HeldTask] = {}
+        """The size of both."""
+        self.waiting: dict[str, HeldWork] = {}
         """In the order in which they will run."""
         self.waiting_ns = 0
+        """The estimated costs of the waiting tasks, without the requests."""
+        self.waiting_batches = WaitingBatches()
         self.given: dict[str, HeldTask] = {}
         """The one that was given away longest ago comes first."""
         self.moves: Outbox[SentTask] = Outbox()
+
+    def __len__(self) -> int:
+        return len(self.held) + len(self.requests)
 
     def deadline(self) -> int:
         for oldest in self.given.values():
@@ -197,22 +189,29 @@ class TaskTable(Subcore):
         return self.moves.retry_at
 
     def has_room(self, sent: SentTask | SentRequest) -> bool:
-        return len(self.held) < TASKS_HELD_MAX and self._held_bytes + len(sent.params) <= TASKS_HELD_BYTES_MAX
+        return len(self) < TASKS_HELD_MAX and self._held_bytes + len(sent.params) <= TASKS_HELD_BYTES_MAX
 
-    def hold(
-        self, task: Task, source: NodeId | None, hops: int, request: SentRequest | None = None
-    ) -> HeldTask:
-        held = self.held[task.id] = HeldTask(task, source, hops, request=request)
-        self._held_bytes += len(task.search.params)
+    def hold(self, task: Task, source: NodeId | None, hops: int) -> HeldTask:
+        held = self.held[task.id] = HeldTask(task, source, hops)
+        self._held_bytes += held.size
         return held
 
-    def wait(self, held: HeldTask) -> None:
-        self.waiting[held.task.id] = held
-        self.waiting_ns += held.task.cost_ns
+    def queue_request(self, held: HeldRequest) -> None:
+        self.requests[held.id] = self.waiting[held.id] = held
+        self._held_bytes += held.size
+        self.waiting_batches.add(held)
 
-    def stop_waiting(self, held: HeldTask) -> None:
-        if self.waiting.pop(held.task.id, None) is not None:
-            self.waiting_ns -= held.task.cost_ns
+    def wait(self, held: HeldTask) -> None:
+        self.waiting[held.id] = held
+        self.waiting_ns += held.cost_ns
+
+    def stop_waiting(self, held: HeldWork) -> None:
+        if self.waiting.pop(held.id, None) is None:
+            return
+        if isinstance(held, HeldTask):
+            self.waiting_ns -= held.cost_ns
+        else:
+            self.waiting_batches.remove(held)
 
     def give(self, now: int, held: HeldTask, to: NodeId, offer: int = 0, final: str = "") -> None:
         held.to = to
@@ -234,12 +233,18 @@ class TaskTable(Subcore):
     def forget(self, held: HeldTask) -> None:
         """Remove a task that we are no longer responsible for."""
         del self.held[held.task.id]
-        self._held_bytes -= len(held.task.search.params)
+        self._held_bytes -= held.size
         self.stop_waiting(held)
         if held.to is not None:
             self.take_back(held)
-        if held.run_id is not None and held.request is None:
+        if held.run_id is not None:
             self._stop(held.run_id)
+
+    def forget_request(self, held: HeldRequest) -> None:
+        """Remove a request. If it has started, it runs on."""
+        del self.requests[held.id]
+        self._held_bytes -= held.size
+        self.stop_waiting(held)
 
     def repeat_late(self, now: int) -> None:
         """Send tasks again whose results are late, as their node may have forgotten them.

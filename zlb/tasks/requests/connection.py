@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import os
 import random
 import threading
@@ -26,7 +27,7 @@ from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
 from zlb.core.events import Event, NeighbourRefused, NeighbourUp, Notice
 from zlb.core.grid_errors import Refused, Unreachable, WorkerLost
-from zlb.core.limits import SECOND, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
+from zlb.core.limits import OLD_REQUEST_BYTES_MAX, SECOND, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
 from zlb.core.timers import NEVER
 from zlb.core.work import Ending
 from zlb.drivers.random_names import draw_node_id
@@ -36,7 +37,7 @@ from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_target import GridTarget
 from zlb.nodes.request_submitter import RequestSubmitter
-from zlb.protocols.balancing.requests.client import Request, RequestEnded
+from zlb.protocols.balancing.requests.client import Request, RequestEnded, Unserved
 from zlb.protocols.balancing.requests.replicas import Wanted
 from zlb.tasks.requests.payloads import pack_arguments, read_answer
 
@@ -81,9 +82,17 @@ class RequestConnection:
         self, task: str, args: Sequence[Any], kwargs: Mapping[str, Any], options: Options
     ) -> Future[Any]:
         """Raise what `pack_arguments` does, and `Refused` if too many requests are unfinished."""
+        submitted_at = time.monotonic_ns()
         params = pack_arguments(task, args, kwargs)
-        wanted = Wanted(task, options.labels)
-        request = Request(next(self._ids), wanted, params, options.timeout_ns, options.retries)
+        request = Request(
+            id=next(self._ids),
+            wanted=Wanted(task, options.labels, is_large=len(params) > OLD_REQUEST_BYTES_MAX),
+            params=params,
+            timeout_ns=options.timeout_ns,
+            retries=options.retries,
+            queue_timeout_ns=math.ceil((options.queue_timeout or 0) * SECOND),
+            submitted_at=submitted_at,
+        )
         is_sent = partial(self._node.requests.is_sent, request.id)
         future: Future[Any] = Future(partial(self._cancel, request.id), is_sent)
         future.function_name = task
@@ -194,12 +203,12 @@ class RequestConnection:
     def _read_result(self, request: Request, ended: RequestEnded) -> Any:
         """Return what the task has returned, or raise what the program is to see."""
         if ended.ending is Ending.RETURNED:
-            return read_answer("", ended.ending, ended.value)
+            return read_answer("", Ending.RETURNED, ended.value)
         subject = request.wanted.task
         if ended.node:
             subject += f" on {_show(ended.node)}"
         if ended.ending is Ending.RAISED:
-            return read_answer(subject, ended.ending, ended.value)
+            return read_answer(subject, Ending.RAISED, ended.value)
         if ended.ending is Ending.TIMED_OUT:
             raise TimeoutError(f"{subject} took longer than {request.timeout_ns / SECOND:g} s")
         if ended.ending is Ending.OVERLOADED:
@@ -207,6 +216,10 @@ class RequestConnection:
         why = _show(ended.value.decode(errors="replace"))
         if ended.ending is Ending.LOST:
             raise WorkerLost(f"{subject} may have run, but has no result (retries={request.retries}): {why}")
+        if ended.ending is Unserved.TOO_LATE:
+            limit = f"queue_timeout={request.queue_timeout_ns / SECOND:g}"
+            why = why or _show(self._refusal) or "no peer that serves tasks has answered"
+            raise Refused(f"{request.wanted} was not started within {limit}: {why}")
         if self._refusal and not self._node.requests.has_offers:
             raise Refused(f"no peer serves {request.wanted}: {_show(self._refusal)}")
         if not self._node.neighbours.count:

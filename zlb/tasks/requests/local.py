@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import sys
+import time
 from typing import Any
 
-from zlb.calls.named_tasks import NamedTask, defined_tasks, is_installed, load_task
+from zlb.calls.named_tasks import NamedTask, adapt_to_single_calls, defined_tasks, is_installed, load_task
 from zlb.calls.packing.resources import call_depth
+from zlb.core.grid_errors import Refused
 from zlb.tasks.requests.payloads import answer, read_answer
 
 NESTED_ADVICE = (
@@ -27,11 +29,16 @@ class LocalRequest:
         if isinstance(task, NamedTask):
             module = sys.modules.get(task.__module__)
             is_importable = task.__module__ != "__main__" and getattr(module, task.__name__, None) is task
+            function = adapt_to_single_calls(task) if task.batch else task.function
             # A worker imports a module once. With the function, each call would carry the module's model.
-            self._source = module if is_importable else task.function
+            self._source = module if is_importable else function
 
-    def __call__(self, params: bytes) -> Any:
-        return read_answer(self.__name__, *answer(self.__name__, self._load(), params))
+    def __call__(self, params: bytes, start_by: float = 0) -> Any:
+        """`start_by` is a `time.monotonic()`, which all processes of a machine share; 0 for no limit."""
+        function = self._load()
+        if 0 < start_by < time.monotonic():
+            raise Refused(f"{self.__name__} was not started within its queue_timeout: no worker was free")
+        return read_answer(self.__name__, *answer(self.__name__, function, params))
 
     def _load(self) -> Any:
         if isinstance(self._source, str):

@@ -6,9 +6,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from zlb.calls.exchange.plain_data import ALLOWED, DataTooLarge, DataWriter
+from zlb.calls.named_tasks import NamedTask, adapt_to_single_calls
 from zlb.calls.packing.volunteer_results import decode_value
+from zlb.calls.task_batches import call_batch
 from zlb.calls.task_functions import call_task, describe_failure, make_failure
-from zlb.core.limits import DATA_TEXT_MAX, REQUEST_BYTES_MAX
+from zlb.core.limits import DATA_TEXT_MAX, REQUEST_BATCH_BYTES_MAX, REQUEST_BYTES_MAX
 from zlb.core.work import Ending
 
 
@@ -17,14 +19,52 @@ def pack_arguments(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]) ->
     return _pack([list(args), dict(kwargs)], f"the input of {task}")
 
 
-def answer(task: str, function: Callable[..., Any], params: bytes) -> tuple[Ending, bytes]:
+def answer(
+    task: str, function: Callable[..., Any], params: bytes, bytes_max: int = REQUEST_BYTES_MAX
+) -> tuple[Ending, bytes]:
     """Call a task with packed arguments. Return how that has ended, and the packed result or exception."""
     try:
         args, kwargs = decode_value(params)
-        result = call_task(function, args, kwargs)
-        return Ending.RETURNED, _pack(result, f"the result of {task}")
+        result = call_task(adapt_to_single_calls(function), args, kwargs)
+        return Ending.RETURNED, _pack(result, f"the result of {task}", bytes_max)
     except BaseException as error:  # noqa: BLE001 - it is the client's. The pool notices its own interrupts.
-        return Ending.RAISED, _pack(list(describe_failure(error, DATA_TEXT_MAX)), "an exception")
+        return _pack_failure(error)
+
+
+def answer_batch(
+    name: str, task: NamedTask, requests: Sequence[tuple[bytes, int]]
+) -> list[tuple[Ending, bytes]]:
+    """Like `answer`, for requests that share a call. Each has its arguments and the greatest size of its result."""
+    if len(requests) == 1:
+        return [answer(name, task, *requests[0])]
+    try:
+        results = call_batch(task.function, [decode_value(params) for params, _ in requests])
+    except BaseException as error:  # noqa: BLE001 - as in `answer`
+        return [_pack_failure(error)] * len(requests)
+    answers = []
+    room = REQUEST_BATCH_BYTES_MAX
+    for result, (_, bytes_max) in zip(results, requests, strict=True):
+        ending, value = _pack_item(name, result, bytes_max)
+        if len(value) > room:
+            limit = f"{REQUEST_BATCH_BYTES_MAX >> 20} MiB"
+            why = f"the results of one batch of {name} exceed {limit}: lower its batch="
+            ending, value = _pack_failure(ValueError(why))
+        room -= len(value)
+        answers.append((ending, value))
+    return answers
+
+
+def _pack_item(task: str, result: object, bytes_max: int) -> tuple[Ending, bytes]:
+    if isinstance(result, BaseException):
+        return _pack_failure(result)
+    try:
+        return Ending.RETURNED, _pack(result, f"the result of {task}", bytes_max)
+    except Exception as error:  # noqa: BLE001 - it is that client's
+        return _pack_failure(error)
+
+
+def _pack_failure(error: BaseException) -> tuple[Ending, bytes]:
+    return Ending.RAISED, _pack(list(describe_failure(error, DATA_TEXT_MAX)), "an exception")
 
 
 def read_answer(subject: str, ending: Ending, value: bytes) -> Any:
@@ -36,13 +76,15 @@ def read_answer(subject: str, ending: Ending, value: bytes) -> Any:
     raise make_failure(subject, summary, trace)
 
 
-def _pack(value: object, subject: str) -> bytes:
-    writer = DataWriter(bytes_max=REQUEST_BYTES_MAX)
+def _pack(value: object, subject: str, bytes_max: int = REQUEST_BYTES_MAX) -> bytes:
+    writer = DataWriter(bytes_max=bytes_max)
     try:
         writer.add(value)
     except TypeError as error:
         raise TypeError(f"{subject} contains a {error}, but requests carry only {ALLOWED}") from None
     except DataTooLarge as error:
         limit = f"requests carry at most {REQUEST_BYTES_MAX >> 20} MiB"
+        if bytes_max < REQUEST_BYTES_MAX:
+            limit = f"this program's zlb takes at most {bytes_max >> 20} MiB: upgrade it"
         raise ValueError(f"{subject} is too large ({limit}): {error}") from None
     return bytes(writer.document)

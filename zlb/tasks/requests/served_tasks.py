@@ -16,16 +16,16 @@ from zlb.calls.named_tasks import NamedTask
 from zlb.calls.task_functions import describe_failure, note_event_loop
 from zlb.core.limits import DATA_TEXT_MAX, NODE_ID_BYTES_MAX, SERVED_TASKS_MAX
 from zlb.core.message import Key
-from zlb.core.work import Ending
-from zlb.tasks.requests.payloads import answer
+from zlb.tasks.requests.payloads import answer_batch
+from zlb.wire.request_messages import BatchSize
 
 _tasks: dict[str, NamedTask] = {}
 
 
 class ImportReport(msgspec.Struct, frozen=True):
-    """The names of the tasks that a worker has imported, or why it has none."""
+    """The tasks that a worker has imported, with their batch sizes, or why it has none."""
 
-    tasks: Annotated[tuple[Key, ...], msgspec.Meta(max_length=SERVED_TASKS_MAX)] = ()
+    tasks: Annotated[dict[Key, BatchSize], msgspec.Meta(max_length=SERVED_TASKS_MAX)] = {}
     failure: str = ""
     trace: str = ""
     is_usage_error: bool = False
@@ -43,7 +43,7 @@ def import_tasks(modules: Sequence[str], directory: str) -> bytes:
     try:
         _tasks.update(_find_tasks(modules, directory))
         note_event_loop()
-        report = ImportReport(tuple(_tasks))
+        report = ImportReport({name: task.batch or 1 for name, task in _tasks.items()})
     except _WrongModules as error:
         report = ImportReport(failure=str(error), is_usage_error=True)
     except BaseException as error:  # noqa: BLE001 - whatever the user's module raises goes to the peer's log
@@ -66,7 +66,7 @@ def _find_tasks(modules: Sequence[str], directory: str) -> dict[str, NamedTask]:
             raise _WrongModules(f"{module!a} has no function with the decorator @zlb.task on top")
         for task in tasks:
             other = found.setdefault(task.__name__, task)
-            if other.function is not task.function:
+            if (other.function, other.batch) != (task.function, task.batch):
                 where = f"in {other.__module__} and in {task.__module__}"
                 raise _WrongModules(f"two tasks are named {task.__name__}, {where}: rename one")
     if len(found) > SERVED_TASKS_MAX or max(map(len, found)) > NODE_ID_BYTES_MAX:
@@ -75,13 +75,12 @@ def _find_tasks(modules: Sequence[str], directory: str) -> dict[str, NamedTask]:
     return found
 
 
-def serve_request(task: str, params: bytes) -> bytes:
-    """Return the `Ending` as one byte, followed by its value."""
+def serve_requests(task: str, requests: Sequence[tuple[bytes, int]]) -> bytes:
+    """Return the packed `Served.answers`, which are empty if this process lacks the task."""
     if task not in _tasks:  # the pool has started this process in place of one that has just died
-        return bytes((Ending.HANDED_BACK,))
-    ending, value = answer(task, _tasks[task].function, params)
-    return bytes((ending,)) + value
+        return msgspec.msgpack.encode(())
+    return msgspec.msgpack.encode(answer_batch(task, _tasks[task], requests))
 
 
 import_tasks.returns_packed = True  # type: ignore[attr-defined]
-serve_request.returns_packed = True  # type: ignore[attr-defined]
+serve_requests.returns_packed = True  # type: ignore[attr-defined]

@@ -3,18 +3,23 @@
 ```
  submit ──► backlog ──► attempt at a replica ──► result, exception or timeout ──► `RequestEnded`
               ▲  │               │ │
-              │  └► no replica   │ └─► referred: a new attempt at the peer that was named
+              │  └► `Unserved`   │ └─► referred: a new attempt at the peer that was named
               └──────────────────┘ handed back; or lost, with a retry left
 ```
 
 The client only picks the peer that sees a request first, by two random choices. That peer's policy decides the rest.
+
+When a request's queue timeout passes, the client recalls it, and refuses it only once the peer has handed it back. The
+recall may come late, so the attempt also carries that time, on the peer's clock.
 """
 
 from __future__ import annotations
 
+import heapq
 import random
 from collections import Counter, OrderedDict
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import NamedTuple
 
 from zlb.core import limits
@@ -30,6 +35,7 @@ from zlb.protocols.balancing.outbox import split_into_batches
 from zlb.protocols.balancing.requests.desk import CONFIRM_NS
 from zlb.protocols.balancing.requests.replica_health import ReplicaHealth
 from zlb.protocols.balancing.requests.replicas import Absence, Replica, Wanted, explain_absence
+from zlb.protocols.balancing.requests.windows import Window, size_window
 from zlb.protocols.balancing.routing_policies import choose_of_two
 from zlb.protocols.balancing.task_table import PACE_GAIN
 from zlb.wire.balancing_messages import TasksCancel, TasksDoneAck, TasksMoved
@@ -52,9 +58,6 @@ CONNECT_NS = 5 * SECOND
 """No request gives up before the client has had this long to find the peers."""
 SLOW_NS = 10 * SECOND
 """The user is told when requests have waited in the client for this long."""
-WINDOW_PER_WORKER = 16
-WINDOW_BYTES_PER_WORKER = 8 << 20
-"""The requests of one `Wanted` that are at peers. Further ones wait in the client, where any replica can get them."""
 ASK_FIRST_BYTES = 64 * 1024
 """Larger arguments are sent only once the policy has chosen the replica."""
 IDLE_LANES_MAX = 1024
@@ -69,13 +72,24 @@ class Request(NamedTuple):
     params: bytes
     timeout_ns: int = 0
     retries: int = 0
+    queue_timeout_ns: int = 0
+    submitted_at: int = 0
+    """When the queue timeout, if any, has begun."""
+
+
+class Unserved(Enum):
+    """Why the client has ended a request. Unless cancelled, it has never started, and the value is the reason."""
+
+    CANCELLED = auto()
+    NO_REPLICA = auto()
+    TOO_LATE = auto()
 
 
 class RequestEnded(CallEvent, frozen=True):
-    """The end of a request, on the peer `node`. Without a replica it ends as `HANDED_BACK`, with the reason."""
+    """The end of a request, on the peer `node`. It is never `HANDED_BACK`, which ends only an attempt."""
 
     request: int
-    ending: Ending
+    ending: Ending | Unserved
     value: bytes
     node: str = ""
 
@@ -93,6 +107,10 @@ class _Open:
     attempt: tuple[NodeId, int] | None = None
     """The peer and the number of its attempt; None while it is in the backlog."""
     is_cancelled: bool = False
+    start_by: int = NEVER
+    """No attempt may start from then on."""
+    loss: str = ""
+    """Why its latest lost attempt, which may have run, has no result; empty if there was none."""
 
 
 @dataclass(slots=True, eq=False)
@@ -102,9 +120,9 @@ class _Lane:
     wanted: Wanted
     backlog: OrderedDict[int, _Open] = field(default_factory=OrderedDict)
     health: ReplicaHealth = field(default_factory=ReplicaHealth)
-    replicas: dict[NodeId, int] = field(default_factory=dict)
-    """The peers that are ready for them, each with its workers."""
-    workers: int = 0
+    replicas: dict[NodeId, Window] = field(default_factory=dict)
+    """The peers that are ready for them."""
+    window: Window = field(default_factory=Window)
     """The sum over `replicas`."""
     changes_seen: int = -1
     """While it has no requests: `RequestClient._changes` when it last had."""
@@ -119,8 +137,16 @@ class _Lane:
 
     @property
     def has_room(self) -> bool:
-        is_below_count = self.sent < WINDOW_PER_WORKER * self.workers
-        return is_below_count and self.sent_bytes < WINDOW_BYTES_PER_WORKER * self.workers
+        return self.sent < self.window.requests and self.sent_bytes < self.window.bytes
+
+    def take_next(self, now: int) -> _Open:
+        """Remove the oldest request from the backlog, or the newest if the oldest has used half of its queue timeout.
+
+        Under lasting overload, the oldest has no time left to reach a worker, so no request would ever be answered.
+        """
+        oldest = next(iter(self.backlog.values()))
+        is_overloaded = 2 * (oldest.start_by - now) < oldest.request.queue_timeout_ns
+        return self.backlog.popitem(last=is_overloaded)[1]
 
 
 class RequestClient(Core):
@@ -147,6 +173,8 @@ class RequestClient(Core):
         """How often a peer has begun, changed or ended its service."""
         self.left_out = ""
         """Which limit keeps the program from linking with all peers; empty if none does."""
+        self._expiries: list[tuple[int, int]] = []
+        """A heap of `start_by` and the request's id. Outdated entries are dropped when they reach the top."""
         self._last_number = 0
         self._changed_lanes: dict[_Lane, None] = {}
         self._changed_replicas: dict[NodeId, None] = {}
@@ -162,7 +190,10 @@ class RequestClient(Core):
         return bool(self._replicas)
 
     def deadline(self) -> int:
-        return min(self._poll_at, self._acknowledge_at)
+        at = min(self._poll_at, self._acknowledge_at)
+        if self._expiries:
+            return min(at, self._expiries[0][0])
+        return at
 
     def is_sent(self, request_id: int) -> bool:
         """Return whether a peer has the request. For any thread."""
@@ -180,6 +211,7 @@ class RequestClient(Core):
             lane = self._lanes.get(request.wanted) or self._open_lane(now, request.wanted)
             entry = self._open[request.id] = _Open(request, lane, request.retries, now)
             lane.backlog[request.id] = entry
+            self._begin_queue_timeout(entry, request.submitted_at)
             self._changed_lanes[lane] = None
         return self._end_step(now)
 
@@ -189,7 +221,7 @@ class RequestClient(Core):
             entry.is_cancelled = True
             if entry.attempt is None:
                 del entry.lane.backlog[request_id]
-                self._finish(entry, Ending.HANDED_BACK, b"")
+                self._finish(entry, Unserved.CANCELLED, b"")
             else:
                 node, number = entry.attempt
                 self._recall(node, [number])
@@ -220,6 +252,9 @@ class RequestClient(Core):
                 self._acknowledge_at = min(self._acknowledge_at, now + CONFIRM_NS)
                 for reply in replies:
                     self._to_acknowledge.setdefault(src, []).append(str(reply.number))
+                    if reply.ending is Ending.LOST and reply.number in replica.attempts:
+                        # Its worker has died, so it has started in time. After a lost link, nobody knows that.
+                        self._begin_queue_timeout(self._open[replica.attempts[reply.number]], now)
                     self._on_reply(now, src, replica, reply)
             case TasksMoved(taken, _, load_ns) if replica:
                 replica.note_load(now, load_ns)
@@ -300,8 +335,8 @@ class RequestClient(Core):
         for node, replica in self._replicas.items():
             replica.unconfirmed.repeat_lost(now)
             self._changed_replicas[node] = None
-            attempts = replica.attempts.items()
-            self._recall(node, [number for number, key in attempts if self._open[key].is_cancelled])
+            entries = ((number, self._open[key]) for number, key in replica.attempts.items())
+            self._recall(node, [number for number, one in entries if one.is_cancelled or one.start_by <= now])
 
     def _recall_for(self, now: int, idle: NodeId) -> None:
         """Steal for an idle replica. It cannot do that itself if it is new, or has no link with the busy one."""
@@ -321,6 +356,46 @@ class RequestClient(Core):
         for batch in split_into_batches(numbers):
             self._send(node, TasksCancel(tuple(map(str, batch))))
 
+    # -- queue timeouts
+
+    def _begin_queue_timeout(self, entry: _Open, since: int) -> None:
+        if entry.request.queue_timeout_ns:
+            entry.start_by = since + entry.request.queue_timeout_ns
+            heapq.heappush(self._expiries, (entry.start_by, entry.request.id))
+
+    def _expire(self, now: int) -> None:
+        """End the requests whose time is up if they are here, and else recall them."""
+        recalled: dict[NodeId, list[int]] = {}
+        while self._expiries:
+            start_by, request_id = self._expiries[0]
+            entry = self._open.get(request_id)
+            if entry is not None and entry.start_by == start_by:
+                if now < start_by:
+                    break
+                if entry.attempt is None:
+                    del entry.lane.backlog[request_id]
+                    self._finish_late(entry)
+                else:
+                    node, number = entry.attempt
+                    recalled.setdefault(node, []).append(number)
+            heapq.heappop(self._expiries)
+        for node, numbers in recalled.items():
+            self._recall(node, numbers)
+
+    def _finish_late(self, entry: _Open) -> None:
+        lane = entry.lane
+        if entry.loss:
+            self._finish(
+                entry, Ending.LOST, f"{entry.loss}, and no retry began within queue_timeout".encode()
+            )
+        elif lane.replicas:
+            self._finish(entry, Unserved.TOO_LATE, b"no worker was free")
+        elif not self._replicas:
+            self._finish(entry, Unserved.TOO_LATE, b"")
+        else:
+            absence = explain_absence(lane.wanted, self._replicas, self._former)
+            self._finish(entry, Unserved.TOO_LATE, absence.why.encode())
+
     # -- attempts
 
     def _list_usable(self, now: int, lane: _Lane) -> list[NodeId]:
@@ -329,7 +404,7 @@ class RequestClient(Core):
 
     def _send_backlog(self, now: int, lane: _Lane) -> None:
         while lane.backlog and lane.has_room:
-            _, entry = lane.backlog.popitem(last=False)
+            entry = lane.take_next(now)
             usable = self._list_usable(now, lane)
             candidates = [self._replicas[node].see(now, int(lane.cost_ns)) for node in usable]
             node = usable[choose_of_two(candidates, 0, self._rng)]
@@ -344,10 +419,19 @@ class RequestClient(Core):
             others = self._rng.sample(others, limits.REQUEST_REPLICAS_MAX)
         asks_first = len(request.params) > ASK_FIRST_BYTES and not is_placed
         params = b"" if asks_first else request.params
+        replica = self._replicas[node]
         sent = SentRequest(
-            number, request.wanted.task, params, request.timeout_ns, entry.hops, is_placed, tuple(others)
+            number=number,
+            task=request.wanted.task,
+            params=params,
+            timeout_ns=request.timeout_ns,
+            hops=entry.hops,
+            is_placed=is_placed,
+            others=tuple(others),
+            start_by=replica.translate_time(entry.start_by) if request.queue_timeout_ns else 0,
+            bytes_max=limits.REQUEST_BYTES_MAX,
         )
-        self._replicas[node].begin_attempt(now, sent, request.id)
+        replica.begin_attempt(now, sent, request.id)
         self._changed_replicas[node] = None
         entry.attempt = node, number
         lane.sent += 1
@@ -364,13 +448,18 @@ class RequestClient(Core):
         lane.sent_bytes -= len(entry.request.params)
         self._changed_lanes[lane] = None
         self._judge(now, node, lane, reply)
-        if reply.ending is Ending.HANDED_BACK and not entry.is_cancelled:
-            self._follow_referral(now, node, entry, reply)
-        elif reply.ending is Ending.LOST and entry.retries_left and not entry.is_cancelled:
+        if reply.ending is Ending.LOST and entry.retries_left and not entry.is_cancelled:
             entry.retries_left -= 1
-            self._requeue(now, entry)
-        else:
+            entry.loss = reply.value.decode(errors="replace") or "an attempt was lost"
+            self._try_again(now, node, entry, reply)
+        elif reply.ending is Ending.OVERLOADED and entry.loss:
+            self._finish(entry, Ending.LOST, f"{entry.loss}, and the queue for its retry was full".encode())
+        elif reply.ending is not Ending.HANDED_BACK:
             self._finish(entry, reply.ending, reply.value, node)
+        elif entry.is_cancelled:
+            self._finish(entry, Unserved.CANCELLED, b"")
+        else:
+            self._try_again(now, node, entry, reply)
 
     def _judge(self, now: int, node: NodeId, lane: _Lane, reply: RequestReply) -> None:
         if reply.ending is Ending.RETURNED:
@@ -382,7 +471,11 @@ class RequestClient(Core):
             text = f"{node} keeps failing requests of {lane.wanted} while other replicas succeed"
             self._emit(Notice(f"{text}: it gets only a few until it works again"))
 
-    def _follow_referral(self, now: int, node: NodeId, entry: _Open, reply: RequestReply) -> None:
+    def _try_again(self, now: int, node: NodeId, entry: _Open, reply: RequestReply) -> None:
+        """Follow the reply's referral, if it has one, and else put the request back."""
+        if now >= entry.start_by:
+            self._finish_late(entry)
+            return
         if not reply.to:
             self._requeue(now, entry)
             return
@@ -400,11 +493,13 @@ class RequestClient(Core):
         entry.lane.backlog[entry.request.id] = entry
         entry.lane.backlog.move_to_end(entry.request.id, last=False)
 
-    def _finish(self, entry: _Open, ending: Ending, value: bytes, node: str = "") -> None:
+    def _finish(self, entry: _Open, ending: Ending | Unserved, value: bytes, node: str = "") -> None:
         del self._open[entry.request.id]
         self._emit(RequestEnded(entry.request.id, ending, value, node))
 
     def _end_step(self, now: int) -> list[Effect]:
+        if self._expiries:
+            self._expire(now)
         for lane in self._changed_lanes:
             self._send_backlog(now, lane)
         self._changed_lanes.clear()
@@ -428,12 +523,12 @@ class RequestClient(Core):
     def _update_replica(self, now: int, lane: _Lane, node: NodeId) -> None:
         """Add a peer to a lane or remove it, as its present offer says."""
         if node in lane.replicas:
-            lane.workers -= lane.replicas.pop(node)
+            lane.window = lane.window.add(lane.replicas.pop(node), -1)
             lane.served_until = now
         replica = self._replicas.get(node)
         if replica and replica.offer.state is ServiceState.READY and lane.wanted.suits(replica.offer):
-            lane.replicas[node] = replica.offer.workers
-            lane.workers += replica.offer.workers
+            lane.replicas[node] = size_window(replica.offer, lane.wanted.task)
+            lane.window = lane.window.add(lane.replicas[node])
             self._changed_lanes[lane] = None
 
     def _review_lanes(self, now: int) -> None:
@@ -445,9 +540,7 @@ class RequestClient(Core):
                     lane.changes_seen = self._changes
                     self._idle_lanes[lane.wanted] = self._lanes.pop(lane.wanted)
             elif lane.replicas:
-                why = (
-                    f"all {lane.workers} workers are busy, and {len(lane.backlog):,} requests are queued here"
-                )
+                why = f"all {lane.window.workers} workers are busy, and {len(lane.backlog):,} requests are queued here"
                 self._report_wait(now, lane, why, SLOW_NS)
             else:
                 absence = explain_absence(lane.wanted, self._replicas, self._former)
@@ -476,12 +569,12 @@ class RequestClient(Core):
             if now - max(entry.since, lane.served_until) < patience_ns:
                 continue
             del lane.backlog[entry.request.id]
-            if entry.retries_left == entry.request.retries:
-                self._finish(entry, Ending.HANDED_BACK, absence.why.encode())
-            else:  # an earlier attempt may have run
+            if not entry.loss:
+                self._finish(entry, Unserved.NO_REPLICA, absence.why.encode())
+            else:
                 self._finish(entry, Ending.LOST, f"no replica is left for a retry: {absence.why}".encode())
 
 
 def _describe_service(offer: RequestsOffer) -> tuple[object, ...]:
     """Return the fields of an offer that decide which requests the peer gets."""
-    return offer.state, offer.tasks, offer.workers
+    return offer.state, offer.tasks, offer.workers, offer.batches

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from zlb.core.ids import NodeId
-from zlb.core.limits import BULK_BYTES_MIN, MS, TASKS_HELD_BYTES_MAX
+from zlb.core.limits import BULK_BYTES_MIN, MS, REQUEST_BYTES_MAX, TASKS_HELD_BYTES_MAX
 from zlb.core.node import Core, Subcore
 from zlb.core.timers import NEVER
 from zlb.core.work import Ending
@@ -29,7 +29,7 @@ CONFIRM_NS = 20 * MS
 
 
 class Service(NamedTuple):
-    """The state of a peer's request workers, as its driver reports it."""
+    """The state of a peer's request workers."""
 
     state: ServiceState = ServiceState.NONE
     tasks: tuple[str, ...] = ()
@@ -37,6 +37,8 @@ class Service(NamedTuple):
     workers: int = 0
     """The number of those that have finished their import, whether busy or not."""
     failure: str = ""
+    batches: tuple[int, ...] = ()
+    """How many requests of each task can share a run."""
 
 
 class OfferTerms(NamedTuple):
@@ -45,6 +47,10 @@ class OfferTerms(NamedTuple):
     incarnation: int
     labels: tuple[str, ...]
     migrates: bool
+
+
+def is_too_late(now: int, sent: SentRequest) -> bool:
+    return 0 < sent.start_by < now
 
 
 class RequestDesk(Subcore):
@@ -68,6 +74,10 @@ class RequestDesk(Subcore):
 
     def __contains__(self, node: NodeId) -> bool:
         return node in self._sessions
+
+    @property
+    def is_ready(self) -> bool:
+        return self._service.state is ServiceState.READY
 
     @property
     def is_delivered(self) -> bool:
@@ -125,13 +135,16 @@ class RequestDesk(Subcore):
             load_ns=self._estimate_wait_ns(now),
             migrates=self._terms.migrates,
             failure=self._service.failure,
+            clock_ns=now,
+            batches=self._service.batches,
+            bytes_max=REQUEST_BYTES_MAX,
         )
         self._send(client, offer)
 
     # -- attempts and replies
 
     def on_sent(self, now: int, client: NodeId, message: RequestsSent) -> list[SentRequest]:
-        """Return the attempts that are new, and of tasks on offer. Each needs one `reply`."""
+        """Return the attempts that are new, in time, and of tasks on offer. Each needs one `reply`."""
         session = self._open_session(client)
         if message.session != session.id:
             self._offer(now, client, self._service.state)
@@ -140,19 +153,23 @@ class RequestDesk(Subcore):
         if not self._to_confirm:
             self._confirm_at = now + CONFIRM_NS
         accepted = []
+        unfit = []
         for sent in message.requests:
             self._to_confirm[client, sent.number] = None
             if not session.admit(sent.number):
                 continue
-            if self.is_offered(sent.task):
+            if self.is_offered(sent.task) and not is_too_late(now, sent):
                 accepted.append(sent)
             else:
-                self._offer(now, client, self._service.state)  # or the client would send it here again
-                self.reply(now, client, RequestReply(sent.number, Ending.HANDED_BACK))
+                unfit.append(sent)
+        if unfit:  # with an outdated idea of our tasks or our clock, the client would send them here again
+            self._offer(now, client, self._service.state)
+        for sent in unfit:
+            self.reply(now, client, RequestReply(sent.number, Ending.HANDED_BACK))
         return accepted
 
     def is_offered(self, task: str) -> bool:
-        return self._service.state is ServiceState.READY and task in self._service.tasks
+        return self.is_ready and task in self._service.tasks
 
     def reply(self, now: int, client: NodeId, reply: RequestReply) -> None:
         session = self._with_replies[client] = self._sessions[client]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping
 from typing import NamedTuple
 
 from zlb.core.ids import NodeId
 from zlb.core.labels import match_label
-from zlb.core.limits import MS
+from zlb.core.limits import COUNT_MAX, MS, OLD_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
 from zlb.protocols.balancing.policy import Candidate
 from zlb.protocols.balancing.requests.unconfirmed import Unconfirmed
 from zlb.protocols.membership.links import Links
@@ -18,6 +19,8 @@ from zlb.wire.request_messages import RequestsOffer, SentRequest, ServiceState
 SUSPECT_NS = 1_500 * MS
 """A replica that has missed three polls gets no new request while another one answers."""
 NAMES_SHOWN_MAX = 12
+CLOCK_SAMPLES = 4
+"""The latest offers by which a peer's clock is estimated. One of them will have come quickly."""
 
 
 def takes_requests(links: Links, node: NodeId) -> bool:
@@ -30,8 +33,12 @@ class Wanted(NamedTuple):
 
     task: str
     labels: tuple[str, ...] = ()
+    is_large: bool = False
+    """Whether the arguments exceed `OLD_REQUEST_BYTES_MAX`."""
 
     def suits(self, offer: RequestsOffer) -> bool:
+        if self.is_large and offer.bytes_max < REQUEST_BYTES_MAX:
+            return False
         return self.task in offer.tasks and self.has_labels(offer)
 
     def has_labels(self, offer: RequestsOffer) -> bool:
@@ -56,9 +63,18 @@ class Replica:
         self.is_doubted = False
         """Whether the session may be over, since another peer has dropped this client. Its next offer settles that."""
         self._heard_at = now
+        self._clock_leads: deque[int] = deque(maxlen=CLOCK_SAMPLES)
+        """How far its clock is ahead of ours at least, by each offer. The offer's time in transit is missing."""
+
+    def translate_time(self, at: int) -> int:
+        """Return a time on the peer's clock that is no later than `at` on ours; 0 if it tells no time."""
+        if not self.offer.clock_ns:
+            return 0
+        return min(max(1, at + max(self._clock_leads)), COUNT_MAX)
 
     def on_offer(self, now: int, offer: RequestsOffer) -> None:
         self.offer = offer
+        self._clock_leads.append(offer.clock_ns - now)
         self.is_doubted = False
         self.note_load(now, offer.load_ns)
 
@@ -119,6 +135,11 @@ def explain_absence(
             return Absence("; ".join([f"its replica {node} has left", *failures[:1]]), True)
     if failures:
         return Absence(failures[0], False)
+    if wanted.is_large:
+        for node, offer in offers.items():
+            if wanted.task in offer.tasks:
+                limit = f"takes arguments of at most {OLD_REQUEST_BYTES_MAX >> 20} MiB"
+                return Absence(f"{node} runs zlb 0.11.0, which {limit}: upgrade zlb there", False)
     tasks = sorted({task for replica in linked.values() for task in replica.offer.tasks})
     if wanted.task in tasks:
         return Absence("the peers that offer the task lack these labels", False)

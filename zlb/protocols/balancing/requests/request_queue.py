@@ -1,7 +1,8 @@
 """The task queue of a peer that also serves requests.
 
 Requests and single tasks share the order of the queue, the slots, the load reports and the policy. This file has the
-differences: a request is referred instead of given away, and nothing but its timeout stops it once it has started.
+differences: a request is referred instead of given away, it may share its run with others, and nothing but its
+timeout stops it once it has started.
 """
 
 from __future__ import annotations
@@ -15,15 +16,21 @@ from typing import cast
 from zlb.core.capacity import Capacity
 from zlb.core.config import BalancingConfig
 from zlb.core.effects import Effect
+from zlb.core.events import Notice, ServingChanged
+from zlb.core.humanize import escape_controls
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import COUNT_MAX, LOAD_NS_MAX, MS, SECOND, TASK_HOPS_MAX
 from zlb.core.message import Message
-from zlb.core.work import Checker, Ending, Outcome, SearchRange, Served, Task
+from zlb.core.timers import NEVER
+from zlb.core.work import Checker, Ending, Outcome, Served
+from zlb.protocols.balancing.held_work import HeldRequest, HeldTask, HeldWork
 from zlb.protocols.balancing.policy import Move, Policy, Position
-from zlb.protocols.balancing.requests.desk import OfferTerms, RequestDesk, Service
+from zlb.protocols.balancing.requests.batches import find_kind
+from zlb.protocols.balancing.requests.desk import OfferTerms, RequestDesk, is_too_late
 from zlb.protocols.balancing.requests.steal_hints import MOVE_NS, StealHints
+from zlb.protocols.balancing.requests.worker_roster import Exited, Imported, WorkerRoster
 from zlb.protocols.balancing.task_queue import TaskQueue
-from zlb.protocols.balancing.task_table import PACE_GAIN, HeldTask
+from zlb.protocols.balancing.task_table import PACE_GAIN
 from zlb.wire.balancing_messages import TasksCancel, TasksDoneAck
 from zlb.wire.request_messages import (
     RequestReply,
@@ -41,28 +48,37 @@ FIRST_COST_NS = 100 * MS
 """The estimated run time of a task until its first request has ended."""
 LOCKED_OUT_NS = 10 * SECOND
 """The least load of a peer whose slots all run Python calls, which may take hours."""
+STANDSTILL_NS = 10 * SECOND
+"""If requests wait and none starts for this long, the peer's log says why."""
 
 
 @dataclass(slots=True)
 class _TaskRecord:
-    """The requests of one task that have ended here."""
+    """One task's batch size, and its runs that have ended here."""
 
-    cost_ns: float = FIRST_COST_NS
-    """A moving average of their run times."""
+    batch: int = 1
+    run_ns: float = FIRST_COST_NS
+    """A moving average of their durations."""
+    runs: int = 0
     done: int = 0
     failed: int = 0
+    """These two count requests."""
 
     def add(self, served: Served) -> None:
-        if served.ending is Ending.RETURNED:
-            self.done += 1
-        else:
-            self.failed += 1
-        gain = max(PACE_GAIN, 1 / (self.done + self.failed))
-        self.cost_ns += gain * (served.busy_ns - self.cost_ns)
+        for ending, _ in served.answers:
+            if ending is Ending.RETURNED:
+                self.done += 1
+            elif ending is Ending.HANDED_BACK:
+                return
+            else:
+                self.failed += 1
+        self.runs += 1
+        gain = max(PACE_GAIN, 1 / self.runs)
+        self.run_ns += gain * (served.busy_ns - self.run_ns)
 
 
 class RequestQueue(TaskQueue):
-    """A `TaskQueue` that takes requests once `on_service` has reported workers for them.
+    """A `TaskQueue` that takes requests once a worker has imported their tasks.
 
     `takes_requests` returns whether a neighbour's release and role let it take part in requests.
     """
@@ -83,18 +99,20 @@ class RequestQueue(TaskQueue):
         self._capacity = capacity
         self._takes_requests = takes_requests
         self._has_tasks = has_tasks
-        self._service = Service(ServiceState.IMPORTING if has_tasks else ServiceState.NONE)
+        self._workers = WorkerRoster(self, capacity.slots if has_tasks else 0)
         terms = OfferTerms(incarnation, capacity.labels, policy.move is not None)
         self._desk = RequestDesk(self, terms, rng, self.estimate_wait_ns)
-        self._desk.announce(0, self._service)
+        self._desk.announce(0, self._workers.service)
         self._hints = StealHints(self)
         self._records: dict[str, _TaskRecord] = {}
         self._was_active = False
+        self._standstill_at: int | None = None
+        """When to report that no request has started; `NEVER` once that is done. None until some are seen waiting."""
 
     @property
     def is_serving(self) -> bool:
         """Whether a request is running."""
-        return bool(self._runs.requests)
+        return bool(self._runs.batches)
 
     @property
     def drained(self) -> bool:
@@ -106,7 +124,7 @@ class RequestQueue(TaskQueue):
         """Whether a new request would start at once."""
         if self._tasks.waiting or self._rests:
             return False
-        return len(self._runs.requests) < self._service.workers and self._capacity.has_slot_soon()
+        return self._workers.has_idle and self._capacity.has_slot_soon()
 
     def check_activity(self) -> bool:
         """Return whether a request has arrived since the last call."""
@@ -115,7 +133,7 @@ class RequestQueue(TaskQueue):
 
     def estimate_wait_ns(self, now: int) -> int:
         """On a peer with request workers, it is 0 exactly if a request would start at once."""
-        if not self._service.workers or self._rests:
+        if not self._workers.service.workers or self._rests:
             return super().estimate_wait_ns(now)
         if self._is_free:
             return 0
@@ -124,31 +142,46 @@ class RequestQueue(TaskQueue):
 
     def list_status(self) -> tuple[TaskStatus, ...]:
         """Describe each task for dashboards."""
-        if not self._service.tasks:
+        service = self._workers.service
+        if not service.tasks:
             return ()
-        waiting = Counter(held.request.task for held in self._tasks.waiting.values() if held.request)
-        running = Counter(sent.task for sent in self._runs.requests.values())
+        waiting = Counter(held.sent.task for held in self._list_waiting())
+        running = self._count_running()
         rows = []
-        for task in self._service.tasks:
-            workers = self._service.workers if self._desk.is_offered(task) else 0
+        for task in service.tasks:
+            workers = service.workers if self._desk.is_offered(task) else 0
             queued = min(waiting[task] + self._desk.count_backlog(task), COUNT_MAX)
             record = self._records[task]
-            rows.append(TaskStatus(task, workers, running[task], queued, record.done, record.failed))
+            ended = record.done, record.failed, record.runs
+            rows.append(TaskStatus(task, workers, running[task], queued, *ended))
         return tuple(rows)
+
+    def _list_waiting(self) -> list[HeldRequest]:
+        return [held for held in self._tasks.waiting.values() if isinstance(held, HeldRequest)]
+
+    def _count_running(self) -> Counter[str]:
+        return Counter(held.sent.task for batch in self._runs.batches.values() for held in batch.requests)
 
     def deadline(self) -> int:
         at = min(super().deadline(), self._desk.deadline())
+        if not self._rests:
+            at = min(at, self._workers.start_at)
         if self._hints.is_active:
             return min(at, self._hints.deadline(self._is_free))
         return at
 
     # -- events
 
-    def on_service(self, now: int, service: Service) -> list[Effect]:
-        """Handle a change of the workers. The driver reports a worker's loss before the end of its run."""
-        self._service = service
-        for task in service.tasks:
-            self._records.setdefault(task, _TaskRecord())
+    def on_tick(self, now: int) -> list[Effect]:
+        if now >= self._workers.start_at and not self._rests:
+            self._workers.start_missing()
+        return super().on_tick(now)
+
+    def on_worker(self, now: int, news: Imported | Exited) -> list[Effect]:
+        if isinstance(news, Imported):
+            self._workers.on_imported(now, news)
+        else:
+            self._workers.on_exited(now, news.worker)
         self._update_offer(now)
         return self._end_step(now)
 
@@ -165,12 +198,14 @@ class RequestQueue(TaskQueue):
     def on_exit(self, now: int) -> list[Effect]:
         """Tell the clients that attempts which are still on their way will not start. The queue must be resting."""
         if self._has_tasks:
-            self._desk.close(now, {held.source for held in self._tasks.held.values()})
+            self._desk.close(now, {held.source for held in self._tasks.requests.values()})
         return self.flush()
 
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
         self._desk.on_lost(node)
         self._hints.forget(node)
+        for held in [held for held in self._tasks.requests.values() if held.source == node]:
+            self._tasks.forget_request(held)
         return super().on_lost(now, node)
 
     def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
@@ -184,15 +219,18 @@ class RequestQueue(TaskQueue):
                 self._was_active = True
                 for sent in self._desk.on_sent(now, src, message):
                     self._take_request(now, src, sent)
-                    self._start_waiting(now)  # so that the next one is routed by the true load
+                    if self._records[sent.task].batch == 1:  # else the next one may join its batch
+                        self._start_waiting(now)  # so that the next one is routed by the true load
             case TasksDoneAck(numbers) if src in self._desk:
                 self._desk.on_acknowledged(src, numbers)
             case TasksCancel(numbers) if src in self._desk:
                 for number in numbers:
-                    if held := self._tasks.waiting.get(_name_attempt(src, number)):
+                    held = self._tasks.waiting.get(_name_attempt(src, number))
+                    if isinstance(held, HeldRequest):
                         self._hand_back(now, held)
             case RequestsAsk():
                 self._desk.on_ask(now, src, message)
+                self._watch_for_standstill(now)
             case RequestsWaiting(is_waiting):
                 if self._steals:
                     self._hints.on_hint(src, is_waiting)
@@ -203,41 +241,70 @@ class RequestQueue(TaskQueue):
     def on_done(self, now: int, run_id: RunId, outcome: Outcome) -> list[Effect] | None:
         if not isinstance(outcome, Served):
             return super().on_done(now, run_id, outcome)
-        held = self._runs.end(now, run_id)
-        assert held is not None and held.request is not None
-        if outcome.ending is not Ending.HANDED_BACK:
-            self._records[held.request.task].add(outcome)
-        if self._tasks.held.get(held.task.id) is held:  # else its client has left
-            busy_ns = min(outcome.busy_ns, LOAD_NS_MAX)
-            self._reply(now, held, RequestReply(held.request.number, outcome.ending, outcome.value, busy_ns))
+        batch = self._runs.end_batch(now, run_id)
+        service = self._workers.service
+        self._workers.on_served(now, batch.worker, outcome)
+        if self._workers.service is not service:  # before the replies, so that no retry comes here in vain
+            self._update_offer(now)
+        self._records[batch.requests[0].sent.task].add(outcome)
+        share_ns = min(outcome.busy_ns // len(batch.requests), LOAD_NS_MAX)
+        for held, (ending, value) in zip(batch.requests, outcome.answers, strict=True):
+            if self._tasks.requests.get(held.id) is held:  # else its client has left
+                self._reply(now, held, RequestReply(held.sent.number, ending, value, share_ns))
         return self._end_step(now)
 
     def _update_offer(self, now: int) -> None:
-        service = self._service
+        service = self._workers.service
+        for task, batch in zip(service.tasks, service.batches, strict=True):
+            self._records.setdefault(task, _TaskRecord()).batch = batch
         if self._rests and self._has_tasks:
             service = service._replace(state=ServiceState.RESTING)
+        is_ready = service.state is ServiceState.READY
+        if is_ready != self._desk.is_ready:
+            self._emit(ServingChanged(is_ready))
         self._desk.announce(now, service)
-        for held in list(self._tasks.waiting.values()):
-            if held.request and not self._desk.is_offered(held.request.task):
+        for held in self._list_waiting():
+            is_outdated = held.kind.size > self._records[held.sent.task].batch
+            if is_outdated or not self._desk.is_offered(held.sent.task):
                 self._hand_back(now, held)
+
+    def _watch_for_standstill(self, now: int) -> None:
+        """The polls of the clients are the clock."""
+        if not self._tasks.waiting_batches:
+            return
+        if self._standstill_at is None:
+            self._standstill_at = now + STANDSTILL_NS
+        elif now >= self._standstill_at:
+            self._standstill_at = NEVER
+            tasks = ", ".join(sorted({held.sent.task for held in self._list_waiting()}))
+            text = f"requests of {tasks} are waiting, and none has started for {STANDSTILL_NS // SECOND} s"
+            self._emit(Notice(escape_controls(f"{text}: {self._explain_standstill()}")))
+
+    def _explain_standstill(self) -> str:
+        if self._desk.is_congested:
+            return "clients have not yet fetched earlier results"
+        slots = Counter(f"the task {batch.requests[0].sent.task}" for batch in self._runs.batches.values())
+        slots["calls, commands or searches"] = self._capacity.busy_slots - slots.total()
+        slots["a worker that is not ready"] = self.slots - self._workers.service.workers
+        holders = ", ".join(f"{holder} ({count})" for holder, count in slots.items() if count > 0)
+        return f"the slots are held by {holders}"
 
     # -- routing
 
     def _take_request(self, now: int, client: NodeId, sent: SentRequest) -> None:
-        cost_ns = max(1, int(self._records[sent.task].cost_ns))
-        to = self._choose_replica(now, sent, cost_ns)
+        record = self._records[sent.task]
+        kind = find_kind(sent, record.batch)
+        held = HeldRequest(sent, client, _name_attempt(client, sent.number), kind, max(1, int(record.run_ns)))
+        to = self._choose_replica(now, sent, held.cost_ns)
         if to != self.me:
-            self._view.note_referral(now, to, cost_ns)
+            self._view.note_referral(now, to, held.cost_ns)
         if to != self.me or not sent.params:
             referral = RequestReply(sent.number, Ending.HANDED_BACK, to=to, is_placed=to == self.me)
             self._desk.reply(now, client, referral)
         elif not self._tasks.has_room(sent):
             self._desk.reply(now, client, RequestReply(sent.number, Ending.OVERLOADED))
         else:
-            # The table counts the bytes of `params`, and multiplies all costs by the pace of searches.
-            search = SearchRange("", sent.params, 0, 1, 1)
-            task = Task(_name_attempt(client, sent.number), search, int(cost_ns / self._runs.pace))
-            self._tasks.wait(self._tasks.hold(task, client, sent.hops, sent))
+            self._tasks.queue_request(held)
             if self._steals:
                 self._hints.on_queued(now, cast("tuple[NodeId, ...]", sent.others))
 
@@ -266,45 +333,66 @@ class RequestQueue(TaskQueue):
 
     def _has_request_for(self, node: NodeId) -> bool:
         return self._takes_requests(node) and any(
-            held.request and node in held.request.others and held.hops < TASK_HOPS_MAX
+            isinstance(held, HeldRequest) and node in held.sent.others and held.hops < TASK_HOPS_MAX
             for held in self._tasks.waiting.values()
         )
 
-    def _admits(self, now: int, node: NodeId, held: HeldTask) -> bool:
+    def _admits(self, now: int, node: NodeId, held: HeldWork) -> bool:
         """A busy thief gets no request: it might wait longer there, and would have used up a move."""
-        if held.request is None:
+        if isinstance(held, HeldTask):
             return super()._admits(now, node, held)
         if self._steals and self._view.reported_ns(node):
             return False
-        return node in held.request.others
+        return node in held.sent.others
 
     def _give_waiting(self, now: int, move: Move, to: NodeId, offer: int) -> None:
         if self._has_tasks and self._steals and self._takes_requests(to) and not self._has_request_for(to):
             self._hints.refuse(to)
         super()._give_waiting(now, move, to, offer)
 
-    def _give(self, now: int, held: HeldTask, to: NodeId, offer: int = 0, final: str = "") -> None:
-        if held.request is None:
+    def _give(self, now: int, held: HeldWork, to: NodeId, offer: int = 0, final: str = "") -> None:
+        if isinstance(held, HeldTask):
             super()._give(now, held, to, offer, final)
         else:
-            self._view.note_referral(now, to, held.task.cost_ns)
+            self._view.note_referral(now, to, held.cost_ns)
             self._hand_back(now, held, to)
 
-    def _hand_back(self, now: int, held: HeldTask, to: str = "") -> None:
-        assert held.request is not None and held.run_id is None
-        self._reply(now, held, RequestReply(held.request.number, Ending.HANDED_BACK, to=to, is_placed=True))
+    def _hand_back(self, now: int, held: HeldRequest, to: str = "") -> None:
+        """Only for a request that has not started."""
+        self._reply(now, held, RequestReply(held.sent.number, Ending.HANDED_BACK, to=to, is_placed=True))
 
-    def _reply(self, now: int, held: HeldTask, reply: RequestReply) -> None:
-        assert held.source is not None
-        self._tasks.forget(held)
+    def _reply(self, now: int, held: HeldRequest, reply: RequestReply) -> None:
+        self._tasks.forget_request(held)
         self._desk.reply(now, held.source, reply)
 
     # -- the end of a step
 
-    def _may_start(self, held: HeldTask) -> bool:
-        if held.request is None:
+    def _may_start(self, held: HeldWork) -> bool:
+        if isinstance(held, HeldTask):
             return True
-        return len(self._runs.requests) < self._service.workers and not self._desk.is_congested
+        return self._workers.has_idle and not self._desk.is_congested
+
+    def _start(self, now: int, held: HeldWork) -> None:
+        """Start a request together with the oldest others of its kind, except those whose time is up."""
+        if isinstance(held, HeldTask):
+            super()._start(now, held)
+            return
+        batch: list[HeldRequest] = []
+        while len(batch) < held.kind.size and (oldest := self._tasks.waiting_batches.find_oldest(held.kind)):
+            if is_too_late(now, oldest.sent):
+                self._hand_back(now, oldest)
+            else:
+                self._tasks.stop_waiting(oldest)
+                batch.append(oldest)
+        self._runs.start_batch(now, self._workers.take_idle(), batch)
+        self._standstill_at = None
+
+    def _find_first(self, now: int) -> HeldWork | None:
+        while first := super()._find_first(now):
+            if isinstance(first, HeldTask) or not is_too_late(now, first.sent):
+                break
+            self._hand_back(now, first)
+        return first
 
     def _send_due(self, now: int) -> None:
         super()._send_due(now)
