@@ -6,16 +6,18 @@ writes a file of its own, half at its start and half at its end.
 
 import asyncio
 import hashlib
+import inspect
 import json
 import os
 import socket
 import sys
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import zlb
 
+BATCH = 4
 SLOW_S, SECOND_COPY_S = 66.0, 14.0
 """A call of the first duration gets a second copy, which takes the second duration, and so ends later."""
 
@@ -64,10 +66,32 @@ def work(key, seconds, value, raises):
 
 
 @zlb.task
+def ping():
+    pass
+
+
+@zlb.task
 async def work_async(key, seconds, value, raises):
     with writing(key, seconds) as wait_s:
         await asyncio.sleep(wait_s)
     return compute(key, value, raises)
+
+
+def work_in_batch(keys, seconds, values, raises):
+    note("batch", len(keys))
+    with ExitStack() as files:
+        time.sleep(max(files.enter_context(writing(*call)) for call in zip(keys, seconds, strict=True)))
+    results = []
+    for call in zip(keys, values, raises, strict=True):
+        try:
+            results.append(compute(*call))
+        except LookupError as error:
+            results.append(error)
+    return results
+
+
+if "batch" in inspect.signature(zlb.task).parameters:  # older peers import this module too
+    work_in_batch = zlb.task(batch=BATCH)(work_in_batch)
 
 
 def make_value(kind, number):
@@ -77,7 +101,8 @@ def make_value(kind, number):
         return (number, {(1, 2): frozenset([3])}, 2j)
     import numpy as np
 
-    size = (4 << 20) if number == 0 else 8 * 1000 * number
+    largest = 32 if kind == "large arrays" else 4
+    size = (largest << 20) if number == 0 else 8 * 1000 * number
     return np.random.default_rng(number).random(size // 8).reshape(2, -1).T
 
 
@@ -95,7 +120,7 @@ def wait_for(future):
         return describe(future.result())
     except zlb.JobFailed as error:
         return str(error).partition(" raised ")[2] or repr(error)
-    except (zlb.WorkerLost, TimeoutError) as error:
+    except (zlb.WorkerLost, TimeoutError, zlb.Refused) as error:
         return type(error).__name__
 
 
@@ -117,8 +142,11 @@ def main(plan):
                 outcomes[call[0]] = describe(result)
             return outcomes
         futures = {}
+        if "queue_timeout" in plan["options"]:  # the time to connect would count
+            grid.options(balance=True).submit("ping").result()
         for call in calls:
             futures[call[0]] = view.submit(plan["task"], *call)
+            note("submitted", call[0])
             futures[call[0]].add_done_callback(check_result)
             time.sleep(plan["pause_s"])
         if plan["cancelled"]:

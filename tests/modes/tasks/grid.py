@@ -20,7 +20,9 @@ from tests.modes.tasks.runs import OLDER_RELAYS, THIRD, VICTIM, Note, TaskRun
 from tests.modes.trial import Verdict
 from tests.modes.volunteer_grid import FIREWALLED_PORT, OPEN_PORT
 
-ENTRY_POINTS = "[zlb.tasks]\nwork = task_work:work\nwork_async = task_work:work_async\n"
+ENTRY_POINTS = "[zlb.tasks]\n" + "".join(
+    f"{name} = task_work:{name}\n" for name in ("work", "work_async", "work_in_batch")
+)
 PAUSES_S = {"short pause": 1.0, "long pause": 6.0}
 
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import NamedTuple
 
 from tests.modes.choices import choice, draw_changes, flag, list_changes, list_resets
-from tests.modes.installed.task_work import SLOW_S, compute, describe, make_value
+from tests.modes.installed.task_work import BATCH, SLOW_S, compute, describe, make_value
 from tests.modes.outcomes import Difference
 
 VICTIM, THIRD = "desk2", "desk3"
@@ -15,6 +15,9 @@ OLDER_RELAYS = "behind older relays"
 """The third peer is behind NAT, and the other two are of release 0.10.0."""
 DURATIONS = {"short": [0.02] * 24, "medium": [1.0] * 12, "mixed": [4.5, *[0.1] * 8, 2.0], "long": [9.0]}
 TIMEOUT_S = 3.5
+QUEUE_TIMEOUT_S = 1.5
+DISPATCH_S = 0.5
+"""A worker may note a start this long after its peer has ordered it."""
 CANCEL_S = 1.5
 """A call may start this long after it was cancelled, while the message travels."""
 LOSSES = "kill", "long pause"
@@ -45,7 +48,7 @@ class TaskRun:
     is_async: bool = flag(0.2)
     is_map: bool = flag(0.3)
     retries: int = choice(2, 0, rate=0.5)
-    values: str = choice("plain", "tuples", "arrays", rate=0.5)
+    values: str = choice("plain", "tuples", "arrays", "large arrays", rate=0.5)
     has_labels: bool = flag(0.3)
     has_timeout: bool = flag(0.3)
     clients_pause: bool = flag(0.3)
@@ -53,6 +56,8 @@ class TaskRun:
     has_tracker: bool = flag(0.7)
     is_slow: bool = flag(0.8)
     """Whether the first call takes so long that an idle peer starts it again."""
+    has_queue_timeout: bool = flag(0.5)
+    has_batches: bool = flag(0.5)
 
     @property
     def servers(self) -> tuple:
@@ -69,6 +74,12 @@ class TaskRun:
         if self.clients_pause and (self.fault or self.cancels or not (self.is_balanced and self.retries)):
             return False
         if self.third_peer == OLDER_RELAYS and (self.fault or self.has_labels or not self.is_balanced):
+            return False
+        if self.has_batches and (self.is_async or self.is_slow or self.has_timeout):
+            return False
+        if self.has_batches and not self.is_balanced and self.third_peer == "older":
+            return False
+        if self.has_queue_timeout and not self.is_balanced:
             return False
         if self.is_balanced:
             restarts_relay = (
@@ -112,8 +123,11 @@ class TaskRun:
             options["labels"] = f"desk1|{VICTIM}"
         if self.has_timeout:
             options["timeout"] = TIMEOUT_S
+        if self.has_queue_timeout:
+            options["queue_timeout"] = QUEUE_TIMEOUT_S
+        task = "work_async" if self.is_async else "work"
         return {
-            "task": "work_async" if self.is_async else "work",
+            "task": "work_in_batch" if self.has_batches else task,
             "trackers": trackers,
             "calls": calls,
             "options": options,
@@ -124,9 +138,20 @@ class TaskRun:
 
     def judge(self, plan: dict, outcomes: dict, notes: list[Note], said: str) -> Iterator[Difference]:
         """Compare what one client has got, and how its calls have run."""
+        sizes = [int(note.key) for note in notes if note.what == "batch"]
+        if max(sizes, default=1) > (BATCH if self.is_balanced else 1):
+            yield Difference("starts", None, f"a batch of {max(sizes)}", said=said)
+        if (
+            set(outcomes.values()) == {"Refused"}
+            and self.clients == 1
+            and not (self.fault or self.clients_pause)
+        ):
+            yield Difference("progress", "some answers", "only refusals", said=said)
         for key, seconds, value, raises in plan["calls"]:
             own = [note for note in notes if note.key == key]
             allowed = self._list_outcomes(key, seconds, make_value(*value), raises, own)
+            if self.has_queue_timeout:
+                allowed += self._list_late_outcomes(own)
             if outcomes[key] not in allowed:
                 yield Difference("stdout", allowed[0][:200], outcomes[key][:200], key, said=said)
             for fault in self._check_starts(outcomes[key], seconds, own, said):
@@ -148,12 +173,24 @@ class TaskRun:
             return [outcome, "WorkerLost"]
         return [outcome]
 
+    def _list_late_outcomes(self, notes: list[Note]) -> list[str]:
+        """After a lost link, a request is not retried beyond its queue timeout."""
+        outcomes = [] if any(note.what == "start" for note in notes) else ["Refused"]
+        loses_relay = self.fault and self.third_peer == "behind NAT"
+        if self.fault in LOSSES or self.clients_pause or loses_relay:
+            outcomes.append("WorkerLost")
+        return outcomes
+
     def _check_starts(self, outcome: str, seconds: float, notes: list[Note], said: str) -> Iterator[str]:
         starts = [note for note in notes if note.what == "start"]
         hosts = [note.host for note in starts]
         rescues = seconds == SLOW_S and self.retries > 0
         if len(hosts) > self._count_allowed_starts(hosts) + rescues:
             yield f"it has started on {hosts}"
+        if self.has_queue_timeout and starts and not ("pause" in self.fault or self.clients_pause):
+            submitted_at = next(float(note.at) for note in notes if note.what == "submitted")
+            if float(starts[0].at) > submitted_at + QUEUE_TIMEOUT_S + DISPATCH_S:
+                yield "it has started after its queue timeout"
         if self.has_labels and THIRD in hosts:
             yield "it has run on a peer without its labels"
         if self.third_peer == "volunteer" and THIRD in hosts:
