@@ -5,7 +5,7 @@ from fastapi import FastAPI, HTTPException
 import zlb
 
 app = FastAPI()
-serving = zlb.Grid().options(balance=True, timeout=5)
+serving = zlb.Grid().options(balance=True, timeout=5, queue_timeout=0.5)
 
 
 @app.get("/embed")
