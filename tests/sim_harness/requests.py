@@ -14,6 +14,7 @@ modelled workers run:
 from __future__ import annotations
 
 import random
+from collections import Counter
 from dataclasses import dataclass, field, replace
 from functools import partial
 
@@ -325,6 +326,26 @@ class RequestGrid(WorldObserver):
             assert call.cancel_after_ns is not None
         elif ended.ending is not Ending.LOST:
             assert not call.starts, f"refused after its start: {call}"
+
+
+def start_grid(*sites, **options):
+    grid = RequestGrid(1, sites, **options)
+    grid.pass_time(3 * SECOND)
+    return grid
+
+
+def count_starts(calls):
+    return Counter(node for call in calls for node in call.starts)
+
+
+def count_endings(calls):
+    return Counter(call.ended.ending for call in calls)
+
+
+def send_steadily(grid, count, gap_ns=10 * MS, **fields):
+    calls = [grid.submit(Call(**fields), number * gap_ns) for number in range(count)]
+    grid.finish()
+    return calls
 
 
 def draw_sites(rng: random.Random) -> list[Site]:

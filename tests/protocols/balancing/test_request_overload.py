@@ -3,8 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
-from tests.protocols.balancing.test_requests import count_endings, count_starts, send_steadily, start_grid
-from tests.sim_harness.requests import Call, RequestGrid, Site
+from tests.sim_harness.requests import (
+    Call,
+    RequestGrid,
+    Site,
+    count_endings,
+    count_starts,
+    send_steadily,
+    start_grid,
+)
 from zlb.core.capacity import ONE_SLOT
 from zlb.core.limits import MS, OLD_REQUEST_BYTES_MAX, SECOND
 from zlb.core.work import Ending

@@ -3,12 +3,20 @@
 import heapq
 import random
 import statistics
-from collections import Counter
 
 import pytest
 
 from tests.sim_harness import requests
-from tests.sim_harness.requests import VOLUNTEER, Call, RequestGrid, Site
+from tests.sim_harness.requests import (
+    VOLUNTEER,
+    Call,
+    RequestGrid,
+    Site,
+    count_endings,
+    count_starts,
+    send_steadily,
+    start_grid,
+)
 from zlb.core.limits import MS, OLD_REQUEST_BYTES_MAX, SECOND
 from zlb.core.work import Ending
 from zlb.nodes.peer import Peer
@@ -16,26 +24,6 @@ from zlb.protocols.balancing import task_table
 from zlb.protocols.balancing.requests import desk
 from zlb.protocols.balancing.requests.unconfirmed import Unconfirmed
 from zlb.wire.request_messages import RequestReply, RequestsDone, RequestsSent
-
-
-def start_grid(*sites, **options):
-    grid = RequestGrid(1, sites, **options)
-    grid.pass_time(3 * SECOND)
-    return grid
-
-
-def count_starts(calls):
-    return Counter(node for call in calls for node in call.starts)
-
-
-def count_endings(calls):
-    return Counter(call.ended.ending for call in calls)
-
-
-def send_steadily(grid, count, gap_ns=10 * MS, **fields):
-    calls = [grid.submit(Call(**fields), number * gap_ns) for number in range(count)]
-    grid.finish()
-    return calls
 
 
 @pytest.mark.slow
