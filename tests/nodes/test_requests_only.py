@@ -5,10 +5,11 @@ import pytest
 from tests.sim_harness.mixed_work import RATE, MixedScenario
 from tests.sim_harness.requests import Call, RequestGrid, Site
 from zlb.core.config import PeerConfig
-from zlb.core.effects import Emit
+from zlb.core.effects import Emit, Send
 from zlb.core.events import ServingChanged
 from zlb.core.limits import MS, SECOND
 from zlb.wire.balancing_messages import TasksWanted
+from zlb.wire.status_messages import StatusRequest
 
 
 def test_it_takes_no_search_and_no_single_task(monkeypatch):
@@ -71,3 +72,10 @@ def test_a_peer_does_not_serve_while_it_rests(start_grid):
     peer, now = grid.world.machines["p0"].node, grid.world.now
     assert Emit(ServingChanged(False)) in peer.on_rest(now, "quiet hours")
     assert Emit(ServingChanged(True)) in peer.on_resume(now)
+
+
+def test_its_kernels_do_not_keep_a_search_from_sending_its_own(start_grid):
+    grid = start_grid("dedicated")
+    effects = grid.world.machines["p0"].node.on_message(grid.world.now, "c0", StatusRequest(kernel="mine"))
+    (status,) = [effect.message for effect in effects if isinstance(effect, Send)]
+    assert (status.has_kernel, status.idle_reason) == (False, "it serves only requests")

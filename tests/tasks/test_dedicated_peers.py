@@ -5,10 +5,11 @@ import signal
 
 import pytest
 
-from tests.support.processes import ENOUGH_S, Peer, free_endpoints, run_zlb
+from tests.support.processes import ENOUGH_S, Peer, run_zlb
 from tests.support.sandboxed_peer import make_home, needs_sandbox, start_sandboxed_peer
 from tests.support.waiting import wait_until
 from zlb import Grid, Refused
+from zlb.membership.peer_probe import list_own_peers
 from zlb.membership.peer_readiness import check_readiness
 
 pytestmark = pytest.mark.slow
@@ -30,14 +31,13 @@ def evaluate(text):
 def start(spawn, tmp_path):
     def start(*options):
         (tmp_path / "model.py").write_text(MODEL)
-        (endpoint,) = free_endpoints(1)
-        options = "--listen", endpoint, "--slots=1", "--nice=0", "--simd=hashlib", "--tasks=model", *options
+        options = "--slots=1", "--nice=0", "--simd=hashlib", "--tasks=model", *options
         variables = {"PYTHONPATH": tmp_path, "ROWS": tmp_path / "rows", "LOADING": tmp_path / "loading"}
         more = {name: str(path) for name, path in variables.items()}
         state = f"--state-dir={tmp_path / 'state'}"
         peer = spawn(Peer, "zlb.cli.commands.peer", *options, state, more=more, prefix=("env",))
-        peer.endpoint = endpoint
         peer.wait_for("listening on")
+        peer.endpoint = list_own_peers(tmp_path / "state")[0].endpoint
         return peer
 
     return start
@@ -54,6 +54,7 @@ def test_a_dedicated_peer_is_ready_once_it_serves_and_refuses_calls(start, envir
     doctor = "doctor", f"--state-dir={state}"
     (tmp_path / "loading").touch()
     peer = start("--requests-only")
+    assert not list_own_peers(state)[0].takes_searches
     assert run_zlb((*doctor, "--ready"), environment).code == 6
     assert run_zlb((*doctor, "--probe"), environment).code == 0
     (tmp_path / "loading").unlink()
@@ -79,12 +80,15 @@ def test_requests_only_needs_tasks(zlb):
 
 @pytest.mark.parametrize(
     "leftover",
-    ["atexit.register(time.sleep, 1.2)", "threading.Thread(target=lambda: time.sleep(600)).start()"],
+    [
+        "atexit.register(lambda: time.sleep(1.1) or rows.write('row'))",
+        "rows.write('row'), threading.Thread(target=lambda: time.sleep(600)).start()",
+    ],
     ids=["slow handler", "thread"],
 )
 def test_an_idle_worker_exits_as_python_does(start, tmp_path, leftover):
-    peer = start()
-    evaluate(peer, "rows.write('row')", "gc.collect()", leftover)
+    peer = start("--listen=127.0.0.1:*")
+    evaluate(peer, "gc.collect()", leftover)
     peer.popen.send_signal(signal.SIGTERM)
     peer.wait_for("task: handler has run")
     assert peer.popen.wait(ENOUGH_S) == 0
@@ -92,7 +96,7 @@ def test_an_idle_worker_exits_as_python_does(start, tmp_path, leftover):
 
 
 def test_a_handler_that_hangs_does_not_keep_the_peer(start):
-    peer = start()
+    peer = start("--listen=127.0.0.1:*")
     evaluate(peer, "atexit.register(time.sleep, 600)")
     assert peer.end(signal.SIGTERM) == 0
 
