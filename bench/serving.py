@@ -1,6 +1,7 @@
-"""How fast and how evenly does the balancer serve requests, beside Celery with Redis?
+"""How fast and how evenly does the balancer serve requests, beside Celery with Redis and Ray Serve?
 
-Celery takes part if `celery[redis]` and `redis-server` are installed. The script starts all servers on loopback.
+Celery takes part if `celery[redis]` and `redis-server` are installed, and Ray Serve if `ray[serve]` is. The script
+starts all servers on loopback.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from typing import Any
 import click
 import psutil
 from support import common
+from support.request_batches import HAS_RAY_SERVE, measure_batches, measure_lone_request
+from support.request_overload import measure_overload
 from support.request_servers import Submit, connect, running_celery, running_peers
 
 import zlb
@@ -34,6 +37,8 @@ CLIENTS, REPLICAS, UTILISATION = 4, 8, 0.8
 MEAN_S, SIGMA = 0.2, 1.0
 QUEUEING_FACTOR = 20
 """The experiment on queueing lasts this many times `--seconds`."""
+OVERLOAD_FACTOR = 10
+PARTS = "speed", "queueing", "broken", "growth", "overload", "batches", "lone"
 THREADS = 48
 """More than a client ever has requests in flight, so that arrivals never wait for results."""
 SPAWN = multiprocessing.get_context("spawn")
@@ -172,18 +177,25 @@ def _measure_processes() -> dict[int, int]:
 
 @click.command(help=__doc__)
 @common.options(
-    3, 3.0, f"How long each series of requests lasts; for queueing, {QUEUEING_FACTOR} times that."
+    3,
+    3.0,
+    f"How long a series of requests lasts; times {QUEUEING_FACTOR} for queueing, {OVERLOAD_FACTOR} for overload.",
 )
 @click.option("--requests", default=100_000, show_default=True, help="For the growth of memory.")
-@click.argument("parts", nargs=-1, type=click.Choice(["speed", "queueing", "broken", "growth"]))
+@click.argument("parts", nargs=-1, type=click.Choice(PARTS))
 def main(parts: tuple[str, ...], requests: int, rounds: int, seconds: float, save: bool) -> None:
     if not HAS_CELERY:
         click.echo("Celery is left out: install celery[redis] and redis-server", err=True)
+    if not HAS_RAY_SERVE:
+        click.echo("Ray Serve is left out: install ray[serve]", err=True)
     measures: dict[str, Callable[[], Figures]] = {
         "speed": partial(measure_speed, seconds),
         "queueing": partial(measure_queueing, seconds),
         "broken": measure_broken_replica,
         "growth": partial(measure_growth, requests),
+        "overload": partial(measure_overload, OVERLOAD_FACTOR * seconds),
+        "batches": partial(measure_batches, seconds),
+        "lone": partial(measure_lone_request, seconds),
     }
     found = common.measure_parts(measures, parts, rounds)
     common.print_figures(found)
