@@ -5,7 +5,7 @@ import re
 import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -83,4 +83,5 @@ def start_sandboxed_peer(home, *options, variables=()):
             yield SandboxedPeer(found[1], pid, home, process.stdout)
         finally:
             if process.poll() is None:
-                os.kill(pid, 9)
+                with suppress(ProcessLookupError):  # its launcher ends a moment later
+                    os.kill(pid, 9)

@@ -21,10 +21,17 @@ while os.path.exists(os.environ.get("LOADING", "")):
 rows = open(os.environ.get("ROWS", os.devnull), "w")
 atexit.register(print, "handler has run")
 
+class Upgraded:
+    def find_spec(self, name, *_):
+        if name.startswith("zlb."):
+            os._exit(1)
+
 @zlb.task
 def evaluate(text):
     eval(text)
 """
+IMITATE_UPGRADE = "os.sys.meta_path.insert(0, Upgraded())"
+"""Restarts often follow an upgrade, after which a worker can import no further module of zlb."""
 
 
 @pytest.fixture
@@ -88,11 +95,10 @@ def test_requests_only_needs_tasks(zlb):
 )
 def test_an_idle_worker_exits_as_python_does(start, tmp_path, leftover):
     peer = start("--listen=127.0.0.1:*")
-    evaluate(peer, "gc.collect()", leftover)
-    peer.popen.send_signal(signal.SIGTERM)
-    peer.wait_for("task: handler has run")
-    assert peer.popen.wait(ENOUGH_S) == 0
+    evaluate(peer, "gc.collect()", leftover, IMITATE_UPGRADE)
+    assert peer.end(signal.SIGTERM) == 0
     assert (tmp_path / "rows").read_text() == "row"
+    peer.wait_for("task: handler has run")
 
 
 def test_a_handler_that_hangs_does_not_keep_the_peer(start):

@@ -40,6 +40,7 @@ from zlb.calls.exchange.messages import (
 from zlb.calls.exchange.process_identity import report_finalizers
 from zlb.calls.exchange.results import IN_PROJECT_REPORT, ON_ENGINE_REPORT, describe_error, pack_values
 from zlb.calls.program.common.import_hooks import FastImports
+from zlb.calls.worker.clean_exit import exit_cleanly
 from zlb.calls.worker.loading import CallLoader
 from zlb.calls.worker.program import WorkerProgram
 from zlb.calls.worker.replies import WHOLE_BATCH, BatchResults, CallErrors, ReplySender
@@ -102,8 +103,6 @@ class WorkerLoop:
         while True:
             request = self._receive()
             if not request:  # see `WorkerHandle.ask_to_exit`
-                from zlb.calls.worker.clean_exit import exit_cleanly
-
                 exit_cleanly()
             ticket, setup, measures_memory, *batch = request
             if setup:  # it applies to later batches too, even if this one is taken back
