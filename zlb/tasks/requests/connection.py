@@ -37,7 +37,8 @@ from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.connections import open_bus
 from zlb.membership.grid_target import GridTarget
 from zlb.nodes.request_submitter import RequestSubmitter
-from zlb.protocols.balancing.requests.client import Request, RequestEnded, Unserved
+from zlb.protocols.balancing.requests.client import RequestEnded, Unserved
+from zlb.protocols.balancing.requests.lanes import Request
 from zlb.protocols.balancing.requests.replicas import Wanted
 from zlb.tasks.requests.payloads import pack_arguments, read_answer
 

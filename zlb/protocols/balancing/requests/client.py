@@ -18,9 +18,7 @@ from __future__ import annotations
 import heapq
 import random
 from collections import Counter, OrderedDict
-from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import NamedTuple
 
 from zlb.core import limits
 from zlb.core.effects import Effect
@@ -33,9 +31,9 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Ending
 from zlb.protocols.balancing.outbox import split_into_batches
 from zlb.protocols.balancing.requests.desk import CONFIRM_NS
-from zlb.protocols.balancing.requests.replica_health import ReplicaHealth
+from zlb.protocols.balancing.requests.lanes import Lane, OpenRequest, Request
 from zlb.protocols.balancing.requests.replicas import Absence, Replica, Wanted, explain_absence
-from zlb.protocols.balancing.requests.windows import Window, size_window
+from zlb.protocols.balancing.requests.windows import size_window
 from zlb.protocols.balancing.routing_policies import choose_of_two
 from zlb.protocols.balancing.task_table import PACE_GAIN
 from zlb.wire.balancing_messages import TasksCancel, TasksDoneAck, TasksMoved
@@ -64,19 +62,6 @@ IDLE_LANES_MAX = 1024
 """A program may use ever new combinations of labels, so the oldest records must give way."""
 
 
-class Request(NamedTuple):
-    """A request as the program has submitted it. `params` are its packed arguments, which are never empty."""
-
-    id: int
-    wanted: Wanted
-    params: bytes
-    timeout_ns: int = 0
-    retries: int = 0
-    queue_timeout_ns: int = 0
-    submitted_at: int = 0
-    """When the queue timeout, if any, has begun."""
-
-
 class Unserved(Enum):
     """Why the client has ended a request. Unless cancelled, it has never started, and the value is the reason."""
 
@@ -94,61 +79,6 @@ class RequestEnded(CallEvent, frozen=True):
     node: str = ""
 
 
-@dataclass(slots=True, eq=False)
-class _Open:
-    """A request that has not ended."""
-
-    request: Request
-    lane: _Lane
-    retries_left: int
-    since: int
-    """When it last entered the backlog."""
-    hops: int = 0
-    attempt: tuple[NodeId, int] | None = None
-    """The peer and the number of its attempt; None while it is in the backlog."""
-    is_cancelled: bool = False
-    start_by: int = NEVER
-    """No attempt may start from then on."""
-    loss: str = ""
-    """Why its latest lost attempt, which may have run, has no result; empty if there was none."""
-
-
-@dataclass(slots=True, eq=False)
-class _Lane:
-    """The requests that want the same. They wait only for each other."""
-
-    wanted: Wanted
-    backlog: OrderedDict[int, _Open] = field(default_factory=OrderedDict)
-    health: ReplicaHealth = field(default_factory=ReplicaHealth)
-    replicas: dict[NodeId, Window] = field(default_factory=dict)
-    """The peers that are ready for them."""
-    window: Window = field(default_factory=Window)
-    """The sum over `replicas`."""
-    changes_seen: int = -1
-    """While it has no requests: `RequestClient._changes` when it last had."""
-    served_until: int = 0
-    """When it last lost a replica."""
-    sent: int = 0
-    sent_bytes: int = 0
-    """These two count the requests that have an attempt."""
-    cost_ns: float = MS
-    is_reported: bool = False
-    """Whether the user has been told why the present backlog waits."""
-
-    @property
-    def has_room(self) -> bool:
-        return self.sent < self.window.requests and self.sent_bytes < self.window.bytes
-
-    def take_next(self, now: int) -> _Open:
-        """Remove the oldest request from the backlog, or the newest if the oldest has used half of its queue timeout.
-
-        Under lasting overload, the oldest has no time left to reach a worker, so no request would ever be answered.
-        """
-        oldest = next(iter(self.backlog.values()))
-        is_overloaded = 2 * (oldest.start_by - now) < oldest.request.queue_timeout_ns
-        return self.backlog.popitem(last=is_overloaded)[1]
-
-
 class RequestClient(Core):
     """A core that ends each request with one `RequestEnded`, also a cancelled one.
 
@@ -164,10 +94,10 @@ class RequestClient(Core):
         self._replicas: dict[NodeId, Replica] = {}
         """Those of them that have sent an offer."""
         self._former: dict[NodeId, RequestsOffer] = {}
-        self._open: dict[int, _Open] = {}
-        self._lanes: dict[Wanted, _Lane] = {}
+        self._open: dict[int, OpenRequest] = {}
+        self._lanes: dict[Wanted, Lane] = {}
         """The lanes that have had requests since the last poll."""
-        self._idle_lanes: OrderedDict[Wanted, _Lane] = OrderedDict()
+        self._idle_lanes: OrderedDict[Wanted, Lane] = OrderedDict()
         """The others, longest idle first. They learn of changed peers only with their next request."""
         self._changes = 0
         """How often a peer has begun, changed or ended its service."""
@@ -176,7 +106,7 @@ class RequestClient(Core):
         self._expiries: list[tuple[int, int]] = []
         """A heap of `start_by` and the request's id. Outdated entries are dropped when they reach the top."""
         self._last_number = 0
-        self._changed_lanes: dict[_Lane, None] = {}
+        self._changed_lanes: dict[Lane, None] = {}
         self._changed_replicas: dict[NodeId, None] = {}
         """These two are what the end of this step has to look at."""
         self._to_acknowledge: dict[NodeId, list[str]] = {}
@@ -209,7 +139,7 @@ class RequestClient(Core):
     def submit(self, now: int, requests: list[Request]) -> list[Effect]:
         for request in requests:
             lane = self._lanes.get(request.wanted) or self._open_lane(now, request.wanted)
-            entry = self._open[request.id] = _Open(request, lane, request.retries, now)
+            entry = self._open[request.id] = OpenRequest(request, lane, request.retries, now)
             lane.backlog[request.id] = entry
             self._begin_queue_timeout(entry, request.submitted_at)
             self._changed_lanes[lane] = None
@@ -358,7 +288,7 @@ class RequestClient(Core):
 
     # -- queue timeouts
 
-    def _begin_queue_timeout(self, entry: _Open, since: int) -> None:
+    def _begin_queue_timeout(self, entry: OpenRequest, since: int) -> None:
         if entry.request.queue_timeout_ns:
             entry.start_by = since + entry.request.queue_timeout_ns
             heapq.heappush(self._expiries, (entry.start_by, entry.request.id))
@@ -382,7 +312,7 @@ class RequestClient(Core):
         for node, numbers in recalled.items():
             self._recall(node, numbers)
 
-    def _finish_late(self, entry: _Open) -> None:
+    def _finish_late(self, entry: OpenRequest) -> None:
         lane = entry.lane
         if entry.loss:
             self._finish(
@@ -398,11 +328,11 @@ class RequestClient(Core):
 
     # -- attempts
 
-    def _list_usable(self, now: int, lane: _Lane) -> list[NodeId]:
+    def _list_usable(self, now: int, lane: Lane) -> list[NodeId]:
         answering = [node for node in lane.replicas if not self._replicas[node].is_silent(now)]
         return lane.health.select(now, answering or list(lane.replicas))
 
-    def _send_backlog(self, now: int, lane: _Lane) -> None:
+    def _send_backlog(self, now: int, lane: Lane) -> None:
         while lane.backlog and lane.has_room:
             entry = lane.take_next(now)
             usable = self._list_usable(now, lane)
@@ -410,7 +340,9 @@ class RequestClient(Core):
             node = usable[choose_of_two(candidates, 0, self._rng)]
             self._attempt(now, entry, node, usable, is_placed=len(usable) == 1)
 
-    def _attempt(self, now: int, entry: _Open, node: NodeId, usable: list[NodeId], is_placed: bool) -> None:
+    def _attempt(
+        self, now: int, entry: OpenRequest, node: NodeId, usable: list[NodeId], is_placed: bool
+    ) -> None:
         request, lane = entry.request, entry.lane
         self._last_number += 1
         number = self._last_number
@@ -461,7 +393,7 @@ class RequestClient(Core):
         else:
             self._try_again(now, node, entry, reply)
 
-    def _judge(self, now: int, node: NodeId, lane: _Lane, reply: RequestReply) -> None:
+    def _judge(self, now: int, node: NodeId, lane: Lane, reply: RequestReply) -> None:
         if reply.ending is Ending.RETURNED:
             lane.health.on_success(node)
             lane.cost_ns += PACE_GAIN * (max(reply.busy_ns, MS) - lane.cost_ns)
@@ -471,7 +403,7 @@ class RequestClient(Core):
             text = f"{node} keeps failing requests of {lane.wanted} while other replicas succeed"
             self._emit(Notice(f"{text}: it gets only a few until it works again"))
 
-    def _try_again(self, now: int, node: NodeId, entry: _Open, reply: RequestReply) -> None:
+    def _try_again(self, now: int, node: NodeId, entry: OpenRequest, reply: RequestReply) -> None:
         """Follow the reply's referral, if it has one, and else put the request back."""
         if now >= entry.start_by:
             self._finish_late(entry)
@@ -487,13 +419,13 @@ class RequestClient(Core):
             entry.hops = min(entry.hops + 1, limits.TASK_HOPS_MAX)
         self._attempt(now, entry, NodeId(reply.to), usable, reply.is_placed)
 
-    def _requeue(self, now: int, entry: _Open) -> None:
+    def _requeue(self, now: int, entry: OpenRequest) -> None:
         entry.hops = 0
         entry.since = now
         entry.lane.backlog[entry.request.id] = entry
         entry.lane.backlog.move_to_end(entry.request.id, last=False)
 
-    def _finish(self, entry: _Open, ending: Ending | Unserved, value: bytes, node: str = "") -> None:
+    def _finish(self, entry: OpenRequest, ending: Ending | Unserved, value: bytes, node: str = "") -> None:
         del self._open[entry.request.id]
         self._emit(RequestEnded(entry.request.id, ending, value, node))
 
@@ -512,15 +444,15 @@ class RequestClient(Core):
 
     # -- lanes
 
-    def _open_lane(self, now: int, wanted: Wanted) -> _Lane:
-        lane = self._lanes[wanted] = self._idle_lanes.pop(wanted, _Lane(wanted))
+    def _open_lane(self, now: int, wanted: Wanted) -> Lane:
+        lane = self._lanes[wanted] = self._idle_lanes.pop(wanted, Lane(wanted))
         if lane.changes_seen != self._changes:
             lane.health.keep_sessions({node: replica.began_at for node, replica in self._replicas.items()})
             for node in [*lane.replicas, *self._replicas]:
                 self._update_replica(now, lane, node)
         return lane
 
-    def _update_replica(self, now: int, lane: _Lane, node: NodeId) -> None:
+    def _update_replica(self, now: int, lane: Lane, node: NodeId) -> None:
         """Add a peer to a lane or remove it, as its present offer says."""
         if node in lane.replicas:
             lane.window = lane.window.add(lane.replicas.pop(node), -1)
@@ -552,13 +484,13 @@ class RequestClient(Core):
         while len(self._idle_lanes) > IDLE_LANES_MAX:
             self._idle_lanes.popitem(last=False)
 
-    def _report_wait(self, now: int, lane: _Lane, why: str, after_ns: int) -> None:
+    def _report_wait(self, now: int, lane: Lane, why: str, after_ns: int) -> None:
         first = next(iter(lane.backlog.values()))
         if not lane.is_reported and now - first.since >= after_ns:
             lane.is_reported = True
             self._emit(Notice(f"requests of {lane.wanted} are waiting: {why}"))
 
-    def _give_up_late(self, now: int, lane: _Lane, absence: Absence) -> None:
+    def _give_up_late(self, now: int, lane: Lane, absence: Absence) -> None:
         has_all_offers = self._replicas and len(self._replicas) == len(self._peers)
         if now < self._connected_by and not has_all_offers:
             return
