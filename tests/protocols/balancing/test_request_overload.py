@@ -1,5 +1,7 @@
 """Queue timeouts, batches and the roster of workers, in the simulator with the invariants of its harness."""
 
+from itertools import count
+
 import pytest
 from msgspec.structs import replace
 
@@ -12,15 +14,18 @@ from tests.sim_harness.requests import (
     send_steadily,
     start_grid,
 )
-from zlb.core.capacity import ONE_SLOT
+from zlb.core.capacity import ONE_SLOT, Capacity
 from zlb.core.limits import MS, OLD_REQUEST_BYTES_MAX, SECOND
-from zlb.core.work import Ending
+from zlb.core.work import Ending, SearchRange, Task
 from zlb.nodes.peer import Peer
 from zlb.protocols.balancing import task_table
+from zlb.protocols.balancing.held_work import HeldRequest, HeldTask
 from zlb.protocols.balancing.requests.batches import find_kind
 from zlb.protocols.balancing.requests.client import Unserved
+from zlb.protocols.balancing.requests.replicas import CLOCK_SAMPLES, Replica
 from zlb.protocols.balancing.requests.worker_roster import Imported
-from zlb.wire.request_messages import RequestsOffer, SentRequest
+from zlb.protocols.balancing.task_table import TaskRuns
+from zlb.wire.request_messages import RequestsDone, RequestsOffer, SentRequest, ServiceState
 
 
 def make_older(grid, name):
@@ -261,3 +266,62 @@ def test_wrong_modules_end_only_a_peer_that_has_never_served():
     grid.pass_time(MS)
     effects = peer.on_request_worker(grid.world.now, Imported(2, {}, "no module", is_usage_error=True))
     assert [one.event.is_fatal for one in effects if hasattr(getattr(one, "event", 0), "is_fatal")] == [False]
+
+
+def test_a_peers_clock_is_estimated_by_the_quickest_of_its_recent_offers():
+    offer = RequestsOffer(1, 1, 1, ServiceState.READY, (), (), 1, 0, False, "", clock_ns=1_000)
+    replica = Replica(0, offer)
+    replica.on_offer(0, offer)
+    replica.on_offer(500, replace(offer, clock_ns=1_100))
+    assert replica.translate_time(600) == 1_600
+    for _ in range(CLOCK_SAMPLES):  # its clock has stood still for a while
+        replica.on_offer(500, replace(offer, clock_ns=1_100))
+    assert replica.translate_time(600) == 1_200
+
+
+def test_a_client_whose_clock_has_stood_still_is_corrected_at_once():
+    grid = start_grid(Site())
+    grid.pass_time(100 * MS)  # between two polls
+    vars(grid.world.machines["c0"].node.requests)["lead_ns"] -= SECOND
+    assert count_endings(send_steadily(grid, 1, queue_timeout_ns=20 * MS)) == {Ending.RETURNED: 1}
+
+
+def test_a_lost_recall_from_an_older_replica_is_repeated():
+    grid = start_with_older(Site())
+    grid.submit(Call(3 * SECOND))
+    late = grid.submit(Call(queue_timeout_ns=100 * MS))
+    grid.pass_time(50 * MS)
+    grid.world.network.is_cut = lambda src, to: src == "c0"
+    grid.pass_time(100 * MS)
+    grid.world.network.is_cut = None
+    grid.finish()
+    assert (late.ended.ending, late.starts) == (Unserved.TOO_LATE, [])
+
+
+def test_each_reply_has_its_share_of_the_run_time():
+    grid = start_grid(Site(batch=4))
+    messages = []
+    grid.on_message = lambda machine, src, message: messages.append(message)
+    send_steadily(grid, 5, 0, duration_ns=100 * MS)
+    shares = [reply.busy_ns for one in messages if isinstance(one, RequestsDone) for reply in one.replies]
+    assert shares == [100 * MS] + [25 * MS] * 4
+
+
+def start_request(runs, sent):
+    held = HeldRequest(sent, "c0", "c0 1", find_kind(sent, 1), MS)
+    assert runs.acquire(held, 1)
+    runs.start_batch(0, 1, [held])
+    (run,) = runs.flush()
+    return run.work
+
+
+def test_a_worker_learns_how_large_a_result_an_older_client_takes():
+    runs = TaskRuns("p0", Capacity(1), count())
+    work = start_request(runs, SentRequest(1, "predict", b"x", 0, 0, True, ()))
+    assert work.requests == ((b"x", OLD_REQUEST_BYTES_MAX),)
+
+
+def test_no_search_is_queued_behind_a_request_in_its_slot():
+    runs = TaskRuns("p0", Capacity(1), count())
+    start_request(runs, SentRequest(1, "predict", b"x", 0, 0, True, ()))
+    assert not runs.acquire(HeldTask(Task("t", SearchRange("sleep", b"", 0, 1, 1), MS), None, 0), 100)

@@ -1,0 +1,39 @@
+"""What a worker makes of a batch. Real peers are in `test_requests.py`."""
+
+import zlb
+from zlb.calls import named_tasks
+from zlb.calls.named_tasks import TaskKernel, pack_iterables, read_result
+from zlb.core.limits import OLD_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
+from zlb.core.work import Ending
+from zlb.tasks.requests import payloads
+from zlb.tasks.requests.payloads import answer_batch, pack_arguments
+
+
+@zlb.task(batch=8)
+def make_zeros(sizes):
+    return [bytes(size) if size >= 0 else ValueError("negative") for size in sizes]
+
+
+def ask(size, bytes_max=REQUEST_BYTES_MAX):
+    return pack_arguments("make_zeros", [size], {}), bytes_max
+
+
+def test_each_result_of_a_batch_obeys_the_limit_of_its_own_client():
+    size = OLD_REQUEST_BYTES_MAX
+    older, newer = answer_batch("make_zeros", make_zeros, [ask(size, OLD_REQUEST_BYTES_MAX), ask(size)])
+    assert (older[0], newer[0]) == (Ending.RAISED, Ending.RETURNED)
+    assert b"takes at most 4 MiB: upgrade it" in older[1]
+
+
+def test_results_beyond_the_limit_of_a_batch_fail_singly(monkeypatch):
+    monkeypatch.setattr(payloads, "REQUEST_BATCH_BYTES_MAX", 2_500)
+    answers = answer_batch("make_zeros", make_zeros, [ask(1_000), ask(1_000), ask(1_000), ask(1)])
+    assert [ending is Ending.RETURNED for ending, _ in answers] == [True, True, False, True]
+    assert b"lower its batch=" in answers[2][1]
+
+
+def test_named_calls_pass_lists_of_one(monkeypatch):
+    monkeypatch.setattr(named_tasks, "load_task", lambda name: make_zeros)
+    search = TaskKernel("make_zeros").prepare(pack_iterables([[2, -1]], {}))
+    results = [read_result(hit.digest) for hit in search.search(0, 2, (0,), 2).hits]
+    assert results == [(bytes(2), ""), (None, "ValueError: negative")]
