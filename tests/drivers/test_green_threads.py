@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -59,3 +60,5 @@ def test_eventlet_is_refused(monkeypatch):
     patcher.is_monkey_patched = {"thread"}.__contains__
     with pytest.raises(RuntimeError, match="eventlet"):
         Grid(1)
+    with ThreadPoolExecutor(1) as engine, Grid(engine=engine) as grid:
+        assert grid.submit(abs, -1).result(ENOUGH_S) == 1

@@ -100,7 +100,8 @@ class Grid(Executor):
         env: EnvArgument = None,
         project: ProjectArgument = None,
     ) -> None:
-        refuse_eventlet()
+        if engine is None:  # an engine needs no sockets or workers of ours
+            refuse_eventlet()
         if type(volunteers) is not bool:
             raise TypeError(f"volunteers must be True or False, not {volunteers!r}")
         if len(where) == 1 and isinstance(where[0], int):
