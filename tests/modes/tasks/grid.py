@@ -170,6 +170,8 @@ class TaskGrid:
         options = ["--slots=1", "--simd=hashlib", f"--listen=tcp://{machine.address}:{port}"]
         if run.is_balanced and not run.is_older(machine.name):
             options.append("--tasks=task_work")
+            if run.dedicated in ("all", machine.name):
+                options.append("--requests-only")
         if run.has_tracker and not self._peers:
             self._tracker_endpoints.append(f"tcp://{machine.address}:7101")
         options += (f"--tracker={endpoint}" for endpoint in self._tracker_endpoints)

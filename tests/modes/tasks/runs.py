@@ -58,10 +58,12 @@ class TaskRun:
     """Whether the first call takes so long that an idle peer starts it again."""
     has_queue_timeout: bool = flag(0.5)
     has_batches: bool = flag(0.5)
+    dedicated: str = choice("", VICTIM, "all", rate=0.4)
+    """The peers with `--requests-only`."""
 
     @property
     def servers(self) -> tuple:
-        return self.is_balanced, self.third_peer, self.has_tracker
+        return self.is_balanced, self.third_peer, self.has_tracker, self.dedicated
 
     def is_older(self, machine: str) -> bool:
         return self.third_peer == ("older" if machine == THIRD else OLDER_RELAYS)
@@ -79,7 +81,9 @@ class TaskRun:
             return False
         if self.has_batches and not self.is_balanced and self.third_peer == "older":
             return False
-        if self.has_queue_timeout and not self.is_balanced:
+        if (self.has_queue_timeout or self.dedicated) and not self.is_balanced:
+            return False
+        if self.dedicated == "all" and self.third_peer == "volunteer":
             return False
         if self.is_balanced:
             restarts_relay = (
