@@ -90,8 +90,9 @@ def test_requests_only_needs_tasks(zlb):
     [
         "atexit.register(lambda: time.sleep(1.1) or rows.write('row'))",
         "rows.write('row'), threading.Thread(target=lambda: time.sleep(600)).start()",
+        "rows.write('row'), threading.Thread(target=lambda: time.sleep(600), daemon=True).start()",
     ],
-    ids=["slow handler", "thread"],
+    ids=["slow handler", "thread", "daemon thread"],
 )
 def test_an_idle_worker_exits_as_python_does(start, tmp_path, leftover):
     peer = start("--listen=127.0.0.1:*")

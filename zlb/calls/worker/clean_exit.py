@@ -17,14 +17,10 @@ THREADS_S = 1.0
 def exit_cleanly() -> NoReturn:
     """Python runs the handlers only once all non-daemon threads have ended, or Ctrl-C has interrupted that wait."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    timer = threading.Timer(THREADS_S, _abandon_threads)
+    timer = threading.Timer(THREADS_S, interrupt)
     timer.daemon = True
     timer.start()
     atexit.register(timer.cancel)  # the last handler runs first
-    sys.exit()
-
-
-def _abandon_threads() -> None:
-    """A thread keeps its module's globals, with their files, alive. Python clears those only of modules that remain."""
+    # A thread keeps its module's globals, with their files, alive. Python clears those only of modules that remain.
     vars(sys)["zlb_modules"] = list(sys.modules.values())
-    interrupt()
+    sys.exit()
