@@ -2,9 +2,11 @@
 
 import dataclasses
 import datetime
+import os
 import pickle
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -51,6 +53,8 @@ def imitate(module, name):
         (datetime.datetime.min, "isoformat"),
         (imitate("pandas.core.frame", "DataFrame"), "to_dict"),
         (imitate("pydantic.main", "BaseModel"), "model_dump"),
+        (Path("a"), "with str"),
+        (os.terminal_size((1, 1)), "with tuple"),
     ],
 )
 def test_a_refusal_names_the_conversion(value, conversion):

@@ -10,6 +10,12 @@ CONVERSIONS = {
     ("datetime", "date"): ".isoformat()",
     ("datetime", "time"): ".isoformat()",
     ("datetime", "timedelta"): ".total_seconds()",
+    ("pathlib", "PurePath"): "str()",
+    ("uuid", "UUID"): "str()",
+    ("decimal", "Decimal"): "str()",
+    ("enum", "Enum"): ".value",
+    ("builtins", "dict"): "dict()",
+    ("builtins", "tuple"): "tuple()",
 }
 """By the package and name of a base class, so that no package is imported."""
 

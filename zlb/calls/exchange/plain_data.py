@@ -143,7 +143,7 @@ class DataWriter:
         if depth >= DATA_DEPTH_MAX:
             raise DataTooLarge(f"it is nested more than {DATA_DEPTH_MAX} deep, or contains itself")
         if self._values_left < 0:
-            raise DataTooLarge(f"it has more than {DATA_VALUES_MAX:,} values: return a NumPy array")
+            raise DataTooLarge(f"it has more than {DATA_VALUES_MAX:,} values: use a NumPy array")
 
     def _check_size(self, more: int) -> None:
         if len(self.document) + self._buffer_bytes + more > self._bytes_max:

@@ -37,7 +37,8 @@ class LocalRequest:
         """`start_by` is a `time.monotonic()`, which all processes of a machine share; 0 for no limit."""
         function = self._load()
         if 0 < start_by < time.monotonic():
-            raise Refused(f"{self.__name__} was not started within its queue_timeout: no worker was free")
+            why = "no worker was free, or it was still starting"
+            raise Refused(f"{self.__name__} was not started within its queue_timeout: {why}")
         return read_answer(self.__name__, *answer(self.__name__, function, params))
 
     def _load(self) -> Any:

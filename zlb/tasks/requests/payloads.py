@@ -10,7 +10,7 @@ from zlb.calls.named_tasks import NamedTask, adapt_to_single_calls
 from zlb.calls.packing.volunteer_results import decode_value
 from zlb.calls.task_batches import call_batch
 from zlb.calls.task_functions import call_task, describe_failure, make_failure
-from zlb.core.limits import DATA_TEXT_MAX, REQUEST_BATCH_BYTES_MAX, REQUEST_BYTES_MAX
+from zlb.core.limits import DATA_TEXT_MAX, DATA_VALUES_MAX, REQUEST_BATCH_BYTES_MAX, REQUEST_BYTES_MAX
 from zlb.core.work import Ending
 
 
@@ -83,7 +83,7 @@ def _pack(value: object, subject: str, bytes_max: int = REQUEST_BYTES_MAX) -> by
     except TypeError as error:
         raise TypeError(f"{subject} contains a {error}, but requests carry only {ALLOWED}") from None
     except DataTooLarge as error:
-        limit = f"requests carry at most {REQUEST_BYTES_MAX >> 20} MiB"
+        limit = f"requests carry at most {REQUEST_BYTES_MAX >> 20} MiB and {DATA_VALUES_MAX:,} values"
         if bytes_max < REQUEST_BYTES_MAX:
             limit = f"this program's zlb takes at most {bytes_max >> 20} MiB: upgrade it"
         raise ValueError(f"{subject} is too large ({limit}): {error}") from None
