@@ -26,7 +26,7 @@ from zlb.sim.studies.cheats import LIES
 from zlb.wire import codec, values
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Hello
-from zlb.wire.status_messages import Forwarded, StatusRequest
+from zlb.wire.status_messages import Forwarded, NodeStatus, StatusRequest
 
 SIZE, RATE = 600_000, 1e4
 HITS = KnownHits(list(range(7, SIZE, 9_973)))
@@ -124,3 +124,12 @@ def test_only_the_browsers_of_a_current_dashboard_get_a_new_puzzle(monkeypatch, 
     if is_old:
         monkeypatch.setattr("zlb.nodes.dashboard.StatusRequest", lambda *fields, **_: StatusRequest(*fields))
     assert Scenario(kernel="blake2b-64").finish().keys() - PEERS.keys() == set(() if is_old else BROWSERS)
+
+
+def test_only_trusted_peers_are_believed_about_missing_ones():
+    node = DashboardNode("web", 1, [], random.Random(1), lambda peer: peer != "guest", {})
+    in_one_account(node).on_start(0)
+    for peer in ("member", "guest"):
+        node.on_message(0, f"from {peer}", Hello(peer, 1, "", "", "", software=CURRENT))
+        node.on_message(0, peer, NodeStatus(missing=(f"lost by {peer}",)))
+    assert node.list_missing() == {"lost by member"}

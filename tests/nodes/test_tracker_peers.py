@@ -9,7 +9,7 @@ from zlb.core.limits import MS, PEERS_PER_ACK_MAX, SECOND
 from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import commands as c
 from zlb.protocols.tracker import queries
-from zlb.protocols.tracker.roster import ROSTER_NS
+from zlb.protocols.tracker.roster import FULL_SAMPLES, ROSTER_NS
 from zlb.wire.messages import Goodbye, Hello, LoadUpdate
 from zlb.wire.tracker_messages import AskKind, Beat, HeartbeatAck, Heartbeats, Roster, RosterJob
 
@@ -66,11 +66,11 @@ def test_heartbeat_is_acknowledged_with_some_of_the_peers_others_each_time() -> 
     room.beat(leader, "hidden", listen="")
     room.run(SECOND)
     heard = set[str]()
-    for _ in range(100):
+    for earlier in range(1, 200):
         room.take("p0", HeartbeatAck)
         room.beat(leader, "p0", listen=min(endpoints))
         (ack,) = room.take("p0", HeartbeatAck)
-        assert len(set(ack.peers)) == PEERS_PER_ACK_MAX
+        assert len(set(ack.peers)) == (PEERS_PER_ACK_MAX if earlier < FULL_SAMPLES else 1)
         heard.update(ack.peers)
     assert heard == endpoints
 

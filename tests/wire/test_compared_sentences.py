@@ -4,7 +4,7 @@ import pytest
 
 from zlb.core import disk_room, events
 from zlb.protocols.balancing import failing_peers
-from zlb.protocols.membership import certificate_authority, link_quota
+from zlb.protocols.membership import certificate_authority
 from zlb.protocols.tracker import admin
 from zlb.wire import call_batches, call_messages, job_messages
 from zlb.wire.job_messages import JobRefused, RefusalCode
@@ -27,7 +27,7 @@ SENTENCES = [
             "rename curve.key and key.pem in the state directory here, and join with a new invitation"
         ),
     ),
-    (link_quota.CROWDED, "this link is spare, and others need the room"),
+    (events.CROWDED, "this link is spare, and others need the room"),
     (failing_peers.UNKNOWN_KERNEL, "no kernel is named"),
     (admin.NOT_REACHED, "the tracker that is to be added does not answer there"),
     (events.REMOVED, "was removed from the grid"),

@@ -38,6 +38,8 @@ class Link(NamedTuple):
     node: NodeId
     connection: Address
     publish: str
+    gets_adverts: bool = True
+    """Whether what we publish over our links goes to `node`, too."""
 
 
 class HangUp(NamedTuple):

@@ -18,6 +18,12 @@ SILENT = "silent"
 RESTARTED = "restarted"
 """Why a neighbour was lost whose new process has said HELLO already."""
 REMOVED, DEMOTED = "was removed from the grid", "has lost its role in the grid"
+UNNEEDED = "not needed any more"
+"""Why a dialler ends a link that it no longer has a reason for."""
+CROWDED = "this link is spare, and others need the room"
+"""Why a surplus link is refused or ended. The other end compares this text."""
+MESH_CHANGES = UNNEEDED, CROWDED
+"""Reasons for a loss after which both nodes are still in the grid."""
 ENDED_FOR_GOOD = RESTARTED, "stopped", REMOVED, DEMOTED
 """Reasons for a loss after which the same process does not return."""
 

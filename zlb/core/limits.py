@@ -110,8 +110,7 @@ PEERS_KNOWN_MAX = 256
 """Peers whose endpoints are remembered for when no tracker answers, and that a command asks how they are. Each takes a
 socket."""
 PEERS_PER_ACK_MAX = 8
-"""Endpoints of other peers that come with each acknowledged heartbeat: some 200 bytes. A peer knows a hundred others
-after a minute."""
+"""Endpoints of other peers that come with an acknowledged heartbeat: some 600 bytes with their keys."""
 NEIGHBOURS_MAX = 1024
 """Nodes a node is linked with, and hears the publications of; one more that dials is refused as FULL. At two adverts a
 second each they cost some 4 % of a core."""
@@ -893,7 +892,7 @@ TIMELINE_COLUMNS, TIMELINE_PEERS_MAX = 60, 8
 PROGRAMS_SHOWN_MAX = 128
 """Programs that a dashboard remembers."""
 DEAD_PEERS_MAX, DEAD_PEER_NS = 64, 24 * 3600 * SECOND
-"""A dashboard lists this many dead peers, for long enough that it shows what happened overnight."""
+"""Dashboards, peers and trackers list this many lost peers, for long enough to show what happened overnight."""
 STATUS_WORKERS_MAX = 1_024
 """Workers in a JOB_STATUS, by credit: about 60 KB."""
 STATUS_HITS_MAX = 20

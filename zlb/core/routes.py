@@ -22,10 +22,19 @@ class Routes(Generic[Key]):
         self.nodes: dict[Key, NodeId] = {}
         """The node at the other end of each connection. Read only."""
         self._second: dict[Address, Key] = {}
+        self._without_adverts: set[Address] = set()
 
-    def link(self, node: NodeId, connection: Key) -> None:
+    def list_audience(self) -> list[Address]:
+        """Return the nodes that get what is published over the links."""
+        return [node for node in self.to if node not in self._without_adverts]
+
+    def link(self, node: NodeId, connection: Key, gets_adverts: bool = True) -> None:
         """Send messages to `node` over `connection` from now on."""
         self.close(connection)
+        if gets_adverts:
+            self._without_adverts.discard(node)
+        else:
+            self._without_adverts.add(node)
         former = self.to.get(node)
         if former is not None:
             if node in self._second:
@@ -33,6 +42,12 @@ class Routes(Generic[Key]):
             self._second[node] = former
         self.to[node] = connection
         self.nodes[connection] = node
+
+    def replace(self, connection: Key, new: Key) -> None:
+        """Let `new` lead to the node of `connection`, if that has one."""
+        if node := self.nodes.get(connection):
+            self.link(node, new, node not in self._without_adverts)
+            self.close(connection)
 
     def close(self, connection: Key) -> None:
         """Forget `connection`. The node may have another one."""
@@ -47,6 +62,7 @@ class Routes(Generic[Key]):
 
     def forget(self, node: Address) -> list[Key]:
         """Forget `node`. Return the connections that it had."""
+        self._without_adverts.discard(node)
         connections = [table.pop(node) for table in (self.to, self._second) if node in table]
         for connection in connections:
             del self.nodes[connection]

@@ -183,6 +183,13 @@ class DashboardNode(Observer):
             self._may_coordinate(self.neighbours.me),
         )
 
+    def list_missing(self) -> set[str]:
+        """Return the peers that trusted ones have lost. If we have no room for all links, they may only have moved."""
+        if self.neighbours.left_out:
+            return set()
+        trusted = filter(self._is_trusted, self._nodes)
+        return {missing for node in trusted for missing in self._nodes[node].status.missing}
+
     def on_start(self, now: int) -> list[Effect]:
         self.timers.set(POLL, now + POLL_NS)
         return super().on_start(now)

@@ -16,7 +16,7 @@ A step, such as `on_tick`, has three stages:
 2. `_settle` delivers `_to_me` and hands out free capacity. Without it, both wait for a later step.
 3. `flush` returns `_out` and empties it. So a step that calls another step must put the result back into `_out`.
 
-Call frames, requests and routine load reports bypass these stages where they can: see `on_message`.
+Call frames, requests and routine heartbeats bypass these stages where they can: see `on_message`.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from zlb.core.effects import Effect, Emit, Publish, Send
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
     ENDED_FOR_GOOD,
+    MESH_CHANGES,
     SILENT,
     Answered,
     DataFetched,
@@ -78,6 +79,7 @@ from zlb.protocols.calls.host.call_host import CallHost
 from zlb.protocols.calls.host.driver import HostDriver, Report
 from zlb.protocols.feeds.names import NeighbourFeeds
 from zlb.protocols.jobs.keeper import Keeper, KeptJob
+from zlb.protocols.membership.departures import Departures
 from zlb.protocols.membership.dialler import Reason
 from zlb.protocols.membership.link_quota import rank_endpoint
 from zlb.protocols.membership.links import Links
@@ -113,6 +115,7 @@ from zlb.wire.messages import (
     Hello,
     JobAdvert,
     JobClosed,
+    KeepAlive,
     LoadUpdate,
     TaskAck,
     TaskCancel,
@@ -189,6 +192,7 @@ class Peer(MonitoredNode):
         self.trackers = PeerTrackers(self, self._absorb, self.neighbours, config, rng)
         self._adverts = AdvertFilter(NEIGHBOURS_MAX)
         self._feeds = NeighbourFeeds(self.neighbours)
+        self._departures = Departures()
 
         slots = config.worker.slots
         run_ids = itertools.count(1)
@@ -267,7 +271,7 @@ class Peer(MonitoredNode):
         return super().flush()
 
     def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
-        """Call frames, requests and load reports bypass the other parts, which would cost more than they do."""
+        """Call frames, requests and heartbeats bypass the other parts, which would cost more than they do."""
         node = NodeId(src)
         if self.life.stop_at == NEVER and self.neighbours.is_linked(node):
             if type(message) is CallFrame:
@@ -278,11 +282,22 @@ class Peer(MonitoredNode):
                 return self._after_requests(now, self.tasks.on_message(now, node, message) or [])
             if type(message) is LoadUpdate and self._is_routine(node, message):
                 return self._on_routine_load(now, node, message)
+            if type(message) is KeepAlive and not self._dashboards:
+                return self._on_keep_alive(now, node, message)
         if type(message) is Hello and not (
             message.accepts_circuits or self.neighbours.is_linked(NodeId(message.node))
         ):
             self.gossip.wake(now)  # a command or program has come, and waits for our load
         return super().on_message(now, src, message)
+
+    def _on_keep_alive(self, now: int, node: NodeId, message: KeepAlive) -> list[Effect]:
+        """One tracker sets the pace of all heartbeats, so that they arrive together: see `keep_alive`."""
+        self.neighbours.on_heard(now, node, message)
+        if self.neighbours.has_heartbeat and node == min(self.trackers.client.trackers, default=None):
+            self.gossip.on_pace(now)
+            self.registration.on_pace(now)
+            self._others_due_at = None
+        return []
 
     def _is_routine(self, node: NodeId, message: LoadUpdate) -> bool:
         """Return whether a load report has no effects: it shows no restart or rest, and no dashboard may expire."""
@@ -350,7 +365,7 @@ class Peer(MonitoredNode):
             self._absorb(now, self.neighbours.keep(now, Reason.VIEW, self.view.choose(now, linked)))
         if now >= self.gossip.deadline():
             load = self._measure_load(now)
-            self._absorb(now, self.gossip.on_tick(now, load))
+            self._absorb(now, self.gossip.on_tick(now, load, self._list_unsubscribed_trackers()))
             has_jobs = (
                 bool(self.coordinators.jobs) or self.keeper.has_open_jobs or self.worker.subleasing.is_busy
             )
@@ -485,6 +500,7 @@ class Peer(MonitoredNode):
             labels=self.config.labels,
             hash_devices=self.worker.describe_devices(),
             served=self.tasks.list_status(),
+            missing=self._departures.list_recent(now),
         )
 
     def _stop_if_idle(self, now: int, is_busy: bool) -> None:
@@ -576,6 +592,10 @@ class Peer(MonitoredNode):
         trackers = self.trackers.client.trackers
         return all(self.neighbours.supports(tracker, Capability.LARGE_CERTIFICATES) for tracker in trackers)
 
+    def _list_unsubscribed_trackers(self) -> tuple[NodeId, ...]:
+        links = self.neighbours
+        return tuple(filter(links.cluster_of, links.linked)) if links.has_heartbeat else ()
+
     def _is_peer(self, node: NodeId) -> bool:
         """Return whether a neighbour is a peer that others can dial."""
         return bool(self.neighbours.listen_of(node)) and not self.neighbours.cluster_of(node)
@@ -659,12 +679,15 @@ class Peer(MonitoredNode):
             case NeighbourUp(node) if self.neighbours.cluster_of(node):
                 self.trackers.consider(now, node)
             case NeighbourUp(node):
+                self._departures.on_present(node)
                 self.view.hear_of(now, (self.neighbours.listen_of(node),))
                 self._absorb(now, self.coordinators.on_neighbour(now, node))
                 self._absorb(now, self.calls.on_link(now, node, is_up=True))
                 self._absorb(now, self.data.on_linked(node))
                 self._absorb(now, self.worker.on_neighbour(now, node))
             case NeighbourLost(node, reason):
+                if self.gossip.has_report(node) and reason not in MESH_CHANGES:
+                    self._departures.on_left(now, node)
                 self.gossip.on_lost(node)
                 self._feeds.on_lost(node)
                 self.view.on_lost(now)

@@ -35,6 +35,7 @@ from zlb.nodes.tracker_parts import Leadership, MemberLinks
 from zlb.protocols.feeds.names import NeighbourFeeds
 from zlb.protocols.membership.cluster_identity import ClusterIdentity
 from zlb.protocols.membership.distance import is_probe
+from zlb.protocols.membership.keep_alive import TRACKER_PERIOD_NS
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.load_gossip import Gossip
 from zlb.protocols.raft.admission import must_abstain
@@ -50,8 +51,9 @@ from zlb.protocols.tracker.registry import Registry
 from zlb.protocols.tracker.request_handler import RequestHandler
 from zlb.protocols.tracker.roster import RosterService
 from zlb.protocols.tracker.upgrade import Upgrade
+from zlb.wire.capabilities import Capability
 from zlb.wire.feed_messages import FeedFind, FeedOffer
-from zlb.wire.messages import ErrorReply, Hello, LoadUpdate, Welcome
+from zlb.wire.messages import ErrorReply, Hello, KeepAlive, LoadUpdate, Welcome
 from zlb.wire.raft_messages import RaftMessage
 from zlb.wire.tracker_messages import (
     Ask,
@@ -159,6 +161,7 @@ class Tracker(LinkedNode):
                     add += f" --tracker {endpoint}"
             self._emit(Notice(f"{self.me} is not in its --cluster list, and waits for '{add}'"))
         self._members.dial(now)
+        self._send_keep_alives(now)
         self._absorb(now, self.replica.on_start(now))
         self._settle(now)
         return self.flush()
@@ -180,6 +183,8 @@ class Tracker(LinkedNode):
         match name:
             case "look":
                 self._look(now)
+            case "keep-alive":
+                self._send_keep_alives(now)
             case "roster":
                 self._roster.broadcast(now)
             case "beats":
@@ -190,9 +195,21 @@ class Tracker(LinkedNode):
             case "stop":
                 self._end(now)
 
+    def _send_keep_alives(self, now: int) -> None:
+        """Spare peers and clients their HELLOs. Trackers go on greeting each other: `Founding` relies on that."""
+        self.timers.set("keep-alive", now + TRACKER_PERIOD_NS)
+        if nodes := [
+            node for node in self._clients() if self.neighbours.supports(node, Capability.KEEP_ALIVE)
+        ]:
+            self._multicast(tuple(nodes), KeepAlive())
+
     # -- messages
 
     def on_message(self, now: int, src: Address, message: Message) -> list[Effect]:
+        if type(message) is LoadUpdate and message.node == src and self.neighbours.is_linked(NodeId(src)):
+            self.neighbours.on_heard(now, NodeId(src), message)
+            self.gossip.on_load_update(now, message)
+            return []  # most messages are these, and they leave nothing to settle
         effects = super().on_message(now, src, message)
         if isinstance(message, Hello | Welcome) and not is_probe(message):
             effects += self._founding.on_handshake(message)
@@ -207,8 +224,6 @@ class Tracker(LinkedNode):
                     self.timers.set("patience", now + PATIENCE_NS)
             case Heartbeat():
                 self._roster.on_heartbeat(now, src, message, self.duties)
-            case LoadUpdate() if message.node == src:
-                self.gossip.on_load_update(now, message)
             case FeedFind() | FeedOffer():
                 self._out += self._feeds.on_message(src, message)
             case _ if not self._shares_our_log(src) or self._founding.excludes(src):
@@ -267,7 +282,8 @@ class Tracker(LinkedNode):
             self._emit(Notice(about + text))
 
     def _on_admin_request(self, now: int, src: NodeId, ask: Ask) -> None:
-        reply = self._admin.on_request(now, ask, self.duties, self._requests.waiting)
+        log_time_ns = self._requests.estimate_log_time(now)
+        reply = self._admin.on_request(now, ask, self.duties, self._requests.waiting, log_time_ns)
         self._absorb(now, self._admin.flush())
         if isinstance(reply, Refusal):
             self._requests.refuse(src, ask.number, reply)

@@ -18,6 +18,8 @@ from zlb.tracker import known_clusters
 from zlb.tracker.lookup import Endpoints, recall_trackers
 
 REREAD_S = 0.5
+TRACKED_REREAD_S = 3.0
+"""The same once trackers are known. Their roster names other trackers and peers, and a new local peer dials us."""
 
 
 class NodeWatch:
@@ -50,7 +52,7 @@ class NodeWatch:
             while not ended.is_set():
                 with suppress(ZlbError):  # the bus reads the same grid file, and reports damage
                     self.poll()
-                ended.wait(REREAD_S)
+                ended.wait(TRACKED_REREAD_S if self._trackers else REREAD_S)
 
         thread = threading.Thread(target=repeat, name="local nodes", daemon=True)
         thread.start()

@@ -133,6 +133,8 @@ class NodeStatus(Message, frozen=True):
     served: Annotated[tuple[TaskStatus, ...], Meta(max_length=limits.SERVED_TASKS_MAX)] = ()
     has_kernel: bool | None = None
     """Whether the kernel that the request names is installed there. Releases before 0.12.0 do not say."""
+    missing: Annotated[tuple[Name, ...], Meta(max_length=limits.DEAD_PEERS_MAX)] = ()
+    """Peers that this one was linked with, and that have stopped or fallen silent."""
 
 
 class WorkerStatus(Struct, array_like=True, frozen=True, gc=False):

@@ -83,6 +83,44 @@ def test_a_peer_does_not_hurry_a_busy_hub_for_the_answer_to_a_routine_hello():
     assert links.on_tick(now + SECOND) == []
 
 
+def test_a_program_does_not_hurry_a_peer_whose_report_and_welcome_are_late():
+    links = in_one_account(Links("me", 1, "", "", [HUB], WIDE_LINKS, random.Random(1)))
+    links.on_start(0)
+    links.on_welcome(0, Welcome("p0", 1, HUB, HUB, "", (), software=CURRENT))
+    links.on_heard(0, "p0", LoadUpdate("p0", 1, 1, 0, 1.0, 0, 1))
+    links.on_heard(3 * SECOND, "p0", KeepAlive())
+    assert [type(send.message) for send in links.on_tick(3 * SECOND)] == [Hello]
+    assert 3500 * MS < links.deadline() < 4500 * MS
+
+
+def test_a_client_keeps_its_link_with_a_tracker_without_hello():
+    links = in_one_account(Links("me", 1, "", "", [HUB], NeighboursConfig(), random.Random(1)))
+    welcome = Welcome("t", 1, HUB, HUB, "", (), "zlb", software=CURRENT)
+    links.on_start(0)
+    links.on_welcome(0, welcome)
+    sent, now = [], 0
+    while now < 10 * SECOND:
+        links.on_heard(now, "t", KeepAlive())
+        assert links.deadline() - now < 1500 * MS
+        now = links.deadline()
+        sent += [type(send.message) for send in links.on_tick(now)]
+        if sent[-1] is Hello:
+            links.on_welcome(now, welcome)
+    assert sent.count(Hello) == 1 and KeepAlive in sent
+
+
+def test_a_peer_greets_a_tracker_at_once_that_has_forgotten_its_role():
+    links = in_one_account(
+        Links("me", 1, "", "", [HUB], NeighboursConfig(), random.Random(1), has_heartbeat=True)
+    )
+    links.on_start(0)
+    links.on_welcome(0, Welcome("t", 1, HUB, HUB, "", (), "zlb", software=CURRENT))
+    links.on_heard(0, "t", KeepAlive())
+    links.on_refused(0, "t", ErrorReply(ErrorCode.DENIED, "not a member"))
+    assert [type(send.message) for send in links.on_tick(100 * MS)] == [Hello]
+    assert links.deadline() < 500 * MS
+
+
 def test_older_peers_get_hello_each_time():
     program = IdleDialler(software=UNANNOUNCED)
     program.run(8)

@@ -8,10 +8,11 @@ from tests.support.one_account import in_one_account
 from zlb.core.config import NeighboursConfig, PeerConfig
 from zlb.core.effects import Emit, Publish, Send
 from zlb.core.errors import ErrorCode
+from zlb.core.events import CROWDED
 from zlb.core.limits import SECOND
 from zlb.nodes.peer import Peer
 from zlb.protocols.membership.distance import make_probe
-from zlb.protocols.membership.link_quota import CROWDED, rank_endpoint
+from zlb.protocols.membership.link_quota import rank_endpoint
 from zlb.protocols.membership.permissions import GridRole, LocalRole
 from zlb.wire.messages import (
     ErrorReply,

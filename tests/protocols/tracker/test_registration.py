@@ -198,3 +198,15 @@ def test_of_many_peers_those_mentioned_last_are_kept_and_written_ever_more_rarel
             assert peers == [tuple(f"tcp://{n:05}" for n in range(first, second + 1))]
     waits = [later - before for before, later in pairwise(written)]
     assert waits[:5] == [1, 2, 4, 8, 16] and waits[-1] == KEEP_NS_MAX // SECOND
+
+
+def test_the_pace_advances_only_a_heartbeat_that_is_near_and_awaits_no_answer() -> None:
+    core = registration(A, B)
+    ((tracker, _),) = beats(core.on_tick(0))
+    core.on_pace(SECOND - 1)
+    assert core.deadline() == SECOND
+    core.on_heartbeat_ack(0, tracker, HeartbeatAck(0))
+    core.on_pace(SECOND // 2)
+    assert core.deadline() == SECOND
+    core.on_pace(SECOND - 1)
+    assert core.deadline() == SECOND - 1

@@ -490,3 +490,11 @@ def test_the_log_keeps_some_feeds_and_forgets_first_who_has_left(
     assert list(registry.feeds["t"]) == ["s1", "s3"]
     told(registry, r.ShareFeed("u", ()))
     assert list(registry.feeds) == ["u"]
+
+
+def test_a_peer_that_a_snapshot_lists_is_no_longer_missing(registry: Registry) -> None:
+    snapshot = registry.snapshot()
+    told(registry, r.Leave(("p-2",)))
+    assert registry.departures.list_recent(5) == ("p-2",)
+    registry.restore(snapshot)
+    assert not registry.departures.list_recent(5)

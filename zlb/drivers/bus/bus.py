@@ -221,11 +221,11 @@ class Bus:
                 for_router = shared
 
     def publish(self, message: Advert) -> None:
-        """Send to all subscribers. If nobody can subscribe to us, send to all linked nodes instead."""
+        """Send to all subscribers. If nobody can subscribe to us, send over the links instead."""
         if self._publications.publish(message):
             self.sent += 1
         else:
-            self.multicast(self._routes.to, message)
+            self.multicast(self._routes.list_audience(), message)
 
     def _introduce(self, route: Route) -> None:
         """Show our certificate, without which the other end of a connection with keys takes us for a stranger."""
@@ -266,12 +266,12 @@ class Bus:
         """Dial an endpoint that has no socket, as when its name led nowhere. Return whether it has got one now."""
         return endpoint not in self._dealers.at and self._dealers.dial(endpoint) is not None
 
-    def link(self, node: NodeId, connection: Address, publish: str) -> None:
+    def link(self, node: NodeId, connection: Address, publish: str, gets_adverts: bool = True) -> None:
         """Perform the effect `Link`."""
         route = self._find_route(connection)
         if route is None:
             return
-        self._routes.link(node, route)
+        self._routes.link(node, route, gets_adverts)
         if self._insecure and is_endpoint(connection) and not endpoints.is_local(connection):
             log_once(INSECURE)
         self.guard.link(node, route)

@@ -1,12 +1,17 @@
 """Chooses what a dialler sends to keep a link alive.
 
 Repeating HELLO mends a link that the listener has forgotten, and its WELCOME names other members. But the pair takes
-about 2 kB with certificates, which on every link would be most of an idle grid's traffic. A peer's load reports already
-show that it is alive, so KEEP_ALIVE, which is empty and has no answer, is enough for it. HELLO is repeated only:
+about 2 kB with certificates, which on every link would be most of an idle grid's traffic. A listener's heartbeat
+already shows that it is alive: a peer's load report, or a tracker's own KEEP_ALIVE. So KEEP_ALIVE, which is empty and
+has no answer, is enough for it. HELLO is repeated only:
 
-* if it would say something new, or the listener's reports are overdue;
+* if it would say something new, or the listener's heartbeat is overdue;
 * on one direct link at a time, in turn, to hear of new members. A node that wants all members asks on one each period,
   and also at the addresses that it was given, because newcomers arrive at the invitation's address.
+
+Waking up costs an idle process several times as much as a message. So peers send their heartbeats when the KEEP_ALIVE
+of their first tracker arrives, and each node gets those of all its neighbours at once. That only ever advances a
+heartbeat, so nothing depends on the tracker.
 """
 
 from __future__ import annotations
@@ -16,9 +21,12 @@ from collections.abc import Mapping
 from zlb.core.config import NeighboursConfig
 from zlb.core.endpoints import is_relayed
 from zlb.core.ids import Endpoint
+from zlb.core.limits import MS
 from zlb.protocols.membership.dialler import DialState, Reason
 from zlb.wire.messages import Hello
 
+TRACKER_PERIOD_NS = 1_400 * MS
+"""Between two KEEP_ALIVEs of a tracker. It is a little under a peer's own period, so that it catches up with each."""
 QUIET_PER_SILENCE = 3
 """Keep-alives within one silence to a tracker, and from nodes that may have nothing else to say for long. Others send
 one, so that a link that only its dialler still believes in is mended."""

@@ -17,11 +17,11 @@ ends up at its best reachable member that has room, evenly and without any coord
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
 from zlb.core.endpoints import is_relayed
+from zlb.core.events import CROWDED
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import LINKS_RESERVED, SECOND
 from zlb.protocols.membership.permissions import GridRole, Operation, Role, permits
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from zlb.protocols.membership.dialler import DialState
     from zlb.protocols.membership.link_view import LinkView
 
-CROWDED = "this link is spare, and others need the room"
-"""Why a surplus link is refused or ended. The other end compares this text."""
 CROWDED_SHARE = 4
 """A peer is crowded when it has a quarter of its links. Smaller grids keep their redundant links."""
 SMALL_GRID_LINKS = 32
@@ -76,8 +74,14 @@ class LinkQuota:
         """Return whether a node that dials us calls the link surplus, and others need the room."""
         return hello.is_spare and self.is_crowded and not self._links.permits(node, Operation.COORDINATE)
 
-    def is_surplus(self, endpoint: Endpoint) -> bool:
-        """Return whether we have a better link than that with `endpoint`, with a peer that can sublease."""
+    def is_surplus(self, endpoint: Endpoint, best_rank: bytes) -> bool:
+        """Return whether we have a better link than that with `endpoint`. `best_rank` is from `find_best_rank`."""
+        return best_rank > rank_endpoint(self._links.me, endpoint)
+
+    def find_best_rank(self) -> bytes:
+        """Return the rank of our best link with a peer that can sublease; empty without one."""
+        if not self.applies:
+            return b""
         links = self._links
         others = [
             other
@@ -87,8 +91,7 @@ class LinkQuota:
             and is_backbone(links.role_of(call.node))
             and not is_relayed(other)
         ]
-        rank = partial(rank_endpoint, links.me)
-        return bool(others) and max(map(rank, others)) > rank(endpoint)
+        return max((rank_endpoint(links.me, other) for other in others), default=b"")
 
 
 def count_reserved(role: Role, hello: Hello) -> int:

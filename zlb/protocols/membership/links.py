@@ -22,8 +22,10 @@ from zlb.core.effects import Effect, HangUp, Link
 from zlb.core.endpoints import is_relayed, shown, split_relayed
 from zlb.core.errors import ErrorCode
 from zlb.core.events import (
+    CROWDED,
     RESTARTED,
     SILENT,
+    UNNEEDED,
     NameTaken,
     NeighbourLost,
     NeighbourUp,
@@ -40,7 +42,7 @@ from zlb.protocols.membership.distance import DistanceLimit, is_probe
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.protocols.membership.greetings import Greetings
 from zlb.protocols.membership.keep_alive import HelloTurns, find_period_ns
-from zlb.protocols.membership.link_quota import CROWDED, LinkQuota
+from zlb.protocols.membership.link_quota import LinkQuota
 from zlb.protocols.membership.permissions import Operation, Role, permits
 from zlb.wire.capabilities import (
     CURRENT,
@@ -69,7 +71,7 @@ class _Neighbour(Struct):
     """When it last said anything that is not routine."""
     software: Software
     reported_at: int | None = None
-    """When its load last came. Only peers report one."""
+    """When its heartbeat last came: the load of a peer, or the KEEP_ALIVE of a tracker."""
 
 
 class Links(Core):
@@ -308,15 +310,16 @@ class Links(Core):
             self._lose(now, node, SILENT)
         due = [pair for pair in self._dialler.calls.items() if now >= pair[1].hello_at]
         turn = self._turns.find_turn(now) if due else None
+        best_rank = self._quota.find_best_rank() if due else b""
         for endpoint, call in due:
             if call.node is not None and self._linked[call.node].route != endpoint:
                 call.hello_at, call.said = NEVER, None
                 self._out.append(HangUp(endpoint))
             elif (
-                call.was_full and not call.is_put_off and self._quota.is_surplus(endpoint)
+                call.was_full and not call.is_put_off and self._quota.is_surplus(endpoint, best_rank)
             ):  # it would refuse again
                 self._dialler.put_off(now, endpoint, link_quota.SURPLUS_RETRY_NS)
-            elif not self._keep_alive(now, endpoint, call, turn):
+            elif not self._keep_alive(now, endpoint, call, turn, best_rank):
                 self._dialler.retry(now, endpoint, call)
         self._close_unused(now)
         return self.flush()
@@ -330,6 +333,8 @@ class Links(Core):
         if not isinstance(message, Advert):
             if type(message) is not KeepAlive:
                 neighbour.used_at = now
+            elif neighbour.cluster.name:
+                neighbour.reported_at = now
         elif message.incarnation > neighbour.incarnation:
             self._call_again(now, node)
         elif type(message) is LoadUpdate:
@@ -447,7 +452,8 @@ class Links(Core):
         elif message.code in ABOUT_JOBS:  # they happen when jobs change hands, and mend themselves
             pass
         elif message.detail == CROWDED:
-            if call is not None and call.node is None and self._quota.is_surplus(Endpoint(where)):
+            is_surplus = self._quota.is_surplus(Endpoint(where), self._quota.find_best_rank())
+            if call is not None and call.node is None and is_surplus:
                 self._dialler.put_off(now, Endpoint(where), link_quota.SURPLUS_RETRY_NS)
         else:
             self._dialler.report_refusal(where, message.code, message.detail)
@@ -458,6 +464,8 @@ class Links(Core):
                 call.was_full = call.node is None and self._quota.applies and bool(message.elsewhere)
             if linked := self._find_call(where):  # it may have been restarted, and not know our role
                 linked.said = None
+                if self.cluster_of(NodeId(where)):  # its roster does not wait long
+                    self._call_again(now, where)
         return self.flush()
 
     def on_stop(self, now: int) -> list[Effect]:
@@ -471,24 +479,25 @@ class Links(Core):
 
     # -- dialling
 
-    def _keep_alive(self, now: int, endpoint: Endpoint, call: DialState, turn: Endpoint | None) -> bool:
+    def _keep_alive(
+        self, now: int, endpoint: Endpoint, call: DialState, turn: Endpoint | None, best_rank: bytes
+    ) -> bool:
         """Keep a link alive without HELLO, if that will do; see `keep_alive`."""
         node = call.node
         if node is None or call.tries or not self.supports(node, Capability.KEEP_ALIVE):
             return False
-        reported_at = self._linked[node].reported_at
-        # Not sooner: a busy hub reports a little late, and HELLOs from all its links would make that worse.
-        is_overdue = reported_at is None or now - reported_at >= self.config.silence_ns * 3 // 4
-        if is_overdue or self._is_seeking:
+        neighbour = self._linked[node]
+        if neighbour.reported_at is None or call.said is None:
             return False
-        hello = self._make_hello(endpoint)
-        if self._turns.needs_hello(now, hello, turn):
-            if self.has_heartbeat and hello == call.said:  # nothing is urgent, and a busy hub answers late
-                call.wait_ns = self.config.hello_ns_max
+        period_ns = find_period_ns(self.config, bool(neighbour.cluster.name) and not self.has_heartbeat)
+        # Not sooner: a busy hub reports a little late, and HELLOs from all its links would make that worse.
+        is_overdue = now - neighbour.reported_at >= self.config.silence_ns * 3 // 4
+        hello = self._make_hello(endpoint, best_rank)
+        if is_overdue or self._is_seeking or self._turns.needs_hello(now, hello, turn):
+            call.wait_ns = period_ns // 2  # for the same reason, a late WELCOME is not hurried
             return False
         if not self.has_heartbeat:
             self._send(node, KeepAlive())
-        period_ns = find_period_ns(self.config)
         # All links come to share one wake-up. The incarnation keeps nodes out of step with each other.
         call.hello_at = now + period_ns - (now + self.incarnation) % period_ns
         return True
@@ -497,15 +506,15 @@ class Links(Core):
     def _is_seeking(self) -> bool:
         return not self._sought <= self._linked.keys()
 
-    def _make_hello(self, endpoint: Endpoint) -> Hello:
+    def _make_hello(self, endpoint: Endpoint, best_rank: bytes) -> Hello:
         if self.greetings.is_hidden_from(endpoint):
             return self.greetings.make_bare_hello(endpoint)
         wants_relays = self.config.uses_relays or self._is_seeking
-        is_surplus = self._quota.applies and self._quota.is_surplus(endpoint)
+        is_surplus = self._quota.is_surplus(endpoint, best_rank)
         return self.greetings.make_hello(endpoint, wants_relays, is_surplus)
 
     def _send_hello(self, now: int, endpoint: Endpoint, is_linked: bool) -> None:
-        hello = self._dialler.calls[endpoint].said = self._make_hello(endpoint)
+        hello = self._dialler.calls[endpoint].said = self._make_hello(endpoint, self._quota.find_best_rank())
         if is_linked or self._distance_limit.admits(now, endpoint, hello):
             self._send(endpoint, hello)
         self._out += self._distance_limit.flush()
@@ -531,8 +540,8 @@ class Links(Core):
         """End links with nodes that we had a reason to dial and have no longer, unless they still use the link."""
         for endpoint, node in self._dialler.take_unused(now, lambda node: self._linked[node].used_at):
             if self._linked[node].route == endpoint:
-                self._send(node, Goodbye("not needed any more"))
-                self._lose(now, node, "not needed any more")
+                self._send(node, Goodbye(UNNEEDED))
+                self._lose(now, node, UNNEEDED)
 
     # -- links
 
@@ -542,9 +551,10 @@ class Links(Core):
         is_same = known is not None and message.incarnation == known.incarnation
         if is_same and known is not None and connection == known.route:
             return  # HELLO is repeated now and then
-        self._out.append(Link(node, connection, message.publish))
+        gets_adverts = not message.cluster
+        self._out.append(Link(node, connection, message.publish, gets_adverts))
         if is_same and known is not None and self._stays(node, known.route, connection):
-            self._out.append(Link(node, known.route, message.publish))
+            self._out.append(Link(node, known.route, message.publish, gets_adverts))
 
     def _stays(self, node: NodeId, route: Address, connection: Address) -> bool:
         """Return whether to keep `route` instead of a new connection. Both ends have to decide alike."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import islice
 
+from msgspec.structs import replace
+
 from zlb.core.config import GossipConfig
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
@@ -48,7 +50,7 @@ class Gossip(Core):
     no link with. A node that hears something false about itself ignores all hearsay of that neighbour from then on.
 
     While no single tasks are near, there is no hearsay, and the load is published only when slots become busy or free,
-    and as a heartbeat.
+    and as a heartbeat. Trackers get only a heartbeat, always without hearsay: they need loads just to break ties.
     """
 
     def __init__(self, me: NodeId, incarnation: int, config: GossipConfig) -> None:
@@ -66,6 +68,7 @@ class Gossip(Core):
         self._own_tasks_ns = 0
         self._published: tuple[int, ...] = ()
         self._heartbeat_at = 0
+        self._tell_trackers_at = 0
         self._awake_until = 0
 
     def deadline(self) -> int:
@@ -82,8 +85,13 @@ class Gossip(Core):
         """Gossip in full for a while: somebody has tasks, or may be about to submit some."""
         self._awake_until = now + AWAKE_NS
 
-    def on_tick(self, now: int, load: Load) -> list[Effect]:
-        """Publish `load` if it is time."""
+    def on_pace(self, now: int) -> None:
+        """Send the heartbeat now if it is due soon anyway. Full gossip stays out of step, or tasks would herd."""
+        if now >= self._awake_until and self._tell_trackers_at - now < self.config.idle_period_ns // 2:
+            self._publish_at = self._tell_trackers_at = now
+
+    def on_tick(self, now: int, load: Load, trackers: tuple[NodeId, ...] = ()) -> list[Effect]:
+        """Publish `load` if it is time. `trackers` are the neighbours that publications do not reach."""
         if now < self._publish_at:
             return self.flush()
         self._publish_at = now + self.config.period_ns
@@ -91,15 +99,18 @@ class Gossip(Core):
             self.wake(now)
         is_awake = now < self._awake_until
         state = load.slots, load.busy_slots, load.queue > 0, load.rate > 0
-        if is_awake or state != self._published or now >= self._heartbeat_at:
+        tells_trackers = bool(trackers) and now >= self._tell_trackers_at
+        if is_awake or state != self._published or now >= self._heartbeat_at or tells_trackers:
             self.sequence += 1
             self._own_tasks_ns, self._published = load.tasks_ns, state
             self._heartbeat_at = now + self.config.idle_period_ns
             fields = load.left_ns, load.rate, load.queue, load.slots, load.tasks_ns
             hearsay = self._take_hearsay(now) if is_awake else ()
-            self._publish(
-                LoadUpdate(self.me, self.incarnation, self.sequence, *fields, hearsay, load.busy_slots)
-            )
+            report = LoadUpdate(self.me, self.incarnation, self.sequence, *fields, hearsay, load.busy_slots)
+            self._publish(report)
+            if tells_trackers:
+                self._tell_trackers_at = self._heartbeat_at
+                self._multicast(trackers, replace(report, hearsay=()))
         return self.flush()
 
     def on_load_update(self, now: int, message: LoadUpdate) -> Sequence[Hearsay]:
@@ -129,6 +140,10 @@ class Gossip(Core):
         self._heard_at.pop(node, None)
         self._untold.pop(node, None)
         self._distrusted.discard(node)
+
+    def has_report(self, node: NodeId) -> bool:
+        """Return whether a neighbour has reported a load, as only peers do."""
+        return node in self._view
 
     def is_working(self, node: NodeId) -> bool:
         """Return whether a neighbour has reported a load, and is not resting."""

@@ -85,6 +85,8 @@ class TrackerState(Struct, frozen=True, array_like=True):
     """Empty while it has no log."""
     why_no_leader: str = ""
     """Empty if there is a leader, and from trackers before 0.4.0."""
+    missing: tuple[str, ...] = ()
+    """The peers that have recently left the roster. Empty from trackers before 0.12.0."""
 
 
 def unpack_state(payload: bytes) -> TrackerState:

@@ -48,7 +48,7 @@ class ClusterAdmin(Core):
         self._candidate: JoiningTracker | None = None
 
     def on_request(
-        self, now: int, ask: Ask, duties: LeaderDuties | None, waiting: int
+        self, now: int, ask: Ask, duties: LeaderDuties | None, waiting: int, log_time_ns: int
     ) -> tuple[AskOutcome, bytes] | Refusal:
         """Return the reply. `waiting` counts unanswered requests. Effects are left for `flush`."""
         if (request := unpack(admin.DECODER, ask.payload)) is None:
@@ -57,7 +57,7 @@ class ClusterAdmin(Core):
         payload = b""
         match request:
             case admin.Tell():
-                payload = msgspec.msgpack.encode(self._state(waiting))
+                payload = msgspec.msgpack.encode(self._state(waiting, log_time_ns))
             case admin.Cut() if self.replica.leader is None:
                 refusal = Refusal.NOT_LEADER
             case admin.Cut():
@@ -169,7 +169,7 @@ class ClusterAdmin(Core):
             f"'zlb tracker add'; {ADVICE_IF_LOST}"
         )
 
-    def _state(self, waiting: int) -> admin.TrackerState:
+    def _state(self, waiting: int, log_time_ns: int) -> admin.TrackerState:
         replica, log = self.replica, self.replica.log
         configuration = replica.configuration
         progress = {} if replica.leader is None else replica.leader.progress
@@ -199,6 +199,7 @@ class ClusterAdmin(Core):
             waiting=waiting,
             cluster_id=self.neighbours.cluster.id,
             why_no_leader="" if replica.known_leader else self.why_no_leader(),
+            missing=self.registry.departures.list_recent(log_time_ns),
         )
 
     def endpoint_of(self, node: NodeId) -> str:

@@ -65,6 +65,11 @@ class Registration(Core):
                 self._beat_at = NEVER
             self._tracker = None
 
+    def on_pace(self, now: int) -> None:
+        """Send the heartbeat now if it is due soon anyway."""
+        if not self._unanswered and self._beat_at - now < HEARTBEAT_NS // 2:
+            self._beat_at = now
+
     def on_tick(self, now: int) -> list[Effect]:
         """Send the next heartbeat, to another tracker if the last one was not acknowledged."""
         if now < self._beat_at:

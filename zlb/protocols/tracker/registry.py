@@ -27,6 +27,7 @@ from zlb.core.formats import StoredFormat, Versioned
 from zlb.core.ids import Endpoint, JobId, NodeId, find_machine
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import StopRule
+from zlb.protocols.membership.departures import Departures
 from zlb.protocols.search.verification.coverage_rows import CoverageRows
 from zlb.protocols.search.verification.credit import add_changes
 from zlb.protocols.tracker.commands import (
@@ -163,6 +164,8 @@ class Registry:
         self.trackers: dict[NodeId, Endpoint] = {}
         """Where the members of the cluster can be dialled."""
         self.peers: dict[NodeId, PeerEntry] = {}
+        self.departures = Departures()
+        """Who has left `peers`, in log time. Snapshots omit it, because only people read it."""
         self.jobs: dict[JobId, JobEntry] = {}
         """In the order in which they were submitted."""
         self.keys: dict[str, JobId] = {}
@@ -241,6 +244,8 @@ class Registry:
         self.history = state.history
         self.trackers = state.trackers
         self.peers = state.peers
+        for node in self.peers:
+            self.departures.on_present(node)
         self.jobs = state.jobs
         self.keys = state.keys
         self.evidence = {job: CoverageRows(map(row_of, rows)) for job, rows in state.evidence.items()}
@@ -286,6 +291,7 @@ class Registry:
         node = NodeId(join.node)
         known = self.peers.get(node)
         if known is None:
+            self.departures.on_present(node)
             self.peers[node] = PeerEntry(join.endpoint, join.slots, self.time_ns, join.incarnation)
             return self.time_ns
         if join.incarnation < known.incarnation:  # a late message of a process that is gone
@@ -299,6 +305,8 @@ class Registry:
 
     def _on_leave(self, leave: Leave) -> object:
         gone = [NodeId(node) for node in leave.nodes if self.peers.pop(NodeId(node), None) is not None]
+        for node in gone:
+            self.departures.on_left(self.time_ns, node)
         self._remove_coordinators(gone)
         return gone
 

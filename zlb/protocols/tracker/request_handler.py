@@ -141,14 +141,17 @@ class RequestHandler(Core):
             assert isinstance(result, SessionRefusal)
             self.reply(src, number, SESSION_OUTCOMES[result])
 
+    def estimate_log_time(self, now: int) -> int:
+        """Log time goes on, though nothing is put into the log."""
+        then, log_time_ns = self._clock or (now, 0)
+        return log_time_ns + now - then
+
     def on_confirmed(self, now: int, token: int) -> None:
         """Answer the queries of that token, as everything committed before them is applied."""
         _, src, asks = self._queries.pop(token, (0, NodeId(""), []))
         self._asked -= len(asks)
-        then, log_time_ns = self._clock or (now, 0)
-        log_time_ns += now - then  # it goes on, though nothing is put into the log
         for ask in asks:
-            answer = queries.answer(self._registry, ask.payload, log_time_ns)
+            answer = queries.answer(self._registry, ask.payload, self.estimate_log_time(now))
             self.reply(src, ask.number, AskOutcome.DONE, answer)
 
     def on_deposed(self) -> None:

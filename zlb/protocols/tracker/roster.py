@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from functools import partial
 
 from zlb.core import endpoints
@@ -33,6 +34,9 @@ ROSTER_NS = SECOND // 20
 ROSTERS_PER_PERIOD = 64
 """Rosters that a tracker sends on average in `ROSTER_NS`, if changes go on: 1,280 a second. In a larger grid more
 changes share a roster, but the first one after a pause is told as soon as in a small one."""
+FULL_SAMPLES = 8
+"""A peer's first heartbeats are answered with `PEERS_PER_ACK_MAX` endpoints each, which fill its view. Later ones get
+one, because endpoints with their keys would be most of what an idle tracker sends."""
 REFRESH_NS = SECOND
 """The time between two passes over all peers: ten thousand take a millisecond."""
 
@@ -65,17 +69,17 @@ class EndpointSampler:
         self._endpoints: list[str] = []
         self._refresh_at = 0
 
-    def draw(self, now: int) -> tuple[str, ...]:
+    def draw(self, now: int, most: int) -> tuple[str, ...]:
         """Return where some peers listen; different ones each time if there are many."""
         if now >= self._refresh_at:
             self._endpoints = [peer.endpoint for peer in self._registry.peers.values() if peer.endpoint]
             self._refresh_at = now + REFRESH_NS
         count = len(self._endpoints)
-        if count <= PEERS_PER_ACK_MAX:
+        if count <= most:
             return tuple(self._endpoints)
         start = int(count * self._rng.random())  # a sample would double the time that a heartbeat takes
-        some = self._endpoints[start : start + PEERS_PER_ACK_MAX]
-        return (*some, *self._endpoints[: PEERS_PER_ACK_MAX - len(some)])
+        some = self._endpoints[start : start + most]
+        return (*some, *self._endpoints[: most - len(some)])
 
 
 class RosterService(Subcore):
@@ -92,6 +96,8 @@ class RosterService(Subcore):
         """Heartbeats for the leader."""
         self._peers: dict[NodeId, int] = {}
         """Peers that send their heartbeats here, and the version that changes can build on; 0 for whole rosters."""
+        self._acks: Counter[NodeId] = Counter()
+        """The heartbeats that were acknowledged on each link."""
         self._history = RosterHistory()
         self._roster_from = 0
         """Before that no roster is sent to all."""
@@ -117,7 +123,9 @@ class RosterService(Subcore):
             self._history.add(make_roster(self.registry, self._may_coordinate))
             self._tell([src])
         if self.replica.known_leader is not None:  # without an ack, the peer tries another tracker
-            self._send(src, HeartbeatAck(self.registry.version, self._sampler.draw(now)))
+            self._acks[src] += 1
+            most = PEERS_PER_ACK_MAX if self._acks[src] <= FULL_SAMPLES else 1
+            self._send(src, HeartbeatAck(self.registry.version, self._sampler.draw(now, most)))
 
     def _locate(self, peer: NodeId, listen: str) -> str:
         """Return where other machines can dial a peer.
@@ -168,3 +176,4 @@ class RosterService(Subcore):
     def on_lost(self, node: NodeId) -> None:
         self._peers.pop(node, None)
         self._beats.pop(node, None)
+        self._acks.pop(node, None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections import defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from zlb.core.ids import Address, Connection, Endpoint, NodeId, is_endpoint
 from zlb.core.limits import RECEIVE_QUEUE_MAX, SEND_QUEUE_MAX, SOCKETS_MAX
@@ -39,6 +39,8 @@ class SimulatedConnection:
     is_open: bool = True
     in_flight: int = 0
     """The number of messages that have not arrived yet, in both directions. `World._arrive` subtracts each."""
+    greeted: set[NodeId] = field(default_factory=set)
+    """The ends that have paid for its handshake."""
 
 
 class Network:
@@ -107,13 +109,14 @@ class Network:
             self.lost += 1
 
     def publish(self, src: NodeId, message: Message) -> None:
-        """Send a message to all subscribers, or over all links if `src` does not accept subscribers."""
+        """Send a message to all subscribers, or over the links if `src` does not accept subscribers."""
         message = self._encode_and_decode(message)
         if src in self._publishers:
             for subscriber in self._subscribers[src]:
                 self._carry(src, subscriber, message, None)
         else:
-            for connection in self._routes[src].to.values():
+            for node in self._routes[src].list_audience():
+                connection = self._routes[src].to[node]
                 self._carry(
                     src,
                     connection.listener if connection.dialler == src else connection.dialler,
@@ -121,12 +124,14 @@ class Network:
                     connection,
                 )
 
-    def link(self, machine: NodeId, node: NodeId, address: Address, publish: str) -> None:
+    def link(
+        self, machine: NodeId, node: NodeId, address: Address, publish: str, gets_adverts: bool = True
+    ) -> None:
         """Perform the effect `Link` of `machine`."""
         connection = self._find_connection(machine, address)
         if connection is None:
             return
-        self._routes[machine].link(node, connection)
+        self._routes[machine].link(node, connection, gets_adverts)
         if publish:
             self._unsubscribe(machine, node)
             publisher = connection.listener if connection.dialler == machine else connection.dialler
@@ -205,10 +210,7 @@ class Network:
         if not connection.is_open:
             return
         new = self._connect(connection.dialler, connection.listener, connection.endpoint)
-        node = self._routes[connection.dialler].nodes.get(connection)
-        if node is not None:
-            self._routes[connection.dialler].link(node, new)
-            self._routes[connection.dialler].close(connection)
+        self._routes[connection.dialler].replace(connection, new)
         self._dialled[connection.dialler][connection.endpoint] = new
         self._close(connection)
 

@@ -15,6 +15,10 @@ SEND_NS = 40_000
 """The driver's CPU time to encode, encrypt and send a message to one receiver."""
 STEP_NS = 80_000
 """The CPU time of the protocol code for one message, tick or finished run."""
+GREETING_NS = 400_000
+"""With keys: the further CPU time for a HELLO or WELCOME, with its certificate and its part of the exchange."""
+CONNECT_NS = 1_500_000
+"""With keys: the CPU time at each end of a new connection, for the socket and the CURVE handshake."""
 COLD_SHARE, COLD_NS_MAX = 10, 500_000
 """Work after a pause finds the CPU's caches cold: it takes longer by a tenth of the pause, up to this time.
 
@@ -28,15 +32,17 @@ class ProtocolThread:
 
     cost_factor: float = 1.0
     """Multiplies all costs."""
+    has_keys: bool = False
+    """Whether handshakes cost more than other messages."""
     busy_ns: int = 0
     """All CPU time so far."""
     free_at: int = 0
     """When the queue will be empty."""
 
-    def enqueue(self, now: int) -> int:
+    def enqueue(self, now: int, handshake_ns: int = 0) -> int:
         """Queue a message that has arrived. Return the time at which its node gets it."""
         starts_at = max(now, self.free_at)
-        self._occupy(now, RECEIVE_NS)
+        self._occupy(now, RECEIVE_NS + handshake_ns)
         return starts_at
 
     def add_step(self, now: int, sent: int, measured_ns: int | None) -> None:

@@ -31,8 +31,9 @@ from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.disk import Disk
 from zlb.sim.engine.faults import Faults, stream
 from zlb.sim.engine.network import Network, SimulatedConnection
-from zlb.sim.engine.protocol_thread import ProtocolThread
+from zlb.sim.engine.protocol_thread import CONNECT_NS, GREETING_NS, ProtocolThread
 from zlb.sim.engine.transcript import Transcript
+from zlb.wire.messages import Hello, Welcome
 
 Boot = Callable[[int, list[Record], random.Random], Node]
 """Makes a node from its incarnation, the records on its disk, and a generator of random numbers.
@@ -287,8 +288,21 @@ class World:
         elif machine.thread is None:
             self._arrive(machine, act)
         else:
-            self._schedule(machine.thread.enqueue(self.now), name, partial(self._arrive, delivery=act))
+            self._enqueue(machine, machine.thread, act)
         return machine
+
+    def _enqueue(self, machine: SimulatedMachine, thread: ProtocolThread, delivery: Delivery) -> None:
+        connection = delivery.connection
+        handshake_ns = 0
+        if thread.has_keys and connection is not None and isinstance(delivery.message, Hello | Welcome):
+            handshake_ns = GREETING_NS
+            if machine.name not in connection.greeted:
+                if not connection.is_open:  # the dialler gave up before the keys were exchanged
+                    return
+                connection.greeted.add(machine.name)
+                handshake_ns += CONNECT_NS
+        starts_at = thread.enqueue(self.now, handshake_ns)
+        self._schedule(starts_at, machine.name, partial(self._arrive, delivery=delivery))
 
     def _perform_due(self, due: Due) -> SimulatedMachine:
         _, number, what = due
@@ -444,8 +458,8 @@ class World:
                     self.network.send(machine.name, node, message)
             case Publish(message):
                 self.network.publish(machine.name, message)
-            case Link(node, connection, publish):
-                self.network.link(machine.name, node, connection, publish)
+            case Link():
+                self.network.link(machine.name, *effect)
             case HangUp(who):
                 self.network.hang_up(machine.name, who)
             case Persist(record):
