@@ -16,6 +16,7 @@ from tests.sim_harness import (
     lost_disks,
     mixed_work,
     night,
+    overload,
     raft,
     requests,
     standby,
@@ -41,6 +42,7 @@ SCENARIOS = {
     "mixed": mixed_work,
     "requests": requests,
     "night": night,
+    "overload": overload,
     "jobs": jobs,
     "standby": standby,
 }
@@ -68,7 +70,7 @@ GRID_FAULTS = {"mix": FAULT_MIX, "leases": LEASE_FAULTS}
 def main(first: int, seeds: int, scenario: str, faults: str, verbose: bool) -> None:
     """Simulate peers and jobs, replicas of a log, both together, two clusters that meet, founders with different lists,
     trackers that lose disks, feeds, Python calls, calls mixed with searches and tasks, requests, a night of long
-    calls, or a detached job without or with a standby. Each seed has other faults."""
+    calls, a grid without CPU, or a detached job without or with a standby. Each seed has other faults."""
     if faults != "seed" and scenario != "grid":
         raise click.UsageError("only the grid takes --faults")
     options = {} if faults == "seed" else {"faults": GRID_FAULTS[faults]}

@@ -66,7 +66,7 @@ class TrackedVolunteers(Volunteers):
         self.found: list[int] = []
         no_slots = partial(Cpu, 0, 1.0, {})
         for name, endpoint in TRACKERS.items():
-            machine = self.world.add(name, partial(_boot_tracker, name), no_slots, endpoint)
+            machine = self.world.add(name, partial(boot_tracker, name), no_slots, endpoint)
             machine.thread = ProtocolThread(self.fleet.cost_factor)
         self.world.add(SUBMITTER, _boot_client, no_slots, starts=False)
         self.world.start(self.fleet.job_at, SUBMITTER)
@@ -113,7 +113,7 @@ class TrackedVolunteers(Volunteers):
             super()._on_event(SUBMITTER, JobEnded(self.job.id, line.status.value, line.detail, *counts, ()))
 
 
-def _boot_tracker(name: NodeId, incarnation: int, _disk: list[Record], rng: random.Random) -> Tracker:
+def boot_tracker(name: NodeId, incarnation: int, _disk: list[Record], rng: random.Random) -> Tracker:
     saved = Saved(snapshot=make_first_snapshot(Configuration(tuple(TRACKERS))))
     return Tracker(name, incarnation, TRACKERS[name], "zlb", TRACKERS, saved, RaftConfig(), rng)
 
