@@ -201,6 +201,9 @@ class FakeTrackers(Trackers):
     def state(self) -> admin.TrackerState:
         if self.errors:
             raise self.errors.pop(0)
+        if not self.states:
+            missing = self.registry.departures.list_recent(self.now)
+            return admin.TrackerState("t", "zlb", "leader", 1, "t", (), *[0] * 8, missing=missing)
         return self.states.pop(0) if len(self.states) > 1 else self.states[0]
 
     def apply(self, command: commands.Command) -> bytes:

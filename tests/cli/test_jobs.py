@@ -15,7 +15,7 @@ from click.testing import Result
 from zlb.cli.main import zlb
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, JobId, NodeId
-from zlb.core.limits import HITS_PER_REPORT_MAX, MS, SECOND
+from zlb.core.limits import HITS_PER_REPORT_MAX, MS, PEERS_KNOWN_MAX, SECOND
 from zlb.core.load import Load
 from zlb.core.work import StopRule
 from zlb.drivers.running_nodes import NodeEntry
@@ -106,6 +106,24 @@ def test_peers(call: Call, tracked: Any, seen: list[PeerSeen]) -> None:
     assert as_json.pop("member_s") > 0
     state = {"slots": 2, "hashrate": 8e6, "load_s": 90.0, "rtt_s": 0.002, "jobs": ["j-1"]}
     assert as_json == {"event": "peer", "node": "p-3f", "endpoint": endpoint, **state}
+
+
+def test_peers_beyond_the_limit_of_links_are_not_said_to_be_silent(call: Call, tracked: Any) -> None:
+    for number in range(PEERS_KNOWN_MAX + 1):
+        tracked.apply(commands.Join(f"p-{number:03}", f"tcp://127.0.0.1:{7000 + number}", 1, 1))
+    table = call("peers").stdout
+    assert (table.count("no answer"), table.count("not asked")) == (PEERS_KNOWN_MAX, 1)
+
+
+def test_peers_names_those_that_have_left_as_text(call: Call, tracked: Any) -> None:
+    for node in ("p-1", "p-2"):
+        tracked.join(node)
+    tracked.apply(commands.Leave(("p-2", "p-never")))
+    tracked.registry.departures.on_left(tracked.now, "p-\x1b[2Jx")
+    tracked.registry.departures.on_left(tracked.now, "p-1")  # as a tracker that lags would say
+    result = call("peers")
+    assert result.exit_code == 0 and "p-2" not in result.stdout
+    assert re.fullmatch(r"2 peers no longer answer: [^\x1b]*p-2[^\x1b]*\n", result.stderr)
 
 
 # -- one job

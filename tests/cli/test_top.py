@@ -30,6 +30,7 @@ from zlb.core.limits import SECOND
 from zlb.core.load import Load
 from zlb.membership import watch_grid
 from zlb.membership.bans import Ban, save_ban
+from zlb.membership.missing_nodes import NONE_MISSING
 from zlb.nodes.dashboard import DeadPeer, Observation
 from zlb.nodes.observer import PeerWatched
 from zlb.wire.status_messages import NodeStatus
@@ -46,7 +47,7 @@ def there(monkeypatch: pytest.MonkeyPatch) -> list[PeerWatched]:
 
     class Watch:
         describe_down = list
-
+        add_missing = staticmethod(lambda known: known)
         refusal = ""
 
         def observe(self) -> Observation:
@@ -231,6 +232,7 @@ def test_ctrl_z_restores_the_terminal(
 
     class Watch:
         describe_down = list
+        add_missing = staticmethod(lambda known: known)
 
         def observe(self) -> Observation:
             is_over.set()
@@ -239,7 +241,7 @@ def test_ctrl_z_restores_the_terminal(
 
     former = signal.getsignal(signal.SIGTSTP)
     try:
-        top._draw(Watch(), list, Mock(runs={}, problem=""), is_over)  # type: ignore[arg-type]
+        top._draw(Watch(), lambda: ([], NONE_MISSING), Mock(runs={}, problem=""), is_over)  # type: ignore[arg-type]
     finally:
         signal.signal(signal.SIGTSTP, former)
     (before,) = written

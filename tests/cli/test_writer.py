@@ -19,7 +19,15 @@ from zlb.cli.output.event_log import EventLog
 from zlb.cli.output.screen import Screen
 from zlb.cli.output.writer import Writer
 from zlb.core.errors import ErrorCode, ZlbError
-from zlb.core.events import REMOVED, NeighbourLost, NeighbourRefused, NeighbourUp, Notice, RoleChanged
+from zlb.core.events import (
+    MESH_CHANGES,
+    REMOVED,
+    NeighbourLost,
+    NeighbourRefused,
+    NeighbourUp,
+    Notice,
+    RoleChanged,
+)
 from zlb.core.limits import OUTPUT_LINES_MAX
 
 LINES = [f"{number} {'x' * 80}" for number in range(3000)]
@@ -251,3 +259,16 @@ def test_a_removed_machine_logs_each_members_refusal_once(capfd: pytest.CaptureF
             journal.on_event(NeighbourLost("desk", "silent"))
     said = capfd.readouterr().out.splitlines()
     assert said == ["desk joined", f"desk refused: this machine {REMOVED}", "desk left: silent"]
+
+
+@pytest.mark.parametrize(("as_json", "verbose"), [(False, False), (True, False), (False, True)])
+def test_the_text_log_omits_changes_of_the_mesh(capfd, as_json: bool, verbose: bool) -> None:
+    with EventLog(as_json, quiet=False, verbose=verbose) as journal:
+        for reason in (*MESH_CHANGES, "silent", "stopped"):
+            journal.on_event(NeighbourUp("desk"))
+            journal.on_event(NeighbourLost("desk", reason))
+    said = capfd.readouterr().out.splitlines()
+    if as_json or verbose:
+        assert len(said) == 8
+    else:
+        assert said == ["desk joined", "desk left: silent", "desk joined", "desk left: stopped"]

@@ -52,7 +52,7 @@ def test_a_machine_that_answers_at_one_of_its_addresses_is_no_problem(
     grid.change(lambda record: setattr(record, "peers", (one, other)))
     seen = PeerSeen(other, NodeId("otter"), 1000, publishes=False)
     monkeypatch.setattr(machine_checks, "survey", lambda *_, **__: [seen])
-    monkeypatch.setattr(machine_checks, "watch_peers", lambda *_: ())
+    monkeypatch.setattr(machine_checks, "_watch", lambda peers, state_dir, missing: ([], missing))
     assert [finding.text for finding in check_machine(tmp_path) if finding.topic == "peer"] == [
         "otter answers at [::1]:7401 in 1 µs"
     ]

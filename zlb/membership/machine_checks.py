@@ -5,8 +5,9 @@ from __future__ import annotations
 import platform
 import socket
 import tempfile
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -31,6 +32,7 @@ from zlb.membership.grid_files import GRID_FILE, GRID_KEY_FILE, MEMBERS_FILE
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.host_routes import NO_ANSWER, find_routes
 from zlb.membership.keyed_call import call_peers
+from zlb.membership.missing_nodes import NONE_MISSING, MissingNodes
 from zlb.membership.open_ports import find_listening
 from zlb.membership.peer_settings import (
     FUNCTIONS_FROM,
@@ -42,7 +44,8 @@ from zlb.membership.peer_status import survey
 from zlb.membership.renewal import renew
 from zlb.membership.signing_key import FILE as SIGNING_FILE
 from zlb.membership.version_differences import list_differences
-from zlb.membership.watch_grid import watch_peers
+from zlb.membership.watch_grid import watch_grid
+from zlb.nodes.observer import PeerWatched
 from zlb.protocols.membership.admission import GridRole, fingerprint_of
 from zlb.protocols.membership.certificate_authority import MEMBERSHIP_S, RENEWAL_S, WARNING_S
 from zlb.protocols.membership.link_quota import advise_on_full
@@ -65,8 +68,10 @@ class Finding(NamedTuple):
     is_problem: bool = False
 
 
-def check_machine(state_dir: Path) -> Iterator[Finding]:
-    """Look at one thing after the other. Takes some seconds if peers do not answer."""
+def check_machine(
+    state_dir: Path, ask_trackers: Callable[[Path], MissingNodes] = lambda state_dir: NONE_MISSING
+) -> Iterator[Finding]:
+    """Look at one thing after the other. Takes some seconds if peers or trackers do not answer."""
     yield _check_versions()
     yield _check_files(state_dir)
     yield _check_clock()
@@ -79,6 +84,7 @@ def check_machine(state_dir: Path) -> Iterator[Finding]:
     if grid is None:
         text = "none: all commands use this machine only"
         yield Finding("grid", text, "create one with zlb grid create, or join one with zlb-peer --join")
+        yield from _report_missing(ask_trackers(state_dir))
         return
     yield _check_membership(grid)
     key = endpoints.with_key(f"tcp://{next(iter(list_own_addresses()), 'HOST')}", grid.curve.public)
@@ -87,7 +93,7 @@ def check_machine(state_dir: Path) -> Iterator[Finding]:
         "code", f"its peers run {describe_functions(read_settings(grid))}, unless started with other options"
     )
     yield from _check_options(grid)
-    yield from _check_peers(grid)
+    yield from _check_peers(grid, ask_trackers(state_dir))
     if endpoints.needs_key(Endpoint(grid.record.listen or grid.record.local or "tcp://127.0.0.1:1")):
         yield _check_reach(grid)
 
@@ -192,7 +198,7 @@ def _check_options(grid: GridMembership) -> Iterator[Finding]:
         yield Finding("options", *useless, is_problem=True)
 
 
-def _check_peers(grid: GridMembership) -> Iterator[Finding]:
+def _check_peers(grid: GridMembership, missing: MissingNodes) -> Iterator[Finding]:
     """See who answers of those that this machine knows. Of several addresses of a machine one is enough."""
     candidates = dict.fromkeys((*grid.peers, *list_owner_endpoints(grid.record), *locate_peers(grid)))
     answering = {one.endpoint: one for one in survey(candidates, grid.state_dir)}
@@ -214,12 +220,32 @@ def _check_peers(grid: GridMembership) -> Iterator[Finding]:
         elif peer in grid.peers and endpoints.parse(peer).key not in reached:
             yield Finding("peer", *_explain_silence(peer, where), is_problem=True)
     usable = tuple(peer for peer, seen in answering.items() if not seen.full_at)
-    watched = watch_peers(usable, grid.state_dir)
+    watched, missing = _watch(usable, grid.state_dir, missing)
     for difference in list_differences(watched):  # mixed versions are no problem
         yield Finding("versions", *difference)
     yield from _check_added_hosts(
         grid, [*(one.node for one in watched), *(one.node for one in answering.values())]
     )
+    yield from _report_missing(missing)
+
+
+def _watch(
+    peers: tuple[Endpoint, ...], state_dir: Path, missing: MissingNodes
+) -> tuple[list[PeerWatched], MissingNodes]:
+    """Return these peers and all that they name, and `missing` as they correct it."""
+    if not peers:
+        return [], missing
+    with watch_grid(peers, state_dir, polls=True) as watch:
+        watch.wait_for_peers(threading.Event())
+        return watch.list_peers(), watch.add_missing(missing)
+
+
+def _report_missing(missing: MissingNodes) -> Iterator[Finding]:
+    """Nothing is wrong with this machine, so these are no problems."""
+    if missing.peers:
+        yield Finding("missing", missing.describe_peers(), "unless that is intended, run zlb doctor there")
+    if missing.trackers:
+        yield Finding("trackers", missing.trackers, "see zlb tracker status")
 
 
 def _check_added_hosts(grid: GridMembership, answering: list[str]) -> Iterator[Finding]:

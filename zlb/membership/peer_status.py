@@ -20,12 +20,17 @@ SLOW_PATIENCE_NS = 4 * SECOND
 """The time for a second attempt, if none has answered although a port is open: the machine is busy, or far away."""
 
 
+def choose_asked(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+    """Return the endpoints that `survey` has room for."""
+    return tuple(dict.fromkeys(endpoints))[:PEERS_KNOWN_MAX]
+
+
 def survey(endpoints: Iterable[Endpoint], state_dir: Path, only_who: bool = False) -> list[PeerSeen]:
     """Return what is known of each node that answers, `PEERS_KNOWN_MAX` at most, in the order of `endpoints`.
 
     With `only_who` it is not asked how busy and how far away they are.
     """
-    wanted = tuple(dict.fromkeys(endpoints))[:PEERS_KNOWN_MAX]
+    wanted = choose_asked(endpoints)
     if not wanted:
         return []
     seen = _ask(wanted, state_dir, only_who, PATIENCE_NS)

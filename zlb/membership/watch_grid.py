@@ -21,6 +21,7 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
 from zlb.membership.host_routes import describe_down, list_down_hosts
+from zlb.membership.missing_nodes import MissingNodes
 from zlb.nodes.dashboard import DashboardNode, Observation
 from zlb.nodes.observer import Observer, PeerWatched
 from zlb.protocols.membership.permissions import LocalRole, Operation, permits
@@ -66,6 +67,17 @@ class GridWatch:
     def describe_down(self) -> list[str]:
         """Return lines about the added hosts that do not answer."""
         return describe_down(list_down_hosts(self._state_dir, [peer.node for peer in self.list_peers()]))
+
+    def add_missing(self, known: MissingNodes) -> MissingNodes:
+        """Add the peers that others have lost, and leave out those that are there. It needs `polls`."""
+        observer = self._observer
+        assert isinstance(observer, DashboardNode)
+
+        def correct(now: int) -> MissingNodes:
+            present = *observer.neighbours.linked, *observer.observe(now).hidden
+            return known.correct(observer.list_missing(), present)
+
+        return self._ask(correct)
 
     def observe(self) -> Observation:
         """Return all that is known. It needs `polls`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from pathlib import Path
 
 import click
@@ -28,8 +29,9 @@ def doctor(ctx: click.Context, state_dir: Path, probe: bool, ready: bool, as_jso
     from zlb.membership.machine_checks import check_machine
     from zlb.membership.peer_probe import probe_peers
     from zlb.membership.peer_readiness import check_readiness
+    from zlb.tracker.roll_call import find_missing
 
-    check = probe_peers if probe else check_machine
+    check = probe_peers if probe else partial(check_machine, ask_trackers=find_missing)
     if ready:
         check = check_readiness
     problems = 0

@@ -99,7 +99,8 @@ def peers(tracker: Endpoints, json: bool) -> None:
     from zlb.membership.addresses import locate_peers
     from zlb.membership.grid_membership import find_grid
     from zlb.membership.own_nodes import find_own_nodes
-    from zlb.membership.peer_status import survey
+    from zlb.membership.peer_status import choose_asked, survey
+    from zlb.tracker.roll_call import ask_missing
 
     state_dir = shared.chosen_state_dir()
     grid = find_grid(state_dir)
@@ -113,19 +114,26 @@ def peers(tracker: Endpoints, json: bool) -> None:
             entries = tuple(dict.fromkeys(local + members))
         if entries and found.own:
             click.echo("no tracker answers; asking the grid's peers instead", err=True)
-        lines = _watch_peers(entries) if entries else catalog.trackers.connect(found.endpoints).list_peers()
+        if entries:
+            lines = _watch_peers(entries)
+        else:
+            trackers = catalog.trackers.connect(found.endpoints)
+            lines = trackers.list_peers()
+            for note in ask_missing(trackers).correct((), (line.node for line in lines)).describe():
+                click.echo(note, err=True)
     listening = [Endpoint(line.endpoint) for line in lines if line.endpoint and not is_relayed(line.endpoint)]
     seen = {peer.node: peer for peer in survey(listening, state_dir)}
     if json:
         _echo([tables.peer_json(line, seen.get(NodeId(line.node))) for line in lines])
     elif lines:
-        _print_table(tables.peers_lines(lines, seen))
+        _print_table(tables.peers_lines(lines, seen, choose_asked(listening)))
     else:
         click.echo("no peers", err=True)
 
 
 def _watch_peers(entries: Endpoints) -> list[PeerWatched]:
     """Return the peers at `entries`, and those that they name. Raise `ZlbError` if there are none."""
+    from zlb.membership.missing_nodes import NONE_MISSING
     from zlb.membership.watch_grid import watch_grid
 
     state_dir = shared.chosen_state_dir()
@@ -137,6 +145,8 @@ def _watch_peers(entries: Endpoints) -> list[PeerWatched]:
                 else NobodyAnswers("peer", entries)
             )
         seen = watch.observe()
+        for note in watch.add_missing(NONE_MISSING).describe():
+            click.echo(note, err=True)
     if seen.hidden:
         click.echo(f"{humanize.count(len(seen.hidden), 'other peer')} cannot be reached from here", err=True)
     return seen.peers

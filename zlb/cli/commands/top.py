@@ -20,6 +20,7 @@ from zlb.core.ids import Endpoint, find_machine
 from zlb.core.limits import SECOND
 from zlb.drivers.system.signals import around_suspension
 from zlb.log_once import log_once
+from zlb.membership.missing_nodes import NONE_MISSING, MissingNodes
 
 if TYPE_CHECKING:
     from zlb.api.catalog.run_watch import RunWatch
@@ -32,8 +33,8 @@ KEYS_S, USAGE_S = 0.1, 1.5
 EVERY_S = 1.0
 PATIENCE_NS = 2 * SECOND
 """The peers are not redrawn while the trackers are being asked."""
-Jobs = Callable[[], "list[JobLine] | ZlbError"]
-"""Returns the open jobs, or why the trackers cannot list them."""
+Jobs = Callable[[], "tuple[list[JobLine] | ZlbError, MissingNodes]"]
+"""Returns the open jobs, or why the trackers cannot list them, and whom the trackers miss."""
 
 
 @shared.command("top")
@@ -53,7 +54,7 @@ def top(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...], once: bool, a
     with ExitStack() as stack:
         trackers = find_trackers(shared.chosen_state_dir(), tracker).own if tracker or not peer else ()
         peer = _find_peers(peer, tracker)
-        jobs: Jobs = _ask_for_jobs(stack, trackers, once) if trackers else list
+        jobs: Jobs = _ask_for_jobs(stack, trackers, once) if trackers else lambda: ([], NONE_MISSING)
         watch = stack.enter_context(watch_grid(peer, shared.chosen_state_dir(), polls=True))
         stop = stack.enter_context(stop_on_signals())
         is_over = threading.Event()
@@ -94,15 +95,16 @@ def _find_peers(peer: tuple[Endpoint, ...], tracker: tuple[Endpoint, ...]) -> tu
 def _ask_for_jobs(stack: ExitStack, tracker: tuple[Endpoint, ...], once: bool) -> Jobs:
     from zlb.protocols.tracker.commands import OPEN
     from zlb.tracker import tracker_client
+    from zlb.tracker.roll_call import ask_missing
 
     patience_ns = tracker_client.PATIENCE_NS if once else PATIENCE_NS
     trackers = stack.enter_context(tracker_client.Trackers(tracker, patience_ns, shared.chosen_state_dir()))
 
-    def ask() -> list[JobLine] | ZlbError:
+    def ask() -> tuple[list[JobLine] | ZlbError, MissingNodes]:
         try:
-            return [line for line in trackers.list_jobs() if line.status in OPEN]
-        except ZlbError as error:
-            return error
+            return [line for line in trackers.list_jobs() if line.status in OPEN], ask_missing(trackers)
+        except ZlbError as error:  # it says which trackers are down
+            return error, NONE_MISSING
 
     return ask
 
@@ -117,6 +119,11 @@ def _add_untracked(jobs: list[JobLine], seen: Observation) -> list[JobLine]:
         if (node := seen.nodes.get(report.coordinator)) and node.status.mining is None
     }
     return [line for line in (lines | {line.job: line for line in jobs}).values() if line.status in OPEN]
+
+
+def _describe_absent(watch: GridWatch, seen: Observation, missing: MissingNodes) -> list[str]:
+    """Return lines about hosts, peers and trackers that do not answer. Dead peers have rows in the table."""
+    return [*watch.describe_down(), *watch.add_missing(missing).correct((), seen.dead).describe()]
 
 
 def _find_bans(seen: Observation) -> dict[str, str]:
@@ -160,8 +167,9 @@ def _print_lines(
     was_failing = False
     _wait_for_usage(watch, is_over)
     while not is_over.is_set():
-        answer = jobs()
+        answer, missing = jobs()
         seen = watch.observe()
+        absent = _describe_absent(watch, seen, missing)
         open_jobs = _add_untracked([] if isinstance(answer, ZlbError) else answer, seen)
         bans = _find_bans(seen)
         if as_json:
@@ -175,9 +183,11 @@ def _print_lines(
             ]
             rows += [*map(job_fields, open_jobs), *map(program_fields, top_view.choose_programs(seen))]
             lines = list(map(shared.as_json, rows))
+            for note in absent:
+                log_once(note)
         else:
             runs.follow(_list_reported(seen), wait=True)
-            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem, watch.describe_down(), bans)
+            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem, absent, bans)
         click.echo("\n".join(lines))
         if isinstance(answer, ZlbError):
             if once:
@@ -219,7 +229,7 @@ def _draw(watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event
     try:
         take_terminal()
         while not is_over.is_set():
-            answer = jobs()
+            answer, missing = jobs()
             seen = watch.observe()
             answer = answer if isinstance(answer, ZlbError) else _add_untracked(answer, seen)
             runs.follow(_list_reported(seen), wait=False)
@@ -230,7 +240,7 @@ def _draw(watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event
                     *console.size,
                     runs.runs,
                     runs.problem,
-                    watch.describe_down(),
+                    _describe_absent(watch, seen, missing),
                     _find_bans(seen),
                 ),
                 refresh=True,

@@ -11,8 +11,17 @@ import click
 from zlb.cli.options.command import as_json
 from zlb.cli.output.writer import Writer, retry
 from zlb.core import humanize
-from zlb.core.events import REMOVED, Event, NeighbourLost, NeighbourRefused, NeighbourUp, Notice, NoTracker
-from zlb.core.limits import OUTPUT_LAST_NS
+from zlb.core.events import (
+    MESH_CHANGES,
+    REMOVED,
+    Event,
+    NeighbourLost,
+    NeighbourRefused,
+    NeighbourUp,
+    Notice,
+    NoTracker,
+)
+from zlb.core.limits import NEIGHBOURS_MAX, OUTPUT_LAST_NS
 from zlb.core.refusals import RefusalFilter
 
 
@@ -27,8 +36,9 @@ class EventLog:
         self._refusals = RefusalFilter()
         self._closed_to_us: set[str] = set()
         """The nodes that have told us of our removal from the grid. Each new attempt links for a moment."""
-        self._joined: set[str] = set()
-        """Those whose link was logged, so that its end is logged too."""
+        self._joined: dict[str, None] = {}
+        """Those whose arrival was logged, and whose departure was not. The oldest comes first."""
+        self._logs_each_link = as_json or verbose
         self._writer = Writer(retry)
         self._dropped = 0
 
@@ -49,11 +59,17 @@ class EventLog:
                 pass
             case NeighbourLost(node) if node in self._closed_to_us and node not in self._joined:
                 pass
+            case NeighbourUp(node) if node in self._joined and not self._logs_each_link:
+                pass
+            case NeighbourLost(_, reason) if reason in MESH_CHANGES and not self._logs_each_link:
+                pass
             case NeighbourUp(node):
-                self._joined.add(node)
+                self._joined[node] = None
+                if len(self._joined) > NEIGHBOURS_MAX:  # former neighbours may have left unnoticed
+                    del self._joined[next(iter(self._joined))]
                 self.write("joined", f"{node} joined", node=node)
             case NeighbourLost(node, reason):
-                self._joined.discard(node)
+                self._joined.pop(node, None)
                 self.write("left", f"{node} left: {reason}", node=node, reason=reason)
             case NeighbourRefused(where, code, detail):
                 self.warn("refused", f"{where} refused: {detail}", where=where, code=int(code), detail=detail)

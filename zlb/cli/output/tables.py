@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from zlb.api.catalog.listing import CatalogEntry
 from zlb.api.status_fields import format_submitted, job_fields, roster_fields, summary_fields
@@ -93,10 +93,18 @@ def format_date(wall_ns: int) -> str:
     return time.strftime("%b %d %H:%M" if then.tm_year == time.localtime().tm_year else "%Y-%m-%d", then)
 
 
-def peers_lines(lines: Sequence[PeerLine | PeerWatched], seen: Mapping[NodeId, PeerSeen]) -> list[str]:
-    """A table of the trackers' roster, or of peers that were found without it. `seen` are those that have answered."""
+def peers_lines(
+    lines: Sequence[PeerLine | PeerWatched], seen: Mapping[NodeId, PeerSeen], asked: Container[str]
+) -> list[str]:
+    """A table of the trackers' roster, or of peers that were found without it.
+
+    `asked` are endpoints, and `seen` the peers that have answered there.
+    """
     names = name_nodes({line.node: "" for line in lines})
-    rows = [(names[line.node], *_peer_row(line, seen.get(NodeId(line.node)))) for line in lines]
+    rows = [
+        (names[line.node], *_peer_row(line, seen.get(NodeId(line.node)), line.endpoint in asked))
+        for line in lines
+    ]
     return humanize.table(*drop_empty_columns(PEER_HEAD, rows))
 
 
@@ -107,7 +115,7 @@ def drop_empty_columns(head: Row, rows: Sequence[Row]) -> tuple[Row, list[Row]]:
     return head, rest
 
 
-def _peer_row(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> tuple[str, ...]:
+def _peer_row(line: PeerLine | PeerWatched, seen: PeerSeen | None, was_asked: bool) -> tuple[str, ...]:
     if isinstance(line, PeerWatched):
         slots = line.load.slots
         member_for = NOTHING
@@ -118,15 +126,15 @@ def _peer_row(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> tuple[str,
         slots = line.slots
         member_for = humanize.seconds(line.member_ns / SECOND)
         jobs = line.jobs
-        state = _state(seen) if line.endpoint else (NOTHING, NOTHING, NOTHING)
+        state = _state(seen, was_asked) if line.endpoint else (NOTHING, NOTHING, NOTHING)
     endpoint = humanize.shorten(humanize.text(line.endpoint)) or NOTHING
     return str(slots), *state, member_for, endpoint, " ".join(jobs) or NOTHING
 
 
-def _state(seen: PeerSeen | None) -> tuple[str, str, str]:
+def _state(seen: PeerSeen | None, was_asked: bool) -> tuple[str, str, str]:
     """Rate of all slots, load and round trip."""
     if seen is None:
-        return NOTHING, NOTHING, "no answer"
+        return NOTHING, NOTHING, "no answer" if was_asked else "not asked"
     away = humanize.seconds(seen.rtt_ns / SECOND)
     load = seen.load
     if load is None:

@@ -75,7 +75,7 @@ def as_lines(
     down: Sequence[str] = (),
     bans: Bans = NO_BANS,
 ) -> list[str]:
-    """`down` are lines about the added hosts that do not answer."""
+    """`down` are lines about the hosts, peers and trackers that do not answer."""
     names = _name_peers(seen)
     rows = [_as_row(seen, peer, names) for peer in seen.peers]
     rows += [
