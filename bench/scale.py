@@ -1,4 +1,4 @@
-"""What a large grid costs: its hub, its idle members, an idle program, and a long queue of jobs.
+"""What a large grid costs: its hub, its idle members, its trackers, an idle program, and a long queue of jobs.
 
 Real peers run with keys, each in a network namespace of its own, and bytes are counted on its interface, TCP and IP
 included. Larger grids are simulated with the topology of an invitation and production's timers and limits.
@@ -12,18 +12,17 @@ from __future__ import annotations
 import os
 import statistics
 import subprocess
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 import click
 from support import common
+from support.real_grid import PORT, RealGrid, count_sent_bytes
+from support.tracked_grid import measure_tracked
 
 from tests.sim_harness.tracked_volunteers import TRACKERS, TrackedVolunteers
-from tests.support.grid_machines import GridMachines, Machine
-from tests.support.internet import Internet
+from tests.support.grid_machines import Machine
 from zlb.core.config import SearchOptions
 from zlb.core.limits import SECOND
 from zlb.nodes.tracker import Tracker
@@ -32,7 +31,6 @@ from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.scenarios.churn import IN_MINUTES
 from zlb.sim.scenarios.volunteers import Fleet, Topology, Volunteers
 
-PORT = 7401
 DATA_PEERS = 9
 IDLE_AFTER_S = AWAKE_NS / SECOND + 5
 SETTLED_AFTER_S = 60
@@ -84,43 +82,6 @@ def invite(peers: int, slots: int = 1) -> Fleet:
 # -- real
 
 
-class RealGrid:
-    """Starts processes on the machines of one grid, and ends them with `stack`."""
-
-    def __init__(self, stack: ExitStack) -> None:
-        self._stack, self._folder = stack, Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        self.machines = GridMachines(stack.enter_context(Internet()), self._folder)
-        self._logs: dict[int, Path] = {}
-
-    def start(self, machine: Machine, *words: str, state_dir: Path | None = None) -> subprocess.Popen[bytes]:
-        log = self._folder / f"{len(self._logs)}.log"
-        environment = machine.environment | {"ZLB_SIMD": "hashlib", "PYTHONUNBUFFERED": "1"}
-        environment["ZLB_STATE_DIR"] = str(state_dir or machine.state_dir)
-        with log.open("wb") as out:
-            process = subprocess.Popen(machine.python(*words), env=environment, stdout=out, stderr=out)
-        self._stack.enter_context(process)
-        self._stack.callback(process.kill)
-        self._logs[process.pid] = log
-        return process
-
-    def read_log(self, process: subprocess.Popen[bytes]) -> str:
-        return self._logs[process.pid].read_text()
-
-    def wait_for(self, process: subprocess.Popen[bytes], text: str) -> subprocess.Popen[bytes]:
-        until = time.monotonic() + common.SILENCE_S
-        while text not in (output := self.read_log(process)):
-            if process.poll() is not None or time.monotonic() > until:
-                raise RuntimeError(f"{process.args!r} did not print {text!r}: {output}")
-            time.sleep(0.05)
-        return process
-
-    def start_peer(
-        self, machine: Machine, *options: str, state_dir: Path | None = None
-    ) -> subprocess.Popen[bytes]:
-        words = "-m", "zlb", "peer", "--nice", "0", "--slots", "1", *options
-        return self.wait_for(self.start(machine, *words, state_dir=state_dir), "listening")
-
-
 @contextmanager
 def run_grid(
     count: int, role: GridRole, nat: bool
@@ -137,11 +98,6 @@ def run_grid(
             machine = grid.machines.add(f"peer{number}", role, (hub.endpoint(PORT),), nat=nat)
             peers.append(grid.start_peer(machine, "--listen", listen, *trust))
         yield grid, user, peers
-
-
-def count_sent_bytes(pid: int, interface: str) -> int:
-    lines = Path(f"/proc/{pid}/net/dev").read_text().splitlines()
-    return next(int(line.split()[9]) for line in lines if line.split()[0] == f"{interface}:")
 
 
 def measure(processes: list[subprocess.Popen[bytes]], seconds: float) -> tuple[float, float]:
@@ -279,13 +235,20 @@ def measure_certificate(count: int, members: int, slots: int, job_s: float, seed
     )
 
 
-PARTS = "hub", "volunteers", "certificate", "search", "mesh", "program", "queue", "data"
+PARTS = "hub", "volunteers", "certificate", "search", "mesh", "trackers", "program", "queue", "data"
 
 
 @click.command(help=__doc__)
 @common.options(1, 20.0, "Length of a measurement, and of the warm-up of a search.")
 @click.option("--only", type=click.Choice(PARTS), multiple=True, help="Measure only this; repeatable.")
 @click.option("--peers", type=click.IntRange(2, 200), default=64, show_default=True, help="Real peers.")
+@click.option(
+    "--registered",
+    type=click.IntRange(12, 200),
+    default=100,
+    show_default=True,
+    help="Real peers of three trackers. They are also measured at a quarter of that.",
+)
 @click.option("--workers", default=250, show_default=True, help="Simulated workers of one hub.")
 @click.option("--volunteers", default=5000, show_default=True, help="Simulated volunteers.")
 @click.option("--members", default=8, show_default=True, help="The volunteers' reachable members.")
@@ -309,6 +272,7 @@ def main(
         "certificate": lambda: (row for seed in seeds for row in measure_certificate(*fleet, seed)),
         "search": lambda: measure_search(sizes["peers"], seconds),
         "mesh": lambda: measure_mesh(sizes["peers"], seconds),
+        "trackers": lambda: measure_tracked(sizes["registered"], seconds),
         "program": lambda: measure_program(sizes["peers"], seconds),
         "data": lambda: (row for nat in (False, True) for row in measure_uploads(nat)),
         "queue": lambda: measure_queue(sizes["jobs"]),

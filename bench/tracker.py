@@ -9,8 +9,6 @@ client is one process with a `Client` node over the same bus: what its callers a
 * in memory: the same members without a store; 20,000 commands in flight, at the leader, or at first at a follower.
 * failover: the leader is killed; the client's rule of `rivals.failover`, but that one client knows all members and
   finds out by itself which to try. LAN preset: 150 to 300 ms, heartbeat 30 ms.
-* heartbeats: a thousand peers with a connection each and one heartbeat a second, all at the leader, or a third of them
-  at each tracker, as peers choose: share of a core at the leader.
 """
 
 from __future__ import annotations
@@ -22,7 +20,6 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any
@@ -47,9 +44,7 @@ from zlb.protocols.raft.sessions import repeatable
 from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.cluster_start import make_first_snapshot
 from zlb.tracker.raft_store import RaftStorage
-from zlb.wire import codec
-from zlb.wire.messages import Hello
-from zlb.wire.tracker_messages import AskKind, AskOutcome, Heartbeat, HeartbeatAck
+from zlb.wire.tracker_messages import AskKind, AskOutcome
 
 MEMBERS = 3
 WINDOW = 20_000
@@ -236,77 +231,6 @@ def failover(directory: Path) -> dict[str, Any]:
         return rivals.failover(trio, lambda _: asker.begin(AskKind.COMMAND, COMMAND, 1), answered)
 
 
-def heartbeats(directory: Path, seconds: float, spread: bool, peers: int = 1000) -> dict[str, Any]:
-    """Share of a core the leader takes for so many peers, all at it or `spread` over all, and without them."""
-    with Zlb(directory, durable=True) as trio:
-        pid = trio.processes[trio.leader].pid
-        trio.settle(1.0)
-        idle = _cpu_share(pid, seconds, lambda: time.sleep(seconds))
-        endpoints = trio.endpoints if spread else [trio.endpoints[trio.leader]]
-        contexts = [zmq.Context(io_threads=1) for _ in range(peers // 500 + 1)]
-        peers_there = []
-        for number in range(peers):
-            socket = contexts[number // 500].socket(zmq.DEALER)
-            socket.routing_id = b"peer-%d" % number
-            socket.linger = 0
-            endpoint = endpoints[number % len(endpoints)]
-            socket.connect(endpoint)
-            listen = f"tcp://127.0.0.1:{1 + number}"
-            socket.send(codec.encode(Hello(f"peer-{number}", 1, endpoint, listen, "")))
-            peers_there.append(Volunteer(socket, listen))
-        _beat(peers_there, 3.0)  # they join
-        busy = _cpu_share(pid, seconds, lambda: _beat(peers_there, seconds))
-        with Asker([trio.endpoints[trio.leader]]) as asker:
-            state = admin.unpack_state(asker.ask(AskKind.STEERING, commands.pack(admin.Tell())))
-        for context in contexts:
-            context.destroy(linger=0)
-    return {
-        "idle_share": idle,
-        "share": busy,
-        "for_heartbeats_share": busy - idle,
-        "peers_enrolled": state.peers,
-    }
-
-
-@dataclass
-class Volunteer:
-    """A peer, as far as the tracker can tell."""
-
-    socket: zmq.Socket[bytes]
-    listen: str
-    version: int = 0
-
-    def beat(self) -> None:
-        """Hear what was said to it, and say that it lives."""
-        while self.socket.poll(0):
-            message = codec.decode(self.socket.recv())
-            if isinstance(message, HeartbeatAck):
-                self.version = message.version
-        self.socket.send(codec.encode(Heartbeat(1, self.listen, 1, self.version)))
-
-
-def _beat(peers: list[Volunteer], seconds: float) -> None:
-    """Each beats once a second, evenly spread."""
-    began = time.monotonic()
-    for turn in range(int(seconds)):
-        for number, peer in enumerate(peers):
-            left = began + turn + number / len(peers) - time.monotonic()
-            if left > 0.005:
-                time.sleep(left)
-            peer.beat()
-
-
-def _cpu_share(pid: int, seconds: float, meanwhile: Callable[[], None]) -> float:
-    before, began = _cpu_s(pid), time.monotonic()
-    meanwhile()
-    return (_cpu_s(pid) - before) / (time.monotonic() - began)
-
-
-def _cpu_s(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 Measurement = tuple[str, str, Callable[[], dict[str, Any]]]
 
 
@@ -317,8 +241,6 @@ def plan(directory: Path, seconds: float, python: str) -> list[Measurement]:
         ("zlb", "flood, leader", lambda: flood(directory, seconds, "leader")),
         ("zlb", "flood, follower", lambda: flood(directory, seconds, "follower")),
         ("zlb", "failover, 150-300 ms", lambda: failover(directory)),
-        ("zlb", "1,000 peers, all at the leader", lambda: heartbeats(directory, max(seconds, 3.0), False)),
-        ("zlb", "1,000 peers at three trackers", lambda: heartbeats(directory, max(seconds, 3.0), True)),
     ]
     theirs = rivals.plan(python, directory, seconds)
     return [*theirs[:3], *ours, *theirs[3:]]
