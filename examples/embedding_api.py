@@ -1,4 +1,4 @@
-"""A web API in front of the peers that serve embedding_model.py (docs/guides/tasks.md)."""
+"""A web API in front of the peers that serve embedding_model.py (docs/guides/requests.md)."""
 
 from fastapi import FastAPI, HTTPException
 

@@ -1,4 +1,4 @@
-"""The model of embed_texts.py as a task: `zlb peer --tasks embedding_model` (docs/guides/tasks.md)."""
+"""The model of embed_texts.py as a task: `zlb peer --tasks embedding_model` (docs/guides/requests.md)."""
 
 import embed_texts
 import numpy as np

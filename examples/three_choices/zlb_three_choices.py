@@ -8,6 +8,6 @@ from typing import Any
 
 
 def choose(candidates: Sequence[Any], cost_ns: int, rng: random.Random) -> int:
-    """Return the index of the peer that gets a task of `cost_ns`. docs/guides/tasks.md lists the attributes."""
+    """Return the index of the peer that gets a task of `cost_ns`. docs/guides/requests.md lists the attributes."""
     sampled = rng.sample(range(len(candidates)), min(3, len(candidates)))
     return min(sampled, key=lambda index: candidates[index].wait_ns)

@@ -122,7 +122,7 @@ def test_offline_peers_compute_a_plain_loops_vectors_although_one_dies(root, tmp
 
 def read_blocks(root):
     return re.findall(
-        r"^```\w+\n(.*?)^```", (root / "docs/guides/tasks.md").read_text(), re.MULTILINE | re.DOTALL
+        r"^```\w+\n(.*?)^```", (root / "docs/guides/requests.md").read_text(), re.MULTILINE | re.DOTALL
     )
 
 

@@ -466,7 +466,7 @@ class Grid(Executor):
             labels: Run only on machines that have all of these labels. With `"a|b"`, the first free peer that has
                 either takes the call.
             balance: Let `submit` send requests to the peers that serve a task with `zlb peer --tasks`. Requests take
-                only `timeout`, `queue_timeout`, `retries` and `labels` (docs/guides/tasks.md).
+                only `timeout`, `queue_timeout`, `retries` and `labels` (docs/guides/requests.md).
             queue_timeout: A request that has not started within so many seconds fails with `zlb.Refused`, and never
                 runs.
         """

@@ -158,7 +158,7 @@ EVICTED_JOBS_MAX = 65_536
 NO_PROGRESS_NS = 5 * SECOND
 """A search without progress for this long says why. Idle peers ask for leases within two seconds."""
 TASK_HOPS_MAX = 4
-"""Moves of one task. Two choices need one, the best threshold rule two on average (docs/guides/tasks.md)."""
+"""Moves of one task. Two choices need one, the best threshold rule two on average."""
 TASK_VALUE_BYTES_MAX = 160 * 1024
 """The unused `value` of a task's result, as nodes before 0.7.0 bound it."""
 TASK_DATA_BYTES_MAX = 1 << 30
