@@ -1,7 +1,7 @@
 """Builds the manual as a site with Sphinx. `bin/docs` runs it.
 
 The pages are plain Markdown, so that they read well in the repository. This program copies them to
-`build/site-source`, and adds what only the site has: the navigation, the docstrings of the API, and a page for each
+`build/site-source`, and adds what only the site has: the navigation, and a page for each
 source file that the manual links to. Warnings name those copies.
 """
 
@@ -11,13 +11,12 @@ import shutil
 import sys
 from pathlib import Path
 
-from docs.site.api_reference import expand_entries
-
 ROOT = Path(__file__).resolve().parents[2]
 LINK_TARGET = re.compile(r"(?<=\]\()(?!\w+:)[^)#\s]+")
 PAGE_LINK = re.compile(r"\[([^\]]+)\]\(/([^)#]+\.md)\)")
 CODE = re.compile(r"(^```.*?^```|`[^`]+`)", re.MULTILINE | re.DOTALL)
-COMMAND_PAGES = "reference/commands/"
+GENERATED = {"reference/commands/": "reference/commands.md", "reference/api/": "reference/python-api.md"}
+"""The directories of generated pages, each with the page that lists them."""
 IMAGE_SUFFIXES = {".png", ".svg", ".jpg", ".gif"}
 LANGUAGES = {".py": "python", ".sh": "sh", ".yaml": "yaml", ".toml": "toml", ".service": "ini"}
 
@@ -35,12 +34,12 @@ class SiteSource:
     def read_manual(self) -> None:
         for pattern in ("*.md", "docs/**/*.md", "examples/*.md"):
             for page in sorted(self._root.glob(pattern)):
-                text = expand_entries(page.read_text(encoding="utf-8"))
+                text = page.read_text(encoding="utf-8")
                 self.pages[self._site_path(page)] = self._rewrite_links(text, page.parent)
 
     def add_navigation(self) -> None:
         """Make a group in the sidebar of each section of the index. Pages that the index omits come last."""
-        unlisted = {page for page in self.pages if not page.startswith(COMMAND_PAGES)} - {"index.md"}
+        unlisted = {page for page in self.pages if not page.startswith(tuple(GENERATED))} - {"index.md"}
         for section in self.pages["index.md"].split("\n## ")[1:]:
             entries = []
             for label, page in PAGE_LINK.findall(section):
@@ -51,10 +50,11 @@ class SiteSource:
             self.pages["index.md"] += make_toctree(section.splitlines()[0], entries)
         self.pages["index.md"] += make_toctree("More", sorted(unlisted))
 
-    def add_commands(self) -> None:
-        """Put the page of each command below the list of commands."""
-        entries = [f"/{page}" for page in self.pages if page.startswith(COMMAND_PAGES)]
-        self.pages["reference/commands.md"] += make_toctree("Commands", entries)
+    def add_generated(self) -> None:
+        """Put the pages of the commands and of the API below their lists."""
+        for directory, listing in GENERATED.items():
+            entries = [f"/{page}" for page in self.pages if page.startswith(directory)]
+            self.pages[listing] += make_toctree("Pages", entries)
 
     def write(self, directory: Path) -> None:
         files = {name: text.encode() for name, text in (self.pages | self.listings).items()}
@@ -110,7 +110,7 @@ def main() -> int:
     source = SiteSource(ROOT)
     source.read_manual()
     source.add_navigation()
-    source.add_commands()
+    source.add_generated()
 
     copies, site = ROOT / "build/site-source", ROOT / "build/site"
     for directory in (copies, site):

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from markdown_it import MarkdownIt
 
-from docs.site.api_reference import expand_entries, link_docstring
+from docs.site import api_reference
 from docs.site.build import SiteSource
 from docs.site.command_reference import REFERENCE, describe_commands, escape, make_pages
 from zlb.cli.main import SECTIONS
@@ -65,11 +65,24 @@ def test_help_text_is_not_markup() -> None:
     assert escape("with --dry-run.") == "with `--dry-run`."
 
 
+def test_the_committed_pages_of_the_api_are_current() -> None:
+    committed = {path: path.read_text(encoding="utf-8") for path in REFERENCE.glob("api/*.md")}
+    assert committed == api_reference.make_pages(), "run: python -m docs.site.api_reference"
+
+
 def test_an_api_entry_selects_members() -> None:
-    assert "autoclass:: zlb.Grid\n   :members: \n" in expand_entries("* [`zlb.Grid`](a.py)")
-    assert "zlb.Job()\n   :members: wait, join\n" in expand_entries("* [`zlb.Job`](a.py): `wait`,\n  `join`")
-    assert ":members:" not in expand_entries("* [`zlb.File`](a.py): no methods")
+    assert "### Grid.submit\n\n```text\nsubmit(fn, /, *args, **kwargs)" in api_reference.describe(
+        "zlb.Grid", None
+    )
+    chosen = api_reference.describe("zlb.Future", ["cancel"])
+    assert (chosen.count("###"), "zlb.Future(" in chosen) == (1, False)
 
 
-def test_docstrings_link_to_names_and_pages() -> None:
-    assert link_docstring("`zlb.Job` (docs/guides/jobs.md)") == ":py:obj:`zlb.Job` (:doc:`/guides/jobs`)"
+def test_a_docstring_becomes_markdown() -> None:
+    docstring = "See `<a>` <b> (docs/index.md).\n\nArgs:\n    x: One\n        two.\n\n    f(x)\n\nEnd."
+    assert api_reference.to_markdown(docstring).split("\n\n") == [
+        "See `<a>` &lt;b> ([index.md](../../index.md)).",
+        "* `x`: One\n  two.",
+        "```text\nf(x)\n```",
+        "End.",
+    ]

@@ -20,7 +20,10 @@ class Unreachable(ZlbError, ConnectionError):
 
 
 class Refused(ZlbError, PermissionError):
-    """A `PermissionError`: no peer accepts your work. The message says why (docs/guides/troubleshooting.md)."""
+    """A `PermissionError`: no peer accepts your work, or a request has not started within its `queue_timeout`.
+
+    The message says why (docs/guides/troubleshooting.md).
+    """
 
     __module__ = "zlb"
 

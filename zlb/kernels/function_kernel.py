@@ -137,8 +137,8 @@ class FunctionKernel(UserFunction):
 def kernel(function: Callable[..., int]) -> FunctionKernel:
     """Make a search kernel of a function of one integer, as a decorator (docs/guides/writing-kernels.md).
 
-    `zlb.Grid().search(f, range(10**6), …)` runs it on this machine. For peers, install the module there, with an entry
-    point: `zlb.kernels: NAME = MODULE:NAME`. Raise `TypeError` if a parameter has no type.
+    `zlb.Grid().search(f, range(10**6), …)` runs it wherever your functions run. Peers can also have it installed, with
+    an entry point: `zlb.kernels: NAME = MODULE:NAME`. Raise `TypeError` if a parameter has no type.
     """
     return FunctionKernel(function)
 
