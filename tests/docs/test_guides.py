@@ -227,10 +227,9 @@ def read_readme_with_failover_checks(jobs: int) -> list[Step]:
 def test_only_cloning_checking_and_other_machines_are_skipped_in_the_readme() -> None:
     blocks = BLOCK.findall(README.read_text())
     skipped = (code for marker, _, code in blocks if marker and not marker.startswith("file: "))
-    cloning, checking, ssh, cluster = skipped
+    cloning, checking, ssh = skipped
     assert all(line.startswith(("git clone", "bin/check")) for line in (cloning + checking).splitlines())
     assert "zlb grid add" in ssh
-    assert "--engine dask:" in cluster
 
 
 @pytest.mark.slow
