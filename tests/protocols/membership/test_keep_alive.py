@@ -136,6 +136,16 @@ def test_a_peer_whose_reports_are_overdue_gets_hello():
     assert program.sent["p5", Hello] >= 5 and not program.sent["p5", KeepAlive]
 
 
+def test_the_keep_alive_of_a_peer_is_no_report():
+    program = IdleDialler()
+    program.run(4)
+    program.reporting.remove("p5")
+    for _ in range(8):
+        program.links.on_heard(program.now, "p5", KeepAlive())
+        program.run(2)
+        assert program.now <= 8 * SECOND or not program.sent["p5", KeepAlive]
+
+
 def test_hello_is_repeated_when_it_has_news_or_may_be_forgotten():
     peer = IdleDialler(NeighboursConfig())
     peer.run(5)
