@@ -145,11 +145,9 @@ class TaskRun:
         sizes = [int(note.key) for note in notes if note.what == "batch"]
         if max(sizes, default=1) > (BATCH if self.is_balanced else 1):
             yield Difference("starts", None, f"a batch of {max(sizes)}", said=said)
-        if (
-            set(outcomes.values()) == {"Refused"}
-            and self.clients == 1
-            and not (self.fault or self.clients_pause)
-        ):
+        is_calm = self.clients == 1 and not (self.fault or self.clients_pause)
+        # The transfer of 32 MiB counts towards the queue timeout of the requests behind it too.
+        if is_calm and self.values != "large arrays" and set(outcomes.values()) == {"Refused"}:
             yield Difference("progress", "some answers", "only refusals", said=said)
         for key, seconds, value, raises in plan["calls"]:
             own = [note for note in notes if note.key == key]
