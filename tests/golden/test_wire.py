@@ -82,7 +82,7 @@ def test_the_table_of_roles_has_every_kind() -> None:
 
 SHORTER = {
     m.Hello: "cluster, history, software, founders, accepts_circuits, wants_circuits, is_spare, is_service",
-    m.Welcome: "cluster, history, software, founders, relayed, full_at, accepts_circuits",
+    m.Welcome: "cluster, history, software, founders, relayed, full_at, accepts_circuits, trackers",
     m.ErrorReply: "elsewhere",
     m.JobAdvert: "epoch, priority, ancestors",
     m.TaskRequest: "epoch, slots, rtt_ns, team, only_spec",

@@ -1,18 +1,23 @@
 """What trackers and their peers say to each other, when idle and when late."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from tests.sim_harness import overload
 from tests.sim_harness.overload import RegisteredGrid
 from tests.sim_harness.tracked_volunteers import TRACKERS
-from zlb.core.config import GossipConfig
+from zlb.core.config import GossipConfig, PeerConfig
 from zlb.core.events import NeighbourLost
 from zlb.core.limits import MS, PEERS_PER_ACK_MAX, SECOND
 from zlb.core.load import Load
+from zlb.nodes.peer import Peer
 from zlb.nodes.tracker import Tracker
 from zlb.protocols.membership.keep_alive import TRACKER_PERIOD_NS
 from zlb.protocols.membership.load_gossip import Gossip
+from zlb.protocols.membership.permissions import GridRole
 from zlb.protocols.tracker.roster import FULL_SAMPLES
+from zlb.sim.engine.cpu import Cpu
 from zlb.wire.messages import Hello, KeepAlive, LoadUpdate
 from zlb.wire.tracker_messages import Heartbeat, HeartbeatAck
 
@@ -146,3 +151,18 @@ def test_a_change_of_the_mesh_makes_nobody_missing():
 
 def test_the_grid_recovers_from_a_minute_without_cpu():
     assert overload.run(2).recovery_ns > 0
+
+
+@pytest.mark.parametrize(("role", "is_told"), [(GridRole.SUBMITTER, True), (GridRole.WORKER, False)])
+def test_a_member_that_knows_only_the_hub_registers_unless_it_is_a_volunteer(role, is_told):
+    grid = settle(2)
+    roles = Mock(role_of=lambda node: role if node == "new" else GridRole.OWNER)
+    grid.world.machines["p0"].node.attach(roles)
+
+    def boot(incarnation, _disk, rng):
+        config = PeerConfig(measure_kernel="", links=0)  # it dials nobody who is merely mentioned
+        return Peer("new", incarnation, "", "", [grid.peers["p0"]], config, rng, {})
+
+    grid.world.add("new", boot, lambda: Cpu(1, 1.0, {}))
+    grid.pass_time(2 * SECOND)
+    assert ("new" in grid.find_leader().registry.peers) == is_told

@@ -603,6 +603,7 @@ class Peer(MonitoredNode):
     def _on_welcome(self, now: int, message: Welcome) -> None:
         if not message.cluster:
             self.view.hear_of(now, message.neighbours)
+            self.trackers.on_named(now, message.trackers)
 
     def _on_refused(self, now: int, src: Address, message: ErrorReply) -> None:
         super()._on_refused(now, src, message)

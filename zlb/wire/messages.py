@@ -67,6 +67,8 @@ class Welcome(Message, frozen=True):
     """In the answer to a probe: the sender's limit of links, if it has reached it."""
     accepts_circuits: bool = False
     """As in HELLO."""
+    trackers: Annotated[tuple[Where, ...], Meta(max_length=limits.REPLICAS_MAX)] = ()
+    """For a peer that may coordinate: where the trackers listen that the sender is linked with."""
 
 
 class KeepAlive(Message, frozen=True):

@@ -35,6 +35,8 @@ class PeerTrackers(Subcore):
         self.client = TrackerClient(config.trackers)
         slots = 0 if config.requests_only else config.worker.slots
         self.registration = Registration(links.me, links.incarnation, links.listen, slots, rng)
+        self._is_named = config.trackers > 0
+        """Whether the user has named the trackers."""
         self._found: tuple[Endpoint, ...] = ()
         """The trackers that the driver has found, as opposed to those that the user has named."""
         self._leave_ask: int | None = None
@@ -62,6 +64,13 @@ class PeerTrackers(Subcore):
         self.client.on_found(trackers)
         self.dial(now)
         self._reconsider(now)
+
+    def on_named(self, now: int, trackers: tuple[str, ...]) -> None:
+        """Try the trackers of a neighbour, unless we have any. Each link proves whether it leads to one."""
+        if self._is_named or self._found or self.registration.roster is not None:
+            return
+        for endpoint in trackers:
+            self._absorb(now, self._links.try_dialling(now, Endpoint(endpoint)))
 
     def dial(self, now: int) -> None:
         roster = self.registration.roster

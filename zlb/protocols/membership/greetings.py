@@ -6,8 +6,8 @@ import random
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from zlb.core.ids import Endpoint
-from zlb.core.limits import NEIGHBOURS_TOLD_MAX
+from zlb.core.ids import Endpoint, NodeId
+from zlb.core.limits import NEIGHBOURS_TOLD_MAX, REPLICAS_MAX
 from zlb.protocols.membership.link_quota import SMALL_GRID_LINKS, is_backbone
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Hello, Welcome
@@ -65,7 +65,19 @@ class Greetings:
     def make_welcome(self, hello: Hello, mentions: tuple[str, ...], full_at: int = 0) -> Welcome:
         links = self._links
         mine = links.me, links.incarnation, hello.dialled, links.listen, self._publish
-        return Welcome(*mine, mentions, *links.cluster, CURRENT, (), (), full_at, self.accepts_circuits)
+        trackers = self._list_trackers(hello)
+        return Welcome(
+            *mine, mentions, *links.cluster, CURRENT, (), (), full_at, self.accepts_circuits, trackers
+        )
+
+    def _list_trackers(self, hello: Hello) -> tuple[str, ...]:
+        """Among the mentions of a large grid, a new member would find them only by chance. Volunteers need none."""
+        links = self._links
+        is_between_peers = self.accepts_circuits and hello.accepts_circuits
+        if not is_between_peers or not is_backbone(links.role_of(NodeId(hello.node))):
+            return ()
+        listens = map(links.listen_of, filter(links.cluster_of, links.linked))
+        return tuple(filter(None, listens))[:REPLICAS_MAX]
 
     def on_neighbours_changed(self) -> None:
         """Called when a neighbour comes, goes, or listens elsewhere."""
