@@ -5,7 +5,7 @@ import random
 from zlb.core.capacity import Capacity
 from zlb.protocols.calls.host.call_host import CallHost
 from zlb.protocols.calls.host.driver import HostDriver
-from zlb.protocols.transfer.task_data import TaskData
+from zlb.protocols.transfer.bulk_data import BulkData
 
 
 class ModelDriver(HostDriver):
@@ -24,7 +24,7 @@ class CheckedHost(CallHost):
 
     def __init__(self, name="p", slots=1, rng=None, **answers):
         rng = rng or random.Random(1)
-        self.data = TaskData(rng, bool)
+        self.data = BulkData(rng, bool)
         super().__init__(name, Capacity(slots), self.data, rng, ModelDriver(**answers))
 
     def flush(self):

@@ -252,7 +252,7 @@ class FunctionsAnswered(NamedTuple):
 
 
 class DataFetched(NamedTuple):
-    """Data of a task has arrived, or cannot be had. `from_others` of its `size` bytes did not come from its source."""
+    """Bulk data has arrived, or cannot be had. `from_others` of its `size` bytes did not come from its source."""
 
     name: bytes
     is_here: bool

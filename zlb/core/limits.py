@@ -414,7 +414,7 @@ RECENT_BLOBS_MAX = 256
 RECENT_BLOB_BYTES_MAX = 128 << 20
 """The same in bytes. `Grid.put` keeps data of any size."""
 KEPT_RESULTS_BYTES_MAX = 1 << 30
-"""Large results that a peer keeps, of all programs, in case they become arguments. The largest fits `TaskData`."""
+"""Large results that a peer keeps, of all programs, in case they become arguments. The largest fits `BulkData`."""
 KEPT_RESULTS_MEMORY_DIVISOR = 4
 """They take at most this fraction of its unreserved memory, since most calls reserve none and still need some."""
 KEPT_RESULT_NS = 600 * SECOND

@@ -31,8 +31,8 @@ from zlb.protocols.calls.submitter import CallScheduler
 from zlb.protocols.membership.known_routes import KnownRoutes
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import LocalRole, Operation, explain_denial
+from zlb.protocols.transfer.bulk_data import BulkData
 from zlb.protocols.transfer.shared_files import SharedFile
-from zlb.protocols.transfer.task_data import TaskData
 from zlb.wire.call_messages import CALL_MESSAGES, TOKEN_BYTES, BlobStored
 from zlb.wire.capabilities import Capability, explain_outdated_calls
 from zlb.wire.function_messages import name_data, write_manifest
@@ -64,7 +64,7 @@ class CallSubmitter(LinkedNode):
     ) -> None:
         super().__init__()
         self.neighbours = Links(me, incarnation, "", "", endpoints, WIDE_LINKS, rng, explore=True)
-        self._data = TaskData(
+        self._data = BulkData(
             rng, self.neighbours.is_linked, keep_ns=NEVER, bytes_max=INTEGERS_MAX, locate=self._locate
         )
         self.parts = (self._data,)

@@ -90,7 +90,7 @@ from zlb.protocols.search.coordinator.coordinator import Coordinator
 from zlb.protocols.search.verification.trust import Trust
 from zlb.protocols.search.worker.worker import Worker
 from zlb.protocols.tracker.registration import Registration
-from zlb.protocols.transfer.task_data import TaskData
+from zlb.protocols.transfer.bulk_data import BulkData
 from zlb.wire.balancing_messages import (
     TasksCancel,
     TasksDone,
@@ -205,7 +205,7 @@ class Peer(MonitoredNode):
         self.tasks = RequestQueue(
             me, incarnation, policy, run_ids, rng, checker, self.capacity, may_serve, setup.has_tasks
         )
-        self.data = TaskData(rng, self.neighbours.is_linked, dial=self._dial_suppliers)
+        self.data = BulkData(rng, self.neighbours.is_linked, dial=self._dial_suppliers)
         self.calls = CallHost(me, self.capacity, self.data, rng, call_driver or HostDriver())
         self._programs = ProgramRequests(self, self._absorb, self.neighbours, self.calls, setup.keeps_jobs)
 

@@ -24,15 +24,15 @@ from zlb.core.node import Core
 from zlb.protocols.calls.channel import ID_BYTES
 from zlb.protocols.calls.events import FetchFailed, SegmentFetched
 from zlb.protocols.calls.session import PeerSession
+from zlb.protocols.transfer.bulk_data import BulkData
 from zlb.protocols.transfer.file_fetches import FileFetches, FileMissing
-from zlb.protocols.transfer.task_data import TaskData
 from zlb.wire.call_messages import TOKEN_BYTES, BlobCached, BlobStored, ReleaseBlobs
 
 
 class ResultFetches(Core):
     """The fetches of a run whose peers are all on one machine. Call `advance` after any of the other methods."""
 
-    def __init__(self, data: TaskData, sessions: Mapping[NodeId, PeerSession], rng: random.Random) -> None:
+    def __init__(self, data: BulkData, sessions: Mapping[NodeId, PeerSession], rng: random.Random) -> None:
         super().__init__()
         self._data = data
         self._sessions = sessions

@@ -21,9 +21,9 @@ from typing import NamedTuple
 from zlb.core import limits
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
+from zlb.protocols.transfer.bulk_data import BulkData
 from zlb.protocols.transfer.shared_files import SharedFile
 from zlb.protocols.transfer.source_patience import SourcePatience
-from zlb.protocols.transfer.task_data import TaskData
 from zlb.wire.call_messages import BlobCached
 
 
@@ -44,7 +44,7 @@ class FileSegment(NamedTuple):
 class FileFetches:
     """One run's files. `read` takes a blob, an offset and a length. Call `advance` after any of the other methods."""
 
-    def __init__(self, data: TaskData, source: NodeId, read: Callable[[int, int, int], bytes]) -> None:
+    def __init__(self, data: BulkData, source: NodeId, read: Callable[[int, int, int], bytes]) -> None:
         self._data = data
         self._source = source
         self._read = read

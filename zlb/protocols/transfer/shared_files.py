@@ -1,4 +1,4 @@
-"""Input files that `TaskData` serves from disk.
+"""Input files that `BulkData` serves from disk.
 
 A file of any size is cut into segments, each of which is fetched like any other data. The name of a segment is a secret
 that the submitter has drawn for the file, followed by its number. So only the peers of that run can ask for it, or find

@@ -6,7 +6,7 @@ blobs are here. The submitter chooses each blob's route, so as to relieve its up
 | It sends                 | The blob comes                                                           | Meanwhile |
 |--------------------------|--------------------------------------------------------------------------|-----------|
 | `SmallBlob`, `BlobPiece` | in those messages                                                        | ABSENT    |
-| `BlobOffered`            | through `TaskData`, mostly from other peers                              | FETCHING  |
+| `BlobOffered`            | through `BulkData`, mostly from other peers                              | FETCHING  |
 | `BlobInResult`           | from a result that this peer has kept                                    | FETCHING  |
 | `BlobNearby`             | from the file of another peer on this machine                            | LINKING   |
 | `BlobCached`             | from the store, into which `FileFetches` first brings a file if it lacks | LINKING   |
@@ -49,7 +49,7 @@ class HostedBlobState(StrEnum):
     ABSENT = auto()
     """It is unknown or released, or its last piece has not arrived."""
     FETCHING = auto()
-    """`TaskData` is fetching it, and `on_fetched` is due."""
+    """`BulkData` is fetching it, and `on_fetched` is due."""
     LINKING = auto()
     """The driver is getting its file, and `on_stored` is due."""
     PRESENT = auto()
@@ -123,7 +123,7 @@ class HostedBlobs(Subcore):
             _State.FETCHING: self._fetching,
         }
         self.names: dict[int, bytes] = {}
-        """The name in `TaskData` of each blob that was offered. It holds its copy there until it is released."""
+        """The name in `BulkData` of each blob that was offered. It holds its copy there until it is released."""
         self.files = FileFetches(host.data, terms.submitter, partial(host.driver.read_file, session))
         """Fetches the LINKING files that the store lacks, and serves files to other peers."""
 
@@ -156,7 +156,7 @@ class HostedBlobs(Subcore):
         if isinstance(part, SmallBlob) or part.is_last:
             self._apply(part.blob, _Event.RECEIVED)
 
-    # -- through `TaskData`
+    # -- through `BulkData`
 
     def fetch(self, now: int, offer: BlobOffered) -> None:
         if not self._apply(offer.blob, _Event.FETCH_BEGUN):
@@ -172,7 +172,7 @@ class HostedBlobs(Subcore):
             self._end_fetch(now, offer.blob)
 
     def take_from_result(self, now: int, wanted: BlobInResult) -> None:
-        """Give a part of a kept result to `TaskData`, where this peer finds it at once, and others can fetch it."""
+        """Give a part of a kept result to `BulkData`, where this peer finds it at once, and others can fetch it."""
         found = self._host.results.read(now, self._session, wanted)
         if found is None:
             self._channel.put(BlobWanted(wanted.blob))

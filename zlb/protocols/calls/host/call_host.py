@@ -49,7 +49,7 @@ from zlb.protocols.calls.host.shared import (
 )
 from zlb.protocols.calls.host.terms import SessionTerms
 from zlb.protocols.calls.progress import ProgressTable
-from zlb.protocols.transfer.task_data import TaskData
+from zlb.protocols.transfer.bulk_data import BulkData
 from zlb.wire.call_batches import Died
 from zlb.wire.call_messages import (
     BatchEnded,
@@ -79,7 +79,7 @@ class CallHost(Core):
     """The core that accepts sessions on a peer, and decides when their batches start."""
 
     def __init__(
-        self, me: NodeId, capacity: Capacity, data: TaskData, rng: random.Random, driver: HostDriver
+        self, me: NodeId, capacity: Capacity, data: BulkData, rng: random.Random, driver: HostDriver
     ) -> None:
         super().__init__()
         self.results = ResultCache(capacity)

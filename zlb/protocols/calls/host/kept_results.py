@@ -7,7 +7,7 @@ on it has that blob like any other. Whatever goes wrong, the submitter sends the
 
 ```
  submitter ──BlobInResult(blob, name, part)──► holder ──BlobStored or BlobWanted──► submitter
- submitter ──BlobOffered(blob, name)─────────► another peer ◄──pieces, see task_data.py── holder
+ submitter ──BlobOffered(blob, name)─────────► another peer ◄──pieces, see bulk_data.py── holder
 ```
 """
 

@@ -19,7 +19,7 @@ from zlb.core.timers import NEVER
 from zlb.protocols.calls.host.driver import HostDriver
 from zlb.protocols.calls.host.kept_results import ResultCache
 from zlb.protocols.calls.progress import ProgressTable
-from zlb.protocols.transfer.task_data import TaskData
+from zlb.protocols.transfer.bulk_data import BulkData
 from zlb.wire.call_batches import Died, Finished, NotRun
 from zlb.wire.call_messages import BatchEnded, RunStatus
 from zlb.wire.status_messages import CallsStatus
@@ -112,12 +112,12 @@ class HostTimers:
 
 
 class OfferedCopies:
-    """The copies of offered blobs that `TaskData` serves to other peers.
+    """The copies of offered blobs that `BulkData` serves to other peers.
 
     A copy is named after its content, so several sessions may hold the same one. It is dropped with the last of them.
     """
 
-    def __init__(self, data: TaskData) -> None:
+    def __init__(self, data: BulkData) -> None:
         self._data = data
         self.holders: Counter[bytes] = Counter()
         """How many blobs have each name."""
@@ -210,7 +210,7 @@ class HostContext:
     driver: HostDriver
     capacity: Capacity
     """The account of slots, memory, GPUs and disk, from which searches and tasks acquire too."""
-    data: TaskData
+    data: BulkData
     """Fetches blobs from other nodes, and serves them."""
     availability: HostAvailability
     timers: HostTimers

@@ -1,4 +1,4 @@
-"""Large inputs and results of tasks: in pieces, by their hash, from all that have some, whatever is lost on the way."""
+"""Bulk data travels in pieces, by their hash, from all that have some, whatever is lost on the way."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zlb.core.events import DataFetched
 from zlb.core.ids import NodeId
 from zlb.core.limits import FILE_PIECE_BYTES, SECOND
 from zlb.core.message import Message
-from zlb.protocols.transfer.task_data import KEEP_NS, TaskData
+from zlb.protocols.transfer.bulk_data import KEEP_NS, BulkData
 from zlb.wire.function_messages import (
     DataHeld,
     DataPiece,
@@ -27,8 +27,8 @@ MANIFEST = write_manifest(DATA)
 NAME = name_data(MANIFEST)
 
 
-def new(seed: int = 3, **limits: int) -> TaskData:
-    return TaskData(random.Random(seed), lambda node: True, **limits)
+def new(seed: int = 3, **limits: int) -> BulkData:
+    return BulkData(random.Random(seed), lambda node: True, **limits)
 
 
 class Room:

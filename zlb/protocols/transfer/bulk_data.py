@@ -1,7 +1,7 @@
-"""Large inputs and results of tasks. They are known by their hash, and fetched in pieces from several neighbours.
+"""Bulk data: large arguments and results. They are known by their hash, and fetched in pieces from several neighbours.
 
 ```
- fetch ──DATA_ASK(name)──────────────► source          who has the data, or sent a task that needs it
+ fetch ──DATA_ASK(name)──────────────► source          who has the data, or sent a call that needs it
    ▲ ◄──DATA_HELD(manifest, others)──────┘             the hash of each piece, and who else has asked for it
    ├────DATA_HELD(pieces)────────► others ─────┐       "I have these": now, and with each piece that comes
    └────DATA_REQUEST ► ◄ DATA_PIECE────────────┘       random pieces, four at a time from each
@@ -123,7 +123,7 @@ class _Fetch:
         return hashlib.sha256(content).digest() == digest
 
 
-class TaskData(Core):
+class BulkData(Core):
     """Keeps data by the hash of its content until `keep_ns` after its last use, and fetches what is missing.
 
     If there is more than `bytes_max`, what was not used for longest goes first. `is_linked` tells neighbours.
