@@ -158,8 +158,8 @@ def play(honest: Honest, what: str, node: NodeId, value: object) -> None:
         case "hear":
             message = decode(encode(value))  # type: ignore[arg-type]
             on = {
-                TaskRequest: core.on_task_request,
-                TaskReport: core.on_task_report,
+                TaskRequest: core.on_lease_request,
+                TaskReport: core.on_lease_report,
             }
             for effect in bench.do(on[type(message)](bench.now, node, message)):  # type: ignore[index]
                 if isinstance(effect, Send):

@@ -118,15 +118,15 @@ def an_expired_lease_returns_nothing(node: Node) -> None:
 def a_repeated_request_gets_new_leases(node: Node) -> None:
     """The doubled transfer is ignored by the worker: its leases leak until they expire."""
 
-    def on_task_request(now: int, src: Any, message: TaskRequest) -> list[Any]:
+    def on_lease_request(now: int, src: Any, message: TaskRequest) -> list[Any]:
         hand = core.supervisor.workers.get(src)
         if hand is not None:
             hand.request = -1
         return honest(now, src, message)
 
     if isinstance(node, Submitter):
-        core, honest = node.coordinator, node.coordinator.on_task_request
-        core.on_task_request = on_task_request  # type: ignore[method-assign]
+        core, honest = node.coordinator, node.coordinator.on_lease_request
+        core.on_lease_request = on_lease_request  # type: ignore[method-assign]
 
 
 @bug
@@ -290,13 +290,13 @@ def goodbye_is_not_heard_and_silence_neither(node: Node) -> None:
 def acknowledged_before_entered(node: Node) -> None:
     """Of a report with several parts only the first is entered, yet all are acknowledged."""
 
-    def on_task_report(now: int, src: Any, message: TaskReport) -> list[Any]:
+    def on_lease_report(now: int, src: Any, message: TaskReport) -> list[Any]:
         parts = message.parts[:1]
         return honest(now, src, TaskReport(message.job, message.incarnation, message.sequence, parts))
 
     if isinstance(node, Submitter):
-        honest = node.coordinator.on_task_report
-        node.coordinator.on_task_report = on_task_report  # type: ignore[method-assign]
+        honest = node.coordinator.on_lease_report
+        node.coordinator.on_lease_report = on_lease_report  # type: ignore[method-assign]
 
 
 # -- peers that pass jobs on
@@ -333,7 +333,7 @@ def what_a_silent_child_holds_is_lost(node: Node) -> None:
 def returned_spans_are_also_kept(node: Node) -> None:
     """What a straggler gives back it searches all the same, as others do."""
 
-    def on_task_shrink(now: int, src: Any, message: TaskShrink) -> list[Any]:
+    def on_lease_shrink(now: int, src: Any, message: TaskShrink) -> list[Any]:
         effects = honest(now, src, message)
         job = worker._jobs.get(JobId(message.job))
         lease = None if job is None else job.leases.get(LeaseId(message.lease))
@@ -343,8 +343,8 @@ def returned_spans_are_also_kept(node: Node) -> None:
         return effects
 
     if isinstance(node, Peer):
-        worker, honest = node.worker, node.worker.on_task_shrink
-        worker.on_task_shrink = on_task_shrink  # type: ignore[method-assign]
+        worker, honest = node.worker, node.worker.on_lease_shrink
+        worker.on_lease_shrink = on_lease_shrink  # type: ignore[method-assign]
 
 
 @recovery_bug("its twin is complete")

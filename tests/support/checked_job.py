@@ -75,7 +75,7 @@ class Bench:
         self.sequence += 1
         request = TaskRequest("j", incarnation, self.sequence, want, 0.0, True, self.core.epoch, **fields)
         before = set(self.core.ledger.leases)
-        self.do(self.core.on_task_request(self.now, node, request))
+        self.do(self.core.on_lease_request(self.now, node, request))
         return [lease for key, lease in self.core.ledger.leases.items() if key not in before]
 
     def part(
@@ -103,7 +103,7 @@ class Bench:
     def report(self, node: NodeId, *parts: LeaseReport, incarnation: int = 1) -> list[Effect]:
         self.sequence += 1
         report = TaskReport("j", incarnation, self.sequence, parts, self.core.epoch)
-        return self.do(self.core.on_task_report(self.now, node, report))
+        return self.do(self.core.on_lease_report(self.now, node, report))
 
     def work(self, node: NodeId, want: int = 1, **how: object) -> list[Lease]:
         """Ask for leases and do them all."""

@@ -62,7 +62,7 @@ def lease(
     core: Coordinator, node: NodeId, sequence: int = 1, want: int = 1, now: int = 0
 ) -> list[tuple[int, int, int]]:
     """(lease, start, stop) of what `node` gets."""
-    (transfer,) = sent(core.on_task_request(now, node, request(sequence, want)), TaskTransfer)
+    (transfer,) = sent(core.on_lease_request(now, node, request(sequence, want)), TaskTransfer)
     return [(grant.lease, *grant.span) for grant in transfer.leases]
 
 

@@ -109,7 +109,7 @@ class Bench:
         waiting = self.core._jobs[JobId(job)].request
         assert waiting is not None
         transfer = TaskTransfer(job, waiting.message.sequence, grants, self.spec)
-        self.do(self.core.on_task_transfer(self.now, C, transfer))
+        self.do(self.core.on_lease_transfer(self.now, C, transfer))
 
     def ask(
         self, child: NodeId = K, want: int = 1, rate: float = 1000.0, incarnation: int = 1
@@ -134,7 +134,7 @@ class Bench:
         return report
 
     def ack(self, report: TaskReport, kept: bool = True, src: NodeId = C) -> list[tuple[str, object]]:
-        return self.do(self.core.on_task_ack(self.now, src, TaskAck("j", report.sequence, kept)))
+        return self.do(self.core.on_lease_ack(self.now, src, TaskAck("j", report.sequence, kept)))
 
     def finish(self, run_id: int) -> None:
         search = self.out.pop(RunId(run_id))

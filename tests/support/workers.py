@@ -86,7 +86,7 @@ class Bench:
     def transfer(self, *grants: LeaseGrant, sequence: int | None = None, job: str = "j") -> None:
         last = [m.sequence for m in self.sent if isinstance(m, TaskRequest) and m.job == job][-1]
         transfer = TaskTransfer(job, last if sequence is None else sequence, grants, self.spec)
-        self.do(self.core.on_task_transfer(self.now, C, transfer))
+        self.do(self.core.on_lease_transfer(self.now, C, transfer))
 
     def lease(self, *grants: LeaseGrant) -> None:
         """Advert, request, transfer."""
@@ -107,4 +107,4 @@ class Bench:
         return message
 
     def ack(self, report: TaskReport) -> None:
-        self.do(self.core.on_task_ack(self.now, C, TaskAck(report.job, report.sequence)))
+        self.do(self.core.on_lease_ack(self.now, C, TaskAck(report.job, report.sequence)))

@@ -102,7 +102,7 @@ def test_whoever_only_says_that_it_lives_keeps_no_job_open(how: str) -> None:
     bench = Bench(checked[0], nodes=[A, B, C], copies=checked[1], chunk_count=None if "slow" in how else 100)
     bench.sequence += 1
     rate = 1e-6 if "slow" in how else 0.0
-    bench.do(bench.core.on_task_request(0, A, TaskRequest("j", 1, bench.sequence, 1, rate, True, 0)))
+    bench.do(bench.core.on_lease_request(0, A, TaskRequest("j", 1, bench.sequence, 1, rate, True, 0)))
     (lease,) = bench.core.ledger.leases.values()
     if "pieces" in how:
         bench.report(A, bench.part(lease, (50, 51), ended=False))
@@ -163,7 +163,7 @@ def test_a_lease_named_twice_is_not_searched_for_ever() -> None:
     bench = worker.Bench()
     grants = LeaseGrant(0, 2**62, 7), LeaseGrant(2**62, 2**62, 7)
     transfer = TaskTransfer("j", bench.request().sequence, grants, worker.ALL)
-    bench.do(bench.core.on_task_transfer(bench.now, worker.C, transfer))
+    bench.do(bench.core.on_lease_transfer(bench.now, worker.C, transfer))
     bench.do(bench.core.on_job_closed(bench.now, worker.C, JobClosed("j", "over")))
     for run_id, search in list(bench.out.items()):
         del bench.out[run_id]
@@ -190,7 +190,7 @@ def test_a_late_report_in_crumbs_is_compared_once_with_what_others_hold(
 
     monkeypatch.setattr(IntervalSet, "_change", counted)
     report = TaskReport("j", 1, 10**6, (LeaseReport(lease.id, False, crumbs, *ALIVE[2:]),))
-    bench.core.on_task_report(bench.now, A, report)
+    bench.core.on_lease_report(bench.now, A, report)
     assert bench.core.ledger.done.measure == len(crumbs)
     assert changes[0] < 20 * (len(crumbs) + len(bench.core.ledger.leases))
 
@@ -255,7 +255,7 @@ def test_a_parent_of_many_slots_names_all_its_leases_before_they_expire(monkeypa
         upto = held + request.message.want
         grants = tuple(LeaseGrant(10**6 * n, 10**6, n + 1) for n in range(held, upto))
         transfer = TaskTransfer("j", request.message.sequence, grants, parent.SPEC)
-        bench.do(bench.core.on_task_transfer(bench.now, parent.C, transfer))
+        bench.do(bench.core.on_lease_transfer(bench.now, parent.C, transfer))
         held = upto
     named = set()
     for _ in range(29):

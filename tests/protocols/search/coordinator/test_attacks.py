@@ -221,7 +221,7 @@ def resumed(loose: tuple[int, ...], hits: int, wanted: int, size: int = 1000) ->
 def test_a_hit_that_is_in_the_log_though_its_integer_is_not_done_is_counted_once() -> None:
     core = resumed((0, 25), 2, 4)
     now = core.config.adopt_ns
-    (transfer,) = sent(core.on_task_request(now, A, TaskRequest("j", 1, 1, 1, 0.0, True, 2)), TaskTransfer)
+    (transfer,) = sent(core.on_lease_request(now, A, TaskRequest("j", 1, 1, 1, 0.0, True, 2)), TaskTransfer)
     part = LeaseReport(
         transfer.leases[0].lease,
         False,
@@ -230,7 +230,7 @@ def test_a_hit_that_is_in_the_log_though_its_integer_is_not_done_is_counted_once
         1,
         "",
     )
-    effects = core.on_task_report(now, A, TaskReport("j", 1, 2, (part,), 2))
+    effects = core.on_lease_report(now, A, TaskReport("j", 1, 2, (part,), 2))
     assert [hit.n for hit in emitted_hits(effects)] == [50] and core.hits == 3 and core.ended is None
     assert core.checkpoints is not None and [hit.n for hit in core.checkpoints.take().hits] == [50]
 

@@ -55,7 +55,7 @@ class Job:
 
     def ask(self, worker):
         request = TaskRequest("j", 1, next(self._sequence), 1, 0.0, True, 1)
-        (transfer,) = sent(self.core.on_task_request(self.now, worker, request), TaskTransfer)
+        (transfer,) = sent(self.core.on_lease_request(self.now, worker, request), TaskTransfer)
         self.leases.update((worker, grant) for grant in transfer.leases)
 
     def report(self, worker, *calls, ended=False, error=""):
@@ -63,7 +63,7 @@ class Job:
         hits = tuple(WireHit(call, worker.encode()) for call in calls)
         part = LeaseReport(self.leases[worker].lease, ended, done, hits, MS, error)
         report = TaskReport("j", 1, next(self._sequence), (part,), 1)
-        self.effects += self.core.on_task_report(self.now, worker, report)
+        self.effects += self.core.on_lease_report(self.now, worker, report)
         self.core.ledger.check()
         if ended:
             del self.leases[worker]

@@ -32,9 +32,9 @@ def test_a_hit_that_is_in_the_log_though_its_integer_is_to_be_searched_again_is_
     )
     core.on_start(0)
     now = config.adopt_ns
-    (transfer,) = sent(core.on_task_request(now, A, TaskRequest("j", 1, 1, 1, 0.0, True, 2)), TaskTransfer)
+    (transfer,) = sent(core.on_lease_request(now, A, TaskRequest("j", 1, 1, 1, 0.0, True, 2)), TaskTransfer)
     part = LeaseReport(transfer.leases[0].lease, False, (WireInterval(1, 10),), (WireHit(7, b"\x07"),), 1, "")
-    effects = core.on_task_report(now, A, TaskReport("j", 1, 2, (part,), 2))
+    effects = core.on_lease_report(now, A, TaskReport("j", 1, 2, (part,), 2))
     assert not emitted_hits(effects) and core.ended is None
 
 

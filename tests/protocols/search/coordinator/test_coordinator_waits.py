@@ -24,7 +24,7 @@ def test_a_job_says_once_that_nobody_takes_anything_of_it() -> None:
     assert said.startswith("all peers are paused, busy or too far away")
     lease(core, A, now=31 * SECOND)
     assert told_to_wait(core, 31, 32, 33) == []
-    core.on_task_report(33 * SECOND, A, report(part(1, 1, 50, ended=True)))
+    core.on_lease_report(33 * SECOND, A, report(part(1, 1, 50, ended=True)))
     assert told_to_wait(core, 34, 36, 37) == [""]
     assert len(told_to_wait(core, 39, 45)) == 1
 
@@ -56,7 +56,7 @@ def test_a_quorum_that_another_peer_could_make_says_that_it_waits_for_it() -> No
     core.on_neighbour(0, A)
     core.on_neighbour(0, B)  # which rests
     ((held, start, stop),) = lease(core, A)
-    core.on_task_report(1, A, report(part(held, start, stop, ended=True)))
+    core.on_lease_report(1, A, report(part(held, start, stop, ended=True)))
     assert told_to_wait(core, 1, 2, 4) == []
     assert lease(core, A, sequence=2, now=4 * SECOND) == []  # to ask in vain is not to work
     assert len(told_to_wait(core, 4.5, 6, 7)) == 1
@@ -66,7 +66,7 @@ def test_a_quorum_without_others_says_so_at_once() -> None:
     core = coordinator(config=QUORUM)
     core.on_neighbour(0, A)
     ((held, start, stop),) = lease(core, A)
-    core.on_task_report(1, A, report(part(held, start, stop, ended=True)))
+    core.on_lease_report(1, A, report(part(held, start, stop, ended=True)))
     (said,) = told_to_wait(core, 1, 2, 9)
     assert "needs 2 peers: waiting for more" in said
 
@@ -74,10 +74,10 @@ def test_a_quorum_without_others_says_so_at_once() -> None:
 def test_rows_hold_what_is_done_and_not_what_one_of_a_quorum_has_searched() -> None:
     core = coordinator(config=QUORUM)
     ((first, start, stop),) = lease(core, A)
-    core.on_task_report(1, A, report(part(first, start, stop, ended=True)))
+    core.on_lease_report(1, A, report(part(first, start, stop, ended=True)))
     ((second, *span),) = lease(core, B)
     assert span == [start, stop]
-    core.on_task_report(2, B, report(part(second, start, start + 30)))
+    core.on_lease_report(2, B, report(part(second, start, start + 30)))
     (ended,) = emitted(core.on_cancel(3, "timeout"), JobEnded)
     assert [(row.start, row.stop, row.worker) for row in ended.rows] == [(start, start + 30, A)]
     assert sum(row.stop - row.start for row in ended.rows) == ended.done

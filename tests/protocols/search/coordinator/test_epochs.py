@@ -82,11 +82,11 @@ def report(
     src: NodeId = A,
     incarnation: int = 1,
 ) -> list[Effect]:
-    return core.on_task_report(10 * SECOND, src, TaskReport("j", incarnation, sequence, parts, epoch))
+    return core.on_lease_report(10 * SECOND, src, TaskReport("j", incarnation, sequence, parts, epoch))
 
 
 def leased(core: Coordinator, now: int = 10 * SECOND, epoch: int = 2) -> list[tuple[int, int, int]]:
-    effects = core.on_task_request(now, A, TaskRequest("j", 1, now // MS, 1, 0.0, True, epoch))
+    effects = core.on_lease_request(now, A, TaskRequest("j", 1, now // MS, 1, 0.0, True, epoch))
     return [
         (grant.lease, *grant.span) for transfer in sent(effects, TaskTransfer) for grant in transfer.leases
     ]
@@ -103,7 +103,7 @@ def test_job_advert_names_epoch_and_priority() -> None:
 def test_task_request_of_a_higher_epoch_is_stale_here() -> None:
     core = begun()
     for effects in (
-        core.on_task_request(10 * SECOND, A, TaskRequest("j", 1, 1, 1, 0.0, True, 3)),
+        core.on_lease_request(10 * SECOND, A, TaskRequest("j", 1, 1, 1, 0.0, True, 3)),
         report(core, orphans(1, 5), epoch=3),
     ):
         assert [refused.code for refused in sent(effects, ErrorReply)] == [ErrorCode.STALE_EPOCH]
@@ -114,7 +114,7 @@ def test_task_request_of_a_higher_epoch_is_stale_here() -> None:
 def test_task_request_of_a_lower_epoch_has_no_effect_and_tells_of_ours() -> None:
     core = begun()
     for effects in (
-        core.on_task_request(10 * SECOND, A, TaskRequest("j", 1, 1, 1, 0.0, True, 1)),
+        core.on_lease_request(10 * SECOND, A, TaskRequest("j", 1, 1, 1, 0.0, True, 1)),
         report(core, orphans(1, 5), epoch=1),
     ):
         assert [advert.epoch for advert in sent(effects, JobAdvert)] == [2] and not sent(effects, TaskAck)
@@ -122,7 +122,7 @@ def test_task_request_of_a_lower_epoch_has_no_effect_and_tells_of_ours() -> None
 
 
 def test_task_request_of_a_lower_epoch_is_answered_by_the_advert() -> None:
-    effects = begun().on_task_request(10 * SECOND, A, TaskRequest("j", 1, 1, 1, 0.0, True, 1))
+    effects = begun().on_lease_request(10 * SECOND, A, TaskRequest("j", 1, 1, 1, 0.0, True, 1))
     assert [advert.epoch for advert in sent(effects, JobAdvert)] == [2]
     assert not sent(effects, TaskTransfer)
 
@@ -212,7 +212,7 @@ def test_task_report_lease_0_without_epochs_counts_only_what_was_lost_with_a_wor
     core = coordinator(epoch=0)
     core.on_start(0)
     core.on_neighbour(0, B)
-    core.on_task_request(0, B, TaskRequest("j", 1, 1, 1, 0.0, True))
+    core.on_lease_request(0, B, TaskRequest("j", 1, 1, 1, 0.0, True))
     report(core, orphans(1, 31), epoch=0)
     assert not core.ledger.done, "somebody has it"
     core.on_lost(1, B)
@@ -287,7 +287,7 @@ def test_the_end_in_an_epoch_stops_leases_but_closes_nothing_until_it_is_in_the_
     ((lease, *_),) = leased(core)
     effects = report(core, orphans(50, 60), src=B)
     assert sent(effects, TaskCancel) == [TaskCancel("j", (lease,))] and not sent(effects, JobClosed)
-    assert core.on_task_request(10 * SECOND, A, TaskRequest("j", 1, 99, 1, 0.0, True, 2)) == []
+    assert core.on_lease_request(10 * SECOND, A, TaskRequest("j", 1, 99, 1, 0.0, True, 2)) == []
     assert core.close("found") == [Send(A, JobClosed("j", "found")), Send(B, JobClosed("j", "found"))]
 
 
@@ -316,5 +316,5 @@ def test_steering_to_what_it_is_already_is_no_news() -> None:
 
 def test_the_spec_is_told_to_whoever_takes_up_a_job_in_a_later_epoch() -> None:
     core = begun()
-    effects = core.on_task_request(10 * SECOND, A, TaskRequest("j", 1, 1, 1, 0.0, False, 2))
+    effects = core.on_lease_request(10 * SECOND, A, TaskRequest("j", 1, 1, 1, 0.0, False, 2))
     assert sent(effects, TaskTransfer)[0].spec == JobSpec("k", b"", 0)

@@ -38,7 +38,7 @@ class Bench(PlainBench):
         self.transfer(*grants)
 
     def kept(self, report: TaskReport, kept: bool = True, src: NodeId = C) -> None:
-        self.do(self.core.on_task_ack(self.now, src, TaskAck(report.job, report.sequence, kept)))
+        self.do(self.core.on_lease_ack(self.now, src, TaskAck(report.job, report.sequence, kept)))
 
     def reports(self) -> list[TaskReport]:
         return [message for message in self.tick() if isinstance(message, TaskReport)]
@@ -91,7 +91,7 @@ def test_job_advert_of_the_greatest_priority_is_pulled_first() -> None:
     bench.hear(job="c", priority=0)
     assert [message.job for message in bench.tick()] == ["b"]  # type: ignore[attr-defined]
     bench.hear(job="b", priority=9, unleased=0)
-    bench.do(bench.core.on_task_transfer(0, C, TaskTransfer("b", 1, (), ALL)))
+    bench.do(bench.core.on_lease_transfer(0, C, TaskTransfer("b", 1, (), ALL)))
     assert [message.job for message in bench.tick()] == ["a"]  # type: ignore[attr-defined]
 
 
@@ -199,7 +199,7 @@ def test_job_advert_words_of_the_former_coordinator_mean_nothing_any_more() -> N
     again = bench.report()
     bench.kept(report)
     bench.kept(again, src=C)
-    bench.do(bench.core.on_task_cancel(0, C, TaskCancel("j", (1,))))
+    bench.do(bench.core.on_lease_cancel(0, C, TaskCancel("j", (1,))))
     bench.do(bench.core.on_job_closed(0, C, JobClosed("j", "over")))
     assert bench.core.jobs == ["j"] and not bench.core.drained
 
@@ -235,7 +235,7 @@ def test_job_advert_after_the_hand_over_leases_of_the_new_coordinator_are_search
         bench.finish(run)
     last = [message for message in bench.sent if isinstance(message, TaskRequest)][-1]
     transfer = TaskTransfer("j", last.sequence, (LeaseGrant(500, 100, 1),), None)  # ids begin anew
-    bench.do(bench.core.on_task_transfer(0, D, transfer))
+    bench.do(bench.core.on_lease_transfer(0, D, transfer))
     assert [(run.start, run.stop) for run in bench.out.values()] == [(500, 600)]
 
 
@@ -246,7 +246,7 @@ def test_job_advert_a_lease_of_the_new_coordinator_is_not_mixed_up_with_an_old_o
     bench.tick()
     last = [message for message in bench.sent if isinstance(message, TaskRequest)][-1]
     bench.do(
-        bench.core.on_task_transfer(0, D, TaskTransfer("j", last.sequence, (LeaseGrant(500, 100, 1),), None))
+        bench.core.on_lease_transfer(0, D, TaskTransfer("j", last.sequence, (LeaseGrant(500, 100, 1),), None))
     )
     bench.finish(0, 50)  # a run of the old lease 1
     (report,) = bench.reports()

@@ -127,7 +127,7 @@ def test_who_is_credited_for_what_a_liar_was_first_to_tell_is_whoever_did_it_nex
 
 def test_whoever_claims_next_to_no_rate_stops_nothing() -> None:
     bench = Bench(nodes=[A, B], chunk_count=None)
-    bench.core.on_task_request(0, A, TaskRequest("j", 1, 1, 1, 1e-300, True, 0))
+    bench.core.on_lease_request(0, A, TaskRequest("j", 1, 1, 1, 1e-300, True, 0))
     while bench.lease(B):
         pass
     for _ in range(5):
@@ -139,7 +139,7 @@ def test_whoever_claims_next_to_no_rate_stops_nothing() -> None:
 def test_the_first_subjob_of_whoever_claims_any_rate_is_bounded() -> None:
     bench = Bench(nodes=[A, B], chunk_count=None, size=10**12)
     request = TaskRequest("j", 1, 1, LEASES_PER_MESSAGE_MAX, RATE_MAX, True, 0, SLOTS_MAX)
-    bench.do(bench.core.on_task_request(0, A, request))
+    bench.do(bench.core.on_lease_request(0, A, request))
     sizes = [lease.size for lease in bench.core.ledger.leases.values()]
     assert sizes and max(sizes) <= FIRST_COUNT_MAX
     (lease,) = bench.lease(B)
@@ -150,10 +150,10 @@ def test_the_leases_of_one_worker_are_bounded() -> None:
     bench = Bench(nodes=[A], chunk_count=1, size=100_000)
     for number in range(1, 6):
         request = TaskRequest("j", 1, number, LEASES_PER_MESSAGE_MAX, 0.0, True, 0, SLOTS_MAX)
-        bench.core.on_task_request(0, A, request)
+        bench.core.on_lease_request(0, A, request)
     assert len(bench.core.ledger.leases) == len(bench.workers[A].leases) == LEASES_OF_ONE_MAX
     request = TaskRequest("j", 1, 1, LEASES_PER_MESSAGE_MAX, 0.0, True, 0, 1)
-    bench.core.on_task_request(0, B, request)
+    bench.core.on_lease_request(0, B, request)
     assert len(bench.workers[B].leases) <= 65, "so many as one slot may hold"
 
 
@@ -172,7 +172,7 @@ def test_what_was_abandoned_is_forgotten_once_it_is_done() -> None:
 def test_progress_of_ten_thousand_strangers_costs_no_quantiles(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(nodes=(), size=10**6, chunk_count=10)
     for number in range(2_000):
-        bench.core.on_task_request(0, NodeId(f"n{number}"), TaskRequest("j", 1, 1, 1, 1e3, True, 0))
+        bench.core.on_lease_request(0, NodeId(f"n{number}"), TaskRequest("j", 1, 1, 1, 1e3, True, 0))
     calls = itertools.count()
     exact = trust._distribution
     monkeypatch.setattr(trust, "_distribution", lambda *about: next(calls) and 0 or exact(*about))
@@ -186,7 +186,7 @@ def test_progress_of_ten_thousand_strangers_costs_no_quantiles(monkeypatch: pyte
 def test_a_worker_that_keeps_restarting_holds_only_its_last_leases() -> None:
     bench = Bench(nodes=[A], size=10**7)
     for number in range(1, 2_000):
-        bench.core.on_task_request(0, A, TaskRequest("j", number, number, 4, 0.0, True, 0))
+        bench.core.on_lease_request(0, A, TaskRequest("j", number, number, 4, 0.0, True, 0))
     assert len(bench.core.ledger.leases) == 4
 
 

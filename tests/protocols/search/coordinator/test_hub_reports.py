@@ -14,7 +14,7 @@ def test_only_a_trusted_hub_can_put_the_blame_on_others(is_trusted, accused):
     bench.core.supervisor.links = MEMBER._replace(is_trusted_hub=lambda _: is_trusted)
     (lease,) = bench.lease(A)
     false = bench.part(lease, hits=[1], subworkers=(SubworkerInterval(0, lease.size, B),))
-    bench.do(bench.core.on_task_report(0, A, TaskReport("j", 1, 9, (false,), 0, (SubworkerBan(C, "lied"),))))
+    bench.do(bench.core.on_lease_report(0, A, TaskReport("j", 1, 9, (false,), 0, (SubworkerBan(C, "lied"),))))
     assert bench.accused() == accused
 
 

@@ -384,7 +384,7 @@ def test_of_a_cancelled_lease_nothing_need_be_kept() -> None:
     it = bench()
     (grant,) = it.ask().leases
     it.tell(part(grant, count=20), sequence=7)
-    sent = it.do(it.core.on_task_cancel(it.now, C, TaskCancel("j", (2,))))
+    sent = it.do(it.core.on_lease_cancel(it.now, C, TaskCancel("j", (2,))))
     assert acks(sent) == [("k", 7, True)]
     assert ("k", TaskCancel("j", (grant.lease,))) in sent
     assert not any(map(len, it.core.subleasing._servers.values()))

@@ -205,7 +205,7 @@ def child() -> Bench:
     request = it.core._jobs[J].request
     assert request is not None
     transfer = TaskTransfer("j", request.message.sequence, (LeaseGrant(0, 1000, 5),), it.spec)
-    it.do(it.core.on_task_transfer(0, D, transfer))
+    it.do(it.core.on_lease_transfer(0, D, transfer))
     it.finish(0)
     it.tick(1500 * MS)
     return it
@@ -325,7 +325,7 @@ def test_a_busy_child_that_hears_the_owner_asks_for_nothing_more_and_moves_up_wh
         it.hear("c")
         it.hear("d", ("c",))
     nothing = TaskTransfer("j", asked.message.sequence, (), None)
-    it.do(it.core.on_task_transfer(it.now, D, nothing))
+    it.do(it.core.on_lease_transfer(it.now, D, nothing))
     it.core._jobs[J].leases.clear()
     it.core._jobs[J].reports.clear()
     assert not any(isinstance(m, TaskRequest) for _, m in it.tick(MS)) and it.core._jobs[J].coordinator == D
@@ -339,7 +339,7 @@ def test_when_the_owner_is_heard_no_more_a_child_asks_its_parent_again() -> None
     it.hear("c")
     asked = it.core._jobs[J].request
     assert asked is not None
-    it.do(it.core.on_task_transfer(it.now, D, TaskTransfer("j", asked.message.sequence, (), None)))
+    it.do(it.core.on_lease_transfer(it.now, D, TaskTransfer("j", asked.message.sequence, (), None)))
     for _ in range(3):
         it.hear("d", ("c",))
         it.tick(SECOND)

@@ -77,7 +77,7 @@ def test_a_transfer_recalls_only_the_waiting_subworkers_that_it_has_work_for(siz
     transfer = TaskTransfer(
         "j", hub.core._jobs[J].request.message.sequence, (LeaseGrant(300, size, 2),), None
     )
-    sent = hub.do(hub.core.on_task_transfer(hub.now, C, transfer))
+    sent = hub.do(hub.core.on_lease_transfer(hub.now, C, transfer))
     assert list_recalled(sent) == [f"n{number}" for number in range(recalled)]
 
 

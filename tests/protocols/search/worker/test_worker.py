@@ -145,7 +145,7 @@ def test_task_transfer_of_another_sequence_or_node_is_ignored() -> None:
     bench.request()
     bench.transfer(LeaseGrant(0, 10, 1), sequence=7)
     transfer = TaskTransfer("j", 1, (LeaseGrant(0, 10, 1),), ALL)
-    bench.do(bench.core.on_task_transfer(0, NodeId("stranger"), transfer))
+    bench.do(bench.core.on_lease_transfer(0, NodeId("stranger"), transfer))
     assert not bench.out
     bench.transfer(LeaseGrant(0, 10, 1))
     bench.transfer(LeaseGrant(0, 10, 1), sequence=1)  # doubled
@@ -343,7 +343,7 @@ def test_task_report_a_lost_one_is_repeated_though_others_are_acknowledged() -> 
 def test_task_cancel_stops_the_runs_and_forgets_the_lease_without_a_report() -> None:
     bench = Bench()
     bench.lease(LeaseGrant(0, 1000, 1), LeaseGrant(1000, 100, 2))
-    bench.do(bench.core.on_task_cancel(0, C, TaskCancel("j", (1, 99))))
+    bench.do(bench.core.on_lease_cancel(0, C, TaskCancel("j", (1, 99))))
     assert bench.stopped == [0, 1]
     bench.finish(0, 5, stopped_at=6)
     bench.finish(1, stopped_at=100)

@@ -55,7 +55,7 @@ class Bench(Plain):
         return [part for message in self.tick() if isinstance(message, TaskReport) for part in message.parts]
 
     def shrink(self, lease: int, stop: int) -> None:
-        self.do(self.core.on_task_shrink(self.now, C, TaskShrink("j", lease, stop)))
+        self.do(self.core.on_lease_shrink(self.now, C, TaskShrink("j", lease, stop)))
 
     def all_reports(self) -> list[LeaseReport]:
         """Report, and have each report acknowledged, until nothing is left to say."""
@@ -182,7 +182,7 @@ def test_task_shrink_of_an_unknown_lease_or_by_a_stranger_does_nothing() -> None
     bench = Bench(rate=1000.0)
     bench.lease(LeaseGrant(0, 1000, 1))
     bench.shrink(7, 0)
-    assert not bench.core.on_task_shrink(0, NodeId("stranger"), TaskShrink("j", 1, 0))
+    assert not bench.core.on_lease_shrink(0, NodeId("stranger"), TaskShrink("j", 1, 0))
     assert bench.parts() == []
 
 
@@ -369,5 +369,5 @@ def test_a_late_acknowledgement_while_we_rest_does_no_harm() -> None:
     bench.finish_all()
     report = bench.report()
     bench.do(bench.core.on_rest(bench.now))
-    bench.do(bench.core.on_task_ack(bench.now, C, TaskAck("j", report.sequence)))
+    bench.do(bench.core.on_lease_ack(bench.now, C, TaskAck("j", report.sequence)))
     assert bench.core.drained and report.parts[0].done == (WireInterval(0, 50),)

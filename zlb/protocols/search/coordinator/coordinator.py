@@ -262,10 +262,10 @@ class Coordinator(Core):
     def on_message(self, now: int, src: NodeId, message: TaskRequest | TaskReport) -> list[Effect]:
         """Handle what a worker sends."""
         if isinstance(message, TaskRequest):
-            return self.on_task_request(now, src, message)
-        return self.on_task_report(now, src, message)
+            return self.on_lease_request(now, src, message)
+        return self.on_lease_report(now, src, message)
 
-    def on_task_request(self, now: int, src: NodeId, message: TaskRequest) -> list[Effect]:
+    def on_lease_request(self, now: int, src: NodeId, message: TaskRequest) -> list[Effect]:
         """Lease subjobs to `src`. A repeated request gets the same leases again, a stale one nothing."""
         if not self._accept(now, src, message):
             return self.flush()
@@ -276,7 +276,7 @@ class Coordinator(Core):
                 self._note_volunteers()
         return self._end_step(now)
 
-    def on_task_report(self, now: int, src: NodeId, message: TaskReport) -> list[Effect]:
+    def on_lease_report(self, now: int, src: NodeId, message: TaskReport) -> list[Effect]:
         """Enter what `src` has searched into the ledger, and acknowledge it."""
         if not self._accept(now, src, message):
             return self.flush()

@@ -222,7 +222,7 @@ class SubleaseServer(LeaseServer):
                 self.ban(SubworkerBan(node, f"did not finish {record.failures} subjobs in a row in time"))
         return bool(late)
 
-    def on_task_request(self, now: int, src: NodeId, message: TaskRequest) -> None:
+    def on_lease_request(self, now: int, src: NodeId, message: TaskRequest) -> None:
         """Lease parts of what we hold to `src`, unless we get the job from there."""
         if self.job.spec is None:
             return
@@ -240,7 +240,7 @@ class SubleaseServer(LeaseServer):
         if self._calls is not None and record.leases and self.links.is_volunteer(src):
             self.job.has_volunteers = True
 
-    def on_task_report(self, now: int, src: NodeId, message: TaskReport) -> None:
+    def on_lease_report(self, now: int, src: NodeId, message: TaskReport) -> None:
         """Take in what a subworker has searched, as if we had."""
         record = self.workers.get(src)
         if record is not None and record.banned:

@@ -191,9 +191,9 @@ class Subleasing(Core):
                 job, self.config, self._queue, self._checker, self._rng, self._lease_ids, self.links
             )
         if isinstance(message, TaskRequest):
-            server.on_task_request(now, src, message)
+            server.on_lease_request(now, src, message)
         else:
-            server.on_task_report(now, src, message)
+            server.on_lease_report(now, src, message)
         return job
 
     def on_kept(self, job: HeldJob, receipts: list[ForwardedReport]) -> None:

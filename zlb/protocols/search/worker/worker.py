@@ -326,18 +326,18 @@ class Worker(Core):
             case JobAdvert():
                 return self.on_job_advert(now, message)
             case TaskTransfer():
-                return self.on_task_transfer(now, src, message)
+                return self.on_lease_transfer(now, src, message)
             case TaskAck():
-                return self.on_task_ack(now, src, message)
+                return self.on_lease_ack(now, src, message)
             case TaskShrink():
-                return self.on_task_shrink(now, src, message)
+                return self.on_lease_shrink(now, src, message)
             case TaskCancel():
-                return self.on_task_cancel(now, src, message)
+                return self.on_lease_cancel(now, src, message)
             case JobClosed():
                 return self.on_job_closed(now, src, message)
         return []
 
-    def on_task_transfer(self, now: int, src: NodeId, message: TaskTransfer) -> list[Effect]:
+    def on_lease_transfer(self, now: int, src: NodeId, message: TaskTransfer) -> list[Effect]:
         """Take in leases. Answers to anything but the latest request are ignored."""
         job = self._find_job(now, src, message.job)
         if job is None or job.request is None:
@@ -408,7 +408,7 @@ class Worker(Core):
         self._collect_effects()
         return self.flush()
 
-    def on_task_ack(self, now: int, src: NodeId, message: TaskAck) -> list[Effect]:
+    def on_lease_ack(self, now: int, src: NodeId, message: TaskAck) -> list[Effect]:
         """Stop repeating a report that has arrived, and forget it once it is kept."""
         job = self._find_job(now, src, message.job)
         if job is not None:
@@ -418,7 +418,7 @@ class Worker(Core):
             self._collect_effects()
         return self.flush()
 
-    def on_task_shrink(self, now: int, src: NodeId, message: TaskShrink) -> list[Effect]:
+    def on_lease_shrink(self, now: int, src: NodeId, message: TaskShrink) -> list[Effect]:
         """Give back the part of a lease from `stop` on that has not begun, and report that at once."""
         job = self._find_job(now, src, message.job)
         lease = None if job is None else job.leases.get(LeaseId(message.lease))
@@ -437,7 +437,7 @@ class Worker(Core):
             self._reporter.schedule(now, job)
         return self.flush()
 
-    def on_task_cancel(self, now: int, src: NodeId, message: TaskCancel) -> list[Effect]:
+    def on_lease_cancel(self, now: int, src: NodeId, message: TaskCancel) -> list[Effect]:
         """Stop and forget these leases."""
         job = self._find_job(now, src, message.job)
         if job is not None:
