@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from zlb.commands.requirements import ItemNeeds
     from zlb.commands.worker.capture import Output
 
+NO_DIRECTORY = ""
+"""The `CommandCall.directory` of an item that does not run in the submitter's directory."""
+
 
 @keep_name
 class CommandCode(NamedTuple):
@@ -42,7 +45,7 @@ class CommandCall(NamedTuple):
     """The patterns of `--return`. In the submitter they are `OutputPatterns`."""
     files: Sequence[object] = ()
     """Those of `--send` that only this item gets. They travel only if `returns` is set, even to no patterns."""
-    directory: Any = ""
+    directory: Any = NO_DIRECTORY
     """The submitter's directory, if it runs there. In the submitter it may be a `DirectoryProof`."""
     environment: Any = None
     """All of the submitter's variables, which are `Shared` there. Only an item with a `directory` has them."""

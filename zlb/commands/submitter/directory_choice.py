@@ -5,10 +5,12 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable, Sequence
+from enum import Enum, IntEnum, auto
 from typing import NamedTuple
 
 from zlb.calls.exchange.host_variables import RESERVED_THREAD_VARIABLES, belongs_to_host
 from zlb.calls.shared import Shared
+from zlb.commands.command_call import NO_DIRECTORY
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.references import PathFinder
 from zlb.commands.shared_directory import DirectoryProof, OutputProof
@@ -51,6 +53,30 @@ CanReach = Callable[[str], bool]
 """Returns whether a machine that can run the commands shares a directory."""
 
 
+class _Stage(Enum):
+    """Where the next commands run. A run only moves down this list, and may skip stages."""
+
+    ANYWHERE = auto()
+    """On any machine, in an empty directory."""
+    LEAVING_OUTPUT = auto()
+    """The same, although they write into a temporary directory. That output stays on the peers."""
+    NEAR_OUTPUT = auto()
+    """On the machines that share the directory into which they write, in an empty directory."""
+    IN_DIRECTORY = auto()
+    """In the submitter's directory."""
+
+
+class _Isolation(IntEnum):
+    """What has happened to commands that ran anywhere. It only rises, so that no warning is repeated."""
+
+    UNUSED = auto()
+    """No command has run anywhere yet."""
+    USED = auto()
+    """One has, and the user has got the warning for it, if any was due."""
+    PATHS_NAMED = auto()
+    """The user has also been told which paths mean the peer's own."""
+
+
 class DirectoryChoice:
     """The working directory of each item. `require_directory` is None if the run uses no grid.
 
@@ -71,7 +97,7 @@ class DirectoryChoice:
         tokens: SharingTokens | None = None,
     ) -> None:
         self.environment: Shared[dict[str, str]] | None = None
-        """What travels with each item from now on."""
+        """The submitter's variables, once they travel with each item."""
         self._plan = plan
         self._require_directory = require_directory
         self._can_reach = can_reach
@@ -79,45 +105,54 @@ class DirectoryChoice:
         self._has_volunteers = has_volunteers
         self._items_are_commands = items_are_commands
         self._assigned = RESERVED_THREAD_VARIABLES if cores else ()
+        self._stage = _Stage.ANYWHERE
         self._access: DirectoryAccess | None = None
-        self._is_in_directory = False
-        self._has_isolated_items = False
-        self._has_named_peers_paths = False
-        self._leaves_temporary = False
-        """Whether output into temporary directories stays on the peers."""
+        """The machines of the stages NEAR_OUTPUT and IN_DIRECTORY; None before those."""
+        self._isolation = _Isolation.UNUSED
         self._finders: dict[int, PathFinder] = {}
-        """By the width of the item."""
+        """The finder for each number of columns that an item has."""
 
     def choose(self, item: Item, values: Sequence[str]) -> DirectoryProof | OutputProof | str:
         """Return what the worker unpickles as `CommandCall.directory`."""
         plan = self._plan
         if self._require_directory is None:
-            return plan.directory if plan.line.workdir and plan.may_use_directory else ""
+            if plan.line.workdir and plan.may_use_directory:
+                return plan.directory
+            return NO_DIRECTORY
         if not plan.may_use_directory:
             self._warn_of_unreturned(item, values)
-            return ""
+            return NO_DIRECTORY
         folders = self._open_finder(item).find_output_folders(item, values)
         if self._access is None and folders and self._must_leave_output(item, values, folders[0]):
-            return ""
-        if not self._is_in_directory and (reason := self._explain_need(item, values)):
+            return NO_DIRECTORY
+        if self._stage is not _Stage.IN_DIRECTORY and (reason := self._explain_need(item, values)):
             self._access = self._access or self._require_directory(plan.directory, reason)
             self._enter_directory(self._access, reason)
         if self._access is None and folders:
             reason = f"they write into {folders[0]!r}"
             self._access = self._require_directory(folders[0], reason)
+            self._stage = _Stage.NEAR_OUTPUT
             self._announce(self._access, folders[0], reason)
         if self._access is None:
             self._note_isolated(item, values)
-            return ""
-        proof = self._access.proof
-        if proof is None:
+            return NO_DIRECTORY
+        if self._access.proof is None:
             return plan.directory
+        return self._extend_proof(self._access.proof, item, values, folders)
+
+    def _extend_proof(
+        self, proof: DirectoryProof, item: Item, values: Sequence[str], folders: Sequence[str]
+    ) -> DirectoryProof | OutputProof:
+        """Return the run's `proof` with the paths that this item names, and the `folders` into which it writes."""
         outputs = [os.path.join(folder, "*") for folder in folders]  # the command does not list these
-        if not self._is_in_directory:
-            return OutputProof(proof.add_paths(outputs, self._tokens), "")
-        named = [os.path.join(plan.directory, path) for path in self._open_finder(item).find(item, values)]
-        proof = proof.add_paths([plan.directory, *named, *outputs], self._tokens)
-        return proof if proof.path == plan.directory else OutputProof(proof, plan.directory)
+        if self._stage is _Stage.NEAR_OUTPUT:
+            return OutputProof(proof.add_paths(outputs, self._tokens), NO_DIRECTORY)
+        directory = self._plan.directory
+        named = [os.path.join(directory, path) for path in self._open_finder(item).find(item, values)]
+        proof = proof.add_paths([directory, *named, *outputs], self._tokens)
+        if proof.path == directory:
+            return proof
+        return OutputProof(proof, directory)
 
     def _must_leave_output(self, item: Item, values: Sequence[str], folder: str) -> bool:
         """Return whether the item would fail only for want of a temporary `folder`, which each machine has."""
@@ -125,30 +160,33 @@ class DirectoryChoice:
             return False
         if not self._open_finder(item).writes_only_temporary(item, values):
             return False
-        if not self._leaves_temporary and not self._can_reach(folder):
-            self._leaves_temporary = True
-            self._has_isolated_items = True
+        if self._stage is _Stage.ANYWHERE and not self._can_reach(folder):
+            self._stage = _Stage.LEAVING_OUTPUT
+            self._isolation = max(self._isolation, _Isolation.USED)
             log.warning(UNRETURNED, folder)
-        return self._leaves_temporary
+        return self._stage is _Stage.LEAVING_OUTPUT
 
     def _warn_of_unreturned(self, item: Item, values: Sequence[str]) -> None:
-        """With `--send` or `--return`, commands run anywhere if they redirect into a temporary directory."""
+        """Warn if the first item of a run with `--send` or `--return` writes into a peer's temporary directory."""
         line = self._plan.line
-        if self._has_isolated_items or line.workdir or line.project or any(map(os.path.isabs, line.returns)):
+        if self._isolation is not _Isolation.UNUSED:
             return
-        self._has_isolated_items = True
+        if line.workdir or line.project or any(map(os.path.isabs, line.returns)):
+            return
+        self._isolation = _Isolation.USED
         folders = self._open_finder(item).find_output_folders(item, values)
-        if folder := next(filter(is_temporary, folders), ""):
+        if folder := next(filter(is_temporary, folders), None):
             log.warning(UNRETURNED, folder)
 
-    def _explain_need(self, item: Item, values: Sequence[str]) -> str:
+    def _explain_need(self, item: Item, values: Sequence[str]) -> str | None:
+        """Return why the item needs the submitter's directory; None if it does not."""
         if self._plan.line.workdir:
             return "they have a --workdir"
         if self._items_are_commands:  # their variables would not travel elsewhere
             return "the items are command lines"
         paths = self._open_finder(item).find(item, values)
         if not paths:
-            return ""
+            return None
         return f"they name the path {paths[0]!r}"
 
     def _open_finder(self, item: Item) -> PathFinder:
@@ -158,28 +196,32 @@ class DirectoryChoice:
                 plan.find_template(item),
                 plan.directory,
                 plan.functions,
-                takes_any_ancestor=self._is_in_directory,
+                takes_any_ancestor=self._stage is _Stage.IN_DIRECTORY,
                 is_peer_path=plan.paths.find_peer_path,
             )
         return self._finders[len(item)]
 
     def _note_isolated(self, item: Item, values: Sequence[str]) -> None:
-        """Whoever asks for volunteers has chosen machines without the directory, but may expect other files here."""
-        if self._has_named_peers_paths:
+        """Tell the user that commands run anywhere.
+
+        Whoever asks for volunteers has chosen that, and is told only which paths mean the peer's own.
+        """
+        if self._isolation is _Isolation.PATHS_NAMED:
             return
         if paths := self._open_finder(item).list_absolute(values):
             log.warning(PEERS_PATHS, ", ".join(map(repr, paths[:PATHS_NAMED_MAX])))
-            self._has_named_peers_paths = True
-        elif not (self._has_isolated_items or self._has_volunteers):
+            self._isolation = _Isolation.PATHS_NAMED
+            return
+        if self._isolation is _Isolation.UNUSED and not self._has_volunteers:
             log.warning(ANYWHERE)
-        self._has_isolated_items = True
+        self._isolation = _Isolation.USED
 
     def _announce(self, access: DirectoryAccess, directory: str, reason: str) -> None:
-        subject = "further commands" if self._has_isolated_items else "commands"
+        subject = "commands" if self._isolation is _Isolation.UNUSED else "further commands"
         log.warning("%s %s", subject, describe_access(access, directory, reason, self._has_volunteers))
 
     def _enter_directory(self, access: DirectoryAccess, reason: str) -> None:
-        self._is_in_directory = True
+        self._stage = _Stage.IN_DIRECTORY
         self._finders.clear()
         if access.limitation or not self._plan.line.workdir:
             self._announce(access, self._plan.directory, reason)
@@ -195,7 +237,7 @@ class DirectoryChoice:
 def describe_access(
     access: DirectoryAccess, directory: str, reason: str, has_volunteers: bool = False
 ) -> str:
-    """Return a sentence about commands, without its subject."""
+    """Return where commands run, why, and how to use more machines. The caller adds the sentence's subject."""
     where = f"machines that share {directory}" if access.proof else "this machine"
     limitation = access.limitation and f" ({access.limitation})"
     remedy = TO_USE_VOLUNTEERS if has_volunteers else TO_RUN_ANYWHERE
