@@ -41,8 +41,10 @@ def test_complaints_are_understood(language, charset, locales):
 
     watch = ProgramWatch(ProgramNeeds((("", pack_names(["mytool"])),)), os.environ["PATH"])
     for starter in ("xargs", "env", "nice", "timeout 9", "nohup", "stdbuf -oL"):
-        assert watch.explain_ending(complain(f"{starter} mytool")) == "mytool: command not found", starter
-    assert not watch.explain_ending(complain("cat mytool; ls mytool"))
+        assert watch.find_missed(complain(f"{starter} mytool")).message == "mytool: command not found", (
+            starter
+        )
+    assert not watch.find_missed(complain("cat mytool; ls mytool"))
     for tool in ("cat", "ls", "head", "sort", "find"):
         assert "/no where/a" in list_missed(complain(f"{tool} '/no where/a'")), tool
 

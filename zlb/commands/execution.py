@@ -108,12 +108,7 @@ class ShellCommand:
             attempt = run(command)
             result = judge(command, attempt)
         except CommandNotFound as error:
-            if call.needs is None:
-                raise
-            from zlb.commands.worker.requirement_checks import add_path_advice
-
-            variables = os.environ | choose_additions(settings)
-            raise decline(add_path_advice(str(error), call.needs, variables), error.is_unmet_need) from None
+            raise decline(_complete_remedy(error, call, settings), error.is_unmet_need) from None
         return encode_result(result)
 
     def _find_launch(self, call: CommandCall) -> CommandLaunch:
@@ -134,6 +129,16 @@ class ShellCommand:
 
 
 read_only_types.add(ShellCommand)
+
+
+def _complete_remedy(error: CommandNotFound, call: CommandCall, settings: CommandSettings) -> str:
+    """Return the error's text, with all the `--include` options that the item needs here."""
+    if call.needs is None or not error.ends_with_includes:
+        return str(error)
+    from zlb.commands.worker.requirement_checks import add_path_advice
+
+    variables = os.environ | choose_additions(settings)
+    return add_path_advice(str(error), call.needs, variables)
 
 
 @keep_name

@@ -25,6 +25,8 @@ class CommandNotFound(CommandFailed, ImportError):
 
     is_unmet_need = False
     """Whether the submitter is known to have it."""
+    ends_with_includes = False
+    """Whether it is about a program, and advises adding `--include` options. Only its own process knows that."""
 
 
 def decline(reason: str, is_unmet_need: bool = True) -> CommandNotFound:

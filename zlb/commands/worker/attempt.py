@@ -7,7 +7,7 @@ import shutil
 import time
 from contextlib import ExitStack
 
-from zlb.calls.exchange.command_errors import CommandNotFound
+from zlb.calls.exchange.command_errors import CommandNotFound, decline
 from zlb.commands.worker.preparation import PreparedCommand, Workplace
 from zlb.commands.worker.process import ProcessEnding, run_process
 from zlb.workspace.directory.running_call import make_directory
@@ -19,8 +19,8 @@ class CommandAttempt:
     def __init__(self, ending: ProcessEnding) -> None:
         self.ending = ending
         self.duration_s = 0.0
-        self.unmet_need = ""
-        """The message about a program or path that the command has turned out to lack here."""
+        self.unmet_need: CommandNotFound | None = None
+        """The error about a program or path that the command has turned out to lack here."""
         self.may_have_appended = False
         """To an outside file that the submitter shares."""
         self.has_changed_inputs = False
@@ -64,8 +64,8 @@ def _run_in(directory: str, command: PreparedCommand) -> CommandAttempt:
 
         attempt = CommandAttempt(run_process(command, directory))
 
-        if programs:
-            attempt.unmet_need = programs.explain_ending(attempt.ending.stderr_ends)
+        if programs and (missed := programs.find_missed(attempt.ending.stderr_ends)):
+            attempt.unmet_need = missed.make_error()
         if paths:
             paths.stderr = attempt.ending.stderr_ends
             attempt.may_have_appended = paths.may_append
@@ -73,7 +73,7 @@ def _run_in(directory: str, command: PreparedCommand) -> CommandAttempt:
         try:
             watches.close()
         except CommandNotFound as error:
-            attempt.unmet_need = attempt.unmet_need or str(error)
+            attempt.unmet_need = attempt.unmet_need or decline(str(error))
             attempt.has_stranded_files = bool(paths and paths.has_stranded_files)
     attempt.duration_s = time.perf_counter() - began
     return attempt

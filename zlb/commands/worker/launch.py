@@ -9,8 +9,9 @@ from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from zlb.calls.exchange.command_errors import CommandNotFound, decline
+from zlb.calls.exchange.command_errors import decline
 from zlb.calls.exchange.host_variables import is_at_home
+from zlb.commands.command_call import NO_DIRECTORY
 from zlb.commands.settings import CommandSettings
 from zlb.commands.variables import (
     adopt_environment,
@@ -37,8 +38,8 @@ class CommandLaunch(NamedTuple):
     """What starting a command takes on this machine."""
 
     shell: str = "sh"
-    executable: str = ""
-    """The file of the first word, if that is fixed."""
+    executable: str | None = None
+    """The file of the first word; None if that word varies, or is no program on the PATH."""
     additions: Mapping[str, str] = {}
     environment: Mapping[str, str] | None = None
     """Replaces the worker's variables. Otherwise `additions` are set on top of those."""
@@ -48,7 +49,7 @@ class CommandLaunch(NamedTuple):
     """False for a submitter of release 0.3.0, whose commands get the worker's variables as they are."""
 
     def view_variables(self) -> Mapping[str, str]:
-        """Return those that the command sees. A copy of the worker's would slow down short commands."""
+        """Return a view of the variables that the command sees. A copy would slow down short commands."""
         if self.environment is not None:
             return self.environment
         return ChainMap(dict(self.additions), os.environ)
@@ -71,19 +72,18 @@ class Launcher:
 
     def check_machine(self, submitter_path: str) -> None:
         """Raise if no item could run here, even one that brings the submitter's PATH."""
-        path = resolve_search_path(os.environ | choose_additions(self._settings), "")
+        path = resolve_search_path(os.environ | choose_additions(self._settings), NO_DIRECTORY)
         if submitter_path:
             path += os.pathsep + submitter_path
-        try:
-            self._watch_programs(path)
-        except CommandNotFound as error:
-            if running.project and "--include" in str(error):
+        watch = self._open_watch(path)
+        if watch and (missing := watch.find_missing(self._list_certain(watch))):
+            if running.project and missing.needs_include:
                 return  # each item is declined instead, so that the remedy names its paths too
-            raise
+            raise decline(missing.message)
         self._find_programs(path)
 
     def make_launch(self, submitted: Mapping[str, str] | None, directory: str) -> CommandLaunch:
-        """The arguments are an item's `environment` and `directory`."""
+        """Return how to start the items whose `CommandCall` has this `environment` and `directory`."""
         settings = self._settings
         if submitted is None or is_at_home():
             additions = choose_additions(settings)
@@ -100,31 +100,40 @@ class Launcher:
         return CommandLaunch(*self._find_programs(path), environment=environment, programs=programs)
 
     def _watch_programs(self, path: str) -> ProgramWatch | None:
-        """Raise `CommandNotFound` if only the submitter has a program that each item needs."""
+        """Return `CommandLaunch.programs`. Raise if only the submitter has a program that each item needs."""
+        watch = self._open_watch(path)
+        if watch:
+            watch.require(self._list_certain(watch))
+        return watch
+
+    def _open_watch(self, path: str) -> ProgramWatch | None:
+        """Return a watch for the submitter's programs; None on its own machine, or if it has named none."""
         if not self._program_needs or is_at_home():
             return None
         from zlb.commands.worker.missing_programs import ProgramNeeds, ProgramWatch
 
         needs = ProgramNeeds(*self._program_needs[: len(ProgramNeeds._fields)])
-        watch = ProgramWatch(needs, path)
-        watch.require([self._program, *needs.certain])
-        return watch
+        return ProgramWatch(needs, path)
 
-    def _find_programs(self, path: str) -> tuple[str, str]:
+    def _list_certain(self, watch: ProgramWatch) -> list[str]:
+        """Return the programs that each item needs."""
+        return [self._program, *watch.needs.certain]
+
+    def _find_programs(self, path: str) -> tuple[str, str | None]:
         """Return `CommandLaunch.shell` and `CommandLaunch.executable`. Raise `CommandNotFound`."""
         if self._program and name_function(self._program) not in os.environ:
             find_program(self._program, path)
         words = self._words
         shell = self._settings.shell or BASH
         if not words:
-            return find_program(shell, path), ""
+            return find_program(shell, path), None
         shell = shutil.which(shell, path=path) or shell
         name, *after_values = words[0]
         if after_values:
-            return shell, ""
+            return shell, None
         if os.path.dirname(name):
             return shell, name
-        return shell, shutil.which(name, path=path) or ""
+        return shell, shutil.which(name, path=path)
 
 
 def _would_project_help() -> bool:

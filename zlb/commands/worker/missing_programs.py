@@ -19,8 +19,8 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import NamedTuple
 
-from zlb.calls.exchange.command_errors import decline
-from zlb.commands.requirements import ItemNeeds
+from zlb.calls.exchange.command_errors import CommandNotFound, decline
+from zlb.commands.requirements import BEFORE_REMEDY, ItemNeeds
 from zlb.drivers.system.process_usage import list_processes
 from zlb.workspace.directory.running_call import make_directory
 
@@ -51,6 +51,29 @@ class ProgramNeeds(NamedTuple):
     """See `simple_commands.py` for these two."""
 
 
+class MissingProgram(NamedTuple):
+    """A program that the submitter has, and this machine lacks."""
+
+    name: str
+    advice: str
+    """The end of the message. The submitter has worded it, and released ones send nothing else about the remedy."""
+
+    @property
+    def message(self) -> str:
+        return f"{self.name}: command not found{self.advice}"
+
+    @property
+    def needs_include(self) -> bool:
+        """Whether `--include` is a part of the remedy."""
+        return "--include" in self.advice
+
+    def make_error(self) -> CommandNotFound:
+        """Return the error that declines an item."""
+        error = decline(self.message)
+        error.ends_with_includes = self.advice.startswith(f"{BEFORE_REMEDY}add --include")
+        return error
+
+
 def pack_names(names: Collection[str]) -> bytes:
     return zlib.compress(os.fsencode("/".join(sorted(names))), 1)
 
@@ -66,7 +89,7 @@ class ProgramWatch:
     """The submitter's programs that a search `path` of this machine lacks. Only the main thread may use it."""
 
     def __init__(self, needs: ProgramNeeds, path: str) -> None:
-        self._needs = needs
+        self.needs = needs
         self._path = path
         self._advice: dict[str, str] = {}
         """By the name of each program that is missing."""
@@ -78,16 +101,16 @@ class ProgramWatch:
         """What the file `lacking` leaves out; None until that is written."""
         self._was_signalled = False
 
-    def explain(self, names: Sequence[str]) -> str:
-        """Return the error for the first of these programs that only the submitter has; nothing if there is none."""
+    def find_missing(self, names: Sequence[str]) -> MissingProgram | None:
+        """Return the first of these programs that only the submitter has."""
         for name in names:
             if name in self._advice and not shutil.which(name, path=self._path):
-                return f"{name}: command not found{self._advice[name]}"
-        return ""
+                return MissingProgram(name, self._advice[name])
+        return None
 
     def require(self, names: Sequence[str]) -> None:
-        if error := self.explain(names):
-            raise decline(error)
+        if missing := self.find_missing(names):
+            raise missing.make_error()
 
     @cached_property
     def _folder(self) -> str:
@@ -106,7 +129,7 @@ class ProgramWatch:
     @contextmanager
     def watching(self, required: ItemNeeds | None) -> Iterator[None]:
         """Surround an item's command. Raise `CommandNotFound`."""
-        optional = set(self._needs.optional)
+        optional = set(self.needs.optional)
         if required:
             self.require(required.programs)
             optional.update(required.optional_programs)
@@ -134,18 +157,18 @@ class ProgramWatch:
                 _signal_all(found, signal.SIGSTOP)
             _signal_all(stopped, signal.SIGKILL)
 
-    def explain_ending(self, stderr: bytes) -> str:
-        """Like `explain`, for the programs that the latest command has missed."""
+    def find_missed(self, stderr: bytes) -> MissingProgram | None:
+        """Like `find_missing`, for the programs that the latest command has failed to start."""
         if self._was_signalled:
             report = os.path.join(self._folder, "missed")
             with open(report, "rb") as file:
                 names = os.fsdecode(file.read()).split("/")
             os.unlink(report)
-            return self.explain(names)
+            return self.find_missing(names)
         if not (self._advice and (b"not found" in stderr or b"No such file" in stderr)):
-            return ""
+            return None
         named = map("".join, _COMPLAINT.findall(stderr.decode(errors="replace")))
-        return self.explain([name for name in named if name not in (self._optional or ())])
+        return self.find_missing([name for name in named if name not in (self._optional or ())])
 
 
 def _signal_all(processes: Collection[int], number: int) -> None:

@@ -151,7 +151,8 @@ def _needs_absolute_paths(command: PreparedCommand) -> bool:
 def _make_paths_absolute(command: PreparedCommand) -> None:
     launch = command.launch
     additions = {name: _make_absolute(value) for name, value in launch.additions.items()}
-    command.launch = launch._replace(executable=_make_absolute(launch.executable), additions=additions)
+    executable = launch.executable and _make_absolute(launch.executable)
+    command.launch = launch._replace(executable=executable, additions=additions)
     words = [list(map(_make_absolute, word)) for word in command.code.words]
     command.code = command.code._replace(script=_make_absolute(command.code.script), words=words)
     command.values = list(map(_make_absolute, command.values))

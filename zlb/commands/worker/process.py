@@ -69,7 +69,7 @@ def _start(command: PreparedCommand, directory: str, stdin: int) -> subprocess.P
     arguments = _fill_words(command)
     if _can_skip_shell(launch, arguments):
         try:
-            return subprocess.Popen(arguments, executable=launch.executable or None, **options)
+            return subprocess.Popen(arguments, executable=launch.executable, **options)
         except OSError:  # a shell would run a script without `#!`, or say what is wrong
             if shutil.which(launch.shell) is None:
                 raise
@@ -103,7 +103,7 @@ def _can_skip_shell(launch: CommandLaunch, arguments: list[str]) -> bool:
         return True
     if arguments[0] in OPTIONLESS_BUILT_INS and any(word.startswith("-") for word in arguments):
         return False
-    return bool(launch.executable)
+    return launch.executable is not None
 
 
 def _apply_variables(launch: CommandLaunch, directory: str) -> dict[str, str] | None:

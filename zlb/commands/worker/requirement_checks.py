@@ -218,10 +218,8 @@ def provide_paths(
 
 
 def add_path_advice(error: str, needs: ItemNeeds, variables: Mapping[str, str]) -> str:
-    """Extend the remedy for a missing program by that for the item's paths, if this machine lacks those too."""
+    """Append the options for the item's paths to an error that `ends_with_includes`, if this machine lacks those."""
     adding = f"{BEFORE_REMEDY}add"
-    if f"command not found{adding} --include" not in error:
-        return error
     for path in needs.paths:
         check = PathCheck(path, variables)
         check.compare({})

@@ -5,8 +5,9 @@ from __future__ import annotations
 import glob
 import os
 from collections.abc import Sequence
+from copy import copy
 
-from zlb.calls.exchange.command_errors import NOT_FOUND, decline
+from zlb.calls.exchange.command_errors import NOT_FOUND
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.command_call import CommandResult
 from zlb.commands.released_forms import encode_failure
@@ -31,8 +32,8 @@ def judge(command: PreparedCommand, attempt: CommandAttempt) -> CommandResult:
     was_stopped = exit_code is None
     if attempt.unmet_need and not was_stopped:
         if _can_repeat(command, attempt) and not _has_consumed_inputs(attempt):
-            raise decline(attempt.unmet_need)
-        failure = attempt.unmet_need
+            raise copy(attempt.unmet_need)  # the original would form a reference cycle with the attempt
+        failure = str(attempt.unmet_need)
         exit_code = NOT_FOUND
 
     if ending.stderr_ends:
