@@ -13,6 +13,7 @@ import stat
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from functools import lru_cache
+from typing import NamedTuple
 
 from zlb.workspace import PEER_PATH_VARIABLE
 from zlb.workspace.model_cache import (
@@ -235,6 +236,14 @@ def widen_include(include: str, earlier: Iterable[str], root: str = os.curdir) -
     return choose_include(parent, root) or include
 
 
+class IncludeAdvice(NamedTuple):
+    """How to make an outside path a part of the project."""
+
+    text: str
+    options: str | None = None
+    """The options of `zlb run`, if adding them is all that it takes."""
+
+
 def advise_including(
     path: str,
     for_commands: bool,
@@ -242,19 +251,35 @@ def advise_including(
     earlier: Sequence[str] = (),
     root: str = os.curdir,
 ) -> str:
-    """Return the end of a message about an outside path that is in no part of the project: the option to add.
+    """Return the end of a message about an outside path that is in no part of the project: the option to add."""
+    return make_include_advice(path, for_commands, has_project, earlier, root).text
+
+
+def make_include_advice(
+    path: str,
+    for_commands: bool,
+    has_project: bool = True,
+    earlier: Sequence[str] = (),
+    root: str = os.curdir,
+) -> IncludeAdvice:
+    """Return the advice for an outside path that is in no part of the project.
 
     Python's option takes one list, so it repeats the `earlier` paths: those in force, and those already advised.
     """
     include = choose_include(path, root)
     if not include:
-        return "use a directory inside the project instead"
+        return IncludeAdvice("use a directory inside the project instead")
     if hub := find_hub_beside_token(include):
-        return f"include only your model's folder in {hub}, so that your login token is not sent"
+        return IncludeAdvice(
+            f"include only your model's folder in {hub}, so that your login token is not sent"
+        )
     added = [include, *list_shared_blobs(include)]
+    options = None
     if for_commands:
-        option = " ".join(f"--include {shlex.quote(one)}" for one in added)
-        advice = f"add {option}" if has_project else f"add --project {option}"
+        options = " ".join(f"--include {shlex.quote(one)}" for one in added)
+        if not has_project:
+            options = f"--project {options}"
+        advice = f"add {options}"
     else:
         kept = [other for other in earlier if not is_within(other, include)]
         blobs = [blob for other in kept for blob in list_shared_blobs(other)]
@@ -266,8 +291,8 @@ def advise_including(
         if has_project:
             advice += f", or set ZLB_INCLUDE={shlex.quote(paths)}"
     if not os.path.exists(include):
-        return f"create {include}, and {advice}"
-    return advice
+        return IncludeAdvice(f"create {include}, and {advice}")
+    return IncludeAdvice(advice, options)
 
 
 def advise_declaring(paths: Iterable[str], for_commands: bool) -> str:

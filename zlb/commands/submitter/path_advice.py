@@ -14,9 +14,9 @@ from zlb.core import limits
 from zlb.workspace.outside_paths import (
     PathKind,
     advise_declaring,
-    advise_including,
     choose_include,
     is_users_path,
+    make_include_advice,
     widen_include,
 )
 
@@ -112,11 +112,11 @@ def advise(plan: CommandPlan, paths: Sequence[str]) -> str:
     if plan.line.workdir:
         steps.append("leave out --workdir")
     for path in includes.values():
-        advice = advise_including(path, True, has_project=bool(plan.project or options))
-        if advice.startswith("add "):
-            options.append(advice.removeprefix("add "))
+        advice = make_include_advice(path, True, has_project=bool(plan.project or options))
+        if advice.options:
+            options.append(advice.options)
         else:
-            steps.append(advice)
+            steps.append(advice.text)
     if options:
         steps.append(f"add {' '.join(options)}")
     return ", and ".join(steps)
